@@ -10,6 +10,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError,
 };
+use openraft::impls::ProgressResponder;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics, WaitError};
 use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -25,7 +26,7 @@ use super::service::Contact;
 use super::snapshot::Source;
 use super::state::{Role, State};
 use super::state_machine::{OnFatal, StateMachine};
-use super::types::{Membership, Node, NodeId, Payload, StoredMembership, TypeConfig};
+use super::types::{CommittedLeaderId, Membership, Node, NodeId, Payload, StoredMembership, TypeConfig};
 use crate::peer;
 use crate::world::{Lane, World};
 
@@ -149,6 +150,14 @@ impl Raft {
     /// has one again.
     pub async fn propose(&self, payload: Payload) -> Result<Proposed, Error> {
         let written = self.core.client_write(payload).await?;
+        known(Proposed { index: written.log_id.index, response: written.data })
+    }
+
+    /// Does the same, but only while this node leads in `term`. In a later term, the error is [`Error::NotLeader`].
+    pub async fn propose_in(&self, term: u64, payload: Payload) -> Result<Proposed, Error> {
+        let (responder, written) = ProgressResponder::complete_only();
+        self.core.write(payload).with_leader(CommittedLeaderId::new(term)).responder(responder).await?;
+        let written = written.await.map_err(|_| Fatal::<TypeConfig>::Stopped)??;
         known(Proposed { index: written.log_id.index, response: written.data })
     }
 

@@ -55,6 +55,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::Either;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -286,7 +287,12 @@ impl Store {
     }
 
     /// Writes a command to the log, and waits until it is applied here.
-    async fn propose(&self, kind: Kind, limits: Limits) -> Result<Proposed, Error> {
+    fn propose(&self, kind: Kind, limits: Limits) -> impl Future<Output = Result<Proposed, Error>> {
+        self.propose_in(None, kind, limits)
+    }
+
+    /// Does the same. With a `term`, nothing is written unless this node still leads in it.
+    async fn propose_in(&self, term: Option<u64>, kind: Kind, limits: Limits) -> Result<Proposed, Error> {
         // These are a part of what makes this node ready to lead.
         let is_preparation =
             matches!(kind, Kind::Settings(_) | Kind::Capture(_) | Kind::LoadAbort(_) | Kind::Recompute(_));
@@ -300,7 +306,11 @@ impl Store {
         drop(command);
         // On a busy machine, the leader can lose its quorum for a moment. Nobody else is elected before the heartbeat timeout.
         let patience = self.options.timing.heartbeat_timeout;
-        match self.while_leader_is_known(patience, self.raft.propose(payload)).await {
+        let proposing = match term {
+            None => Either::Left(self.raft.propose(payload)),
+            Some(term) => Either::Right(self.raft.propose_in(term, payload)),
+        };
+        match self.while_leader_is_known(patience, proposing).await {
             Ok(proposed) => Ok(proposed?),
             Err(_) => {
                 // The entry is in the log and may still be committed. So the error must not be "leader not found":

@@ -26,6 +26,8 @@ pub struct Transaction {
     store: Store,
     session: Session,
     mark: u64,
+    /// It can only be committed in the term in which it began. A later leader may have told its client that it never will be.
+    term: u64,
 }
 
 /// Names a transaction. Its client may send a COMMIT again that another leader has carried out.
@@ -72,6 +74,7 @@ impl Store {
             return Err(Error::TransactionsNotReady);
         }
         let grounds = self.reach(Level::Weak, TIMEOUT).await?;
+        let term = self.raft.state().term();
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
         let time_ms = self.world.clock.unix_now().as_millis() as u64;
@@ -79,13 +82,14 @@ impl Store {
             Limits { statement_steps: STATEMENT_STEPS, statement_bytes: self.statement_bytes(), ..Limits::default() };
         let session = self.readers.begin(Start { time_ms, seed, limits }, || self.last_change()).await?;
         self.confirm_lease(grounds).await?;
-        Ok(Transaction { store: self.clone(), session, mark: mark(&seed) })
+        Ok(Transaction { store: self.clone(), session, mark: mark(&seed), term })
     }
 
-    /// Finds out what has become of a transaction that another leader had. Only the leader can do this.
+    /// Finds out what has become of a transaction that isn't open on this node. Only the leader can do this.
     pub async fn fate(&self, name: Name) -> Result<Fate, Error> {
-        // After this, everything that earlier leaders have committed is applied here, and nothing else of theirs ever will be.
-        self.reach(Level::Linearizable, TIMEOUT).await?;
+        // After this, everything that was proposed before is applied here, or never will be. A linearizable read wouldn't wait for an
+        // entry of this very leader whose client was told that its outcome is unknown.
+        self.reach(Level::Strong, TIMEOUT).await?;
         let mut end = self.applied_end().next;
         while end > name.from {
             let entries = self.entries_before(end).await?;
@@ -137,7 +141,7 @@ impl Transaction {
         match self.session.finish(|| self.store.last_change()).await.map_err(Error::from)? {
             Err(error) => Err(Failed { error: error.into(), open: Some(self) }),
             Ok(None) => Ok(None),
-            Ok(Some(transaction)) => self.store.commit(transaction).await.map(Some).map_err(Failed::from),
+            Ok(Some(transaction)) => self.store.commit(transaction, self.term).await.map(Some).map_err(Failed::from),
         }
     }
 }
@@ -156,14 +160,22 @@ impl From<Error> for Failed {
 }
 
 impl Store {
-    /// Writes a transaction to the log, and returns its index.
-    async fn commit(&self, transaction: command::Transaction) -> Result<u64, Error> {
+    /// Writes a transaction that began in `term` to the log, and returns its index.
+    async fn commit(&self, transaction: command::Transaction, term: u64) -> Result<u64, Error> {
         if self.free_space.is_used_up() {
             return Err(Error::DiskLow);
         }
         self.enqueue().await?;
         let limits = self.limits(transaction.encoded_len(), None)?;
-        let proposed = self.propose(Kind::Transaction(transaction), limits).await?;
+        let proposed = self.propose_in(Some(term), Kind::Transaction(transaction), limits).await;
+        let proposed = proposed.map_err(|error| match error {
+            Error::LeaderNotFound if self.raft.state().term() != term => {
+                Error::TransactionLost("there was an election since it began, so run it again".into())
+            }
+            // The entry may be in the log.
+            Error::Stopped(_) | Error::Raft(_) => Error::LeadershipLost,
+            refusal => refusal,
+        })?;
         match proposed.response {
             Response::Conflict => Err(Error::Conflict),
             Response::Executed(Executed { error: Some(message), .. }) => Err(SqlError::of_text(message).into()),

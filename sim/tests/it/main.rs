@@ -17,6 +17,7 @@ mod freshness;
 mod given_up;
 mod h15_gate;
 mod install;
+mod late_commit;
 mod lease;
 mod load_swap;
 mod load_syncs;

@@ -46,10 +46,9 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// Returns the answer to a request that came before.
-    pub fn find(&self, baton: &str, request: impl FnOnce() -> Identity) -> Option<Answer> {
-        let (first, answer) = self.answers.get(baton)?;
-        (*first == request()).then(|| answer.clone())
+    /// Returns the request that came before with this baton, and its answer.
+    pub fn find(&self, baton: &str) -> Option<&(Identity, Answer)> {
+        self.answers.get(baton)
     }
 
     /// Runs `work`, which answers a request, to its end, even if the client stops waiting for it.

@@ -110,6 +110,10 @@ async fn receive<T: DeserializeOwned>(call: &Call, body: Body) -> Result<Receive
 async fn answer(call: Call, baton: Option<String>, work: Work, sent: Sent) -> Result<Response, Failure> {
     let done = match (call.api.streams.take(user(&call), baton.as_deref(), &sent.bytes), baton) {
         (Taken::Answered(answer), _) => answer.await?,
+        (Taken::Behind(answer, stream), _) => {
+            drop(answer.await);
+            run(&call, stream, work).await?.body
+        }
         (Taken::Stream(stream), Some(baton)) if stream.may_commit(&work) => {
             let (caller, bytes) = (call.clone(), sent.bytes.clone());
             let run = async move {

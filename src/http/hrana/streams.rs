@@ -38,6 +38,8 @@ pub enum Taken {
     Stream(Stream),
     /// The same request has come before, and may have ended a transaction.
     Answered(Answer),
+    /// Another request has come with this baton. Until that has its answer, the log can't tell what has become of the transaction.
+    Behind(Answer, Stream),
 }
 
 /// The response to a request.
@@ -56,8 +58,9 @@ impl Streams {
         if kept.streams.get(baton).is_some_and(|(_, stream)| stream.user == user) {
             return Taken::Stream(kept.streams.remove(baton).expect("it was just there").1);
         }
-        match kept.commits.find(baton, || Identity::new(user.clone(), body)) {
-            Some(answer) => Taken::Answered(answer),
+        match kept.commits.find(baton) {
+            Some((first, answer)) if *first == Identity::new(user.clone(), body) => Taken::Answered(answer.clone()),
+            Some((_, answer)) => Taken::Behind(answer.clone(), Stream::new(user, Some(baton))),
             None => Taken::Stream(Stream::new(user, Some(baton))),
         }
     }

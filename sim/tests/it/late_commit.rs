@@ -1,0 +1,105 @@
+//! A client has no answer to its COMMIT, and sends it again. What it is told then stays true, whatever becomes of its first request.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::{Value, json};
+use sim::clients::http::{Client, Manner};
+use tokio::time::sleep;
+
+use super::pair::{self, Pair, VOTER, until};
+
+const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
+
+/// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
+async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {
+    let body = json!({"baton": baton, "requests": [{"type": "execute", "stmt": {"sql": sql}}]}).to_string();
+    loop {
+        let answer = node.call(Method::POST, "/v3/pipeline", body.clone().into(), PATIENCE).await;
+        // Other statuses say that there is no leader.
+        if let Some(answer) = answer.ok().filter(|answer| answer.status == 200).and_then(|answer| answer.json()) {
+            return (answer["baton"].clone(), answer["results"][0]["error"]["code"].as_str().map(String::from));
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+async fn get(node: &mut Client, path: &str) -> Value {
+    until(node, Method::GET, path, "").await;
+    node.call(Method::GET, path, "".into(), PATIENCE).await.unwrap().json().unwrap()
+}
+
+async fn hand_over(node: &mut Client, to: &str) {
+    while get(node, "/status?key=store.leader.node_id").await != to {
+        let _ = node.call(Method::POST, "/leader?wait", json!({"id": to}).to_string().into(), PATIENCE).await;
+    }
+    until(node, Method::GET, "/db/query?level=strong&q=SELECT%201", "").await;
+}
+
+/// Begins a transaction on `n1` that inserts a row. Returns its baton.
+async fn insert(leader: &mut Client, follower: &mut Client) -> Value {
+    until(leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+    until(follower, Method::GET, "/readyz?sync", "").await;
+    hand_over(leader, "n1").await;
+    loop {
+        // It is refused until the cluster has its level of format.
+        if let (baton, None) = send(leader, &Value::Null, "BEGIN").await {
+            let (baton, error) = send(leader, &baton, "INSERT INTO t VALUES(1)").await;
+            assert_eq!(error, None);
+            return baton;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn rows(node: &mut Client) -> Value {
+    get(node, "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t").await["results"][0]["values"][0][0].take()
+}
+
+/// The first request is held up in the network until its node leads once more.
+#[test]
+fn what_another_leader_has_refused_is_never_committed() {
+    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+        let baton = insert(&mut leader, &mut follower).await;
+        hand_over(&mut follower, VOTER).await;
+        assert_eq!(send(&mut follower, &baton, "COMMIT").await.1.as_deref(), Some("SQLITE_BUSY"));
+        hand_over(&mut leader, "n1").await;
+        assert_eq!(send(&mut leader, &baton, "COMMIT").await.1.as_deref(), Some("SQLITE_BUSY"));
+        assert_eq!(rows(&mut leader).await, 0);
+    });
+}
+
+/// The leader has a quorum again before its entry is committed.
+#[test]
+fn an_entry_that_is_still_on_its_way_counts() {
+    pair::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+        let baton = insert(&mut leader, &mut follower).await;
+        disk.set_slowness(Duration::from_secs(8));
+        let cut_off = async {
+            sleep(Duration::from_millis(200)).await;
+            turmoil::partition("n1", VOTER);
+        };
+        let ((_, error), ()) = tokio::join!(send(&mut leader, &baton, "COMMIT"), cut_off);
+        assert_eq!(error.as_deref(), Some("OUTCOME_UNKNOWN"));
+        turmoil::repair("n1", VOTER);
+        disk.set_slowness(Duration::ZERO);
+        assert_eq!(send(&mut leader, &baton, "COMMIT").await.1, None);
+        assert_eq!(rows(&mut leader).await, 1);
+    });
+}
+
+/// The second request has other bytes, and comes through another node while the first one still checks its transaction.
+#[test]
+fn another_request_waits_for_the_first_one() {
+    pair::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+        let baton = insert(&mut leader, &mut follower).await;
+        disk.hold_up("reader", Duration::from_secs(1));
+        let again = async {
+            sleep(Duration::from_millis(200)).await;
+            send(&mut follower, &baton, "commit").await
+        };
+        let ((_, first), (_, second)) = tokio::join!(send(&mut leader, &baton, "COMMIT"), again);
+        assert_eq!((first, second), (None, None));
+        assert_eq!(rows(&mut leader).await, 1);
+    });
+}
