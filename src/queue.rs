@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::auth::Credentials;
 use crate::cluster;
-use crate::command::{Execute, Statements};
+use crate::command::{Author, Execute, Statements};
 use crate::metrics::Metrics;
 use crate::store::{self, Store};
 use crate::world::spawn;
@@ -84,6 +84,7 @@ pub struct Request<H> {
     pub statements: Statements,
     /// Who has sent it.
     pub credentials: Option<Credentials>,
+    pub author: Author,
     /// Receives the outcome. Dropped if the queue ends before the request is written.
     pub waiter: Option<oneshot::Sender<Outcome>>,
     pub held: H,
@@ -177,6 +178,8 @@ impl<H: Send + 'static> Queue<H> {
 struct Batch<H> {
     statements: Statements,
     credentials: Option<Credentials>,
+    /// It has no address if the requests come from several.
+    author: Author,
     waiters: Vec<oneshot::Sender<Outcome>>,
     requests: usize,
     last: i64,
@@ -185,14 +188,17 @@ struct Batch<H> {
 
 impl<H> Batch<H> {
     fn new(first: Queued<H>) -> Self {
-        let Queued { request: Request { statements, credentials, waiter, held }, sequence_number } = first;
+        let Queued { request: Request { statements, credentials, author, waiter, held }, sequence_number } = first;
         let waiters = waiter.into_iter().collect();
-        Self { statements, credentials, waiters, requests: 1, last: sequence_number, _held: vec![held] }
+        Self { statements, credentials, author, waiters, requests: 1, last: sequence_number, _held: vec![held] }
     }
 
     fn add(&mut self, Queued { request, sequence_number }: Queued<H>) {
         assert_eq!(sequence_number, self.last + 1, "a queued write was lost or overtaken");
         self.statements.append(request.statements);
+        if request.author.address != self.author.address {
+            self.author.address.clear();
+        }
         self.waiters.extend(request.waiter);
         self.requests += 1;
         self.last = sequence_number;
@@ -265,8 +271,10 @@ impl Runner {
             assert!(batch.waiters.len() <= batch.requests, "a batch has more waiting clients than requests");
             self.metrics.queue.num_flush.increment();
             self.metrics.queue.objects_tx.add(batch.requests);
-            let outcome =
-                self.write(mem::take(&mut batch.statements), batch.credentials.take()).await.map_err(Arc::new);
+            let outcome = self
+                .write(mem::take(&mut batch.statements), batch.credentials.take(), &batch.author)
+                .await
+                .map_err(Arc::new);
             if outcome.is_ok() {
                 self.written.store(batch.last, Ordering::Relaxed);
             }
@@ -278,7 +286,12 @@ impl Runner {
     }
 
     /// Writes a batch, and tries again until it is written, or until it is unknown whether it was.
-    async fn write(&self, statements: Statements, credentials: Option<Credentials>) -> Result<(), Error> {
+    async fn write(
+        &self,
+        statements: Statements,
+        credentials: Option<Credentials>,
+        author: &Author,
+    ) -> Result<(), Error> {
         // A client can send a request without statements, to wait for the writes before it.
         if statements.is_empty() {
             return Ok(());
@@ -290,7 +303,7 @@ impl Runner {
         let mut told = String::new();
         let mut disagreement = Disagreement::default();
         loop {
-            let error = match self.send(&request, &credentials).await {
+            let error = match self.send(&request, &credentials, author).await {
                 // As in rqlite, clients don't learn which statements failed.
                 Ok(()) => {
                     counters.queued_executions_ok.increment();
@@ -327,7 +340,7 @@ impl Runner {
     }
 
     /// Executes a batch on this node if it leads, else sends it to the leader.
-    async fn send(&self, request: &Execute, credentials: &Option<Credentials>) -> Result<(), Error> {
+    async fn send(&self, request: &Execute, credentials: &Option<Credentials>, author: &Author) -> Result<(), Error> {
         let leader = match self.store.leader() {
             _ if self.store.is_leader() => None,
             Some(leader) if leader.id == self.store.id() => None,
@@ -335,10 +348,10 @@ impl Runner {
             None => return Err(store::Error::LeaderNotFound.into()),
         };
         match leader {
-            None => self.store.execute(request.clone(), None).await.map(|_| ())?,
+            None => self.store.on_behalf_of(author.clone()).execute(request.clone(), None).await.map(|_| ())?,
             Some(address) => {
                 let (moved, request) = (self.store.wait_for_other_leader(&address, ""), request.encode_to_vec().into());
-                self.client.write(&address, credentials.clone(), request, LEADER_TIMEOUT, moved).await?
+                self.client.write(&address, credentials.clone(), author.ip(), request, LEADER_TIMEOUT, moved).await?
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ import { Restore } from './restore';
 import { Item } from './write';
 import { find, type Found, target, type Wish } from './writes';
 
-const ANY: Wish = { text: '', table: '', rows: '' };
+const ANY: Wish = { text: '', table: '', rows: '', counted: 'changed' };
 
 /** Words to look for after a mistake. */
 const MISTAKES = ['DELETE', 'UPDATE', 'DROP'];
@@ -100,7 +100,7 @@ export function Past({ hidden, chosen, lacks, onLook }: Props) {
 }
 
 function Search({ wish, onChange }: { wish: Wish; onChange: (changes: Partial<Wish>) => void }) {
-  const { text, table, from, until, rows } = wish;
+  const { text, table, from, until, rows, counted } = wish;
   return (
     <form class="bar" role="search" onSubmit={(event) => event.preventDefault()}>
       <input
@@ -130,8 +130,16 @@ function Search({ wish, onChange }: { wish: Wish; onChange: (changes: Partial<Wi
               value={rows}
               onInput={(event) => onChange({ rows: event.currentTarget.value })}
             />{' '}
-            rows changed
+            rows
           </label>
+          <select
+            aria-label="Which rows count"
+            value={counted}
+            onChange={(event) => onChange({ counted: event.currentTarget.value as Wish['counted'] })}
+          >
+            <option>changed</option>
+            <option>deleted</option>
+          </select>
           <label>
             From <TimeInput time={from} onPick={(from) => onChange({ from })} />
           </label>

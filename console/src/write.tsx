@@ -1,7 +1,7 @@
 import type { Value } from './api';
 import { bytes, plural } from './format';
 import { local, type View, wayTo } from './moment';
-import { tables, target, type Write } from './writes';
+import { target, type Write } from './writes';
 
 interface Props {
   write: Write;
@@ -14,8 +14,8 @@ interface Props {
 
 /** A write in the list, with its buttons. */
 export function Item({ write, onTable, onLook, isOffered }: Props) {
-  const { time, before, rows_changed } = write;
-  const [names, wayBack] = [tables(write), target(write)];
+  const { time, before, rows_changed, user, address, tables: names = [] } = write;
+  const wayBack = target(write);
   return (
     <li>
       <header>
@@ -24,6 +24,7 @@ export function Item({ write, onTable, onLook, isOffered }: Props) {
         </time>
         {rows_changed !== undefined && <b>{plural(rows_changed, 'row')} changed</b>}
         {write.failed && <span class="warning">failed</span>}
+        {(user || address) && <small>{[user && `by ${user}`, address && `from ${address}`].filter(Boolean).join(' ')}</small>}
         {names.map((name) => (
           <button type="button" title={`Only writes to ${name}`} onClick={() => onTable(name)}>
             {name}

@@ -5,7 +5,11 @@ export interface Write {
   index: number;
   time: string;
   kind: 'execute' | 'request' | 'transaction' | 'load' | 'boot' | 'vacuum';
-  /** Unknown for writes before the start of the node. */
+  user?: string;
+  address?: string;
+  /** The tables that it changes, as far as its SQL names them. */
+  tables?: string[];
+  /** It may be unknown for writes before the start of the node. */
   rows_changed?: number;
   failed?: true;
   /** Size of the file that was loaded. */
@@ -23,8 +27,9 @@ export interface Wish {
   table: string;
   from?: string;
   until?: string;
-  /** Only writes that have changed more rows. Those of which the node doesn't know it are found too. */
+  /** Only writes that have changed, or deleted, more rows. Those of which the node doesn't know it are found too. */
   rows: string;
+  counted: 'changed' | 'deleted';
 }
 
 /** What was found so far. */
@@ -49,28 +54,12 @@ const ENOUGH = 50;
 export async function find(wish: Wish, found: Found, signal: AbortSignal, onFound: (found: Found) => void): Promise<void> {
   const query = new URLSearchParams();
   for (const name of ['text', 'table', 'from', 'until'] as const) if (wish[name]) query.set(name, wish[name]);
-  const isWanted = ({ rows_changed = Infinity }: Write) => !wish.rows || rows_changed > Number(wish.rows);
+  if (wish.rows) query.set(wish.counted, wish.rows);
   const enough = found.writes.length + ENOUGH;
   do {
     if (found.next) query.set('next', found.next);
     const answer = await get<Found>(`db/log?${query}`, { signal });
-    found = { ...answer, writes: [...found.writes, ...answer.writes.filter(isWanted)] };
+    found = { ...answer, writes: [...found.writes, ...answer.writes] };
     onFound(found);
   } while (found.next && found.writes.length < enough);
-}
-
-/** The name of a table in SQL, and the words before it in statements that change the table. */
-const NAME = String.raw`("(?:[^"]|"")+"|\x60[^\x60]+\x60|\[[^\]]+\]|[\p{L}\p{N}_$]+)`;
-const VERB = String.raw`\b(?:INTO|DELETE\s+FROM|UPDATE|TABLE)\s+(?:(?:OR\s+\w+|IF\s+(?:NOT\s+)?EXISTS)\s+)?`;
-// UPDATE is also a word in triggers and upserts.
-const TARGETS = new RegExp(String.raw`${VERB}(?!(?:SET|ON|OF|BEGIN)\b)(?:main\.)?${NAME}`, 'giu');
-
-/** Returns the names of the tables that a write changes, as far as its SQL names them. */
-export function tables({ statements = [] }: Write): string[] {
-  const names = statements.flatMap(({ sql }) => [...sql.matchAll(TARGETS)].map(([, name]) => unquote(name!)));
-  return [...new Set(names)];
-}
-
-function unquote(name: string): string {
-  return /^["`[]/.test(name) ? name.slice(1, -1).replaceAll('""', '"') : name;
 }

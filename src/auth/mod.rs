@@ -140,6 +140,14 @@ impl Auth {
         Ok(())
     }
 
+    /// Returns the name of somebody who has passed the check of `permissions`, unless that hasn't needed a password. Then anybody can
+    /// have sent any name.
+    pub fn user<'a>(&self, given: Option<&'a Credentials>, permissions: &[Permission]) -> Option<&'a str> {
+        let users = self.guard.as_ref()?.users.get();
+        let is_checked = !permissions.iter().all(|permission| users.everybody_may(*permission));
+        given.filter(|_| is_checked).map(|given| given.username.as_str())
+    }
+
     /// Returns the credentials of a user, for `-join-as`.
     pub fn credentials(&self, username: &str) -> Result<Credentials, &'static str> {
         let guard = self.guard.as_ref().ok_or("there is no -auth file")?;

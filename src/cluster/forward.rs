@@ -12,6 +12,7 @@
 //! sends keep-alives, and the other node waits as long as they come.
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +77,10 @@ pub struct Patience {
 /// Answers forwarded requests: the API of this node.
 pub type Api = Arc<dyn Fn(Request) -> BoxFuture<'static, Result<Response, NotLeader>> + Send + Sync>;
 
+/// The extension of a forwarded request that says where it has come from.
+#[derive(Clone, Copy)]
+pub struct ClientAddress(pub IpAddr);
+
 /// Nothing was done, because the node at this address leads.
 pub struct NotLeader(pub String);
 
@@ -91,7 +96,8 @@ impl Client {
     ) -> Result<Response, Error> {
         let (head, body) = request.into_parts();
         let path_and_query = head.uri.path_and_query().map_or_else(String::new, ToString::to_string);
-        let forward = Forward { method: head.method.to_string(), path_and_query, headers: pick(&head.headers) };
+        let client = head.extensions.get().map_or_else(String::new, |ClientAddress(address)| address.to_string());
+        let forward = Forward { method: head.method.to_string(), path_and_query, headers: pick(&head.headers), client };
         let request = proto::Request { credentials: None, kind: Some(Kind::Forward(forward)) }.encode_to_vec();
         let mut connection = self.connect(address, limit.connecting, moved).await?;
         connection.begin(request.into()).await?;
@@ -121,7 +127,7 @@ impl Client {
         Ok(response)
     }
 
-    /// Asks the node at `address` to write `execute`, an encoded [`Execute`], if it leads. `credentials` are those of
+    /// Asks the node at `address` to write `execute`, an encoded [`Execute`], if it leads. `credentials` and `client` are those of
     /// the client that sent the writes. The other node has to take the batch within `limit`. Then it may write as long as
     /// it shows that it works. `moved`: see [`Client::connect`].
     ///
@@ -131,11 +137,13 @@ impl Client {
         &self,
         address: &str,
         credentials: Option<Credentials>,
+        client: Option<IpAddr>,
         execute: Bytes,
         limit: Duration,
         moved: impl Future<Output = String>,
     ) -> Result<(), Error> {
-        let request = proto::Request { credentials, kind: Some(Kind::Write(proto::Write {})) }.encode_to_vec();
+        let write = proto::Write { client: client.map_or_else(String::new, |address| address.to_string()) };
+        let request = proto::Request { credentials, kind: Some(Kind::Write(write)) }.encode_to_vec();
         let mut connection = self.connect(address, limit, moved).await.map_err(|error| match error {
             Error::Peer(error) => Error::NotSent(error),
             other => other,
@@ -353,6 +361,9 @@ fn request(forward: Forward, body: Body) -> Option<Request> {
     let mut request =
         hyper::Request::builder().method(forward.method.as_str()).uri(forward.path_and_query).body(body).ok()?;
     *request.headers_mut() = headers(&forward.headers);
+    if let Ok(address) = forward.client.parse() {
+        request.extensions_mut().insert(ClientAddress(address));
+    }
     Some(request)
 }
 

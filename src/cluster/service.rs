@@ -14,6 +14,7 @@ use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
 use super::proto::{self, Description, Done, Failed, NotLeader, Unauthorized};
 use crate::auth::{Auth, Permission};
+use crate::command::Author;
 use crate::metrics::{self, Counter, Metrics};
 use crate::peer::server::{IDLE, Service};
 use crate::peer::weight::structure;
@@ -65,10 +66,12 @@ impl Service for ClusterService {
                     forward::serve(&mut connection, forward, &self.api).await?;
                     continue;
                 }
-                if let Some(Kind::Write(_)) = request.kind {
-                    let is_allowed =
-                        self.auth.check(request.credentials.as_ref(), &[Permission::Execute]).await.is_ok();
-                    forward::serve_write(&mut connection, &self.store, &self.turns, is_allowed).await?;
+                if let Some(Kind::Write(write)) = request.kind {
+                    let (given, needed) = (request.credentials.as_ref(), &[Permission::Execute]);
+                    let is_allowed = self.auth.check(given, needed).await.is_ok();
+                    let store =
+                        self.store.on_behalf_of(Author::new(self.auth.user(given, needed), write.client.parse().ok()));
+                    forward::serve_write(&mut connection, &store, &self.turns, is_allowed).await?;
                     continue;
                 }
                 let answer = connection.while_working(self.answer(request)).await?;

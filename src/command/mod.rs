@@ -9,12 +9,14 @@ mod generated {
     include!(concat!(env!("OUT_DIR"), "/rqlite.command.rs"));
 }
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 pub use generated::{
-    Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
+    Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
     LoadContent, Parameter, Recompute, Settings, Statement, Step, Transaction,
 };
 pub use generated::{Vacuum, VacuumPlace, command::Kind, parameter::Value};
@@ -50,14 +52,40 @@ impl Command {
     }
 }
 
+impl Author {
+    pub fn new(user: Option<&str>, address: Option<IpAddr>) -> Self {
+        let address = match address.map(|address| address.to_canonical()) {
+            Some(IpAddr::V4(address)) => Bytes::copy_from_slice(&address.octets()),
+            Some(IpAddr::V6(address)) => Bytes::copy_from_slice(&address.octets()),
+            None => Bytes::new(),
+        };
+        Self { user: user.unwrap_or_default().into(), address }
+    }
+
+    /// Returns the client's address, if it is known.
+    pub fn ip(&self) -> Option<IpAddr> {
+        let bytes = &self.address[..];
+        <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
+    fn addresses_are_kept_in_their_usual_form() {
+        let kept = |address: &str| Author::new(None, address.parse().ok()).ip().map(|ip| ip.to_string());
+        let found = ["10.0.0.7", "::ffff:10.0.0.7", "2001:db8::1", ""].map(|address| kept(address).unwrap_or_default());
+        assert_eq!(found, ["10.0.0.7", "10.0.0.7", "2001:db8::1", ""]);
+    }
+
+    #[test]
     fn a_choice_is_recognised_without_decoding() {
-        let bytes =
-            |kind| Command { time_ms: 7, seed: vec![1; 16].into(), limits: Some(Limits::default()), kind }.to_bytes();
+        let bytes = |kind| {
+            Command { time_ms: 7, seed: vec![1; 16].into(), limits: Some(Limits::default()), author: None, kind }
+                .to_bytes()
+        };
         assert!(is_choice(&bytes(Some(Kind::Recompute(Recompute::default())))));
         assert!(is_choice(&bytes(Some(Kind::Distrust(Distrust::default())))));
         assert!(!is_choice(&bytes(Some(Kind::Barrier(Barrier {})))));

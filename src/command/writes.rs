@@ -7,10 +7,11 @@ use std::time::Duration;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use super::Parameter;
+use super::{Author, Parameter};
 
 /// Field numbers of command.proto.
 const TIME: u32 = 1;
+const AUTHOR: u32 = 4;
 const EXECUTE: u32 = 10;
 const LOAD_COMMIT: u32 = 15;
 const REQUEST: u32 = 17;
@@ -62,6 +63,12 @@ pub struct Written<'a> {
 pub fn time(command: &[u8]) -> Duration {
     let first = Fields(command).next();
     Duration::from_millis(first.filter(|(field, _)| *field == TIME).map_or(0, |(_, value)| value.number()))
+}
+
+/// Returns the client whose request has become a command, as far as it is known.
+pub fn author(command: &[u8]) -> Author {
+    let found = Fields(command).find(|(field, _)| *field == AUTHOR);
+    found.and_then(|(_, value)| Author::decode(value.bytes()).ok()).unwrap_or_default()
 }
 
 impl<'a> Write<'a> {
@@ -175,8 +182,8 @@ mod tests {
     };
 
     fn command(kind: Kind) -> Vec<u8> {
-        Command { time_ms: 1500, seed: vec![7; 16].into(), limits: Some(Default::default()), kind: Some(kind) }
-            .encode_to_vec()
+        let (limits, author) = (Some(Default::default()), Some(Author::new(Some("ada"), None)));
+        Command { time_ms: 1500, seed: vec![7; 16].into(), limits, author, kind: Some(kind) }.encode_to_vec()
     }
 
     fn execute() -> Execute {
@@ -204,7 +211,7 @@ mod tests {
         #[track_caller]
         fn check(kind: Kind, want: Option<(Origin, usize)>) {
             let command = command(kind);
-            assert_eq!(time(&command), Duration::from_millis(1500));
+            assert_eq!((time(&command), &*author(&command).user), (Duration::from_millis(1500), "ada"));
             assert_eq!(Write::of(&command).map(|write| (write.origin, write.statements().count())), want);
         }
     }

@@ -62,6 +62,8 @@ pub mod seen {
     /// The statement changes more of the schema than ordinary tables, indexes, views and triggers, or changes them in
     /// another way than by CREATE and DROP.
     pub const UNUSUAL_SCHEMA: u32 = 1 << 14;
+    /// The statement itself is a DELETE or a DROP, and not only one of its triggers. It is only for people who look at the log.
+    pub const DELETE: u32 = 1 << 15;
 }
 
 const TEMPORARY: &str = "not authorized: nothing temporary outlasts its request; use an ordinary table";
@@ -275,6 +277,11 @@ impl Authorizer {
             _ if database == Some("temp") => self.refuse(TEMPORARY),
             ffi::SQLITE_INSERT => {
                 self.see(seen::INSERT | seen::WRITE | written(first));
+                true
+            }
+            // SQLite reports a statement before its triggers.
+            ffi::SQLITE_DELETE if self.seen.load(Ordering::Relaxed) & seen::WRITE == 0 => {
+                self.see(seen::DELETE | seen::WRITE | written(first));
                 true
             }
             ffi::SQLITE_UPDATE | ffi::SQLITE_DELETE => {

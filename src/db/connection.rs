@@ -241,6 +241,16 @@ impl Connection {
         [changes - self.total_before.load(Ordering::Relaxed), rowid]
     }
 
+    /// Returns what [`Connection::deleted_since`] needs after a statement in which the authorizer has `seen` this.
+    pub(super) fn begin_deletion(&self, seen: u32) -> Option<i64> {
+        (seen & seen::DELETE != 0).then(|| self.counts()[0])
+    }
+
+    /// Returns how many rows a statement has changed, if it is a DELETE.
+    pub(super) fn deleted_since(&self, deletion: Option<i64>) -> u64 {
+        deletion.map_or(0, |before| (self.counts()[0] - before).max(0) as u64)
+    }
+
     /// Empties the page cache.
     pub(super) fn release_memory(&self) {
         // SAFETY: the connection is open.

@@ -40,6 +40,8 @@ pub struct Executed {
     pub rows_bytes: usize,
     /// What SQL's `total_changes()` and `last_insert_rowid()` return at the end of the request.
     pub counts: [i64; 2],
+    /// The part of `total_changes()` that DELETE statements have caused, also by triggers and foreign keys.
+    pub rows_deleted: u64,
     /// For a loaded text: what `total_changes()` was at each of its first reads.
     pub changes_at_reads: Vec<u64>,
 }
@@ -228,10 +230,12 @@ impl<'a> Run<'a> {
     /// Runs a statement of `text`, and caches it.
     fn statement(&mut self, text: &str, mut cached: Cached) -> Result<StatementResult, Failure> {
         self.writer.join_or_stop_sharing(cached.seen)?;
+        let deletion = self.writer.connection.begin_deletion(cached.seen);
         let result = match self.writer.connection.is_autocommit() {
             true => self.run_by_itself(&mut cached)?,
             false => self.run_within(&mut cached),
         };
+        self.executed.rows_deleted += self.writer.connection.deleted_since(deletion);
         // This includes what the authorizer saw while the statement ran; a VACUUM shows only then.
         let seen = cached.seen | self.writer.connection.authorizer.take_seen();
         let makes_cache_stale = seen & MAKES_CACHE_STALE != 0;

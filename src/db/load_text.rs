@@ -54,8 +54,8 @@ struct Script<'a> {
     /// Whether all statements so far were pragmas, BEGIN or COMMIT.
     is_preamble: bool,
     last: Option<StatementResult>,
-    /// See [`Executed::changes_at_reads`].
-    changes_at_reads: &'a mut Vec<u64>,
+    /// Gets what is counted on the way.
+    executed: &'a mut Executed,
 }
 
 impl Writer {
@@ -74,7 +74,6 @@ impl Writer {
         let held = if limits.statement_bytes == 0 { i64::MAX } else { budget::statement_bytes(limits) };
         let length = LENGTH_MAX.min(held / 2) as usize;
         let mut executed = Executed::default();
-        let changes_at_reads = &mut executed.changes_at_reads;
         let script = Script {
             writer: self,
             steps,
@@ -83,7 +82,7 @@ impl Writer {
             has_begun: false,
             is_preamble: true,
             last: None,
-            changes_at_reads,
+            executed: &mut executed,
         };
         match script.run(text, size) {
             Ok(mut last) => {
@@ -208,6 +207,7 @@ impl Script<'_> {
         }
         self.writer.begin_recording();
         let connection = &self.writer.connection;
+        let deletion = connection.begin_deletion(seen);
         // As in rqlite, each statement makes one step.
         let (stepped, is_too_large) = connection
             .authorizer
@@ -216,10 +216,11 @@ impl Script<'_> {
         let ended = stepped.and_then(|_| statement.reset());
         self.writer.end_recording(if statement.is_explain() { 0 } else { seen }, ended.is_err());
         ended?;
+        self.executed.rows_deleted += self.writer.connection.deleted_since(deletion);
         self.last = Some(self.writer.written(seen, statement.is_explain()));
         let is_read = statement.column_count() > 0 && statement.is_read() && seen & seen::PRAGMA == 0;
-        if is_read && self.changes_at_reads.len() < READS_MAX {
-            self.changes_at_reads.push(self.writer.connection.counts()[0].unsigned_abs());
+        if is_read && self.executed.changes_at_reads.len() < READS_MAX {
+            self.executed.changes_at_reads.push(self.writer.connection.counts()[0].unsigned_abs());
         }
         Ok(())
     }

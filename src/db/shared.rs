@@ -143,7 +143,7 @@ impl Writer {
     /// Called before each statement. A plain write joins the transaction, or begins it; anything else ends it. `seen` is
     /// what the authorizer saw in the statement.
     pub(super) fn join_or_stop_sharing(&mut self, seen: u32) -> Result<(), Failure> {
-        let is_plain_write = seen & seen::WRITE != 0 && seen & !(seen::WRITE | seen::INSERT) == 0;
+        let is_plain_write = seen & seen::WRITE != 0 && seen & !(seen::WRITE | seen::INSERT | seen::DELETE) == 0;
         if self.shared.scope == Scope::Nobody {
             return Ok(());
         }

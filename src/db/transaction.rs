@@ -43,13 +43,15 @@ impl Writer {
                 Err(Failure::Fault(fault)) => return Err(fault),
                 // The transaction came close to its limit on disk space, and must be counted exactly.
                 _ if is_full && count == Count::Loose => None,
-                Ok(None) => Some(Ending::Done(Executed { changed: true, counts, ..Executed::default() })),
+                Ok(Ok(rows_deleted)) => {
+                    Some(Ending::Done(Executed { changed: true, counts, rows_deleted, ..Executed::default() }))
+                }
                 // Another attempt wouldn't need less space.
-                Ok(Some(_)) if is_full => {
+                Ok(Err(_)) if is_full => {
                     let error = Some("database or disk is full".into());
                     Some(Ending::Done(Executed { error, counts, ..Executed::default() }))
                 }
-                Ok(Some(step)) => Some(Ending::Conflict(step)),
+                Ok(Err(step)) => Some(Ending::Conflict(step)),
                 Err(Failure::Result(error)) => {
                     Some(Ending::Done(Executed { error: Some(error), counts, ..Executed::default() }))
                 }
@@ -65,19 +67,19 @@ impl Writer {
         unreachable!("an exact count is never repeated")
     }
 
-    /// Returns the number of the step because of which the transaction wasn't committed, if there is one.
+    /// Returns the same as [`run_again`]. Without an inner error, the transaction is committed.
     fn attempt_transaction(
         &mut self,
         steps: &[Step],
         again: Again,
         precision: Precision,
         limits: &Limits,
-    ) -> Result<Option<usize>, Failure> {
+    ) -> Result<Result<u64, usize>, Failure> {
         self.internal("BEGIN")?;
-        let conflict = run_again(self, steps, again, precision, limits)?;
-        if conflict.is_none() {
+        let ran = run_again(self, steps, again, precision, limits)?;
+        if ran.is_ok() {
             self.commit()?;
         }
-        Ok(conflict)
+        Ok(ran)
     }
 }

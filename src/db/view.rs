@@ -52,7 +52,7 @@ impl View {
     /// Runs `steps` again, within an entry's time and randomness. Returns the number of the first one that returns something else
     /// than before, if there is one.
     pub fn run_again(&mut self, steps: &[Step], limits: &Limits) -> Result<Option<usize>, Fault> {
-        self.charged(|writer| step::run_again(writer, steps, Again::All, Precision::Exact, limits))
+        self.charged(|writer| step::run_again(writer, steps, Again::All, Precision::Exact, limits)).map(Result::err)
     }
 
     /// Describes a statement without running it.

@@ -16,6 +16,7 @@ use super::state::{Api, Open};
 pub use crate::auth::Permission;
 use crate::auth::{Credentials, Denied};
 pub use crate::cluster::body::{Body, Response};
+use crate::command::Author;
 use crate::metrics::{Counter, Metrics};
 use crate::store::Store;
 use crate::world::net::BoxFuture;
@@ -83,7 +84,7 @@ pub struct Call {
     /// Path and query string, as the client sent them.
     pub uri: Uri,
     pub headers: HeaderMap,
-    /// Address of the client. `None`: another node forwarded the request.
+    /// Address of the client. `None`: an older version has forwarded the request.
     pub from: Option<IpAddr>,
     /// The user name and the password that the client has sent.
     pub credentials: Option<Credentials>,
@@ -104,9 +105,21 @@ impl Call {
         Ok(&self.open()?.store)
     }
 
+    /// Returns the store, which names the client in what it writes.
+    pub fn writer(&self) -> Result<Store, Failure> {
+        Ok(self.store()?.on_behalf_of(self.author(self.route.permissions)))
+    }
+
+    /// Describes the client, which has passed the check of `permissions`.
+    pub fn author(&self, permissions: &[Permission]) -> Author {
+        Author::new(self.api.auth.user(self.credentials.as_ref(), permissions), self.from)
+    }
+
     /// Whether the client also has this permission.
     pub async fn may(&self, permission: Permission) -> Result<bool, Failure> {
-        match self.api.auth.check_from(self.from, self.credentials.as_ref(), &[permission]).await {
+        // The node that forwards a request counts wrong passwords itself.
+        let from = self.from.filter(|_| !self.is_forwarded);
+        match self.api.auth.check_from(from, self.credentials.as_ref(), &[permission]).await {
             Ok(()) => Ok(true),
             Err(Denied::Unauthorized) => Ok(false),
             Err(Denied::Busy) => Err(Failure::TooBusy),

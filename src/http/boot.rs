@@ -24,7 +24,7 @@ pub const ROUTE: Route = Route {
 
 pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let permit = call.transfer()?;
-    call.store()?.boot(body.into_data_stream(), call.content_length(), permit).await?;
+    call.writer()?.boot(body.into_data_stream(), call.content_length(), permit).await?;
     call.api.metrics.store.num_boots.increment();
     Ok(response::bare(StatusCode::OK))
 }

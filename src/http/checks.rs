@@ -35,7 +35,7 @@ use super::state::Api;
 use super::{pace, proxy, response, trace};
 use crate::auth::{Credentials, Denied};
 use crate::cluster::body::Request;
-use crate::cluster::forward::{self, NotLeader};
+use crate::cluster::forward::{self, ClientAddress, NotLeader};
 use crate::panics;
 use crate::version::RQLITE_VERSION;
 
@@ -186,7 +186,7 @@ async fn check(
         // Some clients send a whole URL here, and all do with HTTP/2.
         uri: request.uri().path_and_query().map_or_else(Uri::default, |path| Uri::from(path.clone())),
         headers: mem::take(request.headers_mut()),
-        from,
+        from: from.or_else(|| request.extensions().get().map(|ClientAddress(address)| *address)),
         credentials,
         params,
         is_forwarded: sender.is_none(),

@@ -34,7 +34,7 @@ pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     call.store()?.check_foreign_keys(&statements, transaction)?;
     let slow = Slow::new(&call, &statements);
     let request = Execute { statements, transaction };
-    let (executed, index) = call.store()?.execute(request, call.params.db_timeout.positive()).await?;
+    let (executed, index) = call.writer()?.execute(request, call.params.db_timeout.positive()).await?;
     results::executed(&call, executed, index, held, slow).await
 }
 

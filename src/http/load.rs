@@ -30,7 +30,7 @@ pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     }
     let permit = call.transfer()?;
     let encoding = call.params.encoding.clone();
-    let loaded = call.store()?.load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
+    let loaded = call.writer()?.load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
     let executed = loaded.unwrap_or_default();
     call.api.metrics.store.num_loads.increment();
     let mut render = Render::new(call.params.results);

@@ -7,6 +7,7 @@
 //! ```
 
 mod page;
+mod tables;
 mod values;
 
 use std::collections::VecDeque;
@@ -23,7 +24,7 @@ use crate::auto::history::archiver::{Archiver, BEGINNING};
 use crate::auto::history::writes::Past;
 use crate::go::json_writer::Json;
 use crate::store::history::Archived;
-use crate::store::writes::{End, Outcome};
+use crate::store::writes::End;
 use page::{Page, Wish};
 
 /// How long a request looks for writes. What it has found then is the answer, and the next request can go on.
@@ -45,7 +46,7 @@ pub const ROUTE: Route = Route {
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
         summary: "Lists what was written, the newest first",
-        parameters: "from until table text limit next pretty node timeout",
+        parameters: "from until table text changed deleted limit next pretty node timeout",
         body: Content::Nothing,
         answer: Content::Json,
     }),
@@ -58,7 +59,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
     };
     let mut held = call.api.memory.enter();
     call.api.memory.add(&mut held, HELD)?;
-    // They may be gone from the database.
+    // They may be gone from the database. Who has written them is no less private.
     let sees_values = call.may(Permission::History).await?;
     let mut json = Json::new(call.params.results.pretty);
     json.value(&find(&call, wish, sees_values).await?.finish());
@@ -76,8 +77,9 @@ async fn find(call: &Call, wish: Wish, sees_values: bool) -> Result<Page, Failur
             let entries = store.entries_before(page.end).await?;
             let Some(first) = entries.first().map(|entry| entry.index) else { break };
             for entry in entries.iter().rev() {
-                if page.wants(entry) {
-                    page.add(entry, store.outcome(entry.index));
+                let outcome = store.outcome(entry.index);
+                if page.wants(entry, outcome) {
+                    page.add(entry, outcome);
                 }
             }
             page.turn(first, entries.iter().find_map(Archived::time));
@@ -116,20 +118,19 @@ async fn find_in_archive(
         let (mut found, mut bytes, mut is_over, mut time) = (VecDeque::new(), 0, false, None);
         while let Some(entry) = pack.next().await.map_err(|error| unreadable(&error))? {
             time = time.or_else(|| entry.time());
-            if !page.wants(&entry) {
+            if !page.wants(&entry, pack.outcome()) {
                 continue;
             }
             // What isn't shown anyway doesn't stay in memory.
             let command = entry.command.map(|command| Bytes::copy_from_slice(&command[..command.len().min(SHOWN)]));
             bytes += command.as_ref().map_or(0, Bytes::len);
-            found.push_back(Archived { command, ..entry });
+            found.push_back((Archived { command, ..entry }, pack.outcome()));
             while found.len() > page.room() || (bytes > HELD / 4 && found.len() > 1) {
-                let dropped: Option<Archived> = found.pop_front();
-                bytes -= dropped.and_then(|entry| entry.command).map_or(0, |command| command.len());
+                bytes -= found.pop_front().and_then(|(entry, _)| entry.command).map_or(0, |command| command.len());
                 is_over = true;
             }
         }
-        found.iter().rev().for_each(|entry| page.add(entry, Outcome::Unknown));
+        found.iter().rev().for_each(|(entry, outcome)| page.add(entry, *outcome));
         if is_over {
             page.pause();
         }

@@ -65,6 +65,8 @@ pub struct Params {
     pub from: Option<String>,
     pub until: Option<String>,
     pub text: Option<String>,
+    pub changed: Option<String>,
+    pub deleted: Option<String>,
     pub limit: Option<String>,
     pub next: Option<String>,
 
@@ -197,6 +199,8 @@ impl Params {
             from: text("from"),
             until: text("until"),
             text: text("text"),
+            changed: text("changed"),
+            deleted: text("deleted"),
             limit: text("limit"),
             next: text("next"),
             key: text("key"),

@@ -16,7 +16,7 @@ use super::results::SERVED_BY;
 use crate::cluster;
 use crate::cluster::body::Request;
 use crate::cluster::client::Error;
-use crate::cluster::forward::Patience;
+use crate::cluster::forward::{ClientAddress, Patience};
 use crate::metrics::{self, Counter};
 use crate::store::members::Member;
 
@@ -151,6 +151,9 @@ fn request(call: &Call, body: Body) -> Request {
     *request.method_mut() = call.method.clone();
     *request.uri_mut() = call.uri.clone();
     *request.headers_mut() = call.headers.clone();
+    if let Some(address) = call.from {
+        request.extensions_mut().insert(ClientAddress(address));
+    }
     request
 }
 

@@ -48,7 +48,7 @@ pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     }
     call.api.metrics.http.request_stmts_rx.add(statements.len());
     let slow = Slow::new(&call, &statements);
-    match call.store()?.request(query(&call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
+    match call.writer()?.request(query(&call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
         Requested::Reads(reads) => read(&call, reads, held, bytes, slow).await,
         Requested::Logged(executed, index) => results::executed(&call, executed, index, held, slow).await,
     }

@@ -37,7 +37,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
         Ok(step) => step,
         Err(response) => return Ok(response),
     };
-    let (store, permit) = (call.store()?, call.transfer()?);
+    let (store, permit) = (call.writer()?, call.transfer()?);
     let (index, tables, undo) = if step.after.is_none() && step.tables.is_empty() {
         // The numbers are only for information, so nothing may depend on them.
         let difference = store.compare(&step, ()).await?.unwrap_or_default();

@@ -10,6 +10,7 @@ use openraft::EntryPayload;
 use prost::Message;
 
 use super::convert::log_id;
+use super::outcomes::Outcome;
 use super::types::{Entry, LogId, Payload, proto};
 use crate::command::writes;
 
@@ -49,11 +50,17 @@ impl Archived {
         self.command.as_deref().map(writes::time)
     }
 
-    /// Returns what comes before the bytes of the command.
-    pub fn head(&self) -> Vec<u8> {
+    /// Returns what comes before the bytes of the command. `outcome` is what the entry has done.
+    pub fn head(&self, outcome: Outcome) -> Vec<u8> {
         let command_bytes = self.command.as_ref().map(|command| command.len() as u64);
         let id = log_id(self.term, self.index);
-        let head = proto::ArchivedEntry { log_id: Some((&id).into()), command_bytes }.encode_to_vec();
+        let mut head = proto::ArchivedEntry { log_id: Some((&id).into()), command_bytes, ..Default::default() };
+        match outcome {
+            Outcome::Unknown => {}
+            Outcome::Rows { changed, deleted } => (head.rows_changed, head.rows_deleted) = (Some(changed), deleted),
+            Outcome::Failed => head.failed = true,
+        }
+        let head = head.encode_to_vec();
         let mut bytes = (head.len() as u32).to_le_bytes().to_vec();
         bytes.extend(head);
         bytes
@@ -69,6 +76,7 @@ pub struct Decoder {
     command_max: Option<usize>,
     /// Bytes of the last command that are still to be left out.
     surplus: usize,
+    outcome: Outcome,
 }
 
 impl Decoder {
@@ -87,6 +95,11 @@ impl Decoder {
     /// Whether nothing is left over.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.head.is_none() && self.surplus == 0
+    }
+
+    /// Returns what the entry has done that was taken last.
+    pub fn outcome(&self) -> Outcome {
+        self.outcome
     }
 
     /// Returns the next entry, or `None` if it isn't complete yet.
@@ -111,6 +124,11 @@ impl Decoder {
         let (term, index) = (id.term, id.index);
         let command = self.waiting.split_to(length).freeze();
         let command = head.command_bytes.map(|_| command);
+        self.outcome = match head.rows_changed {
+            _ if head.failed => Outcome::Failed,
+            Some(changed) => Outcome::Rows { changed, deleted: head.rows_deleted },
+            None => Outcome::Unknown,
+        };
         self.head = None;
         let here = (whole - length).min(self.waiting.len());
         self.waiting.advance(here);
@@ -130,6 +148,11 @@ mod tests {
         (any::<u64>(), any::<u64>(), command).prop_map(|(term, index, command)| Archived { term, index, command })
     }
 
+    fn outcome(entry: &Archived) -> Outcome {
+        let rows = Outcome::Rows { changed: entry.term as u32 % 3, deleted: entry.term as u32 % 2 };
+        [Outcome::Unknown, Outcome::Failed, rows][entry.index as usize % 3]
+    }
+
     proptest! {
         #[test]
         fn entries_survive(
@@ -137,7 +160,7 @@ mod tests {
             piece in 1..60_usize,
             command_max in prop::option::of(0..40_usize),
         ) {
-            let bytes = |entry: &Archived| [&entry.head()[..], entry.command.as_deref().unwrap_or_default()].concat();
+            let bytes = |entry: &Archived| [&entry.head(outcome(entry))[..], entry.command.as_deref().unwrap_or_default()].concat();
             let bytes = entries.iter().flat_map(bytes).collect::<Vec<_>>();
             let (mut decoder, mut found) = (command_max.map_or_else(Decoder::default, Decoder::cutting), Vec::new());
             if let Some(most) = command_max {
@@ -146,6 +169,7 @@ mod tests {
             for piece in bytes.chunks(piece) {
                 decoder.push(piece);
                 while let Some(entry) = decoder.take().unwrap() {
+                    prop_assert_eq!(decoder.outcome(), outcome(&entry));
                     found.push(entry);
                 }
             }

@@ -5,16 +5,18 @@ use std::collections::VecDeque;
 use super::machine::Response;
 use crate::db::value::StatementResult;
 
-/// Number of entries whose outcome is remembered. Together they take 1 MiB.
+/// Number of entries whose outcome is remembered. Together they take less than 1 MiB.
 const ENTRIES_MAX: usize = 1 << 16;
 
 /// What a write has done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Outcome {
     /// Not known, or the entry was no write.
+    #[default]
     Unknown,
-    /// So many rows were inserted, changed or deleted, also by triggers and foreign keys.
-    Rows(u64),
+    /// Number of rows that were inserted, changed or deleted, also by triggers and foreign keys, and the part of them that DELETE
+    /// statements account for.
+    Rows { changed: u32, deleted: u32 },
     /// A statement has failed, or nothing was done at all.
     Failed,
 }
@@ -59,7 +61,10 @@ impl Outcome {
             Response::Executed(executed) if executed.error.is_some() || executed.results.iter().any(is_error) => {
                 Self::Failed
             }
-            Response::Executed(executed) => Self::Rows(executed.counts[0].max(0) as u64),
+            Response::Executed(executed) => {
+                let count = |rows: u64| u32::try_from(rows).unwrap_or(u32::MAX);
+                Self::Rows { changed: count(executed.counts[0].max(0) as u64), deleted: count(executed.rows_deleted) }
+            }
             Response::Conflict | Response::Refused(_) => Self::Failed,
             Response::Done | Response::Inspected(_) | Response::Vacuumed(_) | Response::PassedOver => Self::Unknown,
         }
@@ -82,7 +87,7 @@ mod tests {
         (5..=last).for_each(|index| outcomes.note(index, &rows(index as i64)));
         let first = last + 1 - ENTRIES_MAX as u64;
         for (index, known) in [(0, false), (first - 1, false), (first, true), (last, true), (last + 1, false)] {
-            let want = if known { Outcome::Rows(index) } else { Outcome::Unknown };
+            let want = if known { Outcome::Rows { changed: index as u32, deleted: 0 } } else { Outcome::Unknown };
             assert_eq!(outcomes.get(index), want, "{index}");
         }
         // A gap means that a snapshot was installed.
@@ -95,7 +100,7 @@ mod tests {
         let failed =
             Executed { results: vec![StatementResult::Error("why".into())], counts: [3, 0], ..Executed::default() };
         assert_eq!(Outcome::of(&Response::Executed(failed)), Outcome::Failed);
-        assert_eq!(Outcome::of(&rows(3)), Outcome::Rows(3));
+        assert_eq!(Outcome::of(&rows(3)), Outcome::Rows { changed: 3, deleted: 0 });
         assert_eq!(Outcome::of(&Response::Done), Outcome::Unknown);
     }
 }

@@ -1,27 +1,63 @@
 //! `.log`: shows what was written last.
 
+use chrono::Local;
 use hyper::StatusCode;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::client::{Request, status_line};
 use super::error::Error;
+use super::names;
+use super::past::Past;
 use super::session::Session;
+use super::sql;
 use crate::escape;
 
 /// Number of writes that are shown.
 const WRITES: usize = 20;
 
-/// Shows the last writes, or the last ones with a text in their SQL. The newest one comes last, right above the prompt.
+/// Options that choose writes. The node has parameters with the same names.
+const OPTIONS: [&str; 5] = ["from", "until", "table", "changed", "deleted"];
+
+/// Shows the last writes, or the last ones that fit options and have a text in their SQL. The newest one comes last, right above the prompt.
 pub async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let text =
-        argument.map_or_else(String::new, |text| format!("&text={}", utf8_percent_encode(text, NON_ALPHANUMERIC)));
+    let wish = parameters(argument.unwrap_or_default())?;
     let responded = |status: StatusCode| Error::Answer(format!("server responded with {}", status_line(status)));
-    let body = session.client.fetch(Request::get(format!("db/log?limit={WRITES}{text}"))).await?.map_err(responded)?;
-    let answer: Value = serde_json::from_slice(&body).map_err(|error| Error::Unexpected(error.to_string()))?;
-    let writes = answer["writes"].as_array().ok_or_else(|| Error::Unexpected("no list of writes".into()))?;
+    let (mut writes, mut next) = (Vec::new(), Some(String::new()));
+    // The node looks only for some seconds at a time.
+    while let Some(from) = next.filter(|_| writes.len() < WRITES) {
+        let request = Request::get(format!("db/log?limit={}{wish}{from}", WRITES - writes.len()));
+        let body = session.client.fetch(request).await?.map_err(responded)?;
+        let answer: Value = serde_json::from_slice(&body).map_err(|error| Error::Unexpected(error.to_string()))?;
+        let found = answer["writes"].as_array().ok_or_else(|| Error::Unexpected("no list of writes".into()))?;
+        writes.extend_from_slice(found);
+        next = answer["next"].as_str().map(|next| format!("&next={}", sql::escape(next)));
+    }
     let shown = writes.iter().rev().map(describe).collect::<String>();
     session.print(if shown.is_empty() { "nothing found\n" } else { &shown })
+}
+
+/// Returns what an argument adds to the query string.
+fn parameters(mut argument: &str) -> Result<String, Error> {
+    let mut parameters = String::new();
+    let option = |argument, name| match names::option(argument, &format!("--{name}")) {
+        (Some(value), rest) => Some((name, value, rest)),
+        (None, _) => None,
+    };
+    while let Some((name, value, rest)) = OPTIONS.into_iter().find_map(|name| option(argument, name)) {
+        let value = match name {
+            "from" | "until" => Past::parse(&value, &Local::now())?.moment,
+            "changed" | "deleted" if value.parse::<u32>().is_err() => {
+                return Err(Error::Usage(format!("--{name} takes a number of rows, not {value}")));
+            }
+            _ => value,
+        };
+        parameters += &format!("&{name}={}", sql::escape(&value));
+        argument = rest.trim_start();
+    }
+    if !argument.is_empty() {
+        parameters += &format!("&text={}", sql::escape(argument));
+    }
+    Ok(parameters)
 }
 
 /// Returns a line about the write, and one for each statement.
@@ -29,6 +65,11 @@ fn describe(write: &Value) -> String {
     let text = |key: &str| write[key].as_str().unwrap_or_default();
     // `.restore --write` takes the number.
     let mut lines = format!("write {}  {}  {}", write["index"], text("time"), text("kind"));
+    for (word, key) in [("by", "user"), ("from", "address")] {
+        if !text(key).is_empty() {
+            lines += &format!(" {word} {}", escape::line(text(key)));
+        }
+    }
     match (&write["rows_changed"], &write["failed"]) {
         (_, Value::Bool(true)) => lines += ", failed",
         (Value::Number(rows), _) => lines += &format!(", rows changed: {rows}"),

@@ -50,6 +50,7 @@ mod shared_answer;
 mod stage;
 mod suspect;
 
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
@@ -62,7 +63,7 @@ use tokio::time::{Instant, timeout_at};
 pub use crate::raft::types::Node;
 pub use error::Error;
 
-use crate::command::{Command, Kind, Limits};
+use crate::command::{Author, Command, Kind, Limits};
 use crate::db::database::Paths;
 use crate::db::lease::Leases;
 use crate::db::readers::{Bounds, Readers};
@@ -136,6 +137,21 @@ impl Obstacle {
 /// The replicated database of this node; see the module documentation. Cloning is cheap.
 #[derive(Clone)]
 pub struct Store {
+    parts: Arc<Parts>,
+    /// The client in whose name this value writes; see [`Store::on_behalf_of`].
+    author: Option<Author>,
+}
+
+impl Deref for Store {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.parts
+    }
+}
+
+/// What all clones of a [`Store`] share.
+pub struct Parts {
     world: World,
     paths: Paths,
     options: Arc<Options>,
@@ -181,6 +197,11 @@ fn note_fatal(fatal: &watch::Sender<Option<String>>, why: String) {
 }
 
 impl Store {
+    /// Returns the same store, but what is written through it names `author` in the log.
+    pub fn on_behalf_of(&self, author: Author) -> Self {
+        Self { parts: self.parts.clone(), author: Some(author) }
+    }
+
     /// Returns the service that answers the Raft requests of other nodes.
     pub fn raft_service(&self) -> RaftService {
         let receiver = Receiver {
@@ -283,7 +304,7 @@ impl Store {
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
         let time_ms = self.world.clock.unix_now().as_millis() as u64;
-        Command { time_ms, seed: seed.to_vec().into(), limits: None, kind: Some(kind) }
+        Command { time_ms, seed: seed.to_vec().into(), limits: None, author: self.author.clone(), kind: Some(kind) }
     }
 
     /// Writes a command to the log, and waits until it is applied here.

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::consistency::Consistency;
 use super::free_space::FreeSpace;
 use super::members::hand_over::votes_alone;
-use super::{Error, Options, Store, draw_id, memory, on_fatal, recovery, suspect};
+use super::{Error, Options, Parts, Store, draw_id, memory, on_fatal, recovery, suspect};
 use crate::db::database::Paths;
 use crate::db::readers::Readers;
 use crate::db::{engine, fingerprint};
@@ -61,7 +61,7 @@ impl Store {
         // A sole voter commits an entry as soon as the entry is in its log. So clients may have seen more than the
         // saved commit index covers, and the whole log must be applied again.
         let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
-        Ok(Self {
+        let parts = Parts {
             world: world.clone(),
             free_space: Arc::new(FreeSpace::new(world, &paths, observed.clone())),
             paths,
@@ -81,7 +81,8 @@ impl Store {
             history: Arc::default(),
             is_retired: Arc::default(),
             fatal,
-        })
+        };
+        Ok(Self { parts: Arc::new(parts), author: None })
     }
 }
 

@@ -10,7 +10,7 @@ use super::query::Level;
 use super::writes::Outcome;
 use super::{Error, Store};
 use crate::command::writes::Write;
-use crate::command::{self, Kind, Limits, Parameter, Statement};
+use crate::command::{self, Author, Kind, Limits, Parameter, Statement};
 use crate::db::SqlError;
 use crate::db::budget::STATEMENT_STEPS;
 use crate::db::execute::Executed;
@@ -99,7 +99,7 @@ impl Store {
             let is_it = |command| seed(command).is_some_and(|seed| mark(seed) == name.mark);
             if let Some(found) = entries.iter().find(|entry| entry.command.as_deref().is_some_and(is_it)) {
                 return Ok(match self.outcome(found.index) {
-                    Outcome::Rows(_) => Fate::Committed,
+                    Outcome::Rows { .. } => Fate::Committed,
                     Outcome::Failed => Fate::Undone,
                     Outcome::Unknown => Fate::Unknown,
                 });
@@ -137,11 +137,13 @@ impl Transaction {
     /// Commits the transaction. Returns the index of its entry; `None` if it has only read.
     ///
     /// Errors: [`Error::Conflict`], and those of [`Store::execute`].
-    pub async fn commit(self: Box<Self>) -> Result<Option<u64>, Failed> {
+    pub async fn commit(self: Box<Self>, author: Author) -> Result<Option<u64>, Failed> {
         match self.session.finish(|| self.store.last_change()).await.map_err(Error::from)? {
             Err(error) => Err(Failed { error: error.into(), open: Some(self) }),
             Ok(None) => Ok(None),
-            Ok(Some(transaction)) => self.store.commit(transaction, self.term).await.map(Some).map_err(Failed::from),
+            Ok(Some(transaction)) => {
+                self.store.on_behalf_of(author).commit(transaction, self.term).await.map(Some).map_err(Failed::from)
+            }
         }
     }
 }

@@ -331,6 +331,7 @@ pub fn from_statements(statements: Vec<Statement>, transaction: bool) -> Command
         time_ms: TIME_MS,
         seed: vec![7; 32].into(),
         limits: Some(Limits::default()),
+        author: None,
         kind: Some(Kind::Execute(Execute { statements: statements.into(), transaction })),
     }
 }

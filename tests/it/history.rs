@@ -148,7 +148,7 @@ fn change_times(directory: &TempDir, change: impl Fn(&mut u64)) {
             change(&mut command.time_ms);
             command.encode_to_vec().into()
         });
-        changed.write_all(&entry.head()).unwrap();
+        changed.write_all(&entry.head(Default::default())).unwrap();
         changed.write_all(&entry.command.unwrap_or_default()).unwrap();
     }
     std::fs::write(newest, changed.finish().unwrap()).unwrap();

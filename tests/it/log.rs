@@ -46,6 +46,10 @@ fn writes_are_listed_with_what_they_did() {
         let index = write.remove("index").unwrap().as_u64().unwrap();
         assert!(index < std::mem::replace(&mut before, index), "the newest comes first");
         assert!(write.remove("time").unwrap().as_str().unwrap().ends_with('Z'));
+        assert_eq!(
+            ["address", "tables"].map(|key| write.remove(key).unwrap()),
+            [json!("127.0.0.1"), json!(["orders"])]
+        );
     }
     let execute = |sql: &str, parameters: Value| match parameters {
         Value::Null => json!([{"sql": sql}]),
@@ -54,7 +58,7 @@ fn writes_are_listed_with_what_they_did() {
     assert_eq!(
         answer["writes"],
         json!([
-            {"kind": "execute", "rows_changed": 1, "statements": execute("DELETE FROM orders WHERE customer = 'Fiona'", Value::Null)},
+            {"kind": "execute", "rows_changed": 1, "rows_deleted": 1, "statements": execute("DELETE FROM orders WHERE customer = 'Fiona'", Value::Null)},
             {"kind": "execute", "failed": true, "statements": execute("INSERT INTO orders VALUES(1, 'twice')", Value::Null)},
             {"kind": "execute", "rows_changed": 1, "statements": execute("INSERT INTO orders(customer) VALUES(:who)", json!({"who": null}))},
             {"kind": "execute", "rows_changed": 2, "statements": execute("INSERT INTO orders(customer) VALUES(?), (?)", json!([7, "Fiona"]))},
@@ -95,12 +99,43 @@ fn writes_are_found_by_text_table_and_time() {
         ("until=", "until must be a time such as"),
         ("limit=0", "limit must be a number from 1 to 1000"),
         ("limit=x", "limit must be a number from 1 to 1000"),
+        ("deleted=-1", "deleted must be a number of rows"),
         ("next=x", "next must be the value that another answer has there"),
         ("next=../5", "next must be the value that another answer has there"),
     ] {
         let answer = get(&node, &format!("/db/log?{query}"));
         assert!(answer.status == 400 && answer.text().starts_with(why), "{query}: {}", answer.text());
     }
+}
+
+#[test]
+fn writes_are_found_by_the_rows_that_they_have_deleted() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), &["-fk"]);
+    node.start();
+    node.execute("CREATE TABLE customers(id INTEGER PRIMARY KEY)");
+    node.execute("CREATE TABLE orders(id INTEGER PRIMARY KEY, customer REFERENCES customers ON DELETE CASCADE)");
+    node.execute("CREATE TABLE drafts(a); CREATE TRIGGER ordered AFTER INSERT ON orders BEGIN DELETE FROM drafts; END");
+    let many = "INSERT INTO orders(customer) VALUES(1), (1), (1), (2), (2)";
+    node.post(
+        "/db/execute",
+        json!(["INSERT INTO customers VALUES(1), (2), (3)", "DELETE FROM customers WHERE id = 3"]).to_string(),
+    );
+    node.execute(many);
+    let cascade = "WITH gone AS (SELECT 1) DELETE FROM customers WHERE id IN gone";
+    node.execute(cascade);
+    let requests =
+        ["BEGIN", "DELETE FROM orders", "COMMIT"].map(|sql| json!({"type": "execute", "stmt": {"sql": sql}}));
+    node.wait_until(|node| {
+        !node.post("/v3/pipeline", json!({"requests": requests}).to_string()).text().contains("error")
+    });
+
+    assert_eq!(texts(&log(&node, "deleted=1")), ["DELETE FROM orders", cascade]);
+    assert_eq!(texts(&log(&node, "deleted=3")), [cascade]);
+    assert_eq!(log(&node, "deleted=3")["writes"][0]["rows_deleted"], 4);
+    assert_eq!(texts(&log(&node, "changed=4")), [many]);
+    shell(&node, ".log --deleted 3 --from 10m --table customers gone", &format!("rows changed: 4\n    {cascade}\n"));
+    shell(&node, ".log --changed 9", "nothing found\n");
 }
 
 /// Asks for one page after the other.
@@ -147,6 +182,9 @@ fn pages_lead_from_the_log_into_the_archive() {
     assert_eq!(texts, want);
     assert!(pages.iter().all(|page| page["writes"].as_array().unwrap().len() <= 7));
 
+    let oldest = pages.iter().flat_map(|page| page["writes"].as_array().unwrap()).next_back().unwrap();
+    assert_eq!((&oldest["rows_changed"], &oldest["address"]), (&json!(1), &json!("127.0.0.1")), "{oldest}");
+
     // Each write names the moment before it, which can be restored.
     let deleted = log(&node, "text=VALUES(7)");
     let moment = deleted["writes"][0]["before"].as_str().unwrap();
@@ -167,7 +205,11 @@ fn pages_lead_from_the_log_into_the_archive() {
 #[test]
 fn the_shell_shows_what_was_written() {
     let (node, _directory) = written();
-    shell(&node, ".log delete", "Z  execute, rows changed: 1\n    DELETE FROM orders WHERE customer = 'Fiona'\n");
+    shell(
+        &node,
+        ".log delete",
+        "Z  execute from 127.0.0.1, rows changed: 1\n    DELETE FROM orders WHERE customer = 'Fiona'\n",
+    );
     shell(&node, ".log customer) VALUES(?)", "    INSERT INTO orders(customer) VALUES(?), (?)  [7,\"Fiona\"]\n");
     shell(&node, ".log nowhere", "nothing found\n");
 }
@@ -213,4 +255,61 @@ fn values_need_a_permission() {
         json!({"sql": "INSERT INTO t VALUES(?, 'secret')", "parameters": [17]})
     );
     assert_eq!(get(&node, "/db/log").status, 401);
+    let author = |user| ["user", "address"].map(|key| listed(user, "")[0][key].clone());
+    assert_eq!(
+        (author("keeper:b"), author("reader:a")),
+        (["keeper", "127.0.0.1"].map(Value::from), Default::default())
+    );
+}
+
+/// Each kind of write, through the leader and through a follower.
+#[test]
+fn each_write_names_its_client() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("users.json");
+    let users = json!([
+        {"username": "ada", "password": "a", "perms": ["all"]},
+        {"username": "*", "perms": ["ready", "status", "join", "query", "history"]},
+    ]);
+    std::fs::write(&file, users.to_string()).unwrap();
+    let cluster = Cluster::form_with(2, &["-auth", file.to_str().unwrap()]);
+    let leader = &cluster.nodes[cluster.leader(0)];
+    let authorization = format!("Basic {}", BASE64_STANDARD.encode("ada:a"));
+    let stream = |sqls: &[&str]| {
+        let requests: Vec<_> = sqls.iter().map(|sql| json!({"type": "execute", "stmt": {"sql": sql}})).collect();
+        json!({"requests": requests}).to_string()
+    };
+    let (create, mut last) = ("CREATE TABLE IF NOT EXISTS t(a)", 0);
+    for node in &cluster.nodes {
+        for (path, body) in [
+            ("/db/execute", json!([create]).to_string()),
+            ("/db/request", json!(["DELETE FROM t"]).to_string()),
+            ("/db/execute?queue&wait", json!([create]).to_string()),
+            ("/v3/pipeline", stream(&["DELETE FROM t"])),
+            ("/v3/pipeline", stream(&["BEGIN", "INSERT INTO t VALUES(1)", "COMMIT"])),
+            ("/db/execute", json!(["VACUUM"]).to_string()),
+        ] {
+            eventually("the cluster takes this write", || {
+                let answer = node.request("POST", path, &[("Authorization", &authorization)], body.clone().into());
+                answer.status() == 200 && !String::from_utf8_lossy(answer.body()).contains("error")
+            });
+            let write = log(leader, "limit=1")["writes"][0].take();
+            assert!(std::mem::replace(&mut last, write["index"].as_u64().unwrap()) < last, "{path}: {write}");
+            assert_eq!((&write["user"], &write["address"]), (&json!("ada"), &json!("127.0.0.1")), "{path}: {write}");
+        }
+    }
+}
+
+#[test]
+fn a_name_without_a_checked_password_is_left_out() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("users.json");
+    let users = json!([{"username": "ada", "password": "a", "perms": ["all"]}, {"username": "*", "perms": ["all"]}]);
+    std::fs::write(&file, users.to_string()).unwrap();
+    let mut node = Node::new(directory.path(), &["-auth", file.to_str().unwrap()]);
+    node.start();
+    let authorization = format!("Basic {}", BASE64_STANDARD.encode("ada:wrong"));
+    node.request("POST", "/db/execute", &[("Authorization", &authorization)], r#"["CREATE TABLE t(a)"]"#.into());
+    let write = log(&node, "")["writes"][0].take();
+    assert_eq!((&write["user"], &write["address"]), (&Value::Null, &json!("127.0.0.1")), "{write}");
 }

@@ -78,7 +78,8 @@ impl Archiver {
             let mut is_complete = false;
             while !is_complete && let Some(entry) = entries.next().await {
                 let entry = entry?;
-                let (head, command) = (entry.head(), entry.command.as_deref().unwrap_or_default());
+                let (head, command) =
+                    (entry.head(self.store.outcome(entry.index)), entry.command.as_deref().unwrap_or_default());
                 for piece in [&head[..]].into_iter().chain(command.chunks(PIECE)) {
                     buffer.extend_from_slice(piece);
                     bytes += piece.len();

@@ -15,7 +15,7 @@ use super::lines::{self, Line, Numbered};
 use crate::auto::fetch::Error;
 use crate::objects::{Bucket, Content, Listed, Place};
 use crate::store::history::{Archived, Decoder};
-use crate::store::writes::PIECE;
+use crate::store::writes::{Outcome, PIECE};
 
 /// Number of packs whose names are remembered, so that not each one needs a new list.
 const PACKS_MAX: usize = 256;
@@ -168,6 +168,11 @@ impl Beginnings {
             self.decoder.push(&mem::take(gunzip.get_mut()));
             self.gunzip = Some(gunzip);
         }
+    }
+
+    /// Returns what the entry has done that was returned last.
+    pub fn outcome(&self) -> Outcome {
+        self.decoder.outcome()
     }
 
     /// Whether the first command was proposed after `time`.

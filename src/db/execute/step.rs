@@ -23,6 +23,8 @@ pub struct Ran {
     pub outcome: Outcome,
     /// About how much memory the rows take.
     pub rows_bytes: usize,
+    /// See [`super::Executed::rows_deleted`].
+    pub rows_deleted: u64,
 }
 
 /// Runs step number `number` of the transaction that is open on `writer`, within an entry's time and randomness.
@@ -44,6 +46,7 @@ pub(in crate::db) fn run(
         Err(Failure::Undo) => unreachable!("the transaction is shared with nobody"),
     };
     let (is_write, code, rows_bytes) = (run.executed.changed, run.code, run.executed.rows_bytes);
+    let rows_deleted = run.executed.rows_deleted;
     let counts = writer.connection.counts();
     // SQLite's own text names the constraint, which a client may depend on. Of other errors only counts that they happened:
     // another version of this program may word them differently.
@@ -52,7 +55,7 @@ pub(in crate::db) fn run(
         _ => None,
     };
     let outcome = Outcome::of(&result, error, counts);
-    Ok(Ran { result, code, is_write, last_insert_rowid: counts[1], outcome, rows_bytes })
+    Ok(Ran { result, code, is_write, last_insert_rowid: counts[1], outcome, rows_bytes, rows_deleted })
 }
 
 /// Which steps run again.
@@ -63,23 +66,25 @@ pub(in crate::db) enum Again {
     Writes,
 }
 
-/// Runs `steps` again, in the transaction that is open on `writer`. Returns the number of the first one that returns something
-/// else than before, if there is one.
+/// Runs `steps` again, in the transaction that is open on `writer`. Returns how many rows they have deleted. The inner error is the
+/// number of the first step that returns something else than before.
 pub(in crate::db) fn run_again(
     writer: &mut Writer,
     steps: &[Step],
     again: Again,
     precision: Precision,
     limits: &Limits,
-) -> Result<Option<usize>, Fault> {
+) -> Result<Result<u64, usize>, Fault> {
+    let mut rows_deleted = 0;
     for (number, step) in steps.iter().enumerate() {
         if again == Again::Writes && step.is_read {
             continue;
         }
         let ran = run(writer, number, &step.sql, &step.parameters, limits)?;
         if writer.connection.is_autocommit() || !ran.outcome.is(&step.outcome, precision) {
-            return Ok(Some(number));
+            return Ok(Err(number));
         }
+        rows_deleted += ran.rows_deleted;
     }
-    Ok(None)
+    Ok(Ok(rows_deleted))
 }

@@ -8,7 +8,7 @@ use super::messages::{
 use super::rows::{self, Wanted};
 use super::state::{Open, State, Stream};
 use crate::auth::Permission;
-use crate::command::{self, Parameter, Statements};
+use crate::command::{self, Author, Parameter, Statements};
 use crate::db::execute::step::Ran;
 use crate::db::read_memory::Held;
 use crate::http::api::Call;
@@ -210,7 +210,7 @@ impl Stream {
             }
             // The client may have lost the permission since its last write.
             State::Open(open) if open.has_written && !may_write(call).await => Err(Error::unauthorized()),
-            State::Open(Open { transaction, has_written, held }) => match transaction.commit().await {
+            State::Open(Open { transaction, has_written, held }) => match transaction.commit(author(call)).await {
                 Ok(_) => {
                     self.state = State::Autocommit { forgives: false };
                     Ok(Rows::default())
@@ -286,6 +286,11 @@ async fn may_write(call: &Call) -> bool {
     call.api.auth.check(call.credentials.as_ref(), &[Permission::Execute]).await.is_ok()
 }
 
+/// Describes a client that [`may_write`].
+fn author(call: &Call) -> Author {
+    call.author(&[Permission::Query, Permission::Execute])
+}
+
 /// Runs a statement outside of a transaction.
 async fn alone(call: &Call, statement: command::Statement, wanted: Wanted, results: &mut Vec<Held>) -> Done<Rows> {
     let is_change = control::counts_rows(&statement.sql);
@@ -297,7 +302,7 @@ async fn alone(call: &Call, statement: command::Statement, wanted: Wanted, resul
         }
         store.check_foreign_keys(&statements, false)?;
     }
-    match store.request(query(call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
+    match store.on_behalf_of(author(call)).request(query(call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
         Requested::Reads(reads) => {
             let grounds = reads.grounds;
             let read = rows::read(reads.reading, wanted, results).await;

@@ -6,11 +6,12 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
+use super::tables;
 use super::values::hidden;
 use crate::auto::history::archiver::BEGINNING;
 use crate::auto::history::writes::SKEW;
 use crate::command::writes::{self, Origin, Write, Written};
-use crate::command::{self, Parameter};
+use crate::command::{self, Author, Parameter};
 use crate::go::time::rfc3339;
 use crate::http::moment;
 use crate::http::params::Params;
@@ -33,6 +34,9 @@ pub struct Wish {
     /// In lower case.
     text: Option<String>,
     table: Option<String>,
+    /// Only writes that have changed, or deleted, more rows than this.
+    changed: Option<u32>,
+    deleted: Option<u32>,
     limit: usize,
     /// The line and the entry before which to go on. The line may be empty.
     next: Option<(String, u64)>,
@@ -42,6 +46,9 @@ impl Wish {
     /// Reads the parameters of a request. `now` is the time since 1970.
     pub fn of(params: &Params, now: Duration) -> Result<Self, String> {
         let time = |name, text: &Option<String>| text.as_ref().map(|text| moment::time(name, text, now)).transpose();
+        let rows = |name, text: &Option<String>| {
+            text.as_ref().map(|text| text.parse().map_err(|_| format!("{name} must be a number of rows"))).transpose()
+        };
         let limit = match params.limit.as_deref().map(str::parse::<usize>) {
             None => WRITES,
             Some(Ok(limit @ 1..=WRITES_MAX)) => limit,
@@ -59,9 +66,24 @@ impl Wish {
             until: time("until", &params.until)?,
             text: params.text.as_deref().map(str::to_lowercase),
             table: params.table.as_deref().map(str::to_lowercase),
+            changed: rows("changed", &params.changed)?,
+            deleted: rows("deleted", &params.deleted)?,
             limit,
             next: next.transpose()?,
         })
+    }
+
+    /// Whether a write has enough rows, or may have.
+    fn has_rows(&self, write: Write<'_>, outcome: Outcome) -> bool {
+        let exceeds = |rows, least: Option<u32>| least.is_none_or(|least| rows > least);
+        let may_delete = |one: Written<'_>| has_word(&one.sql.to_lowercase(), "delete");
+        match outcome {
+            Outcome::Rows { changed, deleted } => exceeds(changed, self.changed) && exceeds(deleted, self.deleted),
+            // The other statements of a request have their effect, although one fails.
+            Outcome::Unknown | Outcome::Failed => {
+                self.deleted.is_none() || !write.is_whole || write.statements().any(may_delete)
+            }
+        }
     }
 
     fn has(&self, sql: &str) -> bool {
@@ -135,7 +157,7 @@ impl Page {
     }
 
     /// Whether the client wants to see this entry, and there is room for it.
-    pub fn wants(&self, entry: &Archived) -> bool {
+    pub fn wants(&self, entry: &Archived, outcome: Outcome) -> bool {
         let Wish { from, until, text, table, .. } = &self.wish;
         let is_possible = self.state == State::Looking && entry.index < self.end;
         let Some(command) = entry.command.as_deref().filter(|_| is_possible) else { return false };
@@ -145,6 +167,7 @@ impl Page {
         match write.origin {
             // These concern all tables.
             Origin::Load(_) | Origin::Boot => true,
+            _ if !self.wish.has_rows(write, outcome) => false,
             _ if text.is_none() && table.is_none() => true,
             _ if self.sees_values => write.statements().any(|one| self.wish.has(&one.sql)),
             // Otherwise somebody could find out values by looking for them.
@@ -156,7 +179,7 @@ impl Page {
     pub fn add(&mut self, entry: &Archived, outcome: Outcome) {
         let Some(command) = entry.command.as_deref().filter(|_| self.state == State::Looking) else { return };
         let Some(write) = Write::of(command) else { return };
-        let (shown, bytes) = self.describe(entry.index, writes::time(command), write, outcome);
+        let (shown, bytes) = self.describe(entry.index, command, write, outcome);
         self.writes.push(shown);
         self.bytes += bytes;
         self.end = entry.index;
@@ -189,7 +212,7 @@ impl Page {
     }
 
     /// Returns a write as clients see it, and about how many bytes that takes.
-    fn describe(&self, index: u64, time: Duration, write: Write<'_>, outcome: Outcome) -> (Value, usize) {
+    fn describe(&self, index: u64, command: &[u8], write: Write<'_>, outcome: Outcome) -> (Value, usize) {
         let kind = match write.origin {
             Origin::Execute => "execute",
             Origin::Request => "request",
@@ -198,10 +221,22 @@ impl Page {
             Origin::Boot => "boot",
             Origin::Vacuum => "vacuum",
         };
-        let mut shown = json!({"index": index, "time": rfc3339(Some(time)), "kind": kind});
+        let mut shown = json!({"index": index, "time": rfc3339(Some(writes::time(command))), "kind": kind});
+        let author = if self.sees_values { writes::author(command) } else { Author::default() };
+        if !author.user.is_empty() {
+            shown["user"] = author.user.as_str().into();
+        }
+        if let Some(address) = author.ip() {
+            shown["address"] = address.to_string().into();
+        }
         match outcome {
             Outcome::Unknown => {}
-            Outcome::Rows(rows) => shown["rows_changed"] = rows.into(),
+            Outcome::Rows { changed, deleted } => {
+                shown["rows_changed"] = changed.into();
+                if deleted > 0 {
+                    shown["rows_deleted"] = deleted.into();
+                }
+            }
             Outcome::Failed => shown["failed"] = true.into(),
         }
         if let Origin::Load(bytes) = write.origin {
@@ -211,13 +246,22 @@ impl Page {
             shown["before"] = format!("{}/{}", self.line, index.saturating_sub(1)).into();
         }
         let mut room = Room { bytes: WRITE_BYTES_MAX, is_exceeded: !write.is_whole };
-        let mut statements = Vec::new();
+        let (mut statements, mut names) = (Vec::new(), Vec::new());
         for written in write.statements() {
             if room.bytes == 0 {
                 room.is_exceeded = true;
                 break;
             }
+            for name in tables::changed(&written.sql[..written.sql.floor_char_boundary(room.bytes)]) {
+                if !names.contains(&name) {
+                    room.take(name.len());
+                    names.push(name);
+                }
+            }
             statements.push(self.statement(&written, &mut room));
+        }
+        if !names.is_empty() {
+            shown["tables"] = names.into();
         }
         if !statements.is_empty() {
             shown["statements"] = statements.into();

@@ -24,7 +24,7 @@ impl Machine {
         command: Command,
         wants_rows: bool,
     ) -> Result<Option<Response>, Fault> {
-        let Command { time_ms, seed, limits, kind } = command;
+        let Command { time_ms, seed, limits, kind, author: _ } = command;
         self.applied.time_ms = time_ms;
         let limits = limits.unwrap_or_default();
         if limits.growth_bytes > 0 {

@@ -26,6 +26,7 @@ pub fn of(seed: u64, index: u64, kind: Kind) -> Command {
         time_ms: 1_750_000_000_000 + index * 137,
         seed: bytes.into(),
         limits: Some(Limits::default()),
+        author: None,
         kind: Some(kind),
     }
 }
