@@ -86,7 +86,7 @@ export function App() {
           location.hash = '#/query';
         }}
       />
-      {title === 'Backup' && <Backup members={members} dropped={dropped} />}
+      {title === 'Backup' && <Backup members={members} dropped={dropped} mayCompare={!!lacks && !lacks['/db/open']} />}
       {title === 'Status' && <Status members={members} />}
     </>
   );

@@ -1,7 +1,9 @@
 import { useEffect, useState } from 'preact/hooks';
+import { get } from './api';
 import type { Member } from './cluster';
 import { bytes } from './format';
 import { Import, isTable } from './import';
+import { wayTo } from './moment';
 import { type Progress, ProgressView, upload } from './upload';
 
 /** Formats of a backup, with the extension of the file. */
@@ -11,13 +13,22 @@ const FORMATS = {
   sql: ['SQL text', 'sql'],
 } as const;
 
-/** Downloads a backup, or takes in a file. `dropped` is the one that was dropped on the page last. */
-export function Backup({ members, dropped }: { members: Member[]; dropped?: File }) {
+interface Props {
+  members: Member[];
+  /** The file that was dropped on the page last. */
+  dropped?: File;
+  /** Whether the user may compare the database with a file. */
+  mayCompare: boolean;
+}
+
+/** Downloads a backup, or takes in a file. */
+export function Backup({ members, dropped, mayCompare }: Props) {
   return (
     <main>
       <h1>Backup and restore</h1>
       <Download />
-      <Restore isAlone={members.length === 1} dropped={dropped} />
+      <Restore isAlone={members.length === 1} dropped={dropped} mayCompare={mayCompare} />
+      {mayCompare && members.some(({ status }) => status?.auto_backups) && <Automatic />}
     </main>
   );
 }
@@ -77,7 +88,32 @@ function isPacked([first, second]: Uint8Array): boolean {
   return [0x1f8b, 0x425a, 0xfd37, 0x28b5, 0x504b].includes((first! << 8) | second!);
 }
 
-function Restore({ isAlone, dropped }: { isAlone: boolean; dropped?: File }) {
+/** Goes to the comparison with what `/db/open` has opened. */
+function compare({ at }: { at: string }): void {
+  location.hash = wayTo({ at });
+}
+
+function Automatic() {
+  const [progress, setProgress] = useState<Progress>();
+  const open = () => {
+    setProgress({ sent: 1 });
+    get<{ at: string }>('db/open?backup=latest', { method: 'POST' }).then(compare, ({ message }: Error) => setProgress({ error: message }));
+  };
+  return (
+    <section>
+      <h2>The newest automatic backup</h2>
+      <p>See how it differs from the database, and take back some tables or all of them. Nothing changes before you confirm it.</p>
+      <p>
+        <button type="button" disabled={!!progress && 'sent' in progress} onClick={open}>
+          Compare with the backup …
+        </button>
+      </p>
+      <ProgressView progress={progress} />
+    </section>
+  );
+}
+
+function Restore({ isAlone, dropped, mayCompare }: Omit<Props, 'members'> & { isAlone: boolean }) {
   const [file, setFile] = useState<File>();
   const [hasTable, setTable] = useState(false);
   const [progress, setProgress] = useState<Progress>();
@@ -105,6 +141,12 @@ function Restore({ isAlone, dropped }: { isAlone: boolean; dropped?: File }) {
     setProgress({ sent: 0 });
     setProgress(await upload(path, type, file, (sent) => setProgress({ sent })));
   };
+  const open = async (file: File) => {
+    setProgress({ sent: 0 });
+    const opened = await upload('../db/open', 'application/octet-stream', file, (sent) => setProgress({ sent }));
+    if ('done' in opened) compare(JSON.parse(opened.answer));
+    else setProgress(opened);
+  };
   return (
     <section>
       <h2>Restore or import</h2>
@@ -124,9 +166,14 @@ function Restore({ isAlone, dropped }: { isAlone: boolean; dropped?: File }) {
         <Import key={`${file.name} ${file.lastModified}`} file={file} />
       ) : (
         <>
-          <p>
+          <p class="bar">
+            {mayCompare && (
+              <button type="button" class="main" disabled={!file || isRunning} onClick={() => open(file!)}>
+                Compare, then restore …
+              </button>
+            )}
             <button type="button" class="danger" disabled={!file || isRunning} onClick={() => restore(file!)}>
-              Restore
+              {mayCompare ? 'Restore at once' : 'Restore'}
             </button>
           </p>
           <ProgressView progress={progress} />

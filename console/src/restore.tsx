@@ -27,7 +27,8 @@ interface Sample {
 
 /** What a restore would change. */
 interface Comparison {
-  time: string;
+  /** A file has none. */
+  time: string | null;
   seconds: number;
   schema: { type: string; name: string; change: Change }[];
   tables: (Counts & { columns: string[]; samples: Sample[] })[];
@@ -211,8 +212,8 @@ function Choice({ target, comparison, onRestore }: ChoiceProps) {
       {word && isChosen && (
         <p class="warning">
           <label>
-            {isWhole ? 'The whole database' : 'What you have chosen'} will be as it was at {local(time)}. What others have written there
-            since is lost. Type <b>{word}</b> to confirm this:{' '}
+            {isWhole ? 'The whole database' : 'What you have chosen'} will be as it {time ? `was at ${local(time)}` : 'is in the file'}. What
+            others have written there since is lost. Type <b>{word}</b> to confirm this:{' '}
             <input required autocapitalize="off" value={typed} onInput={(event) => setTyped(event.currentTarget.value)} />
           </label>
         </p>

@@ -1,5 +1,5 @@
 /** How far a file is on its way. `sent` goes from 0 to 1. */
-export type Progress = { sent: number } | { done: string } | { error: string };
+export type Progress = { sent: number } | { done: string; answer: string } | { error: string };
 
 export function ProgressView({ progress }: { progress?: Progress }) {
   const isRunning = !!progress && 'sent' in progress;
@@ -13,7 +13,7 @@ export function ProgressView({ progress }: { progress?: Progress }) {
   );
 }
 
-/** Sends a file. `fetch` can't tell how much of it is sent. */
+/** Sends a file. `fetch` can't tell how much of it is sent. `answer` is what the node has said to it. */
 export function upload(path: string, type: string, file: Blob, onSent: (part: number) => void): Promise<Progress> {
   return new Promise((resolve) => {
     const request = new XMLHttpRequest();
@@ -25,7 +25,7 @@ export function upload(path: string, type: string, file: Blob, onSent: (part: nu
     request.onload = () => {
       const { status, responseText } = request;
       const error = status === 200 ? failure(responseText) : responseText.trim() || `The node answered ${status}.`;
-      resolve(error ? { error } : { done: 'Done. The cluster has the data of this file.' });
+      resolve(error ? { error } : { done: 'Done. The cluster has the data of this file.', answer: responseText });
     };
     request.send(file);
   });

@@ -149,8 +149,11 @@ await step('deleted orders are back within two minutes, and nothing that others 
   await page.getByRole('button', { name: 'DELETE' }).click();
   const mistake = page.getByRole('listitem').filter({ hasText: 'DELETE FROM orders' });
   await mistake.getByText(`${before[1]} rows changed`).waitFor();
+  await mistake.getByText('from 127.0.0.1').waitFor();
+  await picture('writes');
   await mistake.getByRole('link', { name: 'Take it back' }).click();
   await page.getByText(`${before[1]} rows will come back.`).waitFor();
+  await picture('comparison');
   await page.getByRole('button', { name: 'Take it back' }).click();
   await page.getByText(`${before[1]} rows came back.`).waitFor();
   assert.ok(Date.now() - began < 120_000, 'it took too long');
@@ -190,6 +193,12 @@ await step('the database can be looked at as it was, and a table restored', asyn
   assert.equal(await page.getByText('the past').count(), 0);
 });
 
+await step('the database is compared with its automatic backup', async () => {
+  await open('Backup');
+  await page.getByRole('button', { name: 'Compare with the backup' }).click();
+  await page.getByRole('checkbox', { name: 'The whole database' }).waitFor();
+});
+
 await step('a killed leader is replaced', async () => {
   await open('Cluster');
   // The charts have a value for every ten seconds.
@@ -216,7 +225,17 @@ await step('a backup can be restored', async () => {
 
   await page.locator('input[type=file]').setInputFiles({ name: 'shop.sqlite', mimeType: '', buffer: backup });
   await picture('backup');
-  await page.getByRole('button', { name: 'Restore' }).click();
+  await page.getByRole('button', { name: 'Compare, then restore' }).click();
+  await page.getByText(`${count.toLocaleString('en')} rows will come back.`).waitFor();
+  await page.getByRole('checkbox', { name: 'orders' }).check();
+  await page.getByRole('textbox', { name: 'Type orders to confirm' }).fill('orders');
+  await page.getByRole('button', { name: 'Take it back' }).click();
+  await page.getByText(`${count.toLocaleString('en')} rows came back.`).waitFor();
+
+  await execute(follower.url, 'DELETE FROM orders');
+  await open('Backup');
+  await page.locator('input[type=file]').setInputFiles({ name: 'shop.sqlite', mimeType: '', buffer: backup });
+  await page.getByRole('button', { name: 'Restore at once' }).click();
   await page.getByText('Done. The cluster has the data of this file.').waitFor();
   await open('Query');
   await run('SELECT count(*) FROM orders');

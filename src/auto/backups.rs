@@ -164,7 +164,7 @@ impl Backups {
         let bucket = self.bucket()?;
         let size = bucket.look(name).await?.and_then(|found| identity::seal(&found.labels)).map_or(0, |seal| seal.size);
         let Some(path) = self.store.room_for(size) else {
-            return fetch::fetch(&self.world, &*bucket, name, None, &mut 0).await;
+            return fetch::fetch(&self.world, &*bucket, name, None, &mut 0).await.map(drop);
         };
         let file = TemporaryFile::new(self.world.disk.clone(), path);
         fetch::fetch(&self.world, &*bucket, name, Some(file.path()), &mut 0).await?;

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::identity;
 use crate::db::backup::BackupDigest;
 use crate::objects::encrypted::{NO_KEY, is_encrypted};
-use crate::objects::{self, Bucket};
+use crate::objects::{self, Bucket, Labels};
 use crate::world::disk::FREE_MIN;
 use crate::world::{Disk, File, Lane, Open, World};
 
@@ -47,14 +47,14 @@ impl From<objects::Error> for Error {
 }
 
 /// Downloads the object `name` and writes it, unpacked, to `target`. Without a target its content is only checked. Adds
-/// the number of bytes that came from the store to `received`.
+/// the number of bytes that came from the store to `received`. Returns the labels of what was read.
 pub async fn fetch(
     world: &World,
     bucket: &dyn Bucket,
     name: &str,
     target: Option<&Path>,
     received: &mut u64,
-) -> Result<(), Error> {
+) -> Result<Labels, Error> {
     let (found, mut content) = bucket.read(name).await?;
     let seal = identity::seal(&found.labels);
     let most = seal.as_ref().map_or(u64::MAX, |seal| seal.size);
@@ -84,7 +84,7 @@ pub async fn fetch(
             "{name} is damaged: unpacked, it has {} bytes and SHA-256 {}, but should have {} bytes and {}",
             unpacked.size, unpacked.sha256, wanted.size, wanted.sha256
         ))),
-        _ => Ok(()),
+        _ => Ok(found.labels),
     }
 }
 

@@ -12,6 +12,7 @@
 
 pub mod backups;
 pub mod config;
+pub mod download;
 pub mod fetch;
 pub mod history;
 pub mod identity;

@@ -1,4 +1,5 @@
-//! Reads of the past: restores moments from the history to copies beside the database, and keeps these for a while.
+//! Reads of the past: restores moments from the history to copies beside the database, and keeps these for a while. Files
+//! that somebody has opened are kept in the same way.
 //!
 //! ```text
 //! get ─► known? ─┬─ yes ► wait until it is restored ─────────────► PastDatabase ─► 10 minutes without a read ─► removed
@@ -92,6 +93,24 @@ impl Moments {
         }
     }
 
+    /// Keeps the copy of a file like that of a moment.
+    pub fn hold(self: &Arc<Self>, store: &Store, copy: PastDatabase) -> Result<(), Error> {
+        let moment = Moment::Entry { line: copy.moment.line.clone(), index: copy.moment.index };
+        let state = add(&mut self.known(), &moment, State::Done(Ok(Arc::new(copy))))?;
+        spawn(self.clone().keep(store.clone(), moment, state));
+        Ok(())
+    }
+
+    /// Returns the copy of a file.
+    pub fn held(&self, moment: &Moment) -> Result<Arc<PastDatabase>, Error> {
+        match used(&mut self.known(), moment).map(|state| state.borrow().clone()) {
+            Some(State::Done(copy)) => copy,
+            _ => Err(Error::Unknown(
+                "this file isn't open any more: nobody has used it for ten minutes, its space was needed, or another node leads".into(),
+            )),
+        }
+    }
+
     fn known(&self) -> MutexGuard<'_, Vec<Known>> {
         self.known.lock().expect("the lock isn't poisoned")
     }
@@ -101,25 +120,19 @@ impl Moments {
         let mut known = self.known();
         // After a failure, the next request tries again.
         known.retain(|one| !matches!(&*one.state.borrow(), State::Done(Err(_))));
-        if let Some(found) = known.iter_mut().find(|one| one.moment == moment) {
-            found.used = Instant::now();
-            return Ok(found.state.clone());
+        if let Some(state) = used(&mut known, &moment) {
+            return Ok(state);
         }
-        if known.len() >= COPIES_MAX {
-            let is_done = |one: &&Known| matches!(&*one.state.borrow(), State::Done(_));
-            let oldest = known.iter().filter(is_done).map(|one| one.used).min().ok_or(Error::Busy)?;
-            known.retain(|one| one.used != oldest);
-        }
-        let (sender, state) = watch::channel(State::Preparing("it begins".into()));
-        known.push(Known { moment: moment.clone(), used: Instant::now(), state: state.clone() });
+        let sender = add(&mut known, &moment, State::Preparing("it begins".into()))?;
+        let state = sender.subscribe();
         let source =
             Source { world: archiver.world.clone(), store: archiver.store.clone(), place: archiver.place.clone() };
-        spawn(self.clone().keep(source, moment, sender));
+        spawn(self.clone().make(source, moment, sender));
         Ok(state)
     }
 
-    /// Makes a copy, and removes it when nobody wants it any more.
-    async fn keep(self: Arc<Self>, source: Source, moment: Moment, state: watch::Sender<State>) {
+    /// Makes a copy, and keeps it.
+    async fn make(self: Arc<Self>, source: Source, moment: Moment, state: watch::Sender<State>) {
         let copy = {
             let _turn = self.turn.lock().await;
             source.copy(&moment, &state).await
@@ -129,9 +142,13 @@ impl Moments {
         }
         let has_failed = copy.is_err();
         state.send_replace(State::Done(copy.map(Arc::new)));
-        if has_failed {
-            return;
+        if !has_failed {
+            self.keep(source.store, moment, state).await;
         }
+    }
+
+    /// Removes a copy when nobody wants it any more.
+    async fn keep(self: Arc<Self>, store: Store, moment: Moment, state: watch::Sender<State>) {
         loop {
             tokio::select! {
                 biased;
@@ -139,10 +156,29 @@ impl Moments {
                 () = state.closed() => return,
                 () = sleep(LOOK) => {}
             }
-            let is_short = source.store.is_short_of_space();
+            let is_short = store.is_short_of_space();
             self.known().retain(|one| one.moment != moment || (one.used.elapsed() < IDLE && !is_short));
         }
     }
+}
+
+/// Returns the state of the copy for `moment`, if there is one, and notes that it was asked for.
+fn used(known: &mut [Known], moment: &Moment) -> Option<watch::Receiver<State>> {
+    let found = known.iter_mut().find(|one| one.moment == *moment)?;
+    found.used = Instant::now();
+    Some(found.state.clone())
+}
+
+/// Adds a copy. If there are too many, it takes the place of the one that wasn't used for longest.
+fn add(known: &mut Vec<Known>, moment: &Moment, state: State) -> Result<watch::Sender<State>, Error> {
+    if known.len() >= COPIES_MAX {
+        let done = known.iter().enumerate().filter(|(_, one)| matches!(&*one.state.borrow(), State::Done(_)));
+        let (oldest, _) = done.min_by_key(|(_, one)| one.used).ok_or(Error::Busy)?;
+        known.remove(oldest);
+    }
+    let (sender, state) = watch::channel(state);
+    known.push(Known { moment: moment.clone(), used: Instant::now(), state });
+    Ok(sender)
 }
 
 /// Where copies come from.
@@ -164,7 +200,7 @@ impl Source {
         let (Moment::Entry { line, .. } | Moment::Time { line: Some(line), .. }) = moment else {
             unreachable!("the line of a moment was found")
         };
-        self.store.open_copy(directory, &path, past::Moment { line, index, time }).map_err(failed)
+        self.store.open_copy(directory, &path, past::Moment { line, index, time: Some(time) }).map_err(failed)
     }
 
     /// Returns a moment of this cluster's own history that means the same state. Others may have theirs in the same place.

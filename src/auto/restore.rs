@@ -164,7 +164,9 @@ impl Restore {
             None => self.source(&*bucket).await?,
         };
         let moment = match source {
-            Source::Backup(name) => return fetch::fetch(world, &*bucket, &name, Some(file.path()), received).await,
+            Source::Backup(name) => {
+                return fetch::fetch(world, &*bucket, &name, Some(file.path()), received).await.map(drop);
+            }
             Source::Moment(moment) => moment,
         };
         let directory = TemporaryDirectory::new(world.disk.clone(), self.store.temporary("restore"));

@@ -114,8 +114,8 @@ fn describe(before: &Arc<PastDatabase>, difference: &Difference, took: Duration)
     let moment = &before.moment;
     let schema = difference.schema.iter();
     json!({
-        "at": format!("{}/{}", moment.line, moment.index),
-        "time": rfc3339(Some(moment.time)),
+        "at": moment.name(),
+        "time": moment.time.map(|time| rfc3339(Some(time))),
         // A restore compares again, which takes most of its time.
         "seconds": took.as_secs_f64().ceil() as u64,
         "schema": schema.map(|(change, kind, name)| json!({"type": kind, "name": name, "change": word(*change)})).collect::<Vec<_>>(),

@@ -41,6 +41,7 @@ mod load;
 mod log;
 mod metrics;
 mod nodes;
+mod open;
 mod openapi;
 mod past;
 pub mod pprof;
@@ -86,6 +87,7 @@ pub const ROUTES: &[&Route] = &[
     &hrana::CURSOR,
     &sql::ROUTE,
     &log::ROUTE,
+    &open::ROUTE,
     &compare::ROUTE,
     &restore::ROUTE,
     &backup::ROUTE,

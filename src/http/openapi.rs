@@ -11,7 +11,8 @@ const DURATION: &str = "A duration such as 300ms or 1m2.5s. ";
 /// Name, type and meaning of each parameter. A flag is on if it is there.
 const PARAMETERS: &[(&str, &str, &str)] = &[
     ("associative", "flag", "Rows are objects, not arrays"),
-    ("at", "text", "The database as it was at this time, or after an entry of the log"),
+    ("at", "text", "The database as it was at this time, after an entry of the log, or in a file that /db/open names"),
+    ("backup", "text", "The name of an automatic backup, or latest. Without it, the body is the file"),
     ("blob_array", "flag", "BLOBs are arrays of numbers, not base64"),
     ("changed", "text", "Only writes that have changed more rows than this"),
     ("compress", "flag", "The backup is compressed by gzip"),

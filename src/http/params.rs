@@ -61,6 +61,8 @@ pub struct Params {
     pub at: Option<String>,
     /// `/db/compare` and `/db/restore`: the index of the write to take back.
     pub write: Option<String>,
+    /// `/db/open`: the name of an automatic backup.
+    pub backup: Option<String>,
     /// `/db/log`: which writes the client wants to see, and where another answer goes on.
     pub from: Option<String>,
     pub until: Option<String>,
@@ -196,6 +198,7 @@ impl Params {
             encoding: text("encoding"),
             at: text("at"),
             write: text("write"),
+            backup: text("backup"),
             from: text("from"),
             until: text("until"),
             text: text("text"),

@@ -11,7 +11,7 @@ use super::receive::Received;
 use super::{proxy, query, readyz, receive, response, results};
 use crate::auto::history::restore::Moment;
 use crate::auto::moments::Error;
-use crate::store::past::PastDatabase;
+use crate::store::past::{FILE, PastDatabase};
 
 /// After how many seconds clients may ask again.
 const AGAIN: u32 = 5;
@@ -36,8 +36,8 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
         true => query::of_url(&call),
         false => receive::text_or_json(&call, body).await?,
     };
-    // Some nodes don't know where the history is, such as those without a vote.
-    if !knows_history(&call)
+    // Some nodes don't know where the history is, such as those without a vote. Only the leader has files open.
+    if (!knows_history(&call) || is_file(&moment))
         && let Some(response) = forward(&call, bytes).await?
     {
         return Ok(response);
@@ -51,7 +51,11 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     }
 }
 
-fn knows_history(call: &Call) -> bool {
+fn is_file(moment: &Moment) -> bool {
+    matches!(moment, Moment::Entry { line, .. } if line == FILE)
+}
+
+pub fn knows_history(call: &Call) -> bool {
     call.api.backups().is_some_and(|backups| backups.history().is_some())
 }
 
@@ -76,19 +80,27 @@ pub fn moment(call: &Call, at: &str) -> Result<Moment, String> {
 
 /// Returns the database as it was at `moment`, or the answer if there is no copy, or none yet.
 pub async fn copy(call: &Call, moment: Moment) -> Result<Result<Arc<PastDatabase>, Response>, Failure> {
-    let refused = |why: &str| Ok(Err(response::plain(StatusCode::BAD_REQUEST, why)));
-    let backups = call.api.backups();
-    let Some(archiver) = backups.as_ref().and_then(|backups| backups.history()) else {
-        return refused("this cluster has no history; see `history` in the file of -auto-backup");
+    let (backups, moments) = (call.api.backups(), &call.api.moments);
+    let copy = match backups.as_ref().and_then(|backups| backups.history()) {
+        _ if is_file(&moment) => moments.held(&moment),
+        None => Err(Error::Unknown("this cluster has no history; see `history` in the file of -auto-backup".into())),
+        Some(archiver) => match reach(call, &moment).await? {
+            Ok(()) => moments.get(archiver, moment, call.params.timeout.to_std()).await,
+            Err(why) => return Ok(Err(later(&why))),
+        },
     };
-    if let Err(why) = reach(call, &moment).await? {
-        return Ok(Err(later(&why)));
-    }
-    match call.api.moments.get(archiver, moment, call.params.timeout.to_std()).await {
+    match copy {
         Ok(copy) => Ok(Ok(copy)),
-        Err(Error::Unknown(why)) => refused(&why),
-        Err(error @ (Error::Preparing(_) | Error::Busy)) => Ok(Err(later(&error.to_string()))),
-        Err(error @ Error::Failed(_)) => Err(Failure::Internal(error.to_string())),
+        Err(error) => missing(error).map(Err),
+    }
+}
+
+/// Answers that there is no copy.
+pub fn missing(error: Error) -> Result<Response, Failure> {
+    match error {
+        Error::Unknown(why) => Ok(response::plain(StatusCode::BAD_REQUEST, &why)),
+        Error::Preparing(_) | Error::Busy => Ok(later(&error.to_string())),
+        Error::Failed(_) => Err(Failure::Internal(error.to_string())),
     }
 }
 

@@ -1,11 +1,13 @@
 //! POST /db/restore: takes the database, some tables or one write back, as one write that can itself be taken back.
 
 use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::compare::{answer, counts, refused, wanted};
 use super::past;
+use crate::auto::history::archiver::BEGINNING;
 
 /// Statements with more bytes than this aren't one request, but are loaded as a text.
 const ENTRY_BYTES: usize = 4 << 20;
@@ -38,6 +40,17 @@ async fn handle(call: Call) -> Result<Response, Failure> {
         Err(response) => return Ok(response),
     };
     let (store, permit) = (call.writer()?, call.transfer()?);
+    // Without a history, only a copy can take the restore back.
+    let line = store.applied_end().line;
+    let has_history = past::knows_history(&call) && !line.is_empty() && line != BEGINNING;
+    let mut way_back = None;
+    if !has_history {
+        let present = store.open_present().await?;
+        way_back = Some(format!("/db/restore?at={}{}", present.moment.name(), parameters(&step.tables)));
+        if let Err(error) = call.api.moments.hold(&store, present) {
+            return past::missing(error);
+        }
+    }
     let (index, tables, undo) = if step.after.is_none() && step.tables.is_empty() {
         // The numbers are only for information, so nothing may depend on them.
         let difference = store.compare(&step, ()).await?.unwrap_or_default();
@@ -55,8 +68,13 @@ async fn handle(call: Call) -> Result<Response, Failure> {
     };
     let tables: Vec<Value> = tables.iter().map(|(name, counted)| counts(name, counted)).collect();
     let shown = match index {
-        Some(index) => json!({"index": index, "tables": tables, "undo": undo}),
+        Some(index) => json!({"index": index, "tables": tables, "undo": way_back.unwrap_or(undo)}),
         None => json!({"tables": tables}),
     };
     Ok(answer(&call, &shown))
+}
+
+/// Names tables in a query string.
+fn parameters(tables: &[String]) -> String {
+    tables.iter().map(|table| format!("&table={}", utf8_percent_encode(table, NON_ALPHANUMERIC))).collect()
 }

@@ -58,7 +58,7 @@ pub const COMMANDS: &[Command] = &[
     command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", settings::blob_array),
     command!(".boot", "FILE", "Boot the node using a SQLite file read from FILE", async restore::boot),
     command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", settings::changes),
-    command!(".compare", "[TABLE,...|--write INDEX]", "Show what .restore would take back from the moment of .at, or from one write", async compare::compare),
+    command!(".compare", "[TABLE,...|--write INDEX]", "Show what .restore would take back from the moment of .at, one write, --file FILE or --backup latest", async compare::compare),
     command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", settings::consistency),
     command!(".dump", "[FILE [TABLE,TABLE...]]", "Dump the database in SQL text to FILE, optionally limited to TABLEs", async backup::dump),
     command!(".exit", "", "Exit this program", exit),

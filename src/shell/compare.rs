@@ -1,15 +1,19 @@
 //! `.compare`, and `.restore` without a file: shows how the database differs from an earlier one, and takes data back from there.
 
+use std::path::Path;
+
 use chrono::Local;
 use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
+use url::form_urlencoded;
 
-use super::client::{Request, ResponseTimeout, accepted};
+use super::client::{Answer, Request, ResponseTimeout, accepted};
 use super::editor::confirm_by_word;
 use super::error::Error;
 use super::names;
 use super::past::{self, Past};
+use super::restore::Source;
 use super::session::Session;
 use super::sql::escape;
 use crate::escape;
@@ -71,6 +75,13 @@ struct Restored {
     tables: Vec<Table>,
 }
 
+#[derive(Deserialize)]
+struct Opened {
+    at: String,
+    /// Describes an automatic backup.
+    backup: Option<String>,
+}
+
 /// What to compare with, or to take back.
 struct Wanted {
     /// For the query string.
@@ -80,8 +91,9 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Parses `--write INDEX`, or the names of tables. They may follow `--at MOMENT`, or are about the moment of `.at`.
-    fn parse(session: &Session, argument: Option<&str>) -> Result<Wanted, Error> {
+    /// Parses `--write INDEX`, or the names of tables. They may follow `--at MOMENT`, `--file FILE` or `--backup NAME`, or are about the
+    /// moment of `.at`. The node opens a file or a backup now.
+    async fn of(session: &mut Session, argument: Option<&str>) -> Result<Wanted, Error> {
         let (write, argument) = names::option(argument.unwrap_or_default(), "--write");
         if let Some(write) = write {
             return Ok(Wanted {
@@ -89,10 +101,19 @@ impl Wanted {
                 description: format!("write {write}"),
             });
         }
-        let (moment, tables) = names::option(argument, "--at");
-        let past = match moment {
-            Some(moment) => Some(Past::parse(&moment, &Local::now())?),
-            None => session.settings.past.clone(),
+        let (past, tables) = match ["--at", "--file", "--backup"].map(|name| names::option(argument, name)) {
+            [(Some(moment), tables), ..] => (Some(Past::parse(&moment, &Local::now())?), tables),
+            [_, (Some(file), tables), _] => {
+                let source = Source::open(Path::new(&file)).await?;
+                let answer = source.send(session, "db/open", Some("application/octet-stream")).await?;
+                (Some(opened(answer, file).await?), tables)
+            }
+            [.., (Some(backup), tables)] => {
+                let request = Request::post(format!("db/open?backup={}", escape(&backup)));
+                let answer = session.client.send(Request { patience: ResponseTimeout::Unlimited, ..request }).await?;
+                (Some(opened(answer, backup).await?), tables)
+            }
+            _ => (session.settings.past.clone(), argument),
         };
         let missing = || Error::Usage("choose a moment first, as in .at 14:02, or a write, as in --write 57".into());
         let past = past.ok_or_else(missing)?;
@@ -103,15 +124,24 @@ impl Wanted {
     }
 }
 
+/// Returns the moment that stands for the file or the backup `name`.
+async fn opened(answer: Answer, name: String) -> Result<Past, Error> {
+    if answer.status == StatusCode::NOT_FOUND {
+        return Err(Error::Usage("this node is too old to compare with a file".into()));
+    }
+    let Opened { at, backup } = parse(&accepted(answer).await?.collect().await?)?;
+    Ok(Past { moment: at, label: escape::line(&backup.unwrap_or(name)).into_owned() })
+}
+
 pub async fn compare(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let wanted = Wanted::parse(session, argument)?;
+    let wanted = Wanted::of(session, argument).await?;
     show(session, &wanted).await.map(drop)
 }
 
 /// Takes data back from the past, as one write.
 pub async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let wanted = Wanted::parse(session, argument)?;
     session.refuse_in_transaction(".restore")?;
+    let wanted = Wanted::of(session, argument).await?;
     if !show(session, &wanted).await? {
         return Ok(());
     }
@@ -130,10 +160,13 @@ pub async fn restore(session: &mut Session, argument: Option<&str>) -> Result<()
 
 /// Returns the command that does the same as the request `undo`, such as `/db/restore?write=57`.
 fn offer(undo: &str) -> String {
-    match undo.split_once('?').and_then(|(_, parameter)| parameter.split_once('=')) {
-        Some((name, value)) => format!("To take this back: .restore --{name} {value}\n"),
-        None => String::new(),
-    }
+    let mut parameters = form_urlencoded::parse(undo.split_once('?').unwrap_or_default().1.as_bytes());
+    let Some((name, value)) = parameters.next() else { return String::new() };
+    let tables: Vec<_> = parameters.map(|(_, table)| format!("\"{}\"", table.replace('"', "\"\""))).collect();
+    format!(
+        "To take this back: {}\n",
+        escape::line(format!(".restore --{name} {value} {}", tables.join(",")).trim_end())
+    )
 }
 
 /// Shows what a restore would change. Returns whether it would change anything.
@@ -236,5 +269,9 @@ mod tests {
         assert_eq!(same.describe(), "");
         assert_eq!(offer("/db/restore?write=57"), "To take this back: .restore --write 57\n");
         assert_eq!(offer("/db/restore?at=9f2c/56"), "To take this back: .restore --at 9f2c/56\n");
+        assert_eq!(
+            offer("/db/restore?at=file/7&table=a&table=b%20c"),
+            "To take this back: .restore --at file/7 \"a\",\"b c\"\n"
+        );
     }
 }

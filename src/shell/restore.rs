@@ -25,7 +25,7 @@ use super::sql::{escape, explained};
 pub async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     // In the past, the argument names tables.
     let option = argument.and_then(|argument| argument.split_whitespace().next());
-    if session.settings.past.is_some() || matches!(option, Some("--at" | "--write")) {
+    if session.settings.past.is_some() || matches!(option, Some("--at" | "--write" | "--file" | "--backup")) {
         return compare::restore(session, argument).await;
     }
     let missing = || Error::Usage("please specify an input file to restore from".into());
@@ -107,7 +107,7 @@ pub struct Source {
 
 impl Source {
     /// Opens a file, or a copy if it is compressed or a database.
-    async fn open(path: &Path) -> Result<Source, Error> {
+    pub async fn open(path: &Path) -> Result<Source, Error> {
         let path = path.to_path_buf();
         let open = move || {
             let mut file = source_file::open(&path)?;

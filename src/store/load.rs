@@ -4,6 +4,7 @@
 //! can take it. `docs/rqlite/backup-restore.md` lists the answers to a load that is refused.
 
 pub(super) mod intake;
+mod open;
 pub mod table;
 
 use std::io;

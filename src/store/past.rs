@@ -25,6 +25,9 @@ const MEMORY_PART: u64 = 8;
 /// How often to check whether the archive has an entry.
 const LOOK: Duration = Duration::from_millis(50);
 
+/// Takes the place of a line in the moment of a copy that comes from a file.
+pub const FILE: &str = "file";
+
 /// A copy of the database as it was. Its files are removed when it is dropped.
 pub struct PastDatabase {
     pub moment: Moment,
@@ -37,11 +40,19 @@ pub struct PastDatabase {
 /// Which state a copy has.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Moment {
-    /// The line of the history that it comes from.
+    /// The line of the history that it comes from, or [`FILE`].
     pub line: String,
-    /// The last entry that it contains, and when that was proposed, as time since 1970.
+    /// The last entry that it contains, and when that was proposed, as time since 1970. A file has a random number instead, and
+    /// may have no time.
     pub index: u64,
-    pub time: Duration,
+    pub time: Option<Duration>,
+}
+
+impl Moment {
+    /// Returns the moment as the parameter `at` takes it.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.line, self.index)
+    }
 }
 
 impl Store {
@@ -95,7 +106,8 @@ impl Store {
     pub fn open_copy(&self, directory: TemporaryDirectory, file: &Path, moment: Moment) -> Result<PastDatabase, Error> {
         let paths = Paths::new(directory.path());
         // Readers look for this name.
-        let renamed = self.world.disk.rename(file, &paths.main(0));
+        let disk = &self.world.disk;
+        let renamed = disk.create_dir(&paths.directory()).and_then(|()| disk.rename(file, &paths.main(0)));
         renamed.map_err(|error| Error::Backup(format!("cannot rename {}: {error}", file.display())))?;
         let Bounds { memory: Limits { together, alone }, .. } = self.options.readers;
         let memory = Limits { together: together / MEMORY_PART, alone: alone / MEMORY_PART };

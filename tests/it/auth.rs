@@ -28,6 +28,7 @@ const ROWS: &[Row] = &[
     ("/v3/cursor", "POST", "/v3/cursor", r#"{"batch": {"steps": []}}"#, &["query"]),
     ("/db/sql", "GET", "/db/sql?q=SELECT+1", "", &["query"]),
     ("/db/log", "GET", "/db/log", "", &["query"]),
+    ("/db/open", "POST", "/db/open", "", &["history", "query", "restore"]),
     ("/db/compare", "GET", "/db/compare?at=x", "", &["history", "query"]),
     ("/db/restore", "POST", "/db/restore?at=x", "", &["history", "query", "restore"]),
     ("/db/backup", "GET", "/db/backup", "", &["backup"]),

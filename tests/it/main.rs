@@ -80,6 +80,7 @@ mod log;
 mod membership;
 mod monitoring;
 mod old_data;
+mod opened_files;
 mod other_stores;
 mod packaging;
 mod past;

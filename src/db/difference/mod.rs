@@ -177,6 +177,7 @@ impl Comparison {
         let connection = Connection::open(&states.before, &states.vfs, Role::Reader)?;
         // This can't fail: a comparison is opened once.
         let _ = stop.0.set(connection.interrupt_handle());
+        check_encoding(&connection, &states.now)?;
         if let Some(after) = &states.after {
             let path = after.display().to_string().replace('\'', "''");
             connection.run(&format!("ATTACH '{path}' AS {AFTER}"))?;
@@ -313,5 +314,27 @@ fn cut(value: ValueRef<'_>) -> Value {
         }
         ValueRef::Blob(blob) => Value::Blob(blob[..blob.len().min(SAMPLE_BYTES)].into()),
         value => value.into(),
+    }
+}
+
+/// Fails if the texts of the state `now` have another encoding than those that `connection` has open. SQLite can't compare them.
+fn check_encoding(connection: &Connection, now: &Lease) -> Result<(), Error> {
+    // The file's header has a number for it, which is 0 as long as there is no table.
+    const ENCODINGS: [&str; 3] = ["UTF-8", "UTF-16le", "UTF-16be"];
+    const OFFSET: u64 = 56;
+    let mut number = [0; 4];
+    now.read_in_any_order();
+    let is_read = now.read_at(&mut number, OFFSET).is_ok();
+    let now = ENCODINGS.get((u32::from_be_bytes(number) as usize).wrapping_sub(1)).filter(|_| is_read);
+    let before: String = connection.look(|raw| {
+        // SQLite knows it only after it has read the schema.
+        raw.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
+        raw.query_row("PRAGMA encoding", [], |row| row.get(0))
+    })?;
+    match now {
+        Some(now) if *now != before => Err(Error::Refused(format!(
+            "the database has another encoding now, {now} instead of {before}, so it can only be restored as a whole"
+        ))),
+        _ => Ok(()),
     }
 }

@@ -1,0 +1,96 @@
+//! Opens a file beside the database, instead of loading it. It can then be queried, compared and restored as a moment can.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, stream};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::command::LoadContent;
+use crate::db::backup::Format;
+use crate::db::check;
+use crate::db::temporary::{TemporaryDirectory, TemporaryFile};
+use crate::db::value::StatementResult;
+use crate::store::past::{FILE, Moment, PastDatabase};
+use crate::store::{Error, Store, backup};
+use crate::world::Lane;
+
+/// How long a copy of the database may wait for a quorum, and for an open load to end.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Files have random numbers below this one, which people may have to type.
+const NUMBERS: u64 = 1_000_000_000;
+
+impl Store {
+    /// Opens the file in `body`. SQL text stands for the database that it makes of an empty one. The arguments are those of
+    /// [`Store::load_encoded`].
+    pub async fn open_upload<S, E>(
+        &self,
+        body: S,
+        announced: Option<u64>,
+        encoding: Option<String>,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<PastDatabase, Error>
+    where
+        S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
+    {
+        let (permit, file) = (Arc::new(permit), TemporaryFile::new(self.world.disk.clone(), self.temporary("upload")));
+        let received = self.receive(body, announced, file.path().into()).await?;
+        let received = received.ok_or_else(|| Error::InvalidData("the file is empty".into()))?;
+        let (file, received) = self.take_in(file, received, encoding, permit.clone()).await?;
+        if received.content == LoadContent::Database {
+            return self.open_file(file, None, permit).await;
+        }
+        let store = self.clone();
+        // Nothing can interrupt the text, so the permit is held even if the client disconnects.
+        let building = crate::world::spawn(async move {
+            let (built, _, executed) = store.build(file.path(), received.length).await?;
+            match executed.results.into_iter().next() {
+                Some(StatementResult::Error(why)) => Err(Error::InvalidData(why)),
+                _ => store.open_file(built, None, permit).await,
+            }
+        });
+        building.await.map_err(|_| Error::Stopped("the node is stopping".into()))?
+    }
+
+    /// Opens a copy of the database as it is now. Only the leader can do this.
+    pub async fn open_present(&self) -> Result<PastDatabase, Error> {
+        self.admit_copy()?;
+        let time = self.world.clock.unix_now();
+        let options = backup::Options { format: Format::Binary, compress: false, noleader: false, timeout: TIMEOUT };
+        let (mut backup, mut failure) = (self.backup(options).await?, None);
+        let pieces = stream::unfold((&mut backup, &mut failure), async |(backup, failure)| {
+            let piece = backup.next().await.map_err(|error| *failure = Some(error)).transpose()?;
+            Some((piece.map(Bytes::from), (backup, failure)))
+        });
+        let file = TemporaryFile::new(self.world.disk.clone(), self.temporary("backup"));
+        let received = self.receive(Box::pin(pieces), None, file.path().into()).await;
+        match failure {
+            Some(error) => Err(Error::Backup(error.to_string())),
+            None => received.and_then(|_| self.keep_file(file, Some(time))),
+        }
+    }
+
+    /// Checks and opens a database file. It has the state of `time`, if that is known. `permit` is held until the work has ended.
+    pub async fn open_file(
+        &self,
+        file: TemporaryFile,
+        time: Option<Duration>,
+        permit: impl Clone + Send + 'static,
+    ) -> Result<PastDatabase, Error> {
+        self.check(file.path(), permit.clone()).await?;
+        let disk = self.world.disk.clone();
+        let prepare = move |(): &mut ()| {
+            let _permit = permit;
+            check::prepare(&*disk, file.path()).map(|()| file)
+        };
+        let prepared = Lane::background(&*self.world.lanes, "check", ()).call(prepare).await;
+        self.keep_file(prepared.map_err(|error| Error::Backup(error.message))?, time)
+    }
+
+    fn keep_file(&self, file: TemporaryFile, time: Option<Duration>) -> Result<PastDatabase, Error> {
+        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.temporary("restore"));
+        self.open_copy(directory, file.path(), Moment { line: FILE.into(), index: self.random() % NUMBERS, time })
+    }
+}
