@@ -144,7 +144,7 @@ function Restore({ isAlone, dropped, mayCompare }: Omit<Props, 'members'> & { is
   const open = async (file: File) => {
     setProgress({ sent: 0 });
     const opened = await upload('../db/open', 'application/octet-stream', file, (sent) => setProgress({ sent }));
-    if ('done' in opened) compare(JSON.parse(opened.answer));
+    if ('done' in opened) compare(JSON.parse(opened.answer!));
     else setProgress(opened);
   };
   return (

@@ -1,5 +1,5 @@
 /** How far a file is on its way. `sent` goes from 0 to 1. */
-export type Progress = { sent: number } | { done: string; answer: string } | { error: string };
+export type Progress = { sent: number } | { done: string; answer?: string } | { error: string };
 
 export function ProgressView({ progress }: { progress?: Progress }) {
   const isRunning = !!progress && 'sent' in progress;

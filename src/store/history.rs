@@ -90,6 +90,11 @@ impl Base {
         Ok(Self { previous: (message.previous, message.previous_end), latest, ..base })
     }
 
+    /// Whether the entries behind this base still have the effect that they had when it was made.
+    pub fn fits(&self, progress: &Progress) -> bool {
+        self.engine_since == progress.engine_since && self.applied.skipped == progress.skipped
+    }
+
     fn new(applied: Applied, version: String) -> Result<Self, String> {
         let last = applied.last_applied.ok_or("nothing was applied yet")?;
         Ok(Self {

@@ -134,6 +134,7 @@ impl SimDisk {
             capacity: CAPACITY,
             slowness: Duration::ZERO,
             held_up: None,
+            slowed_down: None,
             is_harness_reading: false,
             was_full: false,
             kept: None,
@@ -225,9 +226,16 @@ impl SimDisk {
         self.state().held_up = Some((lane, time));
     }
 
-    /// Returns how long the next job of the lane called `lane` takes, if [`SimDisk::hold_up`] was called for it.
+    /// From now on, each job of the lanes called `lane` takes this long.
+    pub fn slow_down(&self, lane: &'static str, time: Duration) {
+        self.state().slowed_down = Some((lane, time));
+    }
+
+    /// Returns how long the next job of the lane called `lane` takes, if [`SimDisk::hold_up`] or [`SimDisk::slow_down`] was called for it.
     pub fn take_hold_up(&self, lane: &str) -> Option<Duration> {
-        self.state().held_up.take_if(|(name, _)| *name == lane).map(|(_, time)| time)
+        let mut state = self.state();
+        let slowed_down = state.slowed_down.filter(|(name, _)| *name == lane);
+        state.held_up.take_if(|(name, _)| *name == lane).or(slowed_down).map(|(_, time)| time)
     }
 
     /// Cuts the power: from now on every operation fails. Call it before the process's destructors run, so that they

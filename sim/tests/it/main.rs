@@ -16,6 +16,7 @@ mod first_start;
 mod freshness;
 mod given_up;
 mod h15_gate;
+mod handed_over;
 mod install;
 mod late_commit;
 mod lease;

@@ -71,6 +71,8 @@ pub struct Memory {
     /// No base is made before this time, because the last attempt has failed. The second one is for the first base of a line.
     base_after: Instant,
     pub line_after: Instant,
+    /// Whether this leader has begun to upload a first base before.
+    pub has_tried: bool,
     /// What the line follows whose first base is being uploaded; see `Base::previous`.
     pub previous: (String, u64),
 }
@@ -90,7 +92,8 @@ impl Archiver {
     /// Goes on with the archive forever.
     pub async fn watch(&self) {
         let (every, now) = (self.own.settings.every, Instant::now());
-        let memory = Memory { position: None, base_after: now, line_after: now, previous: Default::default() };
+        let memory =
+            Memory { position: None, base_after: now, line_after: now, has_tried: false, previous: Default::default() };
         tokio::join!(self.run(every, every * SEEN, memory), self.tidy());
     }
 
@@ -246,7 +249,7 @@ impl Work for Archiver {
     }
 
     fn forget(memory: &mut Memory) {
-        (memory.position, memory.previous) = (None, Default::default());
+        (memory.position, memory.has_tried, memory.previous) = Default::default();
     }
 
     fn lost(name: &str) -> String {

@@ -13,12 +13,13 @@
 //! copies of one disk never mix their histories.
 //!
 //! - [`lines`] knows the names, and reads the objects.
-//! - [`archiver`] writes them, on the leader: [`position`] finds out where it goes on, and [`packs`] uploads.
+//! - [`archiver`] writes them, on the leader: [`position`] finds out where it goes on, and [`packs`] and [`bases`] upload.
 //! - [`ranges`] finds out which moments can be restored.
 //! - [`restore`] restores one, without any node, and proves that a replay has the same result.
 //! - [`writes`] reads the entries again, the newest first.
 
 pub mod archiver;
+mod bases;
 pub mod lines;
 mod packs;
 mod position;

@@ -1,4 +1,4 @@
-//! Uploads packs and bases of the history.
+//! Uploads the packs of the history.
 
 use std::io::{self, Write};
 use std::mem;
@@ -8,16 +8,14 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::StreamExt;
-use tokio::time::Instant;
 
 use super::archiver::{Archiver, PACK};
 use super::lines;
 use super::position::Position;
-use crate::auto::publish::{Publishing, sweep};
+use crate::auto::publish::Publishing;
 use crate::auto::publisher::{Failure, QUORUM_TIMEOUT};
 use crate::objects::{self, Bucket, Labels};
-use crate::store::backup::Backup;
-use crate::store::history::{Archived, Base};
+use crate::store::history::Archived;
 use crate::world::Lane;
 
 /// Bytes that are sent at once.
@@ -26,26 +24,7 @@ const PIECE: usize = 256 << 10;
 /// The cluster is told how far the archive has got after this many packs, and at the end. Until then, it keeps the log.
 const PACKS: u32 = 16;
 
-/// Label of a base that tells which upload it comes from.
-const UPLOAD: &str = "rqlite-upload";
-
 impl Archiver {
-    /// Uploads the whole database as it is now. Returns false if the line has ended meanwhile.
-    pub(super) async fn add_base(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<bool, Failure> {
-        let (mut base, backup) = self.store.base(QUORUM_TIMEOUT).await?;
-        if base.line != at.line || base.engine_since > at.base.0 {
-            return Ok(false);
-        }
-        // The file must belong to the line, so the line has to reach it first. A cluster from a copy of this disk may have
-        // gone on with the line. Then this upload fails, because the name of the pack is taken.
-        let behind = self.store.set_archived(None, at.next - 1).await?;
-        self.upload_log(bucket, at, behind).await?;
-        (base.previous, base.latest) = (at.previous.clone(), base.latest.max(mem::take(&mut at.latest)));
-        self.upload_base(bucket, &at.directory.clone(), &base, backup, Some(at)).await?;
-        (at.base, at.applying) = ((base.index, self.world.clock.unix_now()), self.applying());
-        Ok(true)
-    }
-
     /// Uploads the entries up to `upto`, which has a command, and tells the cluster.
     pub(super) async fn upload_log(&self, bucket: &dyn Bucket, at: &mut Position, upto: u64) -> Result<(), Failure> {
         let mut packs = 0;
@@ -106,46 +85,8 @@ impl Archiver {
         upload.finish(written).await
     }
 
-    /// Uploads a database. Meanwhile, the log of the line `at` goes on.
-    pub(super) async fn upload_base(
-        &self,
-        bucket: &dyn Bucket,
-        directory: &str,
-        base: &Base,
-        mut backup: Backup,
-        mut at: Option<&mut Position>,
-    ) -> Result<(), Failure> {
-        // A crash may have left a part of a base, also of one that was to begin a line.
-        let all = directory.trim_end_matches('/').rsplit_once('/').map_or(directory, |(all, _)| all);
-        sweep(bucket, &format!("{all}/"), self.world.clock.unix_now()).await;
-        let name = lines::base_name(directory, base.index);
-        let labels = Labels::from([(UPLOAD.into(), format!("{:016x}", self.world.entropy.next_u64()))]);
-        let mut upload = self.create(bucket, &name, labels, self.store.db_size().await).await?;
-        let written = async {
-            let mut logged = Instant::now();
-            upload.push(lines::head(base)).await?;
-            while let Some(piece) = backup.next().await? {
-                upload.push(piece).await?;
-                if let Some(at) = at.as_deref_mut()
-                    && logged.elapsed() >= self.own.settings.every
-                    && let now = self.world.clock.unix_now()
-                    && let progress = self.store.archive_progress(QUORUM_TIMEOUT).await?
-                    && progress.line == at.line
-                    && progress.engine_since <= at.base.0
-                {
-                    self.upload_log(bucket, at, progress.changed).await?;
-                    self.show_complete(at, now);
-                    logged = Instant::now();
-                }
-            }
-            self.confirm_leadership().await
-        };
-        let written = written.await;
-        upload.finish(written).await
-    }
-
     /// Begins to write an object that must not exist yet.
-    async fn create<'a>(
+    pub(super) async fn create<'a>(
         &self,
         bucket: &'a dyn Bucket,
         name: &str,

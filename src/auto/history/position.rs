@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use tokio::time::Instant;
 
-use super::archiver::{Archiver, BEGINNING, FIRST_REST, Memory, rest};
+use super::archiver::{Archiver, BEGINNING, Memory};
 use super::lines::{self, Line, Numbered, Pack};
 use crate::auto::fetch;
-use crate::auto::publisher::{Failure, QUORUM_TIMEOUT};
+use crate::auto::publisher::Failure;
 use crate::objects::Bucket;
 use crate::store::history::{Base, Progress};
 
@@ -64,36 +63,8 @@ impl Archiver {
         self.begin(bucket, progress, (line.clone(), *archived), memory).await
     }
 
-    /// Begins another line. `previous`: see [`Base::previous`].
-    pub(super) async fn begin(
-        &self,
-        bucket: &dyn Bucket,
-        progress: &Progress,
-        previous: (String, u64),
-        memory: &mut Memory,
-    ) -> Result<Position, Failure> {
-        let began = Instant::now();
-        if began < memory.line_after {
-            return Err(Failure::Early);
-        }
-        let name = format!("{:016x}", self.world.entropy.next_u64());
-        let directory = lines::directory(&self.place, &progress.cluster_id, &name);
-        let archived = progress.changed.max(progress.engine_since);
-        self.store.set_archived(Some(BEGINNING.into()), archived).await?;
-        let (mut base, backup) = self.store.base(QUORUM_TIMEOUT).await?;
-        (base.previous, memory.previous) = (previous.clone(), previous);
-        let uploaded = self.upload_base(bucket, &directory, &base, backup, None).await;
-        uploaded.inspect_err(|_| memory.line_after = rest(began, FIRST_REST))?;
-        // The name is known only now, so every copy of this node's disk that goes on with this line has its base too.
-        self.store.set_archived(Some(name.clone()), base.index).await?;
-        tracing::info!("every moment from now on can be restored from {directory}");
-        self.world.chaos.reached("history: line begun");
-        let at = self.behind(name, directory, &base);
-        Ok(Position { base: (base.index, at.compared), ..at })
-    }
-
     /// Returns the position right behind the newest base of a line.
-    fn behind(&self, line: String, directory: String, base: &Base) -> Position {
+    pub(super) fn behind(&self, line: String, directory: String, base: &Base) -> Position {
         Position {
             line,
             directory,

@@ -29,6 +29,8 @@ pub struct State {
     pub slowness: Duration,
     /// See [`super::SimDisk::hold_up`].
     pub held_up: Option<(&'static str, Duration)>,
+    /// See [`super::SimDisk::slow_down`].
+    pub slowed_down: Option<(&'static str, Duration)>,
     pub random: Random,
     /// See [`super::SimDisk::temporaries`].
     pub temporaries: BTreeMap<String, u64>,

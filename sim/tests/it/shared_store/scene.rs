@@ -261,6 +261,14 @@ impl Scene {
         }
     }
 
+    /// Returns the indexes of all bases in the history, the lowest first.
+    pub fn bases(&self) -> Vec<u64> {
+        let index = |key: &str| key.rsplit_once("/base/")?.1.strip_suffix(".sqlite.gz")?.parse().ok();
+        let mut bases: Vec<u64> = self.objects.names().iter().filter_map(|(_, key)| index(key)).collect();
+        bases.sort_unstable();
+        bases
+    }
+
     pub fn has_backup(&self, name: &str) -> bool {
         self.objects.names().iter().any(|(_, key)| is_backup(name, key))
     }
@@ -305,6 +313,11 @@ impl Cluster {
     /// Returns the rows that this node has, or gets from its leader; see [`read`].
     pub async fn read(&mut self, level: &str) -> Option<Result<Vec<String>, String>> {
         read(&mut self.client, level).await
+    }
+
+    /// Lets each job on the lanes with this name take `time`.
+    pub fn slow_down(&self, lane: &'static str, time: Duration) {
+        self.machine.disk.slow_down(lane, time);
     }
 
     /// Returns how often a node of this cluster has begun to lead.
