@@ -1,10 +1,21 @@
 #include <mimalloc.h>
 #include <stdlib.h>
+#ifdef __GLIBC__
+#include <malloc.h>
+#endif
 
 /*
-** mimalloc reserves memory in steps of 128 MiB (the number is in KiB) instead of 1 GiB, because a limit on the process's
-** memory also counts what is only reserved. This runs before `main`, and so before the first step.
+** A limit on the process's memory also counts what is only reserved. This runs before `main`, and so before anything is.
+** mimalloc's sizes are in KiB.
 */
-__attribute__((constructor)) static void reserve_in_small_steps(void) {
+__attribute__((constructor)) static void reserve_little(void) {
+  /* mimalloc reserves memory in steps of 128 MiB instead of 1 GiB. */
   if (getenv("MIMALLOC_ARENA_RESERVE") == NULL) mi_option_set(mi_option_arena_reserve, 128 * 1024);
+  /* It never returns a step, so large blocks come from the system. Otherwise they would be lost to SQLite for good. */
+  if (getenv("MIMALLOC_ARENA_MAX_OBJECT_SIZE") == NULL) mi_option_set(mi_option_arena_max_object_size, 16 * 1024);
+#ifdef __GLIBC__
+  /* SQLite uses the C library's allocator, which would learn to keep blocks of up to 32 MiB for each thread. */
+  mallopt(M_MMAP_THRESHOLD, 4 << 20);
+  mallopt(M_TRIM_THRESHOLD, 8 << 20);
+#endif
 }

@@ -180,10 +180,16 @@ impl Node {
     /// The most memory that the process has had, in bytes, since it began or since [`Node::forget_peak_memory`].
     #[cfg(target_os = "linux")]
     pub fn peak_memory(&self) -> u64 {
+        self.memory("VmHWM:")
+    }
+
+    /// Returns a number of bytes from the status of the process: see proc(5).
+    #[cfg(target_os = "linux")]
+    pub fn memory(&self, key: &str) -> u64 {
         let id = self.process.as_ref().expect("the node runs").id();
         let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux gives the peak");
-        peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
+        let value = status.lines().find_map(|line| line.strip_prefix(key)).expect("Linux gives this value");
+        value.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
     }
 
     #[allow(dead_code, reason = "tests/limits needs it")]

@@ -76,6 +76,7 @@ fn reads_that_build_large_values_share_the_memory() {
     let mut node = Node::new(directory.path(), &[]);
     node.set_limits(&["-d 600000"]);
     node.start();
+    let idle = node.memory("VmData:");
     let read = br#"["SELECT hex(randomblob(30000000))"]"#;
     let statuses: Vec<u16> = thread::scope(|scope| {
         let (agent, url) = (node.agent(), node.url("/db/query"));
@@ -85,8 +86,10 @@ fn reads_that_build_large_values_share_the_memory() {
     });
     assert!(statuses.iter().all(|status| [200, 503].contains(status)), "{statuses:?}");
 
-    // A read that is alone gets what it needs, once the threads of the others have ended: `ulimit -d` counts their stacks.
-    node.wait_until(|node| node.post("/db/query", read).text().len() > 60_000_000);
+    // `ulimit -d` counts what allocators keep, and the stacks of threads until these have ended. The C library keeps up to 40 MiB of those.
+    node.wait_until(|node| node.memory("VmData:") < idle + (64 << 20));
+    // So a read that is alone gets what it needs.
+    assert!(node.post("/db/query", read).text().len() > 60_000_000);
     let larger = node.post("/db/query", r#"["SELECT hex(randomblob(200000000))"]"#);
     assert!(larger.text().contains("out of memory"), "{}", larger.status);
     node.execute("CREATE TABLE t(a)");
