@@ -31,6 +31,7 @@ pub mod snapshot;
 pub mod stage;
 
 mod runtime;
+mod watch;
 
 #[cfg(test)]
 mod openraft_tests;
