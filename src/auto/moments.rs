@@ -1,9 +1,10 @@
-//! Reads of the past: restores moments from the history to copies beside the database, and keeps these for a while. Files
+//! Reads of the past: restores moments to copies beside the database, and keeps these for a while. Files
 //! that somebody has opened are kept in the same way.
 //!
 //! ```text
-//! get ─► known? ─┬─ yes ► wait until it is restored ─────────────► PastDatabase ─► 10 minutes without a read ─► removed
-//!                └─ no ─► which entry? ─► in the archive? ─► restore ─┘
+//! get ─► known? ─┬─ yes ► wait until it is restored ───────────────────────┬─► PastDatabase ─► 10 minutes without a read ─► removed
+//!                └─ no ─► which entry? ─┬─ since the last checkpoint ► log ─┤
+//!                                       └─ older ► archive ─────────────────┘
 //! ```
 //!
 //! The running database has no part in it. One moment is restored after the other, because each restore keeps a processor busy.
@@ -14,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::history::archiver::Archiver;
+use super::history::archiver::{Archiver, BEGINNING};
 use super::history::ranges::{Range, ranges};
 use super::history::restore::{Moment, Restored, restore};
 use crate::db::temporary::TemporaryDirectory;
@@ -192,7 +193,21 @@ impl Source {
     async fn copy(&self, moment: &Moment, state: &watch::Sender<State>) -> Result<PastDatabase, Error> {
         let failed = |error: store::Error| Error::Failed(error.to_string());
         self.store.admit_copy().map_err(failed)?;
-        let moment = self.find(moment).await?;
+        let End { line, .. } = self.store.applied_end();
+        let index = match moment {
+            Moment::Time { line: None, time } => self.store.entry_at(*time).await.map_err(failed)?,
+            Moment::Entry { line: wanted, index } if *wanted == line => Some(*index),
+            _ => None,
+        };
+        // Before the history has begun, a moment would be gone with the next checkpoint.
+        if let Some(index) = index.filter(|_| !line.is_empty() && line != BEGINNING) {
+            match self.store.restore_recent(&line, index).await {
+                Ok(Some(copy)) => return Ok(copy),
+                Ok(None) => {}
+                Err(error) => tracing::debug!("cannot restore log entry {index} without the history: {error}"),
+            }
+        }
+        let moment = self.find(moment, &line, index).await?;
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
         let tell = &mut |line: &str| drop(state.send_replace(State::Preparing(line.into())));
         let restored = restore(&self.world, &self.place, &moment, directory.path(), &mut 0, tell).await;
@@ -203,26 +218,20 @@ impl Source {
         self.store.open_copy(directory, &path, past::Moment { line, index, time: Some(time) }).map_err(failed)
     }
 
-    /// Returns a moment of this cluster's own history that means the same state. Others may have theirs in the same place.
-    async fn find(&self, wanted: &Moment) -> Result<Moment, Error> {
-        let failed = |error: store::Error| Error::Failed(error.to_string());
-        let End { line, .. } = self.store.applied_end();
+    /// Returns a moment of this cluster's own history that means the same state. Others may have theirs in the same place. `index` is the
+    /// entry of the moment, if it is known to be in the current `line`.
+    async fn find(&self, wanted: &Moment, line: &str, index: Option<u64>) -> Result<Moment, Error> {
         let mut candidates = vec![wanted.clone()];
         // The last writes may not be in the archive yet. A time is only known there once something was written after it.
-        let index = match wanted {
-            Moment::Time { line: None, time } => self.store.entry_at(*time).await.map_err(failed)?,
-            Moment::Entry { line: wanted, index } if *wanted == line => Some(*index),
-            _ => None,
-        };
         if let Some(index) = index {
             let Some(index) = self.store.wait_until_archived(index, ARCHIVED).await else {
                 return Err(Error::Failed("the history doesn't have the last writes yet".into()));
             };
-            candidates.insert(0, Moment::Entry { line: line.clone(), index });
+            candidates.insert(0, Moment::Entry { line: line.into(), index });
         }
         let (_, ranges, _) =
             ranges(&self.world, &self.place).await.map_err(|error| Error::Failed(error.to_string()))?;
-        let own = own(&ranges, &line);
+        let own = own(&ranges, line);
         for candidate in &candidates {
             if let Some(range) = own.iter().find(|range| range.has(candidate)) {
                 return Ok(match candidate {

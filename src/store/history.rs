@@ -95,7 +95,7 @@ impl Base {
         self.engine_since == progress.engine_since && self.applied.skipped == progress.skipped
     }
 
-    fn new(applied: Applied, version: String) -> Result<Self, String> {
+    pub(super) fn new(applied: Applied, version: String) -> Result<Self, String> {
         let last = applied.last_applied.ok_or("nothing was applied yet")?;
         Ok(Self {
             term: last.leader_id.term,

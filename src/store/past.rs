@@ -1,5 +1,6 @@
 //! The database as it was: which state a time means, and copies of such states that are read apart from the database.
 
+mod recent;
 pub mod step;
 
 use std::path::{Path, PathBuf};

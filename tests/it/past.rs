@@ -114,3 +114,28 @@ fn a_node_that_does_not_know_the_history_asks_the_leader() {
     assert_eq!(value(&cluster.nodes[1], &before, COUNT), 1);
     assert_eq!(copies(&cluster.nodes[1]), 0);
 }
+
+#[test]
+fn a_moment_since_the_last_checkpoint_needs_no_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = start(&directory);
+    node.execute("CREATE TABLE t(a)");
+    wait_for_archive(&node);
+    // Each backup makes a checkpoint.
+    eventually("there is a backup", || get(&node, "/status?key=auto_backups.last_index").json() != "0");
+    node.execute("INSERT INTO t VALUES(1)");
+    let recent = now();
+    node.execute("INSERT INTO t VALUES(2)");
+    let older = now();
+    node.execute("DELETE FROM t");
+    wait_for_archive(&node);
+    // The objects are still there, so the history goes on, but none of them can be read.
+    let history = directory.path().join("backups/db.gz.history");
+    let spoil = "find \"$0\" -path '*/base/*.gz' -exec truncate -s 20 {} +";
+    assert!(std::process::Command::new("sh").args(["-c", spoil]).arg(history).status().unwrap().success());
+
+    let count = |at: &str| get(&node, &format!("/db/query?at={at}&q=SELECT+count(*)+FROM+t"));
+    assert_eq!(count(&recent).json()["results"][0]["values"][0][0], 1);
+    assert_eq!(node.post("/snapshot", "").status, 200);
+    assert!(!count(&older).is_success());
+}

@@ -1,0 +1,71 @@
+//! Restores a moment from what this node has: the main file as of the last checkpoint, and the log behind it.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::StreamExt;
+use tokio::time::timeout;
+
+use super::{Moment, PastDatabase};
+use crate::db::lease::Lease;
+use crate::db::temporary::TemporaryDirectory;
+use crate::store::history::Base;
+use crate::store::replay::Replay;
+use crate::store::{Error, Store};
+use crate::world::{Disk, Lane, Open};
+
+/// How long to wait for the writer's lane, which a long statement may hold.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Number of bytes that are copied at a time.
+const PIECE: usize = 1 << 20;
+
+impl Store {
+    /// Returns the database as it was after the entry at `index`, which belongs to `line`. `None`: that is before the last checkpoint, or
+    /// this node can't have it now.
+    pub async fn restore_recent(&self, line: &str, index: u64) -> Result<Option<PastDatabase>, Error> {
+        if !self.is_ready() || index >= self.applied_end().next {
+            return Ok(None);
+        }
+        let Ok(leased) = timeout(PATIENCE, self.machine.call(|machine| machine.lease_clean())).await else {
+            return Ok(None);
+        };
+        let Some((lease, applied)) = leased.map_err(|fault| self.stop(fault))? else { return Ok(None) };
+        let Some(base) = Base::new(applied, String::new()).ok().filter(|base| base.index <= index) else {
+            return Ok(None);
+        };
+
+        let failed = |error: io::Error| Error::Backup(error.to_string());
+        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.temporary("restore"));
+        let (disk, file) = (self.world.disk.clone(), directory.path().join("base.sqlite"));
+        disk.create_dir(directory.path()).map_err(failed)?;
+        let lane = Lane::background(&*self.world.lanes, "backup", ());
+        let file = lane.call(move |()| copy(&lease, &*disk, &file).map(|()| file)).await.map_err(failed)?;
+
+        let mut replay = Replay::begin(&self.world, directory.path(), file, &base).await?;
+        let (mut entries, mut time) = (self.archived(base.index + 1, index).await, base.time);
+        for next in base.index + 1..=index {
+            let entry = entries.next().await.transpose().map_err(failed)?.filter(|entry| entry.index == next);
+            let entry = entry.ok_or_else(|| Error::Backup(format!("log entry {next} isn't there any more")))?;
+            time = entry.time().unwrap_or(time);
+            replay.apply(entry).await?;
+        }
+        let file = replay.finish().await?;
+        self.open_copy(directory, &file, Moment { line: line.into(), index, time: Some(time) }).map(Some)
+    }
+}
+
+fn copy(lease: &Lease, disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let (file, mut length) = (disk.open(path, Open::CreateNew)?, 0);
+    loop {
+        let piece = lease.read(PIECE)?;
+        if piece.is_empty() {
+            return Ok(());
+        }
+        file.write_at(&piece, length)?;
+        // Otherwise the disk would have to write the whole file at once when it is synced, and writes would wait for that.
+        file.begin_write(length, piece.len() as u64);
+        length += piece.len() as u64;
+    }
+}
