@@ -58,7 +58,7 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
             client.turn_to(random.below(client.servers() as u64) as usize);
         }
         if random.chance(1, 60) {
-            give_up_early(&mut client, &mut random, &shared).await;
+            give_up_early(&mut client, &mut random, &options, &shared).await;
         }
         shared.history().reached.note("calls");
         let answered = match random.weighted(&calls) {
@@ -83,8 +83,8 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
 }
 
 /// Asks a node for something that takes long, and leaves before it is done.
-async fn give_up_early(client: &mut Client, random: &mut Random, shared: &Shared) {
-    let path = if random.chance(2, 3) { "/snapshot" } else { "/leader?wait&timeout=5s" };
+async fn give_up_early(client: &mut Client, random: &mut Random, options: &Workload, shared: &Shared) {
+    let path = if random.chance(2, 3) || options.keeps_leader { "/snapshot" } else { "/leader?wait&timeout=5s" };
     let manner = Manner::quick(Duration::from_millis(random.below(120)));
     if client.call(Method::POST, path, Bytes::new(), manner).await.is_err() {
         shared.history().reached.note("operations: given up early");

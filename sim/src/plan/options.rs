@@ -89,6 +89,7 @@ impl Options {
                 are_queued: false,
                 has_stream: Random::new(seed).fork("stream").chance(1, 3),
                 are_counted: true,
+                keeps_leader: false,
                 pause_ms: random.between(50, 200),
                 value_bytes: random.one_of([100, 2_000, 20_000]),
                 filler_bytes: random.one_of([0, 0, 0, 2 << 20]),

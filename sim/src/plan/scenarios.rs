@@ -691,6 +691,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "f30_a_replaced_leader_lets_nobody_join",
         nodes: (3, 0, 1),
+        workload: Workload { keeps_leader: true, ..WRITES },
         node: Node { snapshot_entries: 8192, flags: &["-cluster-connect-timeout=2s"], ..NODE },
         steps: &[
             Wait(14_000), Kill(Named("r1")), Start(Same), SlowDisk(Leader, 12_000), Wait(2_000), Strand(Leader, "r1"),

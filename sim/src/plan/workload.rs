@@ -20,6 +20,7 @@ pub const WRITES: Workload = Workload {
     are_queued: false,
     has_stream: false,
     are_counted: false,
+    keeps_leader: false,
     pause_ms: 60,
     value_bytes: 2_000,
     filler_bytes: 0,
@@ -45,6 +46,8 @@ pub struct Workload {
     pub has_stream: bool,
     /// Whether all writes without a transaction also write SQL's counters.
     pub are_counted: bool,
+    /// Whether clients never ask the leader to hand over. Otherwise one does every few seconds, also between two steps of a scenario.
+    pub keeps_leader: bool,
     /// Longest pause between two calls of a client.
     pub pause_ms: u64,
     /// Most bytes of a value that a client writes.
