@@ -71,7 +71,7 @@ pub const COMMANDS: &[Command] = &[
     command!(".import", "[OPTIONS] FILE TABLE", "Write the rows of a CSV, JSON or Excel FILE to TABLE", async import::import),
     command!(".indexes", "[TABLE]", "Show CREATE statements of all indexes, or of those of TABLE", async sql::indexes),
     command!(".leader", "", "Show the current cluster leader", async cluster::leader),
-    command!(".log", "[OPTIONS] [TEXT]", "Show what was written last; choose by TEXT in the SQL, --from, --until, --table, --deleted N", async log::log),
+    command!(".log", "[OPTIONS] [TEXT]", "Show the last writes, or those with TEXT; options: --from, --until, --table, --deleted N", async log::log),
     command!(".mode", "[MODE [TABLE]]", "Show or set output mode for query results; TABLE is for the mode 'insert'", settings::mode),
     command!(".nodes", "[all]", "Show connection status of voting nodes. 'all' to show all nodes", async cluster::nodes),
     command!(".nullvalue", "[TEXT]", "Show TEXT for NULL, or what the mode has", settings::null_value),

@@ -31,7 +31,7 @@ fn every_answer_is_described() {
     ]);
     let output = command.current_dir(directory.path()).output().unwrap();
     let report = String::from_utf8(output.stdout).unwrap();
-    assert!(report.contains("Tested: 25"), "{report}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(report.contains("Tested: 26"), "{report}{}", String::from_utf8_lossy(&output.stderr));
 
     let faults: BTreeSet<&str> = report.lines().filter(|line| line.starts_with("- ST")).collect();
     assert_eq!(faults, BTreeSet::from(["- ST101 Server error"]), "{report}");
