@@ -23,6 +23,9 @@ const SWITCHES: f64 = 5.0;
 /// How many times as many writes as PostgreSQL there should be over many connections.
 const MANY_RATIO: f64 = 2.2;
 
+/// What PostgreSQL writes.
+const INSERT: &str = "INSERT INTO foo(name) VALUES('fiona');\n";
+
 /// What is measured in one round. Times are in microseconds.
 struct Round {
     sync_us: f64,
@@ -44,6 +47,7 @@ pub async fn run(directory: &Path, names: &[String]) -> Vec<Bar> {
         println!("write alone              left out, because PostgreSQL isn't installed (`apt install postgresql`)");
         return Vec::new();
     };
+    postgres.execute("CREATE TABLE foo(id BIGSERIAL PRIMARY KEY, name TEXT)");
     let node = Server::node(&directory.join("node"), "1", &[]);
     node.ready().await;
     create(&node).await;
@@ -64,9 +68,9 @@ pub async fn run(directory: &Path, names: &[String]) -> Vec<Bar> {
             ours_us,
             switches,
             of_three_us: took(&cluster[0]).await,
-            postgres_us: 1e6 / postgres.rate(1),
+            postgres_us: 1e6 / postgres.rate(1, INSERT),
             ours: client::rate(&node.address, MANY, &write, TIME).await,
-            postgres: postgres.rate(MANY),
+            postgres: postgres.rate(MANY, INSERT),
         });
     }
     let median = |of: fn(&Round) -> f64| {

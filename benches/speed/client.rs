@@ -30,6 +30,25 @@ impl Ask {
     }
 }
 
+/// A connection for requests that depend on earlier answers.
+pub struct Connection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    address: String,
+}
+
+impl Connection {
+    pub async fn open(address: &str) -> Self {
+        Self { sender: connect(None, address).await.unwrap().0, address: address.into() }
+    }
+
+    /// Returns the body of the answer.
+    pub async fn ask(&mut self, ask: &Ask) -> Bytes {
+        let (status, body) = send(&mut self.sender, &self.address, ask).await;
+        assert_eq!(status, 200, "{}: {}", ask.path, String::from_utf8_lossy(&body));
+        body
+    }
+}
+
 /// Returns the number of answers per second over `connections` connections.
 pub async fn rate(address: &str, connections: usize, ask: &Ask, time: Duration) -> f64 {
     rate_over(None, address, connections, ask, time).await
@@ -114,13 +133,16 @@ where
 
 /// Sends the request, and panics unless the answer is free of errors.
 async fn answer(sender: &mut http1::SendRequest<Full<Bytes>>, address: &str, ask: &Ask) {
+    let (status, body) = send(sender, address, ask).await;
+    assert!(is_good(status, &body), "{}: {status} {}", ask.path, String::from_utf8_lossy(&body));
+}
+
+async fn send(sender: &mut http1::SendRequest<Full<Bytes>>, address: &str, ask: &Ask) -> (StatusCode, Bytes) {
     let request = Request::builder().method(&ask.method).uri(&ask.path).header("host", address);
     let request = request.header("content-type", "application/json").body(Full::new(ask.body.clone())).unwrap();
     sender.ready().await.unwrap();
     let answer = sender.send_request(request).await.unwrap();
-    let status = answer.status();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
-    assert!(is_good(status, &body), "{}: {status} {}", ask.path, String::from_utf8_lossy(&body));
+    (answer.status(), answer.into_body().collect().await.unwrap().to_bytes())
 }
 
 /// Whether the answer is free of errors. The benchmark's own data doesn't contain the word.

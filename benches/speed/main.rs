@@ -16,6 +16,7 @@ mod plot;
 mod postgres;
 mod server;
 mod tls;
+mod transactions;
 
 use std::path::Path;
 use std::time::Duration;
@@ -62,6 +63,7 @@ fn main() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(cluster::run(directory.path(), &arguments));
     let beside_postgres = runtime.block_on(alone::run(&directory.path().join("alone"), &arguments));
+    runtime.block_on(transactions::run(&directory.path().join("transactions"), &arguments));
     runtime.block_on(tls::run(&directory.path().join("tls"), &arguments));
     runtime.block_on(history::run(&directory.path().join("history"), &arguments));
     if chosen.is_empty() {

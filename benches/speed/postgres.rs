@@ -18,7 +18,7 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Starts a server with an empty table. Returns `None` if PostgreSQL isn't installed.
+    /// Starts a server. Returns `None` if PostgreSQL isn't installed.
     pub fn start(directory: &Path) -> Option<Self> {
         let versions = fs::read_dir("/usr/lib/postgresql").ok()?;
         let programs = versions.map(|version| version.unwrap().path().join("bin")).max()?;
@@ -35,24 +35,23 @@ impl Postgres {
         let log = directory.join("log");
         let mut start = postgres.command("pg_ctl");
         run(start.arg("-D").arg(&postgres.directory).arg("-l").arg(log).args(["-w", "-o", &options, "start"]));
-        fs::write(postgres.script(), "INSERT INTO foo(name) VALUES('fiona');\n").unwrap();
-        let create = "CREATE TABLE foo(id BIGSERIAL PRIMARY KEY, name TEXT)";
-        run(postgres.client("psql").args(["-c", create, "postgres"]));
         Some(postgres)
     }
 
-    /// Returns the number of transactions per second, each with one prepared `INSERT`.
-    pub fn rate(&self, connections: usize) -> f64 {
+    pub fn execute(&self, sql: &str) {
+        run(self.client("psql").args(["-c", sql, "postgres"]));
+    }
+
+    /// Returns how often in a second pgbench runs `script`, with prepared statements. It tries again after a conflict.
+    pub fn rate(&self, connections: usize, script: &str) -> f64 {
+        let file = self.directory.with_file_name("script.sql");
+        fs::write(&file, script).unwrap();
         let (connections, seconds) = (connections.to_string(), TIME.as_secs().to_string());
         let mut pgbench = self.client("pgbench");
-        pgbench.args(["-n", "-M", "prepared", "-c", &connections, "-T", &seconds, "-f"]).arg(self.script());
+        pgbench.args(["-n", "-M", "prepared", "--max-tries=0", "-c", &connections, "-T", &seconds, "-f"]).arg(file);
         let output = run(pgbench.arg("postgres"));
         let rate = output.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok());
         rate.unwrap_or_else(|| panic!("pgbench: {output}"))
-    }
-
-    fn script(&self) -> PathBuf {
-        self.directory.with_file_name("insert.sql")
     }
 
     fn client(&self, name: &str) -> Command {

@@ -9,6 +9,7 @@
 mod backup;
 mod large;
 mod node;
+mod past;
 mod table;
 
 use std::path::Path;
@@ -21,6 +22,7 @@ type Bench = (&'static str, &'static str, fn(&Options) -> anyhow::Result<()>);
 const BENCHES: &[Bench] = &[
     ("backup", "backups, loads and dumps compared with cp, sync and the sqlite3 shell; their memory", backup::run),
     (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
+    ("past", "a query of an earlier moment of a large database, and taking back a write", past::run),
     ("speed", "requests per second compared with a server that has the same libraries, but no Raft", |_| {
         let plot = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/speed.svg");
         crate::step::cargo(&["bench", "--package", "rqlite", "--bench", "speed", "--", "--plot", plot])
@@ -55,7 +57,8 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     for name in &names {
         ensure!(BENCHES.iter().any(|(known, _, _)| known == name), "no such bench: {name}");
     }
-    crate::step::cargo(&["build", "--release", "--bins", "--package", "rqlite"])?;
+    // With the benchmark, libraries have the features that `cargo bench` asks for. So nothing is built twice.
+    crate::step::cargo(&["build", "--release", "--package", "rqlite", "--bins", "--bench", "speed"])?;
     for (name, what, bench) in BENCHES {
         if names.contains(name) || names.is_empty() && *name != LARGE {
             println!("{name}: {what}");

@@ -18,6 +18,7 @@ use anyhow::{Context, bail, ensure};
 
 use super::Options;
 use super::node::Node;
+use super::past::has_history;
 
 /// Sizes of the databases, unless the command line names one.
 const SIZES: [u64; 2] = [512 << 20, 5 << 30];
@@ -39,7 +40,7 @@ const AFTER: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(10);
 const LOOK: Duration = Duration::from_millis(200);
 
-const WRITE: &str = r#"["INSERT INTO written VALUES(1)"]"#;
+pub(super) const WRITE: &str = r#"["INSERT INTO written VALUES(1)"]"#;
 const QUESTIONS: [&str; 2] = ["/readyz?sync", "/db/query?level=linearizable&q=SELECT%201"];
 
 /// A line of the table.
@@ -105,6 +106,12 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
     let size = fs::metadata(&source)?.len();
     println!("  database of {} MiB{:>34} write  question    memory   disk", size >> 20, "time");
 
+    let began = Instant::now();
+    fs::copy(&source, path("copy"))?;
+    File::open(path("copy"))?.sync_all()?;
+    rows.push(Row::alone("for comparison: cp and sync", began));
+    fs::remove_file(path("copy"))?;
+
     let start = |name: &str, flags: &[&str]| -> anyhow::Result<(Node, Watch)> {
         let node = Node::start(&path(name), flags)?;
         node.post("/db/execute", r#"["CREATE TABLE IF NOT EXISTS written(n)"]"#)?;
@@ -157,23 +164,33 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
 
     let config = path("backup.json");
     let sub = serde_json::json!({"dir": store, "name": "db.sqlite.gz"});
-    fs::write(&config, serde_json::json!({"type": "file", "interval": "1s", "sub": sub}).to_string())?;
+    let settings = serde_json::json!({"type": "file", "interval": "1s", "sub": sub, "history": {"every": "1s"}});
+    fs::write(&config, settings.to_string())?;
     let began = Instant::now();
     let flags = ["-auto-backup", config.to_str().context("the path is text")?];
     let mut node = Node::start(&data, &flags)?;
-    println!("  {:<44} {:>7.1} s", "start after SIGKILL", began.elapsed().as_secs_f64());
+    rows.push(Row::alone("start after SIGKILL", began));
     let watch = Watch::start(&node, directory.to_path_buf(), size, deadline)?;
-    watch.row(rows, "automatic backup, and a SQL dump beside it", || {
+    watch.row(rows, "automatic backup, history and a SQL dump", || {
         node.get("/db/backup?fmt=sql", &mut io::sink())?;
-        wait(deadline, || store.join("db.sqlite.gz").exists())
+        wait(deadline, || store.join("db.sqlite.gz").exists() && has_history(&node))
     })?;
     wait(deadline, || uploads(&store) > 0)?;
     drop(watch);
     let began = Instant::now();
     node.stop()?;
-    println!("  {:<44} {:>7.1} s", "stop during an automatic backup", began.elapsed().as_secs_f64());
+    rows.push(Row::alone("stop during an automatic backup", began));
     ensure!(uploads(&store) == 0, "the stop has left a part of the backup in the store");
     Ok(())
+}
+
+impl Row {
+    /// Prints the line for work that no client has watched.
+    fn alone(what: &'static str, began: Instant) -> Self {
+        let took = began.elapsed();
+        println!("  {what:<44} {:>7.1} s", took.as_secs_f64());
+        Self { what, took }
+    }
 }
 
 /// Number of incomplete files in the directory of the backups.
@@ -340,7 +357,7 @@ fn used(directory: &Path) -> u64 {
 }
 
 /// Creates a database of about `size` bytes. Two thirds of it are pictures.
-fn make(path: &Path, size: u64) -> anyhow::Result<()> {
+pub(super) fn make(path: &Path, size: u64) -> anyhow::Result<()> {
     let series =
         |count: u64| format!("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})");
     let sql = format!(

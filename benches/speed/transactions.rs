@@ -1,0 +1,97 @@
+//! Transactions that read a balance and write it back, compared with those of PostgreSQL at the level `SERIALIZABLE`. Both get four
+//! requests for each: BEGIN, SELECT, UPDATE and COMMIT. After a conflict, the transaction runs again.
+
+use std::path::Path;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::client::{self, Ask, Connection};
+use super::postgres::Postgres;
+use super::server::{Server, TIME};
+use super::{MANY, ROUNDS, is_chosen};
+
+const ACCOUNTS: u64 = 10_000;
+
+/// Runs the benchmark if `names` choose it.
+pub async fn run(directory: &Path, names: &[String]) {
+    if !is_chosen("transaction", names) {
+        return;
+    }
+    let Some(postgres) = Postgres::start(&directory.join("postgres")) else {
+        return println!(
+            "transaction              left out, because PostgreSQL isn't installed (`apt install postgresql`)"
+        );
+    };
+    let node = Server::node(&directory.join("node"), "1", &[]);
+    node.ready().await;
+    let create = format!(
+        "CREATE TABLE account(id INTEGER PRIMARY KEY, balance INTEGER); \
+         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ACCOUNTS}) \
+         INSERT INTO account SELECT i, 0 FROM n"
+    );
+    postgres.execute(&create);
+    client::try_once(&node.address, &Ask::post("/db/execute", json!([create]).to_string())).await.unwrap();
+    let script = format!(
+        "\\set id random(1, {ACCOUNTS})\nBEGIN ISOLATION LEVEL SERIALIZABLE;\nSELECT balance FROM account WHERE id = :id \\gset\n\
+         UPDATE account SET balance = :balance + 1 WHERE id = :id;\nCOMMIT;\n"
+    );
+    let mut committed = 0;
+    for clients in [1, MANY] {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            let (began, mut tasks) = (Instant::now(), JoinSet::new());
+            for number in 0..clients {
+                tasks.spawn(transact(node.address.clone(), committed + number as u64, began + TIME));
+            }
+            let count: u64 = tasks.join_all().await.into_iter().sum();
+            let ours = count as f64 / began.elapsed().as_secs_f64();
+            let theirs = postgres.rate(clients, &script);
+            rounds.push((ours / theirs, ours, theirs));
+            committed += count;
+        }
+        rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let (ratio, ours, theirs) = rounds[ROUNDS / 2];
+        let (least, most) = (rounds[0].0, rounds[ROUNDS - 1].0);
+        println!(
+            "transaction, {clients:>2} at once  {ours:>8.0}/s   PostgreSQL {theirs:>8.0}/s   ratio {ratio:.2} ({least:.2}..{most:.2})"
+        );
+    }
+    let sum = client::try_once(&node.address, &Ask::get("/db/query?q=SELECT+sum(balance)+FROM+account")).await.unwrap();
+    let sum: Value = serde_json::from_slice(&sum).unwrap();
+    assert_eq!(sum["results"][0]["values"][0][0], committed, "each transaction counts once");
+}
+
+/// Runs transactions on random accounts. Returns how many were committed.
+async fn transact(address: String, mut random: u64, until: Instant) -> u64 {
+    let (mut connection, mut committed) = (Connection::open(&address).await, 0);
+    while Instant::now() < until {
+        // The numbers of Knuth's generator for MMIX.
+        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        while increment(&mut connection, 1 + (random >> 33) % ACCOUNTS).await.is_none() {}
+        committed += 1;
+    }
+    committed
+}
+
+/// Adds 1 to a balance. `None`: the transaction has to run again.
+async fn increment(connection: &mut Connection, id: u64) -> Option<()> {
+    let mut baton = Value::Null;
+    let mut run = async |sql: &str, values: &[u64]| {
+        let args: Vec<Value> =
+            values.iter().map(|value| json!({"type": "integer", "value": value.to_string()})).collect();
+        let request = json!({"baton": baton, "requests": [{"type": "execute", "stmt": {"sql": sql, "args": args}}]});
+        let answer = connection.ask(&Ask::post("/v3/pipeline", request.to_string())).await;
+        let mut answer: Value = serde_json::from_slice(&answer).unwrap();
+        baton = answer["baton"].take();
+        let result = answer["results"][0].take();
+        assert!(result["type"] == "ok" || result["error"]["code"] == "SQLITE_BUSY", "{sql}: {result}");
+        (result["type"] == "ok").then_some(result)
+    };
+    run("BEGIN", &[]).await?;
+    let found = run("SELECT balance FROM account WHERE id = ?", &[id]).await?;
+    let balance: u64 = found["response"]["result"]["rows"][0][0]["value"].as_str().unwrap().parse().unwrap();
+    run("UPDATE account SET balance = ? WHERE id = ?", &[balance + 1, id]).await?;
+    run("COMMIT", &[]).await.map(drop)
+}

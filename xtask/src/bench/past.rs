@@ -1,0 +1,103 @@
+//! `cargo xtask bench past [--size 1g]`: how long somebody waits who looks at the past of a large database, and takes back a mistake.
+//!
+//! The history has a copy of the database, and the writes of an hour behind it. The baseline is `gzip -d` of that copy, which any restore
+//! has to do.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+
+use super::Options;
+use super::large::{WRITE, make};
+use super::node::Node;
+
+const SIZE: u64 = 1 << 30;
+
+/// Ten writes a second for an hour, and the number of clients that send them.
+const WRITES: usize = 36_000;
+const CLIENTS: usize = 8;
+
+/// Longest wait for the history, and the pause between two looks at it.
+const PATIENCE: Duration = Duration::from_secs(600);
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub fn run(options: &Options) -> anyhow::Result<()> {
+    let directory = &options.directory;
+    let _ = fs::remove_dir_all(directory);
+    fs::create_dir_all(directory)?;
+    let measured = measure(directory, options.size.unwrap_or(SIZE));
+    let _ = fs::remove_dir_all(directory);
+    measured
+}
+
+fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
+    let (source, config) = (directory.join("source.sqlite"), directory.join("backup.json"));
+    make(&source, size)?;
+    println!("  database of {} MiB", fs::metadata(&source)?.len() >> 20);
+    Node::start(&directory.join("node"), &[])?.post_file("/db/load", &source)?;
+    let sub = json!({"dir": directory.join("store"), "name": "db.gz"});
+    fs::write(&config, json!({"type": "file", "interval": "24h", "sub": sub, "history": {"every": "1s"}}).to_string())?;
+    let node = Node::start(&directory.join("node"), &["-auto-backup", config.to_str().context("the path is text")?])?;
+    let began = Instant::now();
+    // The first backup is read back, too.
+    while !has_history(&node) || get(&node, "/debug/vars")?["uploader"]["num_verifications_ok"] == 0 {
+        ensure!(began.elapsed() < PATIENCE, "the history doesn't begin");
+        sleep(PAUSE);
+    }
+    let write = || {
+        let (agent, url) = (ureq::agent(), format!("http://{}/db/execute", node.http));
+        (0..WRITES / CLIENTS).try_for_each(|_| agent.post(&url).send(WRITE)?.into_body().read_to_string().map(drop))
+    };
+    thread::scope(|scope| {
+        [(); CLIENTS]
+            .map(|()| scope.spawn(write))
+            .into_iter()
+            .try_for_each(|client| client.join().expect("no client panics"))
+    })?;
+    node.post("/db/execute", r#"["CREATE TABLE later(n)"]"#)?;
+    let earlier = get(&node, "/db/log?limit=1")?["writes"][0]["before"].as_str().unwrap_or_default().to_string();
+    node.post("/snapshot", "")?;
+    node.post("/db/execute", r#"["DELETE FROM purchase WHERE customer = 7"]"#)?;
+
+    let mistake = timed("find the write", || get(&node, "/db/log?deleted=0&limit=1"))?["writes"][0].take();
+    let (before, index) = (mistake["before"].as_str().context("the write is in the history")?, &mistake["index"]);
+    let query = format!("/db/query?at={before}&timeout=10m&q=SELECT+count(*)+FROM+purchase+WHERE+customer=7");
+    let found = timed("first query of the moment before it", || get(&node, &query))?;
+    ensure!(found["results"][0]["values"][0][0] == mistake["rows_deleted"], "{found}, but {mistake}");
+    timed("second query", || get(&node, &query))?;
+    let earlier = format!("/db/query?at={earlier}&timeout=10m&q=SELECT+count(*)+FROM+written");
+    let found = timed("first query of a moment from the store", || get(&node, &earlier))?;
+    ensure!(found["results"][0]["values"][0][0] == WRITES, "{found}");
+    timed("compare one table with that moment", || get(&node, &format!("/db/compare?at={before}&table=purchase")))?;
+    timed("compare before and after the write", || get(&node, &format!("/db/compare?write={index}&timeout=10m")))?;
+    timed("take the write back", || node.post(&format!("/db/restore?write={index}&timeout=10m"), ""))?;
+    timed("for comparison: gzip -d of the backup", || {
+        let mut gzip = Command::new("gzip");
+        let status = gzip.arg("-dc").arg(directory.join("store/db.gz")).stdout(File::create(&source)?).status()?;
+        ensure!(status.success(), "gzip: {status}");
+        Ok(())
+    })
+}
+
+/// Whether the history has begun.
+pub fn has_history(node: &Node) -> bool {
+    get(node, "/status?key=auto_backups.history.line").is_ok_and(|line| line != "")
+}
+
+fn get(node: &Node, path: &str) -> anyhow::Result<Value> {
+    let mut answer = Vec::new();
+    node.get(path, &mut answer).with_context(|| path.to_string())?;
+    Ok(serde_json::from_slice(&answer)?)
+}
+
+fn timed<T>(what: &str, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let began = Instant::now();
+    let done = work()?;
+    println!("  {what:<44} {:>8.3} s", began.elapsed().as_secs_f64());
+    Ok(done)
+}
