@@ -56,8 +56,11 @@ fn s16_memory_is_bounded_whatever_the_size() {
     node.start();
 
     node.forget_peak_memory();
+    let idle = node.memory("VmRSS:");
     load(&node, &file);
     check(&node, "/db/load");
+    // The allocator returns memory only while it is used.
+    node.wait_until(|node| node.query("SELECT 1").len() == 1 && node.memory("VmRSS:") < idle + 40 * MIB);
     for path in ["/db/backup", "/db/backup?fmt=delete", "/db/backup?vacuum&compress", "/db/backup?fmt=sql"] {
         node.forget_peak_memory();
         let bytes = io::copy(&mut get(&node, path), &mut io::sink()).unwrap();

@@ -56,7 +56,7 @@ fn a_file_is_restored_through_a_follower_and_undone_without_a_history() {
     let mut at = String::new();
     for file in [file, dump, packed.finish().unwrap()] {
         at = open(node, "", file);
-        assert_eq!(compared(node, &at), json!([["orders", 1, 0], ["my items", 0, 1]]));
+        assert_eq!(compared(node, &at), json!([["my items", 0, 1], ["orders", 1, 0]]));
         let found = done(get(node, &format!("/db/query?at={at}&q=SELECT+count(*)+FROM+orders")));
         assert_eq!(found["results"][0]["values"], json!([[2]]));
     }

@@ -33,7 +33,7 @@ async fn hand_over(scene: Scene) {
     for node in &mut nodes {
         call(node, Method::GET, "/readyz?sync", Value::Null).await;
         // A piece of the database takes this long, and there are eight.
-        node.slow_down("backup", Duration::from_secs(10));
+        node.slow_down("backup", Duration::from_secs(3));
     }
     let first = [
         "CREATE TABLE IF NOT EXISTS large AS SELECT randomblob(1900000)",
@@ -50,7 +50,7 @@ async fn hand_over(scene: Scene) {
 /// Lets another node lead while a base is on its way. Returns whether a base follows, which must be that one.
 async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
     let before = scene.bases();
-    sleep(Duration::from_secs(60)).await;
+    sleep(Duration::from_secs(15)).await;
     assert_eq!(scene.bases(), before, "the base is still on its way");
 
     let old = nodes.iter().position(Cluster::leads).expect("there is a leader");
@@ -66,7 +66,7 @@ async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
     }
     new.write().await;
     let moment = new.wait_for_history().await;
-    sleep(Duration::from_secs(240)).await;
+    sleep(Duration::from_secs(60)).await;
     let next = scene.bases().get(before.len()).copied();
     assert!(next.is_none_or(|next| next < written), "the next base is at {next:?}, after the write at {written}");
     assert_eq!(scene.restored(NAME, &json!({"at": moment})).await, new.rows);

@@ -18,6 +18,7 @@ mod given_up;
 mod h15_gate;
 mod handed_over;
 mod install;
+mod large_work;
 mod late_commit;
 mod lease;
 mod load_swap;

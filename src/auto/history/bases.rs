@@ -171,7 +171,7 @@ impl Archiver {
                 }
             }
             self.wait_for_leader().await?;
-            self.check_line(base)
+            if self.has_left(base) { Err(Failure::Early) } else { Ok(()) }
         };
         let written = written.await;
         upload.finish(written).await
@@ -193,7 +193,6 @@ impl Archiver {
 
     /// Fails if `base` isn't needed any more.
     async fn check_wanted(&self, bucket: &dyn Bucket, base: &Base, purpose: &Purpose<'_>) -> Result<(), Failure> {
-        self.check_line(base)?;
         let is_overtaken = match purpose {
             Purpose::First(progress) => self.first_base(bucket, progress).await.is_some(),
             Purpose::Later(at) => {
@@ -201,12 +200,12 @@ impl Archiver {
                 line.is_ok_and(|line| line.bases.last().is_some_and(|(newest, _)| *newest > at.base.0))
             }
         };
-        if is_overtaken { Err(Failure::Early) } else { Ok(()) }
+        if is_overtaken || self.has_left(base) { Err(Failure::Early) } else { Ok(()) }
     }
 
-    /// Fails if the cluster has gone on with another line since `base` was made.
-    fn check_line(&self, base: &Base) -> Result<(), Failure> {
-        if self.store.applied_end().line == base.line { Ok(()) } else { Err(Failure::Early) }
+    /// Whether the cluster has gone on with another line since `base` was made.
+    fn has_left(&self, base: &Base) -> bool {
+        self.store.applied_end().line != base.line
     }
 
     /// Waits until this node leads, or follows a leader. A node that is cut off can't know which line its cluster has.
