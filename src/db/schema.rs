@@ -16,7 +16,7 @@ use super::writer::Writer;
 const CHANGES: u32 = seen::SCHEMA | seen::STATISTICS | seen::OPTIMIZE;
 
 /// The schema needn't be read again after a request with only these kinds of statements.
-const IN_ORDER: u32 = seen::SCHEMA | seen::INSERT | seen::WRITE | seen::BEGIN | seen::COMMIT;
+const IN_ORDER: u32 = seen::SCHEMA | seen::INSERT | seen::DELETE | seen::WRITE | seen::BEGIN | seen::COMMIT;
 
 impl Writer {
     /// Called after a request. `seen` is what the authorizer saw in it. Returns whether the schema has changed, but only in
