@@ -29,12 +29,9 @@ fn open(node: &Node, parameters: &str, file: impl AsRef<[u8]>) -> String {
 #[track_caller]
 fn compared(node: &Node, at: &str) -> Value {
     let shown = done(get(node, &format!("/db/compare?at={at}")));
-    shown["tables"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|table| json!([table["name"], table["added"], table["removed"]]))
-        .collect()
+    let mut tables = shown["tables"].as_array().unwrap().clone();
+    tables.sort_by_key(|table| table["name"].to_string());
+    tables.iter().map(|table| json!([table["name"], table["added"], table["removed"]])).collect()
 }
 
 fn shop(node: &Node) {
@@ -105,7 +102,7 @@ fn files_of_all_kinds_are_compared() {
         open(&node, "", std::fs::read(path).unwrap())
     };
     let at = open_with("small.db", "PRAGMA page_size=512; PRAGMA auto_vacuum=1");
-    assert_eq!(compared(&node, &at)[0], json!(["orders", 2, 1]));
+    assert_eq!(compared(&node, &at).as_array().unwrap().last(), Some(&json!(["orders", 2, 1])));
 
     let at = open_with("wide.db", "PRAGMA encoding='UTF-16le'");
     let answer = get(&node, &format!("/db/compare?at={at}"));
