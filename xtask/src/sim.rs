@@ -211,7 +211,7 @@ fn build() -> anyhow::Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has a parent")?;
     // `--test` makes cargo build everything with the same features as `cargo test --workspace`, instead of a second
     // time with others.
-    let what = ["build", "--quiet", "--workspace", "--bin", "sim", "--test", "distance"];
+    let what = ["build", "--quiet", "--workspace", "--bin", "sim", "--test", "guides"];
     let status = plain_cargo().args(what).current_dir(root).status()?;
     ensure!(status.success(), "the simulation doesn't build");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
