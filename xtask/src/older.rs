@@ -57,7 +57,7 @@ pub fn build(commit: &str) -> anyhow::Result<Older> {
 /// Returns the current server, and builds it if necessary.
 pub fn current() -> anyhow::Result<PathBuf> {
     // With a test, cargo uses what it has built for all tests. Otherwise it would build everything again, with fewer features.
-    crate::step::cargo(&["build", "--workspace", "--bin", "rqlited", "--test", "distance"])?;
+    crate::step::cargo(&["build", "--workspace", "--bin", "rqlited", "--test", "guides"])?;
     let program = fs::canonicalize(ROOT)?.join("target/debug/rqlited");
     Ok(program)
 }
