@@ -150,6 +150,7 @@ await step('deleted orders are back within two minutes, and nothing that others 
   const mistake = page.getByRole('listitem').filter({ hasText: 'DELETE FROM orders' });
   await mistake.getByText(`${before[1]} rows changed`).waitFor();
   await mistake.getByText('from 127.0.0.1').waitFor();
+  await page.getByText('INSERT INTO orders').first().waitFor({ state: 'detached' });
   await picture('writes');
   await mistake.getByRole('link', { name: 'Take it back' }).click();
   await page.getByText(`${before[1]} rows will come back.`).waitFor();
