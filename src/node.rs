@@ -5,9 +5,10 @@ pub mod drill;
 mod backups;
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::time::{Instant, sleep};
 

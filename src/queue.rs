@@ -12,11 +12,12 @@
 //! Source: rqlite `queue/queue.go`, `http/service.go` `runQueue`; `docs/rqlite/http.md`.
 
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -159,7 +160,7 @@ impl<H: Send + 'static> Queue<H> {
     /// Closes the queue for new requests, and waits until the others are written, but not longer than [`DRAIN`].
     pub async fn close(&self) {
         self.intake().sender = None;
-        let runner = self.runner.lock().expect("the lock isn't poisoned").take();
+        let runner = self.runner.lock().take();
         if let Some(runner) = runner
             && timeout(DRAIN, runner).await.is_err()
         {
@@ -169,8 +170,8 @@ impl<H: Send + 'static> Queue<H> {
         }
     }
 
-    fn intake(&self) -> std::sync::MutexGuard<'_, Intake<H>> {
-        self.intake.lock().expect("the lock isn't poisoned")
+    fn intake(&self) -> parking_lot::MutexGuard<'_, Intake<H>> {
+        self.intake.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Files that are read again when they change, such as the credentials of users.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -94,7 +95,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     fn refresh(&self, disk: &dyn Disk) {
         let Shared { files, parse, last, value } = &*self.shared;
         let now = contents(disk, files);
-        let mut last = last.lock().expect("the lock isn't poisoned");
+        let mut last = last.lock();
         if now == *last {
             return;
         }

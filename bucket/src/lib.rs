@@ -5,13 +5,14 @@
 #![allow(clippy::disallowed_methods, reason = "not part of a node; the simulation sets the process's time")]
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::{Mutex, MutexGuard};
 use s3s::auth::SimpleAuth;
 use s3s::dto::*;
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -163,7 +164,7 @@ impl Objects {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("the lock isn't poisoned")
+        self.state.lock()
     }
 
     /// Fails if the server wants a checksum and there is none.

@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::proofs::{Digest, remember};
@@ -65,7 +65,7 @@ struct Pair {
 impl Guesses {
     /// Whether another password for this user may be checked now.
     pub fn may_try(&self, from: IpAddr, username: &str) -> bool {
-        let state = self.0.lock().expect("the lock isn't poisoned");
+        let state = self.0.lock();
         if state.pairs.is_empty() {
             return true;
         }
@@ -76,7 +76,7 @@ impl Guesses {
     /// Notes a wrong password. Returns how long its answer has to wait.
     pub fn note(&self, from: IpAddr, username: &str, password: Digest) -> Duration {
         let now = Instant::now();
-        let mut state = self.0.lock().expect("the lock isn't poisoned");
+        let mut state = self.0.lock();
         let state = &mut *state;
         let key = (from, username.to_string());
         if state.pairs.len() >= PAIRS_MAX && !state.pairs.contains_key(&key) {
@@ -162,7 +162,7 @@ mod tests {
         for n in 0..PAIRS_MAX as u32 + 10 {
             guesses.note(Ipv4Addr::from(n).into(), "a", password(1));
         }
-        let state = guesses.0.lock().unwrap();
+        let state = guesses.0.lock();
         assert_eq!((state.pairs.len(), state.lines), (PAIRS_MAX, LINES_MAX));
     }
 }

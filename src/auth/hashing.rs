@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
 use super::proofs::Digest;
@@ -58,7 +59,7 @@ impl Hashing {
         digest: Digest,
         from: Option<IpAddr>,
     ) -> Result<Arc<SetOnce<bool>>, Denied> {
-        let mut waiting = self.waiting.lock().expect("the lock isn't poisoned");
+        let mut waiting = self.waiting.lock();
         let key = (given.username.clone(), digest);
         if let Some(same) = waiting.get(&key) {
             return Ok(same.is_right.clone());
@@ -74,7 +75,7 @@ impl Hashing {
         let (all, users, given, found) = (self.waiting.clone(), users.clone(), given.clone(), is_right.clone());
         self.lane.submit(move |()| {
             let is_right = users.verify(&given);
-            all.lock().expect("the lock isn't poisoned").remove(&key);
+            all.lock().remove(&key);
             assert!(found.set(is_right).is_ok(), "a hash is computed once");
         });
         Ok(is_right)

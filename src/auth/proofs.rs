@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 /// Number of wrong passwords that are remembered for each user until the right one is known.
@@ -56,7 +57,7 @@ impl Proofs {
     /// Returns the proofs for the entries of a file: names, each with the password or the hash beside it. What belongs to other
     /// entries is forgotten.
     pub fn of<'a>(&self, entries: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<Arc<Proof>> {
-        let mut by_entry = self.by_entry.lock().expect("the lock isn't poisoned");
+        let mut by_entry = self.by_entry.lock();
         let before = std::mem::take(&mut *by_entry);
         let proof = |(name, secret): (&str, &str)| {
             let entry = self.digest(&format!("{}:{name}{secret}", name.len()));
@@ -73,7 +74,7 @@ impl Proof {
         match self.right.get() {
             Some(right) if right == digest => Known::Right,
             Some(_) => Known::Wrong,
-            None if self.wrong.lock().expect("the lock isn't poisoned").contains(digest) => Known::Wrong,
+            None if self.wrong.lock().contains(digest) => Known::Wrong,
             None => Known::Not,
         }
     }
@@ -84,18 +85,18 @@ impl Proof {
             // There is only one right password.
             let _ = self.right.set(digest);
         } else {
-            remember(&mut self.wrong.lock().expect("the lock isn't poisoned"), digest, WRONG_MAX);
+            remember(&mut self.wrong.lock(), digest, WRONG_MAX);
         }
     }
 
     /// Notes that the user has logged in from `address`.
     pub fn note_address(&self, address: IpAddr) {
-        remember(&mut self.addresses.lock().expect("the lock isn't poisoned"), address, ADDRESSES_MAX);
+        remember(&mut self.addresses.lock(), address, ADDRESSES_MAX);
     }
 
     /// Whether the user has logged in from `address` before.
     pub fn knows(&self, address: IpAddr) -> bool {
-        self.addresses.lock().expect("the lock isn't poisoned").contains(&address)
+        self.addresses.lock().contains(&address)
     }
 }
 

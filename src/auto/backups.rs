@@ -1,8 +1,9 @@
 //! Makes a backup at each interval while this node leads. Reads a backup back now and then to check it, and removes old
 //! ones.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::catalogue::Catalogue;
@@ -196,7 +197,7 @@ impl Backups {
     }
 
     pub fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.own.shown.lock().expect("the lock isn't poisoned")
+        self.own.shown.lock()
     }
 
     /// Returns the archive, if there is one.

@@ -9,9 +9,10 @@
 //!
 //! The running database has no part in it. One moment is restored after the other, because each restore keeps a processor busy.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -113,7 +114,7 @@ impl Moments {
     }
 
     fn known(&self) -> MutexGuard<'_, Vec<Known>> {
-        self.known.lock().expect("the lock isn't poisoned")
+        self.known.lock()
     }
 
     /// Returns the state of the copy for `moment`, which begins here if there is none.

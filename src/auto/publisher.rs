@@ -8,9 +8,10 @@
 //! ```
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -143,7 +144,7 @@ impl<T> Publisher<T> {
     }
 
     pub fn standing(&self) -> MutexGuard<'_, Standing> {
-        self.standing.lock().expect("the lock isn't poisoned")
+        self.standing.lock()
     }
 
     pub fn bucket(&self) -> Result<Box<dyn Bucket>, Error> {

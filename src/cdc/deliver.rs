@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -242,7 +243,7 @@ impl Delivery {
     }
 
     fn report_success(&self, last_entry: u64) {
-        let mut shown = self.shown.lock().expect("the lock isn't poisoned");
+        let mut shown = self.shown.lock();
         (shown.index, shown.error) = (last_entry, None);
         if shown.reasons.end() {
             tracing::info!("changes are delivered to {} again", self.settings.sink.shown());
@@ -251,7 +252,7 @@ impl Delivery {
 
     /// Logs why changes can't be delivered, unless that is known.
     fn report(&self, why: &str) {
-        let mut shown = self.shown.lock().expect("the lock isn't poisoned");
+        let mut shown = self.shown.lock();
         shown.error = Some(why.into());
         if shown.reasons.is_new(why) {
             tracing::error!("cannot deliver changes to {}, trying again: {why}", self.settings.sink.shown());
@@ -261,7 +262,7 @@ impl Delivery {
     /// Returns `cdc` in /status.
     pub fn status(&self) -> Value {
         let (recorded, delivered) = self.store.recorded_and_delivered();
-        let shown = self.shown.lock().expect("the lock isn't poisoned");
+        let shown = self.shown.lock();
         let mut status = json!({
             "dir": self.store.changes_directory(),
             "fifo": {"has_next": recorded > delivered, "length": recorded - delivered},

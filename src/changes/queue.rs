@@ -2,8 +2,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::file;
@@ -93,7 +94,7 @@ pub(super) struct Part {
 
 impl Files {
     pub fn list(&self) -> MutexGuard<'_, Vec<Part>> {
-        self.list.lock().expect("the lock isn't poisoned")
+        self.list.lock()
     }
 
     pub fn path(&self, first: u64) -> PathBuf {

@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::client::{Client, Error};
@@ -177,7 +177,7 @@ impl Waiting {
     }
 
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        self.nodes.lock().expect("the lock isn't poisoned")
+        self.nodes.lock()
     }
 }
 

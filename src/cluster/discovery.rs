@@ -4,9 +4,10 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -142,7 +143,7 @@ impl Discovery {
             addresses.dedup();
             addresses
         });
-        let mut seen = self.seen.lock().expect("the lock isn't poisoned");
+        let mut seen = self.seen.lock();
         if is_asked {
             seen.contact = Some(world.clock.unix_now());
         }
@@ -167,7 +168,7 @@ impl Discovery {
                 json!({"mode": "dns-srv", "name": name, "service": service, "dns_name:": record(service, name)})
             }
         };
-        let seen = self.seen.lock().expect("the lock isn't poisoned");
+        let seen = self.seen.lock();
         if let Some(error) = &seen.error {
             status["last_error"] = json!(error);
         }

@@ -3,9 +3,9 @@
 //! Source: `docs/rqlite/server.md`.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::client::{Client, Error};
@@ -22,7 +22,7 @@ pub struct Told(Mutex<BTreeMap<String, String>>);
 impl Told {
     /// Whether the last text about `what` was another one. Notes `text` as the last one.
     pub fn is_new(&self, what: &str, text: &str) -> bool {
-        let last = self.0.lock().expect("the lock isn't poisoned").insert(what.into(), text.into());
+        let last = self.0.lock().insert(what.into(), text.into());
         last.as_deref() != Some(text)
     }
 }

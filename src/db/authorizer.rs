@@ -11,8 +11,9 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rusqlite::{Connection, ffi};
 
 use super::extensions;
@@ -167,21 +168,21 @@ impl Authorizer {
 
     /// Returns why something was refused since the last call, if SQLite's own message doesn't say enough.
     pub fn take_refusal(&self) -> Option<String> {
-        self.refusal.lock().expect("the lock isn't poisoned").take()
+        self.refusal.lock().take()
     }
 
     /// Returns what the last statement with [`seen::SAVEPOINT`] does.
     pub fn take_savepoint(&self) -> Option<Savepoint> {
-        self.savepoint.lock().expect("the lock isn't poisoned").take()
+        self.savepoint.lock().take()
     }
 
     /// Returns the value that a `PRAGMA foreign_keys` sets, if there was one since the last call.
     pub fn take_foreign_keys(&self) -> Option<String> {
-        self.foreign_keys.lock().expect("the lock isn't poisoned").take()
+        self.foreign_keys.lock().take()
     }
 
     fn refuse(&self, why: impl Into<String>) -> bool {
-        *self.refusal.lock().expect("the lock isn't poisoned") = Some(why.into());
+        *self.refusal.lock() = Some(why.into());
         false
     }
 
@@ -266,7 +267,7 @@ impl Authorizer {
             ffi::SQLITE_SAVEPOINT => {
                 self.see(seen::SAVEPOINT);
                 let (operation, name) = (first.into(), second.unwrap_or_default().into());
-                *self.savepoint.lock().expect("the lock isn't poisoned") = Some(Savepoint { operation, name });
+                *self.savepoint.lock() = Some(Savepoint { operation, name });
                 true
             }
             ffi::SQLITE_SELECT | ffi::SQLITE_RECURSIVE => true,
@@ -319,7 +320,7 @@ impl Authorizer {
 
     fn see_pragma(&self, name: &str, value: Option<&str>) {
         if name.eq_ignore_ascii_case("foreign_keys") {
-            *self.foreign_keys.lock().expect("the lock isn't poisoned") = value.map(str::to_owned);
+            *self.foreign_keys.lock() = value.map(str::to_owned);
         }
         let more = match name.to_ascii_lowercase().as_str() {
             "optimize" => seen::OPTIMIZE,

@@ -18,9 +18,10 @@
 //! node with too little memory for a statement would end at each start.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use rusqlite::{Connection, ffi};
 use tokio::time::Instant;
 
@@ -179,7 +180,7 @@ impl Budget {
 
     /// Sets the deadline for a reader's statements.
     pub fn set_deadline(&self, deadline: Option<Instant>) {
-        *self.deadline.lock().expect("the lock isn't poisoned") = deadline;
+        *self.deadline.lock() = deadline;
         self.expired.store(false, Ordering::Relaxed);
     }
 
@@ -187,7 +188,7 @@ impl Budget {
     pub fn is_expired(&self) -> bool {
         self.expired.load(Ordering::Relaxed)
             || self.request_left.load(Ordering::Relaxed) <= 0
-            || self.deadline.lock().expect("the lock isn't poisoned").is_some_and(|deadline| Instant::now() >= deadline)
+            || self.deadline.lock().is_some_and(|deadline| Instant::now() >= deadline)
     }
 
     /// Runs `work`, and charges its steps to the budget. `steps` is the limit for this statement alone. 0: it has none.

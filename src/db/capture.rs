@@ -5,8 +5,9 @@
 //! steps if SQLite has to report each of them, and these steps count for the statement's budget.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use rusqlite::ffi;
 
@@ -51,7 +52,7 @@ impl Capture {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("the lock isn't poisoned")
+        self.0.lock()
     }
 
     /// Called before the entry at `index` is applied.
@@ -191,7 +192,7 @@ unsafe extern "C" fn before_change(
         // A virtual table keeps its data there, which means nothing to others.
         return;
     }
-    let mut state = state.lock().expect("the lock isn't poisoned");
+    let mut state = state.lock();
     let operation = match operation {
         ffi::SQLITE_INSERT => Operation::Insert,
         ffi::SQLITE_DELETE => Operation::Delete,
@@ -261,7 +262,7 @@ unsafe extern "C" fn may_not_commit(_: *mut c_void) -> c_int {
 /// SQLite calls this after it has rolled a transaction back.
 unsafe extern "C" fn rolled_back(context: *mut c_void) {
     // SAFETY: as in `before_change`.
-    let mut state = unsafe { &*context.cast::<Mutex<State>>() }.lock().expect("the lock isn't poisoned");
+    let mut state = unsafe { &*context.cast::<Mutex<State>>() }.lock();
     let (begins, transaction) = state.begins;
     state.queue.cut(begins);
     (state.counted, state.transaction) = (begins.next(), transaction);

@@ -8,9 +8,10 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::SqlError;
@@ -121,7 +122,7 @@ impl Leases {
         let source = Source { offset: 0, comes_again: false, from: From::MainFile(Box::new(connection)) };
         let (reads_main_file, read_at) = (AtomicBool::new(true), Mutex::new(Instant::now()));
         let lease = Arc::new(Lease { size, reads_main_file, read_at, source: Mutex::new(source) });
-        let mut open = self.open.lock().expect("the lock isn't poisoned");
+        let mut open = self.open.lock();
         open.retain(|lease| lease.strong_count() > 0);
         open.push(Arc::downgrade(&lease));
         Ok(lease)
@@ -167,7 +168,7 @@ impl Leases {
 
     /// Copies what the leases haven't read yet to `directory`, so that none of them reads the main file any more.
     pub fn spool(&self, disk: &Arc<dyn Disk>, directory: &Path) {
-        let _making = self.copies.making.lock().expect("the lock isn't poisoned");
+        let _making = self.copies.making.lock();
         loop {
             let mut waiting = self.live();
             waiting.retain(|lease| lease.reads_main_file.load(Ordering::Acquire));
@@ -194,7 +195,7 @@ impl Leases {
 
     /// Ends idle leases while their copies leave too little disk space for others.
     pub fn make_room(&self, disk: &Arc<dyn Disk>, directory: &Path) {
-        let _making = self.copies.making.lock().expect("the lock isn't poisoned");
+        let _making = self.copies.making.lock();
         while self.is_short(disk, directory, 0) && self.end_longest_idle() {}
     }
 
@@ -248,7 +249,7 @@ impl Leases {
     }
 
     fn live(&self) -> Vec<Arc<Lease>> {
-        self.open.lock().expect("the lock isn't poisoned").iter().filter_map(Weak::upgrade).collect()
+        self.open.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }
 
@@ -260,7 +261,7 @@ impl Lease {
         let mut buffer = vec![0; length];
         source.read_at(&mut buffer, source.offset)?;
         source.offset += length as u64;
-        *self.read_at.lock().expect("the lock isn't poisoned") = Instant::now();
+        *self.read_at.lock() = Instant::now();
         if self.is_read(&source) {
             self.reads_main_file.store(false, Ordering::Release);
         }
@@ -276,7 +277,7 @@ impl Lease {
     /// Fills `buffer` with the bytes from `offset` on. [`Lease::read_in_any_order`] has to come first.
     pub(super) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.source().read_at(buffer, offset)?;
-        *self.read_at.lock().expect("the lock isn't poisoned") = Instant::now();
+        *self.read_at.lock() = Instant::now();
         Ok(())
     }
 
@@ -345,11 +346,11 @@ impl Lease {
     }
 
     fn idle_for(&self) -> Duration {
-        self.read_at.lock().expect("the lock isn't poisoned").elapsed()
+        self.read_at.lock().elapsed()
     }
 
-    fn source(&self) -> std::sync::MutexGuard<'_, Source> {
-        self.source.lock().expect("the lock isn't poisoned")
+    fn source(&self) -> parking_lot::MutexGuard<'_, Source> {
+        self.source.lock()
     }
 }
 

@@ -19,9 +19,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::{c_int, c_void};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 use crate::world::Host;
 
@@ -159,7 +161,7 @@ impl Share {
             if !matches!(taken, Err(Refusal::Busy)) || self.memory.waiting.load(Ordering::Relaxed) > 0 {
                 break;
             }
-            drop(FREED.wait_timeout(BLOCKS.lock().expect("the lock isn't poisoned"), PAUSE));
+            FREED.wait_for(&mut BLOCKS.lock(), PAUSE);
             taken = self.take(bytes);
         }
         taken
@@ -237,10 +239,10 @@ fn insist_as(waiting: &AtomicUsize, allocate: impl Fn() -> *mut c_void) -> *mut 
         return memory;
     }
     waiting.fetch_add(1, Ordering::Relaxed);
-    let mut blocks = BLOCKS.lock().expect("the lock isn't poisoned");
+    let mut blocks = BLOCKS.lock();
     for _ in 0..TRIES {
         // Clients also take memory, for responses, so this doesn't only wait for blocks.
-        blocks = FREED.wait_timeout(blocks, PAUSE).expect("the lock isn't poisoned").0;
+        FREED.wait_for(&mut blocks, PAUSE);
         memory = allocate();
         if !memory.is_null() {
             break;
@@ -270,7 +272,7 @@ pub(super) fn took(address: usize, bytes: c_int) {
 /// Notes that the block at `address` belongs to a read, if `held` is a part of its memory.
 pub(super) fn keep(address: usize, held: Option<Held>) {
     if let Some(held) = held {
-        BLOCKS.lock().expect("the lock isn't poisoned").insert(address, held);
+        BLOCKS.lock().insert(address, held);
     }
 }
 
@@ -280,7 +282,7 @@ pub(super) fn freed(address: usize, bytes: c_int) -> Option<Held> {
     if (bytes as usize) < LARGE {
         return None;
     }
-    let held = BLOCKS.lock().expect("the lock isn't poisoned").remove(&address);
+    let held = BLOCKS.lock().remove(&address);
     FREED.notify_all();
     held
 }

@@ -15,9 +15,10 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rusqlite::InterruptHandle;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
 use tokio::time::{Instant, timeout};
@@ -301,7 +302,7 @@ impl Readers {
                 (statements, classes)
             })
             .await;
-        self.idle.lock().expect("the lock isn't poisoned").push(lane);
+        self.idle.lock().push(lane);
         drop(permit);
         Some(classified)
     }
@@ -330,7 +331,7 @@ impl Readers {
 
     /// Returns the number of readers, and some values that one of them reads from the database.
     pub async fn pool(&self) -> Pool {
-        let idle = self.idle.lock().expect("the lock isn't poisoned").len();
+        let idle = self.idle.lock().len();
         let in_use = self.most.saturating_sub(self.permits.available_permits());
         let mut pages = Vec::new();
         if let Some(gate) = self.pass_gate().await {
@@ -343,7 +344,7 @@ impl Readers {
                     reader.pages()
                 })
                 .await;
-            self.idle.lock().expect("the lock isn't poisoned").push(lane);
+            self.idle.lock().push(lane);
         }
         Pool { most: self.most, in_use, idle, pages }
     }
@@ -358,7 +359,7 @@ impl Readers {
     }
 
     fn take_idle(&self) -> Lane<Reader> {
-        let idle = self.idle.lock().expect("the lock isn't poisoned").pop();
+        let idle = self.idle.lock().pop();
         idle.unwrap_or_else(|| {
             let (world, paths, current) = (self.world.clone(), self.paths.clone(), self.current.clone());
             let reader = Reader { world, paths, current, cache: self.cache, connection: None, work: Work::Idle };
@@ -368,7 +369,7 @@ impl Readers {
 
     /// Closes idle connections to a generation that was replaced. Its file takes up disk space until then.
     pub fn close_stale(&self) {
-        for lane in self.idle.lock().expect("the lock isn't poisoned").iter() {
+        for lane in self.idle.lock().iter() {
             lane.submit(Reader::close_if_stale);
         }
     }
@@ -389,7 +390,7 @@ impl Readers {
     }
 
     fn enter(&self, pass: &Arc<Pass>, holder: Holder) {
-        let mut inside = self.inside.lock().expect("the lock isn't poisoned");
+        let mut inside = self.inside.lock();
         inside.retain(|read| read.pass.strong_count() > 0);
         inside.push(Inside { pass: Arc::downgrade(pass), holder });
     }
@@ -398,7 +399,7 @@ impl Readers {
     /// so.
     async fn spool(&self) {
         let holders: Vec<_> = {
-            let mut inside = self.inside.lock().expect("the lock isn't poisoned");
+            let mut inside = self.inside.lock();
             inside.retain(|read| read.pass.strong_count() > 0);
             inside.iter().map(|read| read.holder.clone()).collect()
         };
@@ -419,7 +420,7 @@ impl Readers {
 
     /// Interrupts the reads that have run for longer than `age_max`.
     fn interrupt_old_reads(&self) {
-        for read in self.inside.lock().expect("the lock isn't poisoned").iter() {
+        for read in self.inside.lock().iter() {
             if let Some(pass) = read.pass.upgrade()
                 && pass.began.elapsed() > self.age_max
             {
@@ -464,7 +465,7 @@ impl Drop for Reading {
     fn drop(&mut self) {
         let (idle, permit, lane) = (self.idle.clone(), self.permit.take(), self.lane.clone());
         if *self.is_finished.get_mut() {
-            idle.lock().expect("the lock isn't poisoned").push(lane);
+            idle.lock().push(lane);
             return;
         }
         // Nobody wants the result of a statement that may still be running.
@@ -474,7 +475,7 @@ impl Drop for Reading {
         // This job runs after the one that may still be running on the lane.
         self.lane.submit(move |reader| {
             reader.finish();
-            idle.lock().expect("the lock isn't poisoned").push(lane);
+            idle.lock().push(lane);
             drop(permit);
         });
     }

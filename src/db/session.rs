@@ -11,8 +11,9 @@
 //! that thinks for minutes takes no more than the memory for its steps.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost::Message;
 use rusqlite::{InterruptHandle, ffi};
 
@@ -192,7 +193,7 @@ impl Session {
 
     /// Waits until no other transaction inserts rows into `table`, unless this one has done so before.
     async fn take_turn(&self, table: String, last_change: impl Fn() -> u64) {
-        if !self.turns.lock().expect("the lock isn't poisoned").insert(table.clone()) {
+        if !self.turns.lock().insert(table.clone()) {
             return;
         }
         // Reads can have the view's place meanwhile.
@@ -265,7 +266,7 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         // Nobody wants the result of a step that may still be running.
-        if let Some(running) = &*self.running.lock().expect("the lock isn't poisoned") {
+        if let Some(running) = &*self.running.lock() {
             running.interrupt();
         }
         self.lane.submit(|state| {
@@ -278,7 +279,7 @@ impl Drop for Session {
 impl State {
     /// Closes the view, so that it holds back no checkpoint.
     pub fn release(&mut self) {
-        *self.running.lock().expect("the lock isn't poisoned") = None;
+        *self.running.lock() = None;
         self.open = None;
     }
 
@@ -382,7 +383,7 @@ impl State {
 
 fn admitted(open: &Open, running: &Running) {
     open._admission.runs(open.view.interrupt_handle());
-    *running.lock().expect("the lock isn't poisoned") = Some(open.view.interrupt_handle());
+    *running.lock() = Some(open.view.interrupt_handle());
 }
 
 /// Returns why the transaction can't go on after a step that has failed because of this node. Its other steps may still be there

@@ -6,9 +6,10 @@
 //! because a client thinks. Some clients can't even go on before the other one has its answer, such as threads in Python.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
@@ -60,7 +61,7 @@ impl Turns {
     /// depends on the `pace` of the client.
     pub async fn take(&self, table: String, pace: &Pace, must_wait: impl FnOnce()) {
         let table = {
-            let mut tables = self.0.lock().expect("the lock isn't poisoned");
+            let mut tables = self.0.lock();
             tables.retain(|_, table| Arc::strong_count(table) > 1);
             tables.entry(table).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
         };
@@ -135,7 +136,7 @@ mod tests {
             let take = async |table: &str, pace: &Pace| turns.take(table.into(), pace, || ()).await;
             take("a", &first).await;
             take("b", &first).await;
-            assert_eq!(turns.0.lock().unwrap().len(), 2);
+            assert_eq!(turns.0.lock().len(), 2);
             let second = Pace::default();
             tokio::join!(take("a", &second), async { drop(first) });
             assert_eq!(began.elapsed(), Duration::ZERO);

@@ -8,9 +8,10 @@
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
 
+use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use super::growth::{self, Kind};
@@ -155,7 +156,7 @@ unsafe extern "C" fn open(
 
 /// Returns our method table for files of this kind whose table in the base VFS is `methods`.
 fn wrapper(methods: *const ffi::sqlite3_io_methods, kind: Option<Kind>) -> &'static Wrapped {
-    let mut known = base().methods.lock().expect("the lock isn't poisoned");
+    let mut known = base().methods.lock();
     if let Some(wrapped) = known.iter().find(|wrapped| std::ptr::eq(wrapped.base, methods) && wrapped.kind == kind) {
         return wrapped;
     }

@@ -13,8 +13,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_int, c_void};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rusqlite::{PAGE_BYTES_MAX, ffi};
 
 use super::authorizer::Role;
@@ -157,7 +158,7 @@ pub(super) fn open(pages: Pages, vfs: &str) -> Result<Connection, SqlError> {
 fn register(vfs: &str) -> Result<&'static str, SqlError> {
     /// The names of the VFSs, by those of the ones for temporary files.
     static REGISTERED: Mutex<BTreeMap<String, &'static str>> = Mutex::new(BTreeMap::new());
-    let mut registered = REGISTERED.lock().expect("the lock isn't poisoned");
+    let mut registered = REGISTERED.lock();
     if let Some(name) = registered.get(vfs) {
         return Ok(name);
     }

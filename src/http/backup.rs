@@ -45,7 +45,7 @@ pub async fn handle(call: Call) -> Result<Response, Failure> {
     let (compress, noleader, timeout) = (params.compress, params.noleader, params.timeout.to_std());
     let backup = call.store()?.backup(Options { format, compress, noleader, timeout }).await?;
     call.api.metrics.store.num_backups.increment();
-    *call.api.last_backup.lock().expect("the lock isn't poisoned") = Some(call.api.world.clock.unix_now());
+    *call.api.last_backup.lock() = Some(call.api.world.clock.unix_now());
     let index = HeaderValue::from(backup.index);
     let content_type = match params.fmt {
         params::Format::Sql => "application/sql",

@@ -14,7 +14,7 @@
 use std::borrow::Cow;
 use std::mem;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -24,6 +24,7 @@ use hyper::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, DATE, HeaderName, HeaderValue,
 };
 use hyper::{Method, StatusCode, Uri, Version};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::api::{Body, Call, Response, Route};
@@ -96,7 +97,7 @@ impl Clients {
 
     fn date(&self) -> HeaderValue {
         let now = self.api.world.clock.unix_now().as_secs();
-        let mut last = self.date.lock().expect("the lock isn't poisoned");
+        let mut last = self.date.lock();
         if last.0 != now {
             *last = date(now);
         }

@@ -26,7 +26,7 @@ pub async fn watch(api: Arc<Api>) {
     loop {
         ticks.tick().await;
         let values = look(&api).await;
-        let mut noted = api.hour.lock().expect("the lock isn't poisoned");
+        let mut noted = api.hour.lock();
         noted.push_back(values.into());
         if noted.len() > KEPT {
             noted.pop_front();
@@ -79,7 +79,7 @@ pub const ROUTE: Route = Route {
 };
 
 pub async fn handle(call: Call) -> Result<Response, Failure> {
-    let noted = call.api.hour.lock().expect("the lock isn't poisoned");
+    let noted = call.api.hour.lock();
     let column = |(at, name): (usize, &&str)| {
         let values: Vec<Value> = noted.iter().map(|values| values[at].into()).collect();
         (name.to_string(), values.into())

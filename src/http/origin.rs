@@ -12,12 +12,12 @@
 //! Source: <https://fetch.spec.whatwg.org/#cors-safelisted-request-header>.
 
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use hyper::header::{CONTENT_TYPE, HOST, HeaderMap, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{Method, Uri};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -60,7 +60,7 @@ impl Guard {
     /// Returns why the request is refused; `None` if it may be served.
     pub fn refuse(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
         let why = self.judge(method, uri, headers)?;
-        let mut told = self.told.lock().expect("the lock isn't poisoned");
+        let mut told = self.told.lock();
         if told.is_none_or(|told| told.elapsed() >= QUIET) {
             *told = Some(Instant::now());
             tracing::warn!("refused a request to {}: {why}", uri.path());

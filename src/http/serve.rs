@@ -8,7 +8,7 @@ mod small;
 use std::future::Future;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::Either;
@@ -17,6 +17,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::Builder;
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -133,7 +134,7 @@ async fn with_hyper<F: Future<Output = Response> + Send + 'static>(
 ) {
     let response = Mutex::new(response);
     let service = service_fn(move |request: hyper::Request<Incoming>| {
-        match response.lock().expect("the lock isn't poisoned").take() {
+        match response.lock().take() {
             // hyper closes the connection if nobody reads the request's body.
             Some(response) => Either::Left(async {
                 let _ = request.into_body().collect().await;

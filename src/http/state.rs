@@ -1,10 +1,11 @@
 //! What all endpoints share.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, watch};
 
 use super::hrana::streams::Streams;

@@ -110,7 +110,7 @@ async fn tree(api: &Api) -> Value {
     if let Some(discovery) = api.discovery.as_ref().and_then(Discovery::status) {
         tree["disco"] = discovery;
     }
-    if let Some(at) = *api.last_backup.lock().expect("the lock isn't poisoned") {
+    if let Some(at) = *api.last_backup.lock() {
         tree["last_backup_time"] = json!(rfc3339(Some(at)));
     }
     if let Some(backups) = api.backups() {

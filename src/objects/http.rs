@@ -3,8 +3,8 @@
 use std::error::Error as StdError;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,6 +19,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
     HttpService,
 };
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::Error;
@@ -85,7 +86,7 @@ impl Http {
     /// Sets the header that makes the end of a multipart upload conditional. It must be set right before the upload is
     /// completed, and removed afterwards.
     pub fn set_condition(&self, condition: Option<(HeaderName, HeaderValue)>) {
-        *self.condition.lock().expect("the lock isn't poisoned") = condition;
+        *self.condition.lock() = condition;
     }
 }
 
@@ -94,7 +95,7 @@ impl HttpService for Http {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let ends_upload = request.method() == hyper::Method::POST
             && request.uri().query().is_some_and(|query| query.contains("uploadId="));
-        let condition = self.condition.lock().expect("the lock isn't poisoned").clone();
+        let condition = self.condition.lock().clone();
         if let Some((name, value)) = condition.filter(|_| ends_upload) {
             request.headers_mut().insert(name, value);
         }

@@ -23,13 +23,13 @@ mod resumed;
 pub mod s3;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::BoxStream;
+use parking_lot::Mutex;
 
 pub use http::Http;
 pub use place::Place;
@@ -84,7 +84,7 @@ pub fn with_scheme(endpoint: &str) -> Result<String, Error> {
 /// Logs a warning about the settings of a store, but only once: stores are opened again for each backup.
 fn warn_once(text: String) {
     static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if LOGGED.lock().expect("the lock isn't poisoned").insert(text.clone()) {
+    if LOGGED.lock().insert(text.clone()) {
         tracing::warn!("{text}");
     }
 }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
@@ -97,7 +98,7 @@ impl Client {
 
     /// Gives a connection back for later requests. Every request on it must have been answered completely.
     pub fn release(&self, address: &str, connection: Connection) {
-        let mut idle = self.shared.idle.lock().expect("the lock isn't poisoned");
+        let mut idle = self.shared.idle.lock();
         let idle = idle.entry(address.to_string()).or_default();
         if idle.len() < IDLE_MAX {
             idle.push((Instant::now(), connection));
@@ -111,7 +112,7 @@ impl Client {
 
     /// Returns the number of idle connections by address.
     pub fn idle(&self) -> BTreeMap<String, usize> {
-        let idle = self.shared.idle.lock().expect("the lock isn't poisoned");
+        let idle = self.shared.idle.lock();
         idle.iter().map(|(address, connections)| (address.clone(), connections.len())).collect()
     }
 
@@ -218,7 +219,7 @@ impl Client {
     /// Returns an idle connection that still works. If the one that was used last doesn't, all are closed.
     async fn reuse(&self, address: &str, timeout: Duration) -> Option<Connection> {
         let (used, mut connection) = {
-            let mut idle = self.shared.idle.lock().expect("the lock isn't poisoned");
+            let mut idle = self.shared.idle.lock();
             idle.get_mut(address)?.pop()?
         };
         let works = match used.elapsed() {
@@ -232,7 +233,7 @@ impl Client {
             return Some(connection);
         }
         // The others have been idle for even longer.
-        self.shared.idle.lock().expect("the lock isn't poisoned").remove(address);
+        self.shared.idle.lock().remove(address);
         self.shared.forced.fetch_add(1, Ordering::Relaxed);
         None
     }

@@ -8,9 +8,10 @@
 //! other node it heard from last, and at which address. If another run appears at another address, it is accepted only
 //! if the last one no longer answers ([`super::Client::meet`]).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use hashlink::LruCache;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::proto::Hello;
@@ -34,19 +35,19 @@ pub struct History {
 impl Cluster {
     /// Notes that the data now belongs to `history`. The level never falls.
     pub fn set(&self, history: History) {
-        let mut current = self.0.lock().expect("the lock isn't poisoned");
+        let mut current = self.0.lock();
         let level = current.level.max(history.level);
         *current = History { level, ..history };
     }
 
     /// Talks only to nodes that know `level` from now on. If this node doesn't know it either, the others refuse this node.
     pub fn raise_level(&self, level: u32) {
-        let mut current = self.0.lock().expect("the lock isn't poisoned");
+        let mut current = self.0.lock();
         current.level = current.level.max(level.min(LEVEL));
     }
 
     fn get(&self) -> History {
-        self.0.lock().expect("the lock isn't poisoned").clone()
+        self.0.lock().clone()
     }
 }
 
@@ -106,7 +107,7 @@ impl Default for Peers {
 impl Peers {
     /// Returns what the node `id` last said about itself, if it was ever heard.
     pub fn get(&self, id: &str) -> Option<Hello> {
-        self.hellos.lock().expect("the lock isn't poisoned").get(id).cloned()
+        self.hellos.lock().get(id).cloned()
     }
 
     pub(super) fn heard(&self, hello: &Hello) {
@@ -114,8 +115,8 @@ impl Peers {
         if hello.node_id.is_empty() {
             return;
         }
-        let last = self.hellos.lock().expect("the lock isn't poisoned").insert(hello.node_id.clone(), hello.clone());
-        self.refusals.lock().expect("the lock isn't poisoned").remove(&hello.node_id);
+        let last = self.hellos.lock().insert(hello.node_id.clone(), hello.clone());
+        self.refusals.lock().remove(&hello.node_id);
         if last.is_some_and(|last| last.run != hello.run) {
             self.replaced.send_replace(());
         }
@@ -123,7 +124,7 @@ impl Peers {
 
     /// Whether the process that sent `hello` is still the one that has its node id.
     pub fn is_current(&self, hello: &Hello) -> bool {
-        let mut hellos = self.hellos.lock().expect("the lock isn't poisoned");
+        let mut hellos = self.hellos.lock();
         hellos.get(&hello.node_id).is_none_or(|last| last.run == hello.run)
     }
 
@@ -138,7 +139,7 @@ impl Peers {
 
     /// Logs why the node `id` was refused, unless the reason is the same as the last time.
     pub fn refused(&self, id: &str, reason: &str) {
-        let before = self.refusals.lock().expect("the lock isn't poisoned").insert(id.into(), reason.into());
+        let before = self.refusals.lock().insert(id.into(), reason.into());
         if before.as_deref() != Some(reason) {
             tracing::warn!("node {id} was refused: {reason}");
         }

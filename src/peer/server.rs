@@ -1,9 +1,10 @@
 //! Accepts connections from other nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
@@ -51,20 +52,20 @@ impl Strangers {
     fn start(&self, number: u64, task: impl Future<Output = ()> + Send + 'static) {
         // The task may end at once, and remove the connection. It has to wait for the lock, so the connection is added
         // before that.
-        let mut all = self.0.lock().expect("the lock isn't poisoned");
+        let mut all = self.0.lock();
         all.insert(number, spawn(task).abort_handle());
     }
 
     /// Closes the oldest of these connections. Returns false if there is none.
     fn close_oldest(&self) -> bool {
-        let oldest = self.0.lock().expect("the lock isn't poisoned").pop_first();
+        let oldest = self.0.lock().pop_first();
         oldest.inspect(|(_, task)| task.abort()).is_some()
     }
 }
 
 impl Drop for Stranger {
     fn drop(&mut self) {
-        self.0.0.lock().expect("the lock isn't poisoned").remove(&self.1);
+        self.0.0.lock().remove(&self.1);
     }
 }
 

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 
@@ -53,14 +54,14 @@ impl Net for Wires {
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        self.0.lock().unwrap().insert(address.into(), sender);
+        self.0.lock().insert(address.into(), sender);
         Box::pin(async { Ok(Box::new(Port(receiver)) as Box<dyn Listener>) })
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let (ours, theirs) = duplex(1 << 10);
-            let sent = self.0.lock().unwrap().get(address).map(|port| port.send(theirs));
+            let sent = self.0.lock().get(address).map(|port| port.send(theirs));
             match sent {
                 Some(Ok(())) => Ok(Box::new(ours) as Box<dyn Stream>),
                 _ => Err(io::ErrorKind::ConnectionRefused.into()),
@@ -257,7 +258,7 @@ fn a_node_id_belongs_to_one_process() {
 
         // The first process is gone, so the copy takes its place.
         serving.abort();
-        wires.0.lock().unwrap().remove("h1:1");
+        wires.0.lock().remove("h1:1");
         assert_eq!(call(&copy, "h2:1").await, Ok(()));
         assert_eq!(second.peers().get("1").unwrap().raft_addr, "h3:1");
         // Connections that the first process still has open are closed.

@@ -18,8 +18,10 @@ mod steps;
 pub mod transaction;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::applied::Applied;
 use super::attestation::{Attestation, Mark};
@@ -550,7 +552,7 @@ impl Machine {
     /// was proposed.
     fn observe(&mut self, command: Option<(LogId, Duration)>) {
         let database_bytes = self.database.writer().size();
-        let mut observed = self.observed.lock().expect("the lock isn't poisoned");
+        let mut observed = self.observed.lock();
         observed.database_bytes = database_bytes;
         (observed.written, observed.command_bytes) = (self.written, self.command_bytes);
         if let Some((log_id, proposed_at)) = command {

@@ -8,7 +8,7 @@ pub mod elsewhere;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -96,14 +97,14 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 
 impl Silences {
     fn answered(&self, node: &NodeId) {
-        let ended = self.0.lock().expect("the lock isn't poisoned").remove(node);
+        let ended = self.0.lock().remove(node);
         if let Some(silence) = ended.filter(|silence| silence.is_logged) {
             tracing::info!("node {node} is back after {} s", silence.since.elapsed().as_secs());
         }
     }
 
     fn failed(&self, node: &NodeId, error: &peer::Error) {
-        let mut silences = self.0.lock().expect("the lock isn't poisoned");
+        let mut silences = self.0.lock();
         let begun = || Silence { since: Instant::now(), is_logged: false };
         let silence = silences.entry(node.clone()).or_insert_with(begun);
         if !silence.is_logged && silence.since.elapsed() >= SILENCE_MIN {
@@ -133,12 +134,12 @@ const REPORT_AGE: Duration = Duration::from_secs(10);
 impl Reports {
     /// What the node `id` has said about itself, if that was recently.
     pub fn of(&self, id: &str) -> Option<Report> {
-        let reports = self.0.lock().expect("the lock isn't poisoned");
+        let reports = self.0.lock();
         reports.get(&NodeId::from(id)).filter(|(at, _)| at.elapsed() < REPORT_AGE).map(|(_, report)| *report)
     }
 
     fn heard(&self, id: &NodeId, report: Report) {
-        self.0.lock().expect("the lock isn't poisoned").insert(id.clone(), (Instant::now(), report));
+        self.0.lock().insert(id.clone(), (Instant::now(), report));
     }
 }
 
@@ -149,12 +150,12 @@ pub struct Leases(Arc<Mutex<BTreeMap<NodeId, Duration>>>);
 impl Leases {
     /// Returns the shortest lease of `nodes`, or `ours` if that is shorter.
     pub fn shortest<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>, ours: Duration) -> Duration {
-        let leases = self.0.lock().expect("the lock isn't poisoned");
+        let leases = self.0.lock();
         nodes.filter_map(|node| leases.get(node)).fold(ours, |shortest, lease| shortest.min(*lease))
     }
 
     fn heard(&self, node: &NodeId, lease_ms: Option<u64>) {
-        let mut leases = self.0.lock().expect("the lock isn't poisoned");
+        let mut leases = self.0.lock();
         match lease_ms {
             Some(ms) => drop(leases.insert(node.clone(), Duration::from_millis(ms))),
             // An older version doesn't say.
@@ -171,11 +172,11 @@ pub struct Addresses(Arc<Mutex<BTreeMap<NodeId, String>>>);
 impl Addresses {
     /// Sets the address at which `node` is reached from now on.
     pub fn set(&self, node: &NodeId, address: &str) {
-        self.0.lock().expect("the lock isn't poisoned").insert(node.clone(), address.into());
+        self.0.lock().insert(node.clone(), address.into());
     }
 
     fn of(&self, node: &NodeId) -> String {
-        self.0.lock().expect("the lock isn't poisoned").get(node).cloned().unwrap_or_default()
+        self.0.lock().get(node).cloned().unwrap_or_default()
     }
 }
 
@@ -229,17 +230,17 @@ impl Acknowledgements {
     /// Forgets what a node has acknowledged. Called when the node is removed, since it may join again with an empty
     /// log.
     pub fn forget(&self, node: &NodeId) {
-        self.0.lock().expect("the lock isn't poisoned").retain(|target, _| target.id != *node);
+        self.0.lock().retain(|target, _| target.id != *node);
     }
 
     /// Whether the node has acknowledged any entry.
     pub fn has(&self, node: &NodeId) -> bool {
-        self.0.lock().expect("the lock isn't poisoned").keys().any(|target| target.id == *node)
+        self.0.lock().keys().any(|target| target.id == *node)
     }
 
     fn kept(&self, node: &Target, vote: &Vote, last: Option<LogId>) {
         let Some(last) = last else { return };
-        let mut promises = self.0.lock().expect("the lock isn't poisoned");
+        let mut promises = self.0.lock();
         match promises.get_mut(node) {
             Some((term, known)) if term == vote => *known = (*known).max(last),
             _ => drop(promises.insert(node.clone(), (vote.clone(), last))),
@@ -247,7 +248,7 @@ impl Acknowledgements {
     }
 
     fn has_lost_entries(&self, node: &Target, vote: &Vote, missing: Option<LogId>) -> bool {
-        let promises = self.0.lock().expect("the lock isn't poisoned");
+        let promises = self.0.lock();
         promises.get(node).is_some_and(|(term, known)| term == vote && missing <= Some(*known))
     }
 }

@@ -4,7 +4,7 @@
 //! The nodes run in one process, on a clock that stands still while they work. Their messages take no time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{ChangeMembers, EntryPayload};
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -109,7 +110,7 @@ impl Nodes {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 }
 

@@ -1,12 +1,13 @@
 //! Answers the Raft requests of other nodes.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, timeout};
 
@@ -59,18 +60,18 @@ pub struct Contact(Arc<Mutex<Option<(Instant, u64)>>>);
 impl Contact {
     /// Time since the leader's last message; `None` if none has arrived in this process.
     pub fn age(&self) -> Option<Duration> {
-        self.0.lock().expect("the lock isn't poisoned").map(|(at, _)| at.elapsed())
+        self.0.lock().map(|(at, _)| at.elapsed())
     }
 
     /// The commit index in the leader's last message; 0 if none has arrived.
     pub fn commit_index(&self) -> u64 {
-        self.0.lock().expect("the lock isn't poisoned").map_or(0, |(_, index)| index)
+        self.0.lock().map_or(0, |(_, index)| index)
     }
 
     /// Notes a message that arrived from the leader at `came`. Messages are noted when they are answered, and answers
     /// wait for the disk, so the calls may come in any order.
     fn heard(&self, came: Instant, commit_index: u64) {
-        let mut last = self.0.lock().expect("the lock isn't poisoned");
+        let mut last = self.0.lock();
         if last.is_none_or(|(at, _)| at <= came) {
             *last = Some((came, commit_index));
         }
@@ -121,7 +122,7 @@ impl RaftService {
     /// place.
     fn lacks_data(&self, candidate: &Hello) -> bool {
         let lacks = !candidate.incarnation.is_empty() && is_new(&self.raft.network.client.identity().hello());
-        if lacks && std::mem::replace(&mut *self.refusal.lock().expect("the lock isn't poisoned"), NO_DATA) != NO_DATA {
+        if lacks && std::mem::replace(&mut *self.refusal.lock(), NO_DATA) != NO_DATA {
             tracing::warn!("this node can't vote for node {}: {NO_DATA}", candidate.node_id);
         }
         lacks
@@ -145,7 +146,7 @@ impl RaftService {
             })?
             .map_err(|reason| {
                 // The leader tries again several times a second.
-                if std::mem::replace(&mut *self.refusal.lock().expect("the lock isn't poisoned"), reason) != reason {
+                if std::mem::replace(&mut *self.refusal.lock(), reason) != reason {
                     tracing::warn!("this node can't follow node {}, which leads: {reason}", leader.node_id);
                 }
                 reason.to_string()
@@ -204,7 +205,7 @@ impl RaftService {
                 let commit_index = request.leader_commit.map_or(0, |id| id.index);
                 let mut answer = proto::AppendAnswer::from(self.append(request).await?);
                 answer.room = (self.room)();
-                answer.is_waiting = self.observed.lock().expect("the lock isn't poisoned").is_waiting;
+                answer.is_waiting = self.observed.lock().is_waiting;
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
                     // An older version doesn't say.
                     self.attestation().hear(findings.unwrap_or_default());
@@ -282,7 +283,7 @@ impl RaftService {
                 }
                 before = now;
             }
-            if self.observed.lock().expect("the lock isn't poisoned").is_waiting {
+            if self.observed.lock().is_waiting {
                 return Err("this node waits until the cluster requires its SQLite".into());
             }
             Ok(self.raft.machine.call(move |machine| machine.stage(load_id)).await)

@@ -14,8 +14,8 @@
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use futures::join;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
@@ -119,19 +120,19 @@ struct Hold {
 impl Outgoing {
     /// The index of the oldest snapshot that is being sent.
     pub fn oldest(&self) -> Option<u64> {
-        self.0.lock().expect("the lock isn't poisoned").iter().map(|(_, index)| *index).min()
+        self.0.lock().iter().map(|(_, index)| *index).min()
     }
 
     fn hold(&self, index: u64) -> Hold {
         let number = self.1.fetch_add(1, Ordering::Relaxed);
-        self.0.lock().expect("the lock isn't poisoned").push((number, index));
+        self.0.lock().push((number, index));
         Hold { outgoing: self.clone(), number }
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.outgoing.0.lock().expect("the lock isn't poisoned").retain(|(number, _)| *number != self.number);
+        self.outgoing.0.lock().retain(|(number, _)| *number != self.number);
     }
 }
 

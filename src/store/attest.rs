@@ -106,7 +106,7 @@ async fn inspect_regularly(store: &Store) {
             began = None;
             continue;
         }
-        let engine = store.observed.lock().expect("the lock isn't poisoned").engine.clone();
+        let engine = store.observed.lock().engine.clone();
         let (since, known) = began.get_or_insert_with(|| (Instant::now(), engine.clone()));
         let age = match store.attestation().findings().inspected_ms {
             // A cluster that has just started has other work first.
@@ -143,7 +143,7 @@ impl Store {
 
     /// Whether this node's data differs from that of most voters, and is being replaced.
     pub fn is_distrusted(&self) -> bool {
-        self.observed.lock().expect("the lock isn't poisoned").is_distrusted
+        self.observed.lock().is_distrusted
     }
 
     /// Compares the whole content of all nodes. To be called on the leader. After `limit`, returns what is known by then.

@@ -24,7 +24,7 @@ impl Store {
 
     /// Returns how many changes the cluster has recorded so far, and how many of them are delivered.
     pub fn recorded_and_delivered(&self) -> (u64, u64) {
-        let observed = self.observed.lock().expect("the lock isn't poisoned");
+        let observed = self.observed.lock();
         (observed.changes, observed.delivered)
     }
 

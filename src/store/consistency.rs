@@ -115,7 +115,7 @@ impl Store {
     /// leader, these are the entries that it has applied itself: nobody was told yet that a statement is done that is still running.
     pub fn acknowledged_index(&self) -> u64 {
         // Raft learns only after the client that an entry is applied.
-        let applied = self.observed.lock().expect("the lock isn't poisoned").last_command;
+        let applied = self.observed.lock().last_command;
         let state = self.raft.state();
         let is_prepared = state.role() == Role::Leader && self.consistency.lease.was_granted(state.term());
         let last = if is_prepared { applied.max(state.applied()) } else { state.local_committed() };

@@ -179,13 +179,13 @@ async fn lead(store: &Store, stuck: Option<Duration>, has_told: &mut bool) -> Re
 
 /// Returns the SQLite that the log requires at its end, and whether this node has passed over entries.
 fn agreed(store: &Store) -> (String, bool) {
-    let observed = store.observed.lock().expect("the lock isn't poisoned");
+    let observed = store.observed.lock();
     (observed.required.clone(), observed.is_waiting)
 }
 
 /// Whether the next entries that this node has to apply belong to other extensions than it has.
 fn has_other_extensions(store: &Store) -> bool {
-    let observed = store.observed.lock().expect("the lock isn't poisoned");
+    let observed = store.observed.lock();
     extensions(&observed.engine) != extensions(store.identity().engine())
 }
 
@@ -193,7 +193,7 @@ fn has_other_extensions(store: &Store) -> bool {
 fn others(store: &Store) -> (Vec<Other>, Vec<Other>) {
     let others = store.members().into_iter().filter(|member| member.id != store.options.node_id);
     let (voters, replicas): (Vec<Member>, Vec<Member>) = others.partition(|member| member.is_voter);
-    let chosen = store.observed.lock().expect("the lock isn't poisoned").chosen.clone();
+    let chosen = store.observed.lock().chosen.clone();
     let other = |member: Member| {
         let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
         let engine = store.client.peers().get(&member.id).map(|hello| hello.engine);
@@ -237,7 +237,7 @@ impl Store {
     pub(super) async fn is_prepared(&self) -> bool {
         let began = Instant::now();
         loop {
-            let captures = self.observed.lock().expect("the lock isn't poisoned").captures;
+            let captures = self.observed.lock().captures;
             if self.is_able() && (captures || !self.options.delivers_changes) {
                 return true;
             }
@@ -260,7 +260,7 @@ impl Store {
 
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has passed over nothing.
     pub fn is_able(&self) -> bool {
-        let observed = self.observed.lock().expect("the lock isn't poisoned");
+        let observed = self.observed.lock();
         observed.engine == self.identity().engine() && !observed.is_waiting
     }
 
@@ -277,7 +277,7 @@ impl Store {
 
     /// Whether this node has passed over entries, and waits for the database of another node.
     pub fn is_waiting(&self) -> bool {
-        self.observed.lock().expect("the lock isn't poisoned").is_waiting
+        self.observed.lock().is_waiting
     }
 }
 

@@ -25,7 +25,7 @@ impl Store {
         if !statements.texts().any(names_pragma) {
             return Ok(());
         }
-        let are_enforced = self.observed.lock().expect("the lock isn't poisoned").foreign_keys;
+        let are_enforced = self.observed.lock().foreign_keys;
         match is_ignored(statements.texts(), is_transaction, are_enforced) {
             true => Err(SqlError::misuse(REFUSAL).into()),
             false => Ok(()),

@@ -1,10 +1,11 @@
 //! Measures how much disk space is free, here and on the other voters, and decides how much of it a log entry may take.
 //! The entry carries this limit, so that all nodes end a statement at the same page.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Error, Store};
@@ -116,9 +117,9 @@ impl FreeSpace {
 
     /// Returns the last measurement, or a new one if that is too old. Returns `None` if the disk can't tell.
     fn seen(&self) -> Option<Seen> {
-        let mut seen = self.seen.lock().expect("the lock isn't poisoned");
+        let mut seen = self.seen.lock();
         let (database, written) = {
-            let observed = self.observed.lock().expect("the lock isn't poisoned");
+            let observed = self.observed.lock();
             (observed.database_bytes, observed.written)
         };
         if let Some((at, before, seen)) = *seen

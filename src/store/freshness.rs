@@ -50,7 +50,7 @@ impl Store {
             let state = self.raft.state();
             state.applied() < state.cluster_committed()
         };
-        let observed = self.observed.lock().expect("the lock isn't poisoned").clone();
+        let observed = self.observed.lock().clone();
         let (proposed_at, applied_at) = (observed.proposed_at, observed.applied_at);
         Age { silent: self.last_contact(), is_behind, proposed_at, applied_at }.is_stale(freshness)
     }

@@ -159,7 +159,7 @@ impl Store {
     /// Waits until the archive has everything that was written before the call, if there is one. After the timeout, it lacks
     /// the end of this history.
     pub(super) async fn wait_for_archive(&self, timeout: Duration) {
-        let observed = || self.observed.lock().expect("the lock isn't poisoned");
+        let observed = || self.observed.lock();
         let (wanted, began) = (observed().last_change.map_or(0, |id| id.index), Instant::now());
         let archived = || {
             let observed = observed();
@@ -180,7 +180,7 @@ impl Store {
 
     /// Returns how many bytes of commands this process has applied.
     pub fn command_bytes(&self) -> u64 {
-        self.observed.lock().expect("the lock isn't poisoned").command_bytes
+        self.observed.lock().command_bytes
     }
 
     /// Returns when somebody waits for the archive.
@@ -199,7 +199,7 @@ impl Store {
     /// not keep its log for it.
     pub async fn set_archives(&self, archives: bool) {
         self.options.archives.store(archives, Ordering::Relaxed);
-        let has_line = || !self.observed.lock().expect("the lock isn't poisoned").line.is_empty();
+        let has_line = || !self.observed.lock().line.is_empty();
         while !archives && self.is_leader() && has_line() {
             let settings = Settings { line: Some(String::new()), ..Settings::default() };
             match self.propose(Kind::Settings(settings), Limits::default()).await {

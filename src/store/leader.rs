@@ -136,7 +136,7 @@ async fn abort_abandoned_load(store: &Store) -> Result<(), Error> {
 
 /// Changes are no longer recorded if no voter would deliver them.
 async fn stop_capturing(store: &Store) -> Result<(), Error> {
-    let captures = store.observed.lock().expect("the lock isn't poisoned").captures;
+    let captures = store.observed.lock().captures;
     if store.should_capture(captures) == Some(false) {
         let (recorded, delivered) = store.recorded_and_delivered();
         tracing::warn!(

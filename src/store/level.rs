@@ -7,7 +7,7 @@ use crate::level::{self, FIRST, LEVEL};
 impl Store {
     /// Returns the cluster's level of format.
     pub fn level(&self) -> u32 {
-        level::named(self.observed.lock().expect("the lock isn't poisoned").level)
+        level::named(self.observed.lock().level)
     }
 
     /// Returns the highest level that all members know, if the cluster's is lower.

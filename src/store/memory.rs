@@ -58,7 +58,7 @@ pub fn readers(limits: Limits) -> usize {
 impl Store {
     /// Returns how much memory each statement of a new entry may hold; 0: the limit of older versions, which know no other.
     pub(super) fn statement_bytes(&self) -> u64 {
-        self.observed.lock().expect("the lock isn't poisoned").statement_bytes
+        self.observed.lock().statement_bytes
     }
 
     /// Returns what a cluster of this `level` should agree on, if it hasn't yet.

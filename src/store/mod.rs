@@ -52,11 +52,12 @@ mod suspect;
 
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::Either;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -125,12 +126,12 @@ pub struct Obstacle(Arc<Mutex<Option<String>>>);
 impl Obstacle {
     /// Returns the current obstacle, if there is one.
     pub fn get(&self) -> Option<String> {
-        self.0.lock().expect("the lock isn't poisoned").clone()
+        self.0.lock().clone()
     }
 
     /// Sets the obstacle; `None` clears it.
     pub fn set(&self, why: Option<String>) {
-        *self.0.lock().expect("the lock isn't poisoned") = why;
+        *self.0.lock() = why;
     }
 }
 
@@ -296,7 +297,7 @@ impl Store {
 
     /// Whether anything was ever written to the database.
     pub fn was_written(&self) -> bool {
-        self.observed.lock().expect("the lock isn't poisoned").last_change.is_some()
+        self.observed.lock().last_change.is_some()
     }
 
     /// Returns a command with the current time, and with a seed that makes it unique.

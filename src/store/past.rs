@@ -87,7 +87,7 @@ impl Store {
         let began = Instant::now();
         loop {
             let (changed, archived) = {
-                let observed = self.observed.lock().expect("the lock isn't poisoned");
+                let observed = self.observed.lock();
                 (observed.last_change.map_or(0, |id| id.index), observed.archived)
             };
             let wanted = index.min(changed);

@@ -97,7 +97,7 @@ impl Store {
             nodes.push(matched.unwrap_or(0));
         }
         let archived = {
-            let observed = self.observed.lock().expect("the lock isn't poisoned");
+            let observed = self.observed.lock();
             (!observed.line.is_empty()).then_some(observed.archived)
         };
         Need {

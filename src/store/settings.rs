@@ -104,7 +104,7 @@ impl Store {
     /// Whether the cluster enforces foreign keys, unless a client has switched them off; `None` if the cluster hasn't agreed
     /// on that yet, as far as this node knows.
     fn agreed_foreign_keys(&self) -> Option<bool> {
-        let observed = self.observed.lock().expect("the lock isn't poisoned");
+        let observed = self.observed.lock();
         (!observed.cluster_id.is_empty()).then_some(observed.foreign_keys_default)
     }
 

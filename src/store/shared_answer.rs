@@ -7,10 +7,11 @@
 //! The work for an answer always begins after the question. With this, reads on many connections cost one confirmation
 //! of leadership at a time, not one each.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, WeakShared};
+use parking_lot::Mutex;
 
 type Round<T> = WeakShared<BoxFuture<'static, T>>;
 
@@ -38,7 +39,7 @@ impl<T: Clone + Send + Sync + 'static> SharedAnswer<T> {
         F: Future<Output = T> + Send + 'static,
     {
         let round = {
-            let mut next = self.0.next.lock().expect("the lock isn't poisoned");
+            let mut next = self.0.next.lock();
             match next.as_ref().and_then(WeakShared::upgrade) {
                 Some(round) => round,
                 None => {
@@ -46,7 +47,7 @@ impl<T: Clone + Send + Sync + 'static> SharedAnswer<T> {
                     let round = async move {
                         let _running = state.running.lock().await;
                         // Callers that come from now on wait for the next round.
-                        state.next.lock().expect("the lock isn't poisoned").take();
+                        state.next.lock().take();
                         work.await
                     };
                     let round = round.boxed().shared();

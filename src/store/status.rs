@@ -26,7 +26,7 @@ const PRAGMAS: [(&str, &str); 3] = [("busy_timeout", "5000"), ("journal_mode", "
 impl Store {
     /// Returns the object under `store` in /status, without the parts that come from the command line.
     pub async fn status(&self) -> Value {
-        let observed = self.observed.lock().expect("the lock isn't poisoned").clone();
+        let observed = self.observed.lock().clone();
         let members = self.members();
         let leader = members.iter().find(|member| member.is_leader);
         let dir = self.options.data_dir.clone();

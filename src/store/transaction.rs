@@ -110,7 +110,7 @@ impl Store {
 
     /// Returns the index of the last entry that has changed the database, as far as its changes can be read.
     fn last_change(&self) -> u64 {
-        self.observed.lock().expect("the lock isn't poisoned").last_change.map_or(0, |id| id.index)
+        self.observed.lock().last_change.map_or(0, |id| id.index)
     }
 }
 

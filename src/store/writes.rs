@@ -23,7 +23,7 @@ pub struct End {
 impl Store {
     /// Returns the end of what this node has applied. Never waits for the writer.
     pub fn applied_end(&self) -> End {
-        let observed = self.observed.lock().expect("the lock isn't poisoned");
+        let observed = self.observed.lock();
         let next = observed.last_command.map_or(0, |id| id.index + 1);
         End { cluster_id: observed.cluster_id.clone(), line: observed.line.clone(), next, time: observed.proposed_at }
     }
@@ -41,6 +41,6 @@ impl Store {
 
     /// Returns what the entry at `index` has done here, as long as this process knows it.
     pub fn outcome(&self, index: u64) -> Outcome {
-        self.outcomes.lock().expect("the lock isn't poisoned").get(index)
+        self.outcomes.lock().get(index)
     }
 }

@@ -5,10 +5,11 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::rustls::ServerConfig;
@@ -94,7 +95,7 @@ struct Told {
 /// Logs why a handshake failed, within the limits of [`QUIET`]: anybody can make handshakes fail, and must not fill the
 /// log.
 fn tell(told: &Mutex<Told>, from: SocketAddr, error: &io::Error) {
-    let mut told = told.lock().expect("the lock isn't poisoned");
+    let mut told = told.lock();
     if told.since.is_none_or(|since| since.elapsed() > QUIET) {
         *told = Told { since: Some(Instant::now()), reasons: BTreeSet::new() };
     }

@@ -3,8 +3,9 @@
 //! In production a lane has a thread (`world/os/lanes`). The simulation runs a job inline, after a service time drawn
 //! from the seed. A submitted job always runs, even if its caller no longer waits.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// One piece of synchronous work.
@@ -79,7 +80,7 @@ impl<S: Send + 'static> Lane<S> {
 
     fn job(&self, job: impl FnOnce(&mut S) + Send + 'static) -> Job {
         let state = self.state.clone();
-        Box::new(move || job(&mut state.lock().expect("a lane's job panicked")))
+        Box::new(move || job(&mut state.lock()))
     }
 
     /// Queues `job` and returns at once. The returned channel receives the job's result.

@@ -27,7 +27,7 @@ fn a_node_with_another_engine_passes_over_what_it_would_compute_differently() {
     node.apply(request(&["INSERT INTO t VALUES (2)"]));
     assert_eq!(node.value("SELECT count(*) FROM t"), "0");
     assert_eq!(node.machine().applied().last_applied, last);
-    assert!(node.machine().observed().lock().unwrap().is_waiting);
+    assert!(node.machine().observed().lock().is_waiting);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! requests with every status that web servers and proxies have for that, and loses answers.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
@@ -12,6 +12,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rqlite::world::Net;
 use serde_json::{Value, json};
 
@@ -62,7 +63,7 @@ impl Endpoint {
         let mut response = Response::new(Empty::new());
         let body = request.into_body().collect().await;
         let (fate, refusal) = {
-            let mut random = self.random.lock().expect("the lock isn't poisoned");
+            let mut random = self.random.lock();
             let is_disturbed = self.shared.phase() <= Phase::Chaos;
             (if is_disturbed { random.below(10) } else { u64::MAX }, random.one_of(REFUSALS))
         };
@@ -72,7 +73,7 @@ impl Endpoint {
                 let mut history = self.shared.history();
                 history.reached.note("changes: delivered");
                 let applied = history.operations().states.last_key_value().map_or(0, |(index, _)| *index);
-                let result = self.copy.lock().expect("the lock isn't poisoned").follow(&envelope, applied);
+                let result = self.copy.lock().follow(&envelope, applied);
                 history.record_check(result);
             }
             _ => {
@@ -102,7 +103,7 @@ impl Endpoint {
                 let Some(rows) = answer.as_ref().and_then(|answer| answer["results"][0]["rows"].as_array()) else {
                     break;
                 };
-                result = self.copy.lock().expect("the lock isn't poisoned").check(table, rows);
+                result = self.copy.lock().check(table, rows);
                 if result.is_err() {
                     break;
                 }

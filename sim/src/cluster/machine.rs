@@ -4,8 +4,9 @@ mod observer;
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rqlite::config::{self, Config};
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
@@ -389,7 +390,7 @@ impl Machine {
     }
 
     fn life(&self) -> MutexGuard<'_, ProcessState> {
-        self.life.lock().expect("nothing panics while it holds the process's state")
+        self.life.lock()
     }
 
     /// Returns the [`World`] of a new process. Its randomness comes from `seed`.

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bucket::{Fate, Name, Object, Objects, Trouble};
+use parking_lot::Mutex;
 use rqlite::world::Net;
 use rqlite::world::disk::replace_small;
 use serde_json::{Value, json};
@@ -91,7 +92,7 @@ struct StoreFaults {
 impl Trouble for StoreFaults {
     fn fate(&self, what: &'static str, key: &str) -> Fate {
         let Storage { refused, lost, stale, cut, unanswered, .. } = self.storage;
-        let mut random = self.random.lock().expect("the lock isn't poisoned");
+        let mut random = self.random.lock();
         let drawn = random.below(1_000);
         let is_read = matches!(what, "GetObject" | "HeadObject");
         let fate = match () {

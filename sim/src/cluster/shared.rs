@@ -1,8 +1,10 @@
 //! What all parts of a run share: its phase, its history, and the orders for the operator.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::checks::history::History;
 use crate::checks::invariants::integrity;
@@ -109,12 +111,12 @@ impl Shared {
 
     /// The history.
     pub fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().expect("nothing panics while it holds the history")
+        self.history.lock()
     }
 
     /// The orders that the operator hasn't carried out yet.
     pub fn orders(&self) -> MutexGuard<'_, VecDeque<Order>> {
-        self.orders.lock().expect("the lock isn't poisoned")
+        self.orders.lock()
     }
 
     /// The address at which other nodes reach the machine `name` now.
@@ -172,7 +174,7 @@ impl Shared {
     }
 
     fn addresses(&self) -> MutexGuard<'_, Addresses> {
-        self.addresses.lock().expect("the lock isn't poisoned")
+        self.addresses.lock()
     }
 
     /// The present phase.
@@ -217,7 +219,7 @@ impl Shared {
     }
 
     fn stage(&self) -> MutexGuard<'_, Stage> {
-        self.stage.lock().expect("nothing panics while it holds the stage")
+        self.stage.lock()
     }
 
     /// Waits until the run has reached `phase`.
@@ -248,7 +250,7 @@ impl Shared {
             let content = content::of(&backup.connection).map_err(unreadable)?;
             let ops = ops::all(&backup.connection).map_err(unreadable)?;
             if form.keeps_rowids() {
-                let mut model = self.model.lock().expect("the lock isn't poisoned");
+                let mut model = self.model.lock();
                 model::check(&mut model, history.operations(), &self.scratch, index, &backup.connection)?;
             }
             Ok((content, ops))

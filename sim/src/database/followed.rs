@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rusqlite::{Connection, Result, ffi};
 
 use super::content::{self, Content, Rows};
@@ -67,7 +67,7 @@ struct Versions {
 /// Hashes the database after the entry at `index`.
 pub fn of(connection: &Connection, index: u64) -> Result<Content> {
     let versions = versions(connection)?;
-    let mut state = followed(connection)?.0.lock().expect("nothing panics while it holds the lock");
+    let mut state = followed(connection)?.0.lock();
     let State { changed, known } = std::mem::take(&mut *state);
     let reported: u64 = changed.values().map(|change| change.count).sum();
     let is_up_to_date = |known: &Known| {
@@ -152,7 +152,7 @@ fn followed(connection: &Connection) -> Result<&Followed> {
 unsafe extern "C" fn note(followed: *mut c_void, how: c_int, _: *const c_char, table: *const c_char, rowid: i64) {
     // SAFETY: SQLite passes what `followed` gave it, and the name of a table.
     let (followed, table) = unsafe { (&*followed.cast::<Followed>(), CStr::from_ptr(table).to_string_lossy()) };
-    let mut state = followed.0.lock().expect("nothing panics while it holds the lock");
+    let mut state = followed.0.lock();
     let inserted = (how == ffi::SQLITE_INSERT).then_some(rowid);
     match state.changed.get_mut(&*table) {
         Some(change) => {
@@ -220,7 +220,7 @@ mod tests {
             let (statements, transaction) = schema::write(index, &mut random, 2_000);
             execute(connection, &statements, transaction).unwrap();
             assert_eq!(of(connection, index).unwrap(), content::of(connection).unwrap(), "after {statements:?}");
-            let state = followed(connection).unwrap().0.lock().unwrap();
+            let state = followed(connection).unwrap().0.lock();
             read_everything += u64::from(state.known.as_ref().unwrap().times == 1);
         }
         assert!(read_everything < 250, "everything was read {read_everything} times");
@@ -257,7 +257,7 @@ mod tests {
             connection.execute_batch("INSERT INTO b VALUES (1)").unwrap();
             of(connection, index).unwrap();
         }
-        let state = self::followed(connection).unwrap().0.lock().unwrap();
+        let state = self::followed(connection).unwrap().0.lock();
         assert_eq!(state.known.as_ref().unwrap().times, 1, "everything has just been read again");
     }
 }

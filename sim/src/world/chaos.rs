@@ -2,8 +2,7 @@
 //!
 //! Fault model: for each named path, the seed decides whether it is taken never, one time in four, or always.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use rqlite::world::{Chaos, Look};
 use rusqlite::Connection;
 
@@ -59,7 +58,7 @@ impl Chaos for SimChaos {
     fn should_inject(&self, name: &'static str) -> bool {
         let is_taken = match self.alive.fork(name).next() % 3 {
             0 => false,
-            1 => self.random.lock().expect("the lock isn't poisoned").chance(1, 4),
+            1 => self.random.lock().chance(1, 4),
             _ => true,
         };
         if is_taken {

@@ -29,10 +29,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rqlite::db::temporary::is_temporary;
 use rqlite::world::Clock;
 use rqlite::world::disk::{Disk, File, Open, Stat};
@@ -345,7 +346,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().expect("an operation on the simulated disk panicked")
+        self.shared.state.lock()
     }
 
     fn now_ns(&self, state: &State) -> i64 {

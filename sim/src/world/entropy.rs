@@ -2,8 +2,7 @@
 //!
 //! Fault model: none. Code that takes its randomness from elsewhere is caught by [`super::libc`].
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use rqlite::world::Entropy;
 
 use crate::random::Random;
@@ -20,7 +19,7 @@ impl SimEntropy {
 
 impl Entropy for SimEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        self.0.lock().expect("the lock isn't poisoned").fill(bytes);
+        self.0.lock().fill(bytes);
     }
 }
 

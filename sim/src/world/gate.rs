@@ -3,9 +3,9 @@
 //! Fault model: a process stops after any step of any of its tasks, and goes on later, as after SIGSTOP, in a frozen
 //! virtual machine, or during a long page fault. Meanwhile time, the network and the other machines go on.
 
-use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::{Mutex, MutexGuard};
 use rqlite::world::runtime::Gate;
 
 /// The gate of one machine, whose process runs only while it is open. It is open at first.
@@ -34,7 +34,7 @@ impl SimGate {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nothing panics while it holds the gate")
+        self.0.lock()
     }
 }
 

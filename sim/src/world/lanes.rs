@@ -3,9 +3,10 @@
 //! Fault model: service times are random, so that the jobs of different lanes interleave in ever new ways. A slow disk
 //! (`SimDisk::set_slowness`) delays every job. A crash loses the jobs that are still waiting.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rqlite::world::lanes::{Job, Jobs, Lanes};
 use tokio::sync::mpsc;
 
@@ -31,7 +32,7 @@ impl SimLanes {
 impl Lanes for SimLanes {
     fn start(&self, name: &str) -> Arc<dyn Jobs> {
         let (sender, mut receiver) = mpsc::unbounded_channel::<Job>();
-        let mut random = Random::new(self.random.lock().expect("the lock isn't poisoned").next()).fork(name);
+        let mut random = Random::new(self.random.lock().next()).fork(name);
         let (disk, longest_ms, name) = (self.disk.clone(), self.longest_ms, name.to_string());
         rqlite::world::spawn(async move {
             while let Some(job) = receiver.recv().await {

@@ -13,12 +13,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rqlite::world::net::{BoxFuture, Listener, Net, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
@@ -127,23 +128,23 @@ impl SimNet {
 impl NetworkState {
     /// When the machine `name` last received anything from another node.
     pub fn heard(&self, name: &str) -> Option<Duration> {
-        self.heard.lock().expect("the lock isn't poisoned").get(name).copied()
+        self.heard.lock().get(name).copied()
     }
 
     /// From now on, half of what the machine `name` receives from other nodes arrives late, and the other half
     /// overtakes it.
     pub fn delay(&self, name: &str, random: Random) {
-        self.delays.lock().expect("the lock isn't poisoned").insert(name.into(), random);
+        self.delays.lock().insert(name.into(), random);
     }
 
     /// Ends all [`NetworkState::delay`]s.
     pub fn end_delays(&self) {
-        self.delays.lock().expect("the lock isn't poisoned").clear();
+        self.delays.lock().clear();
     }
 
     /// From now on, `address` leads to the port of that number on `machine`, or to nobody.
     pub fn lead(&self, address: &str, machine: Option<&str>) {
-        let mut moved = self.moved.lock().expect("the lock isn't poisoned");
+        let mut moved = self.moved.lock();
         moved.insert(address.into(), machine.map(String::from));
     }
 
@@ -155,7 +156,7 @@ impl NetworkState {
     /// Returns the machine and port behind an address, as turmoil knows them.
     fn behind(&self, address: &str) -> io::Result<String> {
         let (host, port) = address.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
-        let moved = self.moved.lock().expect("the lock isn't poisoned");
+        let moved = self.moved.lock();
         Ok(match moved.get(address) {
             None => address.into(),
             Some(Some(machine)) => format!("{machine}:{port}"),
@@ -165,14 +166,14 @@ impl NetworkState {
 
     /// Returns how much later the machine `name` receives what has just arrived. `None`: at once.
     fn draw_delay(&self, name: &str) -> Option<Duration> {
-        let mut delays = self.delays.lock().expect("the lock isn't poisoned");
+        let mut delays = self.delays.lock();
         let random = delays.get_mut(name)?;
         // Less than an eighth of a second: Raft ignores answers to its heartbeats that come later.
         random.chance(1, 2).then(|| Duration::from_millis(random.between(10, 120)))
     }
 
     fn with<R>(&self, direction: Direction, work: impl FnOnce(&mut Window) -> R) -> R {
-        work(self.windows.lock().expect("the lock isn't poisoned").entry(direction).or_default())
+        work(self.windows.lock().entry(direction).or_default())
     }
 
     /// Begins a connection with nothing under way. An earlier connection may have used the same ports.
@@ -221,7 +222,7 @@ impl Net for SimNet {
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let known = || self.known.lock().expect("the lock isn't poisoned");
+            let known = || self.known.lock();
             let is_known = known().contains(address);
             self.look_up(address, is_known)?;
             let stream = TcpStream::connect(self.state.behind(address)?).await?;
@@ -262,7 +263,7 @@ impl Traced {
     /// Records that this machine has received something from another node.
     fn hear(&self) {
         let now = clock::elapsed();
-        self.net.state.heard.lock().expect("the lock isn't poisoned").insert(self.net.name.clone(), now);
+        self.net.state.heard.lock().insert(self.net.name.clone(), now);
     }
 
     fn line(&self, what: &str, bytes: &[u8]) {

@@ -18,7 +18,9 @@ use std::fmt::{self, Write as _};
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::clock;
 
@@ -56,7 +58,7 @@ impl Trace {
     /// Adds an event.
     pub fn line(&self, event: fmt::Arguments<'_>) {
         let Some(state) = &self.0 else { return };
-        let mut state = state.lock().expect("the lock isn't poisoned");
+        let mut state = state.lock();
         let State { lines, hash, line, file } = &mut *state;
         let now_us = clock::elapsed().as_micros();
         line.clear();
@@ -68,7 +70,7 @@ impl Trace {
 
     /// Digest of all lines so far. Flushes the file.
     pub fn digest(&self) -> Option<Digest> {
-        let mut state = self.0.as_ref()?.lock().expect("the lock isn't poisoned");
+        let mut state = self.0.as_ref()?.lock();
         state.file.flush().expect("the trace file can be written");
         Some(Digest { lines: state.lines, hash: state.hash })
     }

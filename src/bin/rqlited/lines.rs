@@ -7,12 +7,13 @@
 //! ```
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::unistd::write;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rqlite::escape;
 
 /// Bytes of the log that wait for a slow reader.
@@ -65,7 +66,7 @@ impl Lines {
     /// Waits until all lines are written, but no longer than `limit`.
     pub fn flush(&self, limit: Duration) {
         let is_busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.text.is_empty();
-        drop(self.0.changed.wait_timeout_while(self.lock(), limit, is_busy));
+        self.0.changed.wait_while_for(&mut self.lock(), is_busy, limit);
     }
 
     fn run(&self, write: impl Fn(&[u8]) -> Result<(), Errno>) -> ! {
@@ -77,8 +78,8 @@ impl Lines {
     /// Waits for lines and writes them. If lines were lost before, the log then says how many.
     fn turn(&self, write: impl Fn(&[u8]) -> Result<(), Errno>) {
         let is_empty = |waiting: &mut Waiting| waiting.text.is_empty();
-        let waiting = self.0.changed.wait_while(self.lock(), is_empty);
-        let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.lock();
+        self.0.changed.wait_while(&mut waiting, is_empty);
         let (text, count) = (std::mem::take(&mut waiting.text), std::mem::take(&mut waiting.count));
         waiting.is_writing = true;
         drop(waiting);
@@ -97,8 +98,7 @@ impl Lines {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        // Nothing is half changed after a panic, and the panic itself is to be logged.
-        self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.waiting.lock()
     }
 }
 

@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rqlite::config;
 use rqlite::metrics::TRACE;
 use rqlite::world::host::{Host, Profile, Recording};
@@ -71,7 +72,7 @@ impl Trace {
 
     fn write(&self, activity: &Activity) -> io::Result<()> {
         let now = self.began.elapsed().as_micros() as u64;
-        let (count, file) = &mut *self.file.lock().expect("the lock isn't poisoned");
+        let (count, file) = &mut *self.file.lock();
         for (phase, time) in [("b", now.saturating_sub(activity.micros)), ("e", now)] {
             file.write_all(if *count == 0 && phase == "b" { b"[" } else { b",\n" })?;
             let (name, id) = (&activity.name, *count);
@@ -84,7 +85,7 @@ impl Trace {
     }
 
     fn finish(&self) -> io::Result<()> {
-        let (count, file) = &mut *self.file.lock().expect("the lock isn't poisoned");
+        let (count, file) = &mut *self.file.lock();
         file.write_all(if *count == 0 { b"[]\n" } else { b"]\n" })?;
         file.flush()
     }

@@ -1,12 +1,12 @@
 //! Sends requests to Consul and etcd.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::HeaderName;
 use hyper::{HeaderMap, Request};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
 
@@ -44,14 +44,14 @@ impl Caller {
             let answer = self.client.request(request).await.map_err(|error| web::cause(&error))?;
             let (head, body) = answer.into_parts();
             let body = Limited::new(body, ANSWER_MAX).collect().await.map_err(|error| error.to_string())?;
-            *self.contact.lock().expect("the lock isn't poisoned") = Some(self.world.clock.unix_now());
+            *self.contact.lock() = Some(self.world.clock.unix_now());
             Ok(Answer { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes() })
         };
         timeout(TIMEOUT, answered).await.unwrap_or_else(|_| Err("no answer in time".into()))
     }
 
     pub fn contact(&self) -> Option<Duration> {
-        *self.contact.lock().expect("the lock isn't poisoned")
+        *self.contact.lock()
     }
 }
 

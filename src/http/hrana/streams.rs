@@ -4,10 +4,11 @@
 //! every node. So nothing is lost if another node leads.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::commits::{Answer, Commits, Identity};
@@ -116,7 +117,7 @@ impl Streams {
         }
     }
 
-    fn kept(&self) -> std::sync::MutexGuard<'_, Kept> {
-        self.0.lock().expect("the lock isn't poisoned")
+    fn kept(&self) -> parking_lot::MutexGuard<'_, Kept> {
+        self.0.lock()
     }
 }

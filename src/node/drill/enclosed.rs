@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::io::duplex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -29,7 +30,7 @@ impl Enclosed {
     }
 
     fn port(&self, address: &str) -> Option<UnboundedSender<Box<dyn Stream>>> {
-        self.ports.lock().expect("the lock isn't poisoned").get(address).cloned()
+        self.ports.lock().get(address).cloned()
     }
 }
 
@@ -53,7 +54,7 @@ impl Listener for Port {
 impl Net for Enclosed {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let (sender, receiver) = unbounded_channel();
-        self.ports.lock().expect("the lock isn't poisoned").insert(address.into(), sender);
+        self.ports.lock().insert(address.into(), sender);
         Box::pin(async { Ok(Box::new(Port(receiver)) as Box<dyn Listener>) })
     }
 

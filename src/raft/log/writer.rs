@@ -15,11 +15,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::IOFlushed;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -110,7 +111,7 @@ impl Shared {
 
     /// Locks the memory. Callers hold the lock only briefly, never across an await or a disk operation.
     pub fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().expect("the lock isn't poisoned")
+        self.memory.lock()
     }
 
     /// Queues a job; returns whether the caller must ask the lane to drain the queue. The caller holds the memory's
@@ -146,7 +147,7 @@ impl Shared {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("the lock isn't poisoned")
+        self.queue.lock()
     }
 
     /// Stops the log for good, and reports the reason once.

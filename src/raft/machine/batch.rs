@@ -92,7 +92,7 @@ impl Machine {
         };
         self.command_bytes += entries[..batch.responses.len()].iter().map(payload_bytes).sum::<u64>();
         self.attestation.record(&batch.marks);
-        let mut outcomes = self.outcomes.lock().expect("the lock isn't poisoned");
+        let mut outcomes = self.outcomes.lock();
         entries.iter().zip(&batch.responses).for_each(|((entry, _), done)| outcomes.note(entry.log_id.index, done));
         drop(outcomes);
         self.observe(batch.last_command);

@@ -95,7 +95,7 @@ impl Store {
 
     fn timed_out(&self) -> (Executed, u64) {
         let results = vec![StatementResult::Error("execute timeout".into())];
-        let last = self.observed.lock().expect("the lock isn't poisoned").last_command;
+        let last = self.observed.lock().last_command;
         (Executed { results, ..Executed::default() }, last.map_or(0, |last| last.index))
     }
 

@@ -43,7 +43,7 @@ impl Store {
             // A node needs twice as much memory to run it (`db/load_text.rs`).
             bytes => dump::LENGTH_MAX.min(bytes as usize / 2),
         };
-        let has_foreign_keys = self.observed.lock().expect("the lock isn't poisoned").foreign_keys;
+        let has_foreign_keys = self.observed.lock().foreign_keys;
         let options = Options { length_max, has_foreign_keys, ..Options::default() };
         let lane = Lane::background(&*self.world.lanes, "receive", ());
         let intake = self.intake(LAYERS_MAX + 1);

@@ -70,7 +70,7 @@ impl Store {
         let members = self.members();
         // A member may have been restarted with another version (`engine`).
         let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
-        let ours = self.observed.lock().expect("the lock isn't poisoned").engine.clone();
+        let ours = self.observed.lock().engine.clone();
         if joiner.engine != ours && !members.iter().any(is_member) {
             return Err(Error::OtherEngine { ours, theirs: joiner.engine.clone() });
         }

@@ -17,11 +17,12 @@
 //! If the system refuses another thread, a lane becomes a serial queue. Its work may take longer then, but it is done.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::serial_queues::Pool;
@@ -39,8 +40,6 @@ const WATCH: Duration = Duration::from_millis(5);
 
 /// The watch ends when no job has taken a tokio thread for this long.
 const UNUSED: Duration = Duration::from_secs(1);
-
-const NOT_POISONED: &str = "jobs, which could panic, don't run under this lock";
 
 /// How much less of a busy processor a lane for background work gets (its `nice` value): about a tenth of what another thread
 /// gets.
@@ -204,7 +203,7 @@ impl Drop for Turn {
 
 impl Queue {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect(NOT_POISONED)
+        self.state.lock()
     }
 
     /// Lets the lane's thread run the jobs.
@@ -242,10 +241,11 @@ impl Queue {
                 _ => {}
             }
             state.watched = state.watched.filter(|last| last.elapsed() < UNUSED);
-            let _state = match state.watched {
-                Some(_) => self.called.wait_timeout(state, WATCH).expect(NOT_POISONED).0,
-                None => self.called.wait(state).expect(NOT_POISONED),
-            };
+            if state.watched.is_some() {
+                self.called.wait_for(&mut state, WATCH);
+            } else {
+                self.called.wait(&mut state);
+            }
         }
     }
 }

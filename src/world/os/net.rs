@@ -8,12 +8,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::rr::RData;
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
@@ -67,14 +67,14 @@ impl Net for Tcp {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let name = with_host(address);
-            let known = self.known.lock().expect("the lock isn't poisoned").get(&*name).copied();
+            let known = self.known.lock().get(&*name).copied();
             let (addresses, failed) = addresses(known, async { Ok(lookup_host(&*name).await?.collect()) }).await?;
-            if let Some(known) = self.known.lock().expect("the lock isn't poisoned").get_mut(&*name) {
+            if let Some(known) = self.known.lock().get_mut(&*name) {
                 known.failed = failed;
             }
             let stream = prepared(TcpStream::connect(&addresses[..]).await?)?;
             let known = Known { address: stream.peer_addr()?, failed };
-            self.known.lock().expect("the lock isn't poisoned").insert(name.into_owned(), known);
+            self.known.lock().insert(name.into_owned(), known);
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     }

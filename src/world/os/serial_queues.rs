@@ -16,11 +16,12 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use super::lanes::{CALM, SLOW};
@@ -33,8 +34,6 @@ const LONG: Duration = Duration::from_millis(5);
 
 /// A thread that has had nothing to do for this long ends. The watch pauses after the same time.
 const UNUSED: Duration = Duration::from_secs(5);
-
-const NOT_POISONED: &str = "jobs, which could panic, don't run under this lock";
 
 /// The threads of all serial queues.
 pub struct Pool {
@@ -117,7 +116,7 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect(NOT_POISONED)
+        self.state.lock()
     }
 
     /// Lets a thread run the jobs of a queue.
@@ -137,9 +136,10 @@ impl Pool {
         let is_watched = std::mem::replace(&mut state.is_watched, true);
         // Release the lock, because the thread that wakes up needs it at once.
         drop(state);
-        match waits {
-            true => self.work.notify_one(),
-            false => self.add_thread(),
+        if waits {
+            self.work.notify_one();
+        } else {
+            self.add_thread();
         }
         if !is_watched {
             self.runs.notify_one();
@@ -181,8 +181,8 @@ impl Pool {
 
     fn keep_watch(self: &Arc<Self>) {
         loop {
-            let paused = self.runs.wait_timeout_while(self.state(), UNUSED, |state| !state.is_watched);
-            let state = paused.expect(NOT_POISONED).0;
+            let mut state = self.state();
+            self.runs.wait_while_for(&mut state, |state| !state.is_watched, UNUSED);
             if state.is_watched {
                 drop(state);
                 self.watch();
@@ -198,8 +198,7 @@ impl Pool {
         let mut state = self.state();
         loop {
             state.idle += 1;
-            let waited = self.work.wait_timeout_while(state, UNUSED, |state| state.called == 0);
-            state = waited.expect(NOT_POISONED).0;
+            self.work.wait_while_for(&mut state, |state| state.called == 0, UNUSED);
             state.idle -= 1;
             if state.called == 0 {
                 return;
@@ -256,7 +255,7 @@ impl State {
 /// Runs the jobs of a queue until it is empty, or until `is_over`. Returns whether it is empty.
 fn run_all(serial_queue: &Mutex<Queue>, is_over: impl Fn() -> bool) -> bool {
     loop {
-        let mut queue = serial_queue.lock().expect(NOT_POISONED);
+        let mut queue = serial_queue.lock();
         let Some(job) = queue.jobs.pop_front_if(|_| !is_over()) else {
             queue.is_ready = !queue.jobs.is_empty();
             return !queue.is_ready;
@@ -269,7 +268,7 @@ fn run_all(serial_queue: &Mutex<Queue>, is_over: impl Fn() -> bool) -> bool {
 impl SerialQueue {
     /// Adds a job. Returns whether nobody runs the queue yet; then the caller has to see to that.
     fn push(&self, job: Job) -> bool {
-        let mut queue = self.queue.lock().expect(NOT_POISONED);
+        let mut queue = self.queue.lock();
         queue.jobs.push_back(job);
         !std::mem::replace(&mut queue.is_ready, true)
     }
@@ -363,7 +362,7 @@ mod tests {
         let long: Vec<_> = (0..4).map(|_| pool.serial_queue()).collect();
         for serial_queue in &long {
             let released = released.clone();
-            serial_queue.submit(Box::new(move || released.lock().unwrap().recv().unwrap_or_default()));
+            serial_queue.submit(Box::new(move || released.lock().recv().unwrap_or_default()));
         }
         let (done, is_done) = mpsc::channel();
         pool.serial_queue().submit(Box::new(move || done.send(()).unwrap()));

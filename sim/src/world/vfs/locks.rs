@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::raw::c_int;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rusqlite::ffi;
 
 /// Identifies a file of a process: number of the process, inode. So a new process finds no locks of an old one.
@@ -51,7 +52,7 @@ pub struct Holder {
 impl Locks {
     /// Adds an open file for `identity`, which holds no locks yet.
     pub fn holder(self: &Arc<Self>, identity: Identity) -> Holder {
-        self.0.lock().expect("the lock isn't poisoned").entry(identity).or_default().handles += 1;
+        self.0.lock().entry(identity).or_default().handles += 1;
         Holder {
             locks: self.clone(),
             identity,
@@ -66,7 +67,7 @@ impl Locks {
 impl Holder {
     fn with<R>(&mut self, work: impl FnOnce(&mut Self, &mut FileLocks) -> R) -> R {
         let locks = self.locks.clone();
-        let mut locks = locks.0.lock().expect("the lock isn't poisoned");
+        let mut locks = locks.0.lock();
         work(self, locks.get_mut(&self.identity).expect("the locks of an open file exist"))
     }
 
@@ -215,7 +216,7 @@ impl Drop for Holder {
     fn drop(&mut self) {
         self.unmap();
         self.unlock(ffi::SQLITE_LOCK_NONE);
-        let mut locks = self.locks.0.lock().expect("the lock isn't poisoned");
+        let mut locks = self.locks.0.lock();
         let file = locks.get_mut(&self.identity).expect("the locks of an open file exist");
         file.handles -= 1;
         if file.handles == 0 {

@@ -4,13 +4,14 @@
 use std::collections::VecDeque;
 use std::path::Path;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use rqlite::raft::convert::log_id;
 use rqlite::raft::log::{Log, Options};
@@ -71,14 +72,14 @@ impl Lanes for Hand {
 
 impl Jobs for Hand {
     fn submit(&self, job: Job) {
-        self.0.lock().unwrap().push_back(job);
+        self.0.lock().push_back(job);
     }
 }
 
 impl Hand {
     /// Runs the next job. Returns false if there is none.
     fn turn(&self) -> bool {
-        let job = self.0.lock().unwrap().pop_front();
+        let job = self.0.lock().pop_front();
         job.map(|job| job()).is_some()
     }
 
@@ -118,12 +119,12 @@ impl Run {
         let fatal = Arc::new(Mutex::new(None));
         let told = fatal.clone();
         let log = Log::open(&world, Path::new("/raft"), options.clone(), move |why| {
-            assert!(told.lock().unwrap().replace(why).is_none(), "the log reported a second fatal error");
+            assert!(told.lock().replace(why).is_none(), "the log reported a second fatal error");
         });
         let log = match log {
             Ok(log) => Some(log),
             Err(error @ rqlite::raft::log::Error::Io { .. }) => {
-                *fatal.lock().unwrap() = Some(error.to_string());
+                *fatal.lock() = Some(error.to_string());
                 None
             }
             Err(error) => panic!("{error}"),
@@ -133,7 +134,7 @@ impl Run {
 
     /// Why the log stopped, if it did.
     pub fn fatal(&self) -> Option<String> {
-        self.fatal.lock().unwrap().clone()
+        self.fatal.lock().clone()
     }
 
     /// Plays the script until it ends or the log stops.
@@ -264,7 +265,7 @@ impl Run {
 
     /// Ends the process. Jobs that are still queued never run.
     pub fn end(&mut self) {
-        self.hand.0.lock().unwrap().clear();
+        self.hand.0.lock().clear();
         self.log = None;
     }
 }

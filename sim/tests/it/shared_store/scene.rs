@@ -3,12 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bucket::{Fate, Objects, Trouble};
 use bytes::Bytes;
 use hyper::Method;
+use parking_lot::Mutex;
 use rqlite::world::disk::replace_small;
 use rqlite::world::runtime::scope;
 use serde_json::{Value, json};
@@ -76,7 +77,7 @@ impl Trouble for Account {
         if is_read && !self.may_read {
             return Fate::Refused(403);
         }
-        let mut random = self.random.lock().unwrap();
+        let mut random = self.random.lock();
         match random.below(100) < self.failures {
             false => Fate::Done,
             true if is_read || random.chance(1, 2) => Fate::Refused(503),

@@ -4,11 +4,12 @@
 use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use openraft::storage::IOFlushed;
 use openraft::type_config::TypeConfigExt;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::raft::log::HOLD_BYTES_MIN;
@@ -31,11 +32,11 @@ struct Recorded {
 
 impl Recorder {
     fn note(&self, what: &str, path: &Path) {
-        self.seen.lock().unwrap().push(format!("{what} {}", short(path)));
+        self.seen.lock().push(format!("{what} {}", short(path)));
     }
 
     fn take(&self) -> String {
-        std::mem::take(&mut *self.seen.lock().unwrap()).join(", ")
+        std::mem::take(&mut *self.seen.lock()).join(", ")
     }
 }
 
@@ -47,7 +48,7 @@ fn short(path: &Path) -> String {
 
 impl Recorded {
     fn note(&self, what: &str) {
-        self.seen.lock().unwrap().push(format!("{what} {}", self.name));
+        self.seen.lock().push(format!("{what} {}", self.name));
     }
 }
 
@@ -127,13 +128,13 @@ impl Lanes for Hand {
 
 impl Jobs for Hand {
     fn submit(&self, job: Job) {
-        self.0.lock().unwrap().push_back(job);
+        self.0.lock().push_back(job);
     }
 }
 
 impl Hand {
     fn go(&self) {
-        while let Some(job) = { self.0.lock().unwrap().pop_front() } {
+        while let Some(job) = { self.0.lock().pop_front() } {
             job();
         }
     }
@@ -215,7 +216,7 @@ fn held_appends_share_one_sync() {
     hand.go();
     assert_eq!(recorder.take(), "write 0.seg, sync 0.seg", "the log is no longer held");
     log.release();
-    assert!(hand.0.lock().unwrap().is_empty(), "no append waits");
+    assert!(hand.0.lock().is_empty(), "no append waits");
     log.hold(HOLD_BYTES_MIN);
     push(&mut log, entries(1, 5..=5));
     log.hold(HOLD_BYTES_MIN - 1);

@@ -1,13 +1,14 @@
 //! Runs openraft's test suite for log stores on the real file system.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot as RaftSnapshot};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, OptionalSend, StorageError};
+use parking_lot::Mutex;
 
 use super::{Home, run};
 use crate::raft::log::{Log, Options};
@@ -30,7 +31,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let meta = SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() };
-        *self.snapshot.lock().unwrap() = Some(meta.clone());
+        *self.snapshot.lock() = Some(meta.clone());
         Ok(RaftSnapshot { meta, snapshot: () })
     }
 }
@@ -65,12 +66,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, (): ()) -> io::Result<()> {
         (self.last, self.membership) = (meta.last_log_id, meta.last_membership.clone());
-        *self.snapshot.lock().unwrap() = Some(meta.clone());
+        *self.snapshot.lock() = Some(meta.clone());
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.snapshot.lock().unwrap().clone().map(|meta| RaftSnapshot { meta, snapshot: () }))
+        Ok(self.snapshot.lock().clone().map(|meta| RaftSnapshot { meta, snapshot: () }))
     }
 }
 

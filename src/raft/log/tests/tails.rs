@@ -290,15 +290,15 @@ fn a_vote_that_is_missing_or_damaged_is_refused() {
 fn what_rots_while_it_is_open_stops_the_log() {
     run(async {
         let home = home();
-        let told = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
+        let told = std::sync::Arc::new(parking_lot::Mutex::new(Vec::new()));
         let sink = told.clone();
-        let on_fatal = move |why| sink.lock().unwrap().push(why);
+        let on_fatal = move |why| sink.lock().push(why);
         let mut log = Log::open(&home.world, &home.raft(), home.options.clone(), on_fatal).unwrap();
         append(&mut log, entries(1, 0..=9)).await;
         let file = home.world.disk.open(&home.segments()[0], crate::world::Open::Write).unwrap();
         file.write_at(b"rot", place(3) as u64 + 50).unwrap();
         assert!(log.try_get_log_entries(..).await.is_err());
         assert!(log.read_vote().await.is_err(), "the log hasn't stopped");
-        assert_eq!(told.lock().unwrap().len(), 1);
+        assert_eq!(told.lock().len(), 1);
     });
 }
