@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::history::archiver::{Archiver, BEGINNING};
+use super::history::archiver::{Archiver, has_begun};
 use super::history::ranges::{Range, ranges};
 use super::history::restore::{Moment, Restored, restore};
 use crate::db::temporary::TemporaryDirectory;
@@ -201,7 +201,7 @@ impl Source {
             _ => None,
         };
         // Before the history has begun, a moment would be gone with the next checkpoint.
-        if let Some(index) = index.filter(|_| !line.is_empty() && line != BEGINNING) {
+        if let Some(index) = index.filter(|_| has_begun(&line)) {
             match self.store.restore_recent(&line, index).await {
                 Ok(Some(copy)) => return Ok(copy),
                 Ok(None) => {}

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
-use crate::auto::history::archiver::{Archiver, BEGINNING};
+use crate::auto::history::archiver::{Archiver, has_begun};
 use crate::auto::history::writes::Past;
 use crate::go::json_writer::Json;
 use crate::store::history::Archived;
@@ -86,7 +86,7 @@ async fn find(call: &Call, wish: Wish, sees_values: bool) -> Result<Page, Failur
         }
     }
     let backups = call.api.backups();
-    let has_archive = !page.line.is_empty() && page.line != BEGINNING;
+    let has_archive = has_begun(&page.line);
     if let Some(archiver) = backups.as_ref().and_then(|backups| backups.history()).filter(|_| has_archive) {
         match find_in_archive(archiver, &cluster_id, &mut page, deadline).await {
             Ok(()) => {}

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::compare::{answer, counts, refused, wanted};
 use super::past;
-use crate::auto::history::archiver::BEGINNING;
+use crate::auto::history::archiver::has_begun;
 
 /// Statements with more bytes than this aren't one request, but are loaded as a text.
 const ENTRY_BYTES: usize = 4 << 20;
@@ -41,8 +41,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
     };
     let (store, permit) = (call.writer()?, call.transfer()?);
     // Without a history, only a copy can take the restore back.
-    let line = store.applied_end().line;
-    let has_history = past::knows_history(&call) && !line.is_empty() && line != BEGINNING;
+    let has_history = past::knows_history(&call) && has_begun(&store.applied_end().line);
     let mut way_back = None;
     if !has_history {
         let present = store.open_present().await?;

@@ -6,9 +6,9 @@
 //! ```
 
 use std::iter;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -38,7 +38,12 @@ const REST: u32 = 10;
 pub const FIRST_REST: u32 = 1;
 
 /// Stands for a line whose first base is being uploaded: the log is kept for it, but the archive has no such name.
-pub const BEGINNING: &str = "-";
+pub(super) const BEGINNING: &str = "-";
+
+/// Whether `line` is one that the archive has, and not the lack of one.
+pub fn has_begun(line: &str) -> bool {
+    !line.is_empty() && line != BEGINNING
+}
 
 /// A new base is due after this time if the database has changed, or after entries that took [`APPLYING_MAX`] to apply.
 const BASE_AGE: Duration = Duration::from_secs(24 * 3600);
@@ -98,7 +103,7 @@ impl Archiver {
     }
 
     fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.own.shown.lock().expect("the lock isn't poisoned")
+        self.own.shown.lock()
     }
 
     /// Notes that the archive has everything that was written until `time`.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::tables;
 use super::values::hidden;
-use crate::auto::history::archiver::BEGINNING;
+use crate::auto::history::archiver::has_begun;
 use crate::auto::history::writes::SKEW;
 use crate::command::writes::{self, Origin, Write, Written};
 use crate::command::{self, Author, Parameter};
@@ -242,7 +242,7 @@ impl Page {
         if let Origin::Load(bytes) = write.origin {
             shown["bytes"] = bytes.into();
         }
-        if !self.line.is_empty() && self.line != BEGINNING {
+        if has_begun(&self.line) {
             shown["before"] = format!("{}/{}", self.line, index.saturating_sub(1)).into();
         }
         let mut room = Room { bytes: WRITE_BYTES_MAX, is_exceeded: !write.is_whole };
