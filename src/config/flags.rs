@@ -10,7 +10,7 @@ pub struct Flag {
 }
 
 #[rustfmt::skip]
-pub const FLAGS: [Flag; 82] = [
+pub const FLAGS: &[Flag] = &[
     flag("version", Bool(false), "Show version information and exit"),
     flag("extensions-path", Text(""), "Comma-delimited list of paths to directories, zipfiles, or tar.gz files containing SQLite extensions"),
     flag("cdc-config", Text(""), "Set CDC HTTP endpoint, \"stdout\", or path to CDC config file"),

@@ -167,7 +167,7 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
         return exit(1, "failed to parse command-line flags: missing required argument: DataPath\n");
     }
 
-    let defined = FLAGS.map(|flag| (flag.name, flag.default));
+    let defined: Vec<_> = FLAGS.iter().map(|flag| (flag.name, flag.default)).collect();
     let given = match go_flag::parse(&defined, arguments) {
         Ok(parsed) => Given(parsed),
         Err(go_flag::Error::Help) => return exit(0, help::usage()),

@@ -103,7 +103,7 @@ fn a_node_keeps_its_id_in_a_new_container() {
 /// The entrypoint has to know which flags have a value, to find out whether a data directory follows them.
 #[test]
 fn the_entrypoint_knows_all_flags() {
-    for flag in &FLAGS {
+    for flag in FLAGS {
         let command = started(&[], &[&format!("-{}", flag.name), "/data"]);
         let has_value = !matches!(flag.default, Default::Bool(_));
         assert_eq!(command.ends_with("/data /rqlite/file/data"), has_value, "-{}: {command}", flag.name);
