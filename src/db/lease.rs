@@ -269,6 +269,21 @@ impl Lease {
         Ok(buffer)
     }
 
+    /// Reads all bytes into a new file at `path`. To be called on a lane.
+    pub fn copy_to(&self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
+        let (file, mut length) = (disk.open(path, Open::CreateNew)?, 0);
+        loop {
+            let piece = self.read(PIECE)?;
+            if piece.is_empty() {
+                return Ok(());
+            }
+            file.write_at(&piece, length)?;
+            // Otherwise the disk would have to write the whole file at once when it is synced, and writes would wait for that.
+            file.begin_write(length, piece.len() as u64);
+            length += piece.len() as u64;
+        }
+    }
+
     /// Keeps the whole file available until the lease ends, for [`Lease::read_at`].
     pub(super) fn read_in_any_order(&self) {
         self.source().comes_again = true;

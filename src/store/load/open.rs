@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{Stream, stream};
+use futures::Stream;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 use crate::command::LoadContent;
-use crate::db::backup::Format;
 use crate::db::check;
 use crate::db::temporary::{TemporaryDirectory, TemporaryFile};
 use crate::db::value::StatementResult;
+use crate::raft::machine::Leased;
 use crate::store::past::{FILE, Moment, PastDatabase};
-use crate::store::{Error, Store, backup};
+use crate::store::{Error, Store};
 use crate::world::Lane;
 
 /// How long a copy of the database may wait for a quorum, and for an open load to end.
@@ -58,18 +59,14 @@ impl Store {
     pub async fn open_present(&self) -> Result<PastDatabase, Error> {
         self.admit_copy()?;
         let time = self.world.clock.unix_now();
-        let options = backup::Options { format: Format::Binary, compress: false, noleader: false, timeout: TIMEOUT };
-        let (mut backup, mut failure) = (self.backup(options).await?, None);
-        let pieces = stream::unfold((&mut backup, &mut failure), async |(backup, failure)| {
-            let piece = backup.next().await.map_err(|error| *failure = Some(error)).transpose()?;
-            Some((piece.map(Bytes::from), (backup, failure)))
-        });
-        let file = TemporaryFile::new(self.world.disk.clone(), self.temporary("backup"));
-        let received = self.receive(Box::pin(pieces), None, file.path().into()).await;
-        match failure {
-            Some(error) => Err(Error::Backup(error.to_string())),
-            None => received.and_then(|_| self.keep_file(file, Some(time))),
-        }
+        let deadline = Instant::now() + TIMEOUT;
+        self.read_index(TIMEOUT).await?;
+        let (Leased { lease, .. }, _, _running) = self.lease(deadline).await?;
+        let disk = self.world.disk.clone();
+        let file = TemporaryFile::new(disk.clone(), self.temporary("backup"));
+        let copy = move |(): &mut ()| lease.copy_to(&*disk, file.path()).map(|()| file);
+        let copied = Lane::background(&*self.world.lanes, "backup", ()).call(copy).await;
+        self.keep_file(copied.map_err(|error| Error::Backup(error.to_string()))?, Some(time))
     }
 
     /// Checks and opens a database file. It has the state of `time`, if that is known. `permit` is held until the work has ended.

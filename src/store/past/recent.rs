@@ -1,25 +1,20 @@
 //! Restores a moment from what this node has: the main file as of the last checkpoint, and the log behind it.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
 use tokio::time::timeout;
 
 use super::{Moment, PastDatabase};
-use crate::db::lease::Lease;
 use crate::db::temporary::TemporaryDirectory;
 use crate::store::history::Base;
 use crate::store::replay::Replay;
 use crate::store::{Error, Store};
-use crate::world::{Disk, Lane, Open};
+use crate::world::Lane;
 
 /// How long to wait for the writer's lane, which a long statement may hold.
 const PATIENCE: Duration = Duration::from_secs(1);
-
-/// Number of bytes that are copied at a time.
-const PIECE: usize = 1 << 20;
 
 impl Store {
     /// Returns the database as it was after the entry at `index`, which belongs to `line`. `None`: that is before the last checkpoint, or
@@ -41,7 +36,7 @@ impl Store {
         let (disk, file) = (self.world.disk.clone(), directory.path().join("base.sqlite"));
         disk.create_dir(directory.path()).map_err(failed)?;
         let lane = Lane::background(&*self.world.lanes, "backup", ());
-        let file = lane.call(move |()| copy(&lease, &*disk, &file).map(|()| file)).await.map_err(failed)?;
+        let file = lane.call(move |()| lease.copy_to(&*disk, &file).map(|()| file)).await.map_err(failed)?;
 
         let mut replay = Replay::begin(&self.world, directory.path(), file, &base).await?;
         let (mut entries, mut time) = (self.archived(base.index + 1, index).await, base.time);
@@ -53,19 +48,5 @@ impl Store {
         }
         let file = replay.finish().await?;
         self.open_copy(directory, &file, Moment { line: line.into(), index, time: Some(time) }).map(Some)
-    }
-}
-
-fn copy(lease: &Lease, disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let (file, mut length) = (disk.open(path, Open::CreateNew)?, 0);
-    loop {
-        let piece = lease.read(PIECE)?;
-        if piece.is_empty() {
-            return Ok(());
-        }
-        file.write_at(&piece, length)?;
-        // Otherwise the disk would have to write the whole file at once when it is synced, and writes would wait for that.
-        file.begin_write(length, piece.len() as u64);
-        length += piece.len() as u64;
     }
 }
