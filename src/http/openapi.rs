@@ -44,7 +44,7 @@ const PARAMETERS: &[(&str, &str, &str)] = &[
     ("text", "text", "Only writes with this text in their SQL"),
     ("timeout", "duration", "How long to wait for another node"),
     ("timings", "flag", "Shows how long each statement took"),
-    ("trailing_logs", "number", "Accepted without an effect"),
+    ("trailing_logs", "number", "How many entries stay in the log"),
     ("transaction", "flag", "Either all statements have an effect, or none"),
     ("until", "text", "Only writes before this time"),
     ("vacuum", "flag", "The backup has no unused space"),
