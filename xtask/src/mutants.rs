@@ -42,6 +42,7 @@ pub fn planted(number: u32) -> bool {
 "#;
 
 struct Mutant {
+    number: u32,
     name: String,
     patch: PathBuf,
     checks: Vec<Check>,
@@ -70,20 +71,18 @@ struct Programs {
     real: PathBuf,
     /// Working directory for the tests.
     directory: PathBuf,
+    /// Seeds that have been run without any bug.
+    healthy: Mutex<BTreeSet<u64>>,
 }
 
 pub fn run(words: &[String]) -> anyhow::Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has a parent")?;
     let mutants = read(&root.join("sim/mutants"))?;
     let scratch = Scratch { tree: root.join("target/mutants/tree"), target: root.join("target/mutants/target") };
-    scratch.renew(root)?;
+    scratch.renew(root, &mutants)?;
     // The tests look there for what `cargo xtask test` has installed.
     std::os::unix::fs::symlink(root.join("target"), scratch.tree.join("target"))?;
     scratch.adopt_dependencies(&root.join("target/debug"))?;
-    for mutant in &mutants {
-        scratch.apply(&mutant.patch)?;
-    }
-    fs::OpenOptions::new().append(true).open(scratch.tree.join("src/lib.rs"))?.write_all(PLANTED.as_bytes())?;
     let programs = scratch.build()?;
 
     let is_wanted = |mutant: &&Mutant| words.is_empty() || words.iter().any(|word| mutant.name.contains(word.as_str()));
@@ -96,13 +95,16 @@ pub fn run(words: &[String]) -> anyhow::Result<()> {
         checks.extend(open);
     }
     ensure!(!checks.is_empty(), "no such mutant");
+    // Seeds take longest. If they came last, one core would have nothing to do at the end.
+    checks.sort_by_key(|(_, check)| !matches!(check, Check::Seeds(_)));
     let (left, survivors) = (Mutex::new(checks.into_iter()), Mutex::new(Vec::new()));
     let work = || -> anyhow::Result<()> {
         loop {
             let next = left.lock().expect("no check panics").next();
             let Some((mutant, check)) = next else { return Ok(()) };
             let started = Instant::now();
-            let caught = programs.check(&mutant.name[..2], check).with_context(|| mutant.name.clone())?;
+            let caught =
+                programs.check(mutant.number, check, !words.is_empty()).with_context(|| mutant.name.clone())?;
             if caught.is_none() {
                 survivors.lock().expect("no check panics").push(mutant.name.clone());
             }
@@ -140,9 +142,11 @@ fn read(directory: &Path) -> anyhow::Result<Vec<Mutant>> {
         let checks = checks.with_context(|| patch.display().to_string())?;
         ensure!(!checks.is_empty(), "{}: no check", patch.display());
         let name = patch.file_stem().context("a patch has a name")?.to_string_lossy().into_owned();
-        mutants.push(Mutant { name, patch, checks });
+        let number =
+            name.split('-').next().unwrap_or_default().parse().with_context(|| format!("{name}: no number"))?;
+        mutants.push(Mutant { number, name, patch, checks });
     }
-    mutants.sort_by(|a, b| a.name.cmp(&b.name));
+    mutants.sort_by_key(|mutant| mutant.number);
     Ok(mutants)
 }
 
@@ -159,39 +163,20 @@ impl Check {
 }
 
 impl Scratch {
-    /// Makes the copy equal to `root`. Doesn't write files that are already equal, so cargo doesn't build them again.
-    fn renew(&self, root: &Path) -> anyhow::Result<()> {
+    /// Makes the copy equal to `root` with all bugs. They are planted in another copy first, so that cargo sees no change in a file that
+    /// ends up as it was.
+    fn renew(&self, root: &Path, mutants: &[Mutant]) -> anyhow::Result<()> {
         let listed = git(root, &["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
-        let mut wanted = BTreeSet::new();
-        for name in listed.split('\0').filter(|name| !name.is_empty()) {
-            // Cargo also applies the root's `.cargo/config.toml` to the copy. With a second one, the flags in it would
-            // be added twice, and everything would be built again.
-            if name.starts_with(".cargo/") {
-                continue;
-            }
-            // Git still lists a file that was deleted, if that isn't committed.
-            let Ok(content) = fs::read(root.join(name)) else { continue };
-            wanted.insert(PathBuf::from(name));
-            let copy = self.tree.join(name);
-            if fs::read(&copy).is_ok_and(|old| old == content) {
-                continue;
-            }
-            fs::create_dir_all(copy.parent().context("a file has a directory")?)?;
-            fs::write(&copy, content)?;
-        }
-        let mut directories = vec![PathBuf::new()];
-        while let Some(directory) = directories.pop() {
-            for entry in fs::read_dir(self.tree.join(&directory))? {
-                let entry = entry?;
-                let name = directory.join(entry.file_name());
-                match entry.file_type()?.is_dir() {
-                    true => directories.push(name),
-                    false if !wanted.contains(&name) => fs::remove_file(entry.path())?,
-                    false => {}
-                }
-            }
-        }
-        Ok(())
+        // Cargo also applies the root's `.cargo/config.toml` to the copy. With a second one, the flags in it would be added twice, and
+        // everything would be built again.
+        let names = listed.split('\0').filter(|name| !name.is_empty() && !name.starts_with(".cargo/"));
+        // Git still lists a file that was deleted, if that isn't committed.
+        let names = names.map(PathBuf::from).filter(|name| root.join(name).is_file()).collect();
+        let planted = self.tree.with_file_name("planted");
+        mirror(root, &names, &planted)?;
+        mutants.iter().try_for_each(|mutant| apply(&mutant.patch, &planted))?;
+        fs::OpenOptions::new().append(true).open(planted.join("src/lib.rs"))?.write_all(PLANTED.as_bytes())?;
+        mirror(&planted, &names, &self.tree)
     }
 
     /// Starts with the build output of the tree itself. It contains the same dependencies, which take a quarter of an
@@ -219,17 +204,6 @@ impl Scratch {
                 fs::remove_dir_all(entry.path())?;
             }
         }
-        Ok(())
-    }
-
-    fn apply(&self, patch: &Path) -> anyhow::Result<()> {
-        // `git apply` would take the paths as relative to the root of the repository, which contains this copy.
-        let output = Command::new("patch")
-            .args(["-p1", "--batch", "--no-backup-if-mismatch", "--input"])
-            .arg(patch)
-            .current_dir(&self.tree)
-            .output()?;
-        ensure!(output.status.success(), "{} doesn't apply:\n{}", patch.display(), text(&output));
         Ok(())
     }
 
@@ -261,17 +235,50 @@ impl Scratch {
             units: program(&self.tree, "rqlite", true)?,
             real: program(&self.tree, "it", true)?,
             directory,
+            healthy: Mutex::default(),
         })
     }
 }
 
+/// Makes the directory `to` have the files with these `names` in `from`, and no others. Doesn't write files that are already equal.
+fn mirror(from: &Path, names: &BTreeSet<PathBuf>, to: &Path) -> anyhow::Result<()> {
+    for name in names {
+        let (content, copy) = (fs::read(from.join(name))?, to.join(name));
+        if !fs::read(&copy).is_ok_and(|old| old == content) {
+            fs::create_dir_all(copy.parent().context("a file has a directory")?)?;
+            fs::write(&copy, content)?;
+        }
+    }
+    let mut directories = vec![PathBuf::new()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(to.join(&directory))? {
+            let entry = entry?;
+            let name = directory.join(entry.file_name());
+            match entry.file_type()?.is_dir() {
+                true => directories.push(name),
+                false if !names.contains(&name) => fs::remove_file(entry.path())?,
+                false => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+fn apply(patch: &Path, tree: &Path) -> anyhow::Result<()> {
+    // `git apply` would take the paths as relative to the root of the repository, which contains this copy.
+    let arguments = ["-p1", "--batch", "--no-backup-if-mismatch", "--input"];
+    let output = Command::new("patch").args(arguments).arg(patch).current_dir(tree).output()?;
+    ensure!(output.status.success(), "{} doesn't apply:\n{}", patch.display(), text(&output));
+    Ok(())
+}
+
 impl Programs {
-    /// Runs a check with the bug `number`. Returns what failed, or `None` if nothing did.
-    fn check(&self, number: &str, check: &Check) -> anyhow::Result<Option<String>> {
-        let run = |number: &str, program: &Path, arguments: &[&str]| {
+    /// Runs a check with the bug `number`. Returns what failed, or `None` if nothing did. `is_named`: somebody has asked for this very bug.
+    fn check(&self, number: u32, check: &Check, is_named: bool) -> anyhow::Result<Option<String>> {
+        let run = |number: u32, program: &Path, arguments: &[&str]| {
             let mut command = Command::new(program);
             command.args(arguments).current_dir(&self.directory).env("RUST_BACKTRACE", "0");
-            command.env("PLANTED", number.trim_start_matches('0')).output()
+            command.env("PLANTED", number.to_string()).output()
         };
         let tests = match check {
             Check::Unit(_) => &self.units,
@@ -285,7 +292,11 @@ impl Programs {
                 if ran.status.success() {
                     return Ok(None);
                 }
-                ensure!(run("0", tests, &[filter])?.status.success(), "{filter} fails without the bug too");
+                // A test of the simulation does the same here as in `cargo xtask test`. But that may not have run since a bug and its test
+                // were written.
+                if is_named || !matches!(check, Check::Test(_)) {
+                    ensure!(run(0, tests, &[filter])?.status.success(), "{filter} fails without the bug too");
+                }
                 Ok(Some(failures(&text(&ran))))
             }
             Check::Seeds(count) | Check::Open(count) => {
@@ -293,8 +304,10 @@ impl Programs {
                     let arguments = ["--seed", &seed.to_string()];
                     let ran = run(number, &self.simulation, &arguments)?;
                     if !ran.status.success() {
-                        let healthy = run("0", &self.simulation, &arguments)?;
-                        ensure!(healthy.status.success(), "seed {seed} fails without the bug too");
+                        if self.healthy.lock().expect("no check panics").insert(seed) {
+                            let healthy = run(0, &self.simulation, &arguments)?;
+                            ensure!(healthy.status.success(), "seed {seed} fails without the bug too");
+                        }
                         let text = text(&ran);
                         let verdict = text.lines().rfind(|line| !line.trim().is_empty());
                         let verdict: String = verdict.unwrap_or_default().chars().take(160).collect();
