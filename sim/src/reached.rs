@@ -94,6 +94,7 @@ pub const ALL: &[&str] = &[
     "texts",
     "texts: refused",
     "uploads",
+    "uploads: reported",
     "uploads: store refuses",
     "uploads: answer lost",
     "uploads: old answer",

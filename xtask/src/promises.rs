@@ -110,7 +110,7 @@ fn every_promise_has_a_check_and_a_planted_bug() {
     };
     let mutants = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/mutants");
     let patches = std::fs::read_dir(mutants).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let planted: BTreeSet<String> = patches.map(|name| name[..2].to_string()).collect();
+    let planted: BTreeSet<String> = patches.map(|name| name.split('-').next().unwrap().to_string()).collect();
     for (name, row) in &rows {
         let unknown = row
             .checks

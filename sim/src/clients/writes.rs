@@ -46,7 +46,10 @@ pub async fn write(client: &mut Client, random: &mut Random, options: &Workload,
         // Only without a transaction: nobody would be told that a queued transaction failed.
         kind if !transaction && (kind == 0 || options.are_queued) => queue(client, statements, timeout, shared).await,
         1 => request(client, statements, transaction, timeout, shared).await,
-        _ => execute(client, statements, transaction, timeout, shared).await.is_some(),
+        _ => {
+            let more = if options.limits_forwarding { "&timeout=3s" } else { "" };
+            execute_with(more, client, statements, transaction, timeout, shared).await.is_some()
+        }
     }
 }
 
@@ -185,9 +188,21 @@ pub async fn execute(
     timeout: Duration,
     shared: &Shared,
 ) -> Option<Vec<Value>> {
+    execute_with("", client, statements, transaction, timeout, shared).await
+}
+
+/// Does the same with `more` at the end of the query string.
+async fn execute_with(
+    more: &str,
+    client: &mut Client,
+    statements: Vec<Statement>,
+    transaction: bool,
+    timeout: Duration,
+    shared: &Shared,
+) -> Option<Vec<Value>> {
     let (body, is_limited) = (body(&statements), statements.iter().any(|statement| statement.sql == schema::LONG));
     let id = shared.history().call(Work::Execute { statements, transaction });
-    let mut path = path("/db/execute", transaction);
+    let mut path = path("/db/execute", transaction) + more;
     if is_limited {
         path += "&db_timeout=2ms";
     }

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bucket::{Fate, Name, Object, Objects, Trouble};
+use bytes::Bytes;
+use hyper::Method;
 use parking_lot::Mutex;
 use rqlite::world::Net;
 use rqlite::world::disk::replace_small;
@@ -18,6 +20,7 @@ use serde_json::{Value, json};
 use super::shared::{Phase, Shared};
 use crate::checks::invariants::kept;
 use crate::checks::invariants::uploads::{self, Upload};
+use crate::clients::http::{Client, Manner};
 use crate::database::backup_form::{Form, Format};
 use crate::plan::storage::Storage;
 use crate::random::Random;
@@ -132,6 +135,25 @@ impl Store {
     /// Answers requests until the run ends.
     pub async fn serve(self) -> turmoil::Result {
         serve(self.objects, PORT, self.shared).await
+    }
+
+    /// Asks the leader about its last backup until the chaos phase ends, as an operator's monitoring does.
+    pub async fn watch(self, mut client: Client) {
+        let interval = Duration::from_millis(self.storage.interval_ms).max(Duration::from_secs(1));
+        while self.shared.phase() < Phase::Draining {
+            tokio::time::sleep(interval).await;
+            let Some(leader) = self.shared.history().leader().map(str::to_string) else { continue };
+            client.turn_to_machine(&leader);
+            let status =
+                client.call(Method::GET, "/status?key=auto_backups", Bytes::new(), Manner::quick(interval)).await;
+            let index = status.ok().and_then(|status| status.json()?["last_index"].as_str()?.parse::<u64>().ok());
+            let Some(index) = index.filter(|index| *index > 0) else { continue };
+            let versions = self.objects.versions(BUCKET, NAME).into_iter().flatten();
+            let stored: Vec<Upload> = versions.filter_map(|object| uploads::read(&object.metadata).ok()).collect();
+            let mut history = self.shared.history();
+            history.reached.note("uploads: reported");
+            history.record_check(uploads::check_reported(&leader, index, &stored));
+        }
     }
 
     /// How often the history beside the backups goes on. `None`: there is none.

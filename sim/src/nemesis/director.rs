@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::machine::{End, MachineNemesis};
 use super::network::{apart, lose, repair, slow_down};
+use crate::cluster::endpoint;
 use crate::cluster::machine::Machine;
 use crate::cluster::operator::give_peers;
 use crate::cluster::shared::{Order, Shared};
@@ -24,6 +25,8 @@ pub struct Director {
     chosen: usize,
     /// Nodes whose messages are held back.
     held: Vec<String>,
+    /// Whether the nodes can't reach the endpoint for changes.
+    has_cut_endpoint: bool,
     /// Longest time that a segment takes without a fault.
     latency_ms: u64,
     /// The machine on which copies of nodes are started.
@@ -33,7 +36,7 @@ pub struct Director {
 impl Director {
     /// Plays `steps` on a network where segments take up to `latency_ms`.
     pub fn new(steps: &'static [Step], latency_ms: u64, spare: Option<Machine>) -> Self {
-        Self { steps, began: None, chosen: 0, held: Vec::new(), latency_ms, spare }
+        Self { steps, began: None, chosen: 0, held: Vec::new(), has_cut_endpoint: false, latency_ms, spare }
     }
 
     /// Whether all steps are done.
@@ -65,6 +68,17 @@ impl Director {
                 Down(who) => {
                     let named = self.named(*who, machines, shared);
                     named.iter().all(|at| machines[*at].has_been_down_since(began))
+                }
+                Lead(who) => {
+                    let name = machines[self.named(*who, machines, shared)[0]].machine.name();
+                    let leads = shared.history().leader() == Some(name);
+                    let mut orders = shared.orders();
+                    if leads {
+                        orders.retain(|order| !matches!(order, Order::StepDown(_)));
+                    } else if orders.is_empty() {
+                        orders.push_back(Order::StepDown(Some(name.into())));
+                    }
+                    leads
                 }
                 act => {
                     self.act(*act, sim, now, machines, shared);
@@ -107,11 +121,15 @@ impl Director {
     ) {
         let names = names(machines);
         match step {
-            Wait(_) | Until(_) | Down(_) => unreachable!("`step` handles the steps that wait"),
+            Wait(_) | Until(_) | Down(_) | Lead(_) => unreachable!("`step` handles the steps that wait"),
             Heal => {
                 shared.network.end_delays();
                 shared.network.set_nameless(false);
                 self.heal(sim, machines);
+            }
+            Unreachable => {
+                apart(sim, &[endpoint::HOST.into()], &names);
+                self.has_cut_endpoint = true;
             }
             Nameless => shared.network.set_nameless(true),
             Loss(thousandths) => lose(sim, &names, thousandths as f64 / 1000.0),
@@ -138,11 +156,12 @@ impl Director {
                 let (stranded, others): (Vec<_>, Vec<_>) = names.iter().cloned().partition(is_stranded);
                 apart(sim, &stranded, &others);
             }
-            Isolate(who) | Mute(who) | Hold(who) => {
+            Isolate(who) | Rejoin(who) | Mute(who) | Hold(who) => {
                 for at in self.named(who, machines, shared) {
                     let others: Vec<String> = names.iter().filter(|name| **name != names[at]).cloned().collect();
                     match step {
                         Isolate(_) => apart(sim, &names[at..=at], &others),
+                        Rejoin(_) => others.iter().for_each(|other| sim.repair(names[at].as_str(), other.as_str())),
                         Mute(_) => {
                             others.iter().for_each(|other| sim.partition_oneway(names[at].as_str(), other.as_str()));
                         }
@@ -155,7 +174,7 @@ impl Director {
             }
             #[rustfmt::skip] // Otherwise each step would take a line.
             Kill(who) | Power(who) | Start(who) | Stop(who) | Arm(who, ..) | Fill(who, _) | Empty(who) | Freeze(who)
-            | Thaw(who) | SlowDisk(who, _) | Busy(who, _) | Keep(who) | Restore(who) | Wipe(who) | Move(who) | Mislead(who)
+            | Thaw(who) | SlowDisk(who, _) | SlowLane(who, ..) | Busy(who, _) | Keep(who) | Restore(who) | Wipe(who) | Move(who) | Mislead(who)
             | Remove(who) | Upgrade(who) | Jump(who, _) | Spoil(who, _) | Damage(who) => {
                 for at in self.named(who, machines, shared) {
                     on_machine(step, sim, now, &mut machines[at], shared);
@@ -170,6 +189,9 @@ impl Director {
         for held in self.held.drain(..) {
             let others = names.iter().filter(|name| **name != held);
             others.for_each(|other| sim.release(held.as_str(), other.as_str()));
+        }
+        if std::mem::take(&mut self.has_cut_endpoint) {
+            names.iter().for_each(|name| sim.repair(endpoint::HOST, name.as_str()));
         }
         repair(sim, &names, self.latency_ms);
     }
@@ -197,6 +219,7 @@ fn on_machine(step: Step, sim: &mut turmoil::Sim<'_>, now: Duration, nemesis: &m
         }
         Empty(_) => machine.disk.set_capacity(None),
         SlowDisk(_, ms) => machine.disk.set_slowness(Duration::from_millis(ms)),
+        SlowLane(_, lane, ms) => machine.disk.slow_down(lane, Duration::from_millis(ms)),
         Busy(_, ms) => machine.disk.hold_up("writer", Duration::from_millis(ms)),
         Freeze(_) => machine.gate.close_after(0),
         Thaw(_) => drop(machine.gate.open()),

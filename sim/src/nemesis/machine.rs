@@ -10,6 +10,9 @@ use crate::plan::options::Options;
 use crate::random::Random;
 use crate::world::disk::{Counted, Error, Failure, PowerFailure};
 
+/// The lanes that can be slow by themselves.
+const LANES: [&str; 6] = ["writer", "raft-log", "reader", "backup", "checkpoint", "spool"];
+
 /// Injects faults into one machine, as the seed decides.
 pub struct MachineNemesis {
     /// Decides what belongs to the last fault.
@@ -210,7 +213,14 @@ impl MachineNemesis {
                 self.count(fault);
                 // Sometimes a sync takes longer than the leader's lease.
                 let longest = if self.random.chance(1, 4) { 900 } else { 300 };
-                self.machine.disk.set_slowness(Duration::from_millis(self.random.between(5, longest)));
+                let time = Duration::from_millis(self.random.between(5, longest));
+                if self.random.chance(2, 5) {
+                    self.machine.disk.set_slowness(time);
+                } else {
+                    let lane = self.random.one_of(LANES);
+                    self.shared.trace.line(format_args!("{} fault lane {lane} takes {time:?}", self.machine.name()));
+                    self.machine.disk.slow_down(lane, time);
+                }
             }
             Fault::Freeze => {
                 let (steps, longest) = (self.random.below(3_000), if self.random.chance(1, 2) { 1_500 } else { 8_000 });
@@ -279,7 +289,7 @@ impl MachineNemesis {
         self.count_fired();
         self.machine.disk.disarm();
         self.machine.disk.set_capacity(None);
-        self.machine.disk.set_slowness(Duration::ZERO);
+        self.machine.disk.speed_up();
         if self.machine.gate.open() {
             self.count(Fault::Freeze);
         }

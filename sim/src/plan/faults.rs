@@ -29,7 +29,7 @@ pub enum Fault {
     /// The disk is nearly full for some seconds. Writes may be refused, but none may be half done. The node must also
     /// be able to start again (`docs/design/known-bugs.md#s57`).
     FullDisk,
-    /// All work on the disk takes longer for some seconds.
+    /// Work on the disk takes longer for some seconds: all of it, or that of one kind of lane, which the others then overtake.
     SlowDisk,
     /// The process stands still for some time, beginning at any step of any of its tasks, and then goes on.
     Freeze,
@@ -50,7 +50,7 @@ impl Fault {
         (Self::ChangeNoSpace, 2),
         (Self::FailedSync, 3),
         (Self::FullDisk, 3),
-        (Self::SlowDisk, 2),
+        (Self::SlowDisk, 5),
         (Self::Freeze, 4),
         (Self::ClockJump, 2),
     ];

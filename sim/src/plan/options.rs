@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::cluster::{Cluster, Node};
 use super::faults::Fault;
 use super::scenarios::Scenario;
+use super::steps::Step;
 use super::storage::Storage;
 use super::workload::{FRESH, PROBED, WRITES, Workload};
 use crate::random::Random;
@@ -89,6 +90,7 @@ impl Options {
                 are_queued: false,
                 has_stream: Random::new(seed).fork("stream").chance(1, 3),
                 are_counted: true,
+                limits_forwarding: Random::new(seed).fork("forwarding").chance(1, 2),
                 keeps_leader: false,
                 pause_ms: random.between(50, 200),
                 value_bytes: random.one_of([100, 2_000, 20_000]),
@@ -166,7 +168,7 @@ impl Options {
             faults: Vec::new(),
             node: scenario.node,
             disk_bytes: None,
-            delivers_changes: false,
+            delivers_changes: scenario.steps.contains(&Step::Unreachable),
             cluster: scenario.cluster(),
             storage: scenario.storage,
             scenario: Some(scenario),

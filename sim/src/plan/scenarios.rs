@@ -37,6 +37,8 @@ const MANY: Workload = Workload { pause_ms: 5, reads: 5, backups: 0, ..WRITES };
 const READS: Workload = Workload { reads: 60, backups: 0, pause_ms: 20, ..WRITES };
 const BACKUPS: Workload = Workload { backups: 30, ..WRITES };
 const LOADS: Workload = Workload { loads: 12, texts: 4, filler_bytes: 2 << 20, ..WRITES };
+/// Only the steps change the leader.
+const LED: Workload = Workload { keeps_leader: true, backups: 0, ..WRITES };
 /// Enough to compare nodes of which one has wrong data. Clients don't look at what is wrong.
 const COMPARED: Workload = Workload { backups: 0, ..WRITES };
 const NODE: Node = Node { snapshot_entries: 16, snapshot_wal_bytes: 0, snapshot_interval_ms: 200, flags: &[] };
@@ -751,6 +753,63 @@ pub const ALL: &[Scenario] = &[
             Wait(2_000), Nameless, Wait(1_000), Kill(Leader), Until("terms: another node leads"), WRITTEN, Heal,
             Start(Same), Wait(3_000),
         ],
+        ..BASE
+    },
+    // A follower is away while changes are delivered, and then the endpoint is away too. The follower gets a snapshot and leads. It
+    // delivers everything that the endpoint lacks, although it has applied none of that.
+    Scenario {
+        name: "f73_changes_outlive_a_snapshot",
+        workload: Workload { pause_ms: 600, reads: 0, ..LED },
+        steps: &[
+            Lead(Named("n1")), Wait(1_000), Isolate(Named("n3")), AWAY, PURGED, Unreachable, CUT, Rejoin(Same), INSTALLED,
+            Lead(Same), WRITTEN, Heal, Until("changes: delivered"), Wait(3_000),
+        ],
+        ..BASE
+    },
+    // A node leads for the second time, but is still busy with the writes of the leader in between. It answers no read without them.
+    Scenario {
+        name: "f74_a_leader_of_before_catches_up_first",
+        workload: Workload { probes: 3, probe_levels: &["weak", FRESH], ..LED },
+        steps: [[
+            Lead(Named("n1")), Wait(1_000), Lead(Named("n2")), WRITTEN, Busy(Named("n1"), 2_500), Wait(500), Lead(Same),
+            Wait(3_000),
+        ]; 2].as_flattened(),
+        reaches: &["reads: probes"],
+        ..BASE
+    },
+    // Two of three voters are lost. The third one was cut off, so only a node without a vote has the last writes. The two are
+    // recovered, and the voter is there first.
+    Scenario {
+        name: "f75_a_recovery_keeps_what_only_a_replica_has",
+        nodes: (3, 0, 1),
+        workload: LED,
+        steps: &[
+            Wait(13_000), Lead(Named("n1")), Wait(1_000), Isolate(Named("n3")), Wait(2_000), Power(Named("n2")), Wait(1_000),
+            Power(Everyone), Heal, Wipe(Named("n1")), Wipe(Named("n2")), GivePeers, Start(Named("n3")), Wait(4_000),
+            Start(Named("r1")), WRITTEN, Start(Everyone), Wait(3_000),
+        ],
+        reaches: &["members: incarnation adopted"],
+        ..BASE
+    },
+    // Leaders end while followers pass their large backups on. No client takes a part for the whole.
+    Scenario {
+        name: "f76_leaders_end_during_forwarded_backups",
+        workload: Workload { backups: 120, reads: 0, filler_bytes: 2 << 20, ..WRITES },
+        steps: &[
+            SlowLane(Everyone, "backup", 200), Wait(1_500), Kill(Leader), Wait(300), Start(Same), Until("backups"), Wait(1_000),
+            Kill(Leader), Wait(300), Start(Same), Until("backups"), Wait(1_000), Stop(Leader), Down(Same),
+        ],
+        reaches: &["backups"],
+        ..BASE
+    },
+    // A backup is read twice, for its checksum and for its upload, and checkpoints are due in between. It holds one state all the same.
+    Scenario {
+        name: "f77_checkpoints_overtake_automatic_backups",
+        workload: Workload { pause_ms: 200, ..LED },
+        node: Node { snapshot_interval_ms: 1_300, ..NODE },
+        storage: Some(STORAGE),
+        steps: &[SlowLane(Everyone, "backup", 500), Wait(20_000), SlowLane(Everyone, "backup", 0)],
+        reaches: &["uploads"],
         ..BASE
     },
 ];

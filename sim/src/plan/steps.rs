@@ -28,6 +28,8 @@ pub enum Step {
     Down(Who),
     /// Cuts the nodes off: they can't reach the others, nor the others them.
     Isolate(Who),
+    /// Ends [`Step::Isolate`], but no other fault.
+    Rejoin(Who),
     /// Cuts the node off together with another one. These two still reach each other.
     Strand(Who, &'static str),
     /// Loses everything that the nodes send. They still receive.
@@ -43,6 +45,8 @@ pub enum Step {
     Delay(Who),
     /// Makes all lookups of nodes' names fail, as if no name server answered.
     Nameless,
+    /// Cuts the endpoint for changes off from all nodes. Only a scenario with this step has an endpoint.
+    Unreachable,
     /// Ends all faults of the network.
     Heal,
     /// Kills the processes. They stay down until [`Step::Start`].
@@ -60,6 +64,8 @@ pub enum Step {
     Empty(Who),
     /// Makes work on the disk take this many milliseconds longer.
     SlowDisk(Who, u64),
+    /// Makes each job of the lanes with this name take this many milliseconds.
+    SlowLane(Who, &'static str, u64),
     /// Makes the next statement that the nodes apply take this many milliseconds.
     Busy(Who, u64),
     /// Makes the processes stand still until [`Step::Thaw`], as SIGSTOP does.
@@ -93,6 +99,8 @@ pub enum Step {
     Mislead(Who),
     /// Makes the leader hand over to another node.
     StepDown,
+    /// Makes the leader hand over to this node, and waits until it leads.
+    Lead(Who),
     /// Lets a node ask to join whose SQLite isn't the cluster's.
     JoinWithOtherEngine,
 }

@@ -20,6 +20,7 @@ pub const WRITES: Workload = Workload {
     are_queued: false,
     has_stream: false,
     are_counted: false,
+    limits_forwarding: false,
     keeps_leader: false,
     pause_ms: 60,
     value_bytes: 2_000,
@@ -46,6 +47,8 @@ pub struct Workload {
     pub has_stream: bool,
     /// Whether all writes without a transaction also write SQL's counters.
     pub are_counted: bool,
+    /// Whether clients tell the nodes to give up a forwarded write before they do themselves.
+    pub limits_forwarding: bool,
     /// Whether clients never ask the leader to hand over. Otherwise one does every few seconds, also between two steps of a scenario.
     pub keeps_leader: bool,
     /// Longest pause between two calls of a client.

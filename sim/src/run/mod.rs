@@ -134,6 +134,10 @@ fn callers(
         let calls = clients::run(number, [client(&name), client(&name)], random, options.workload, shared.clone());
         callers.push(scope(seed, calls).boxed());
     }
+    if let Some(store) = outside.0.clone().filter(|_| options.scenario.is_none()) {
+        let seed = Random::new(options.seed).fork("monitoring").next();
+        callers.push(scope(seed, store.watch(client("monitoring"))).boxed());
+    }
     let check = final_checks::check_everything(client("check"), machines.to_vec(), outside, shared.clone());
     callers.push(scope(options.seed, check).boxed());
     if options.upgrades() {

@@ -232,6 +232,12 @@ impl SimDisk {
         self.state().slowed_down = Some((lane, time));
     }
 
+    /// Ends [`SimDisk::set_slowness`] and [`SimDisk::slow_down`].
+    pub fn speed_up(&self) {
+        let mut state = self.state();
+        (state.slowness, state.slowed_down) = (Duration::ZERO, None);
+    }
+
     /// Returns how long the next job of the lane called `lane` takes, if [`SimDisk::hold_up`] or [`SimDisk::slow_down`] was called for it.
     pub fn take_hold_up(&self, lane: &str) -> Option<Duration> {
         let mut state = self.state();

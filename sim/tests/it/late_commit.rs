@@ -103,3 +103,20 @@ fn another_request_waits_for_the_first_one() {
         assert_eq!(rows(&mut leader).await, 1);
     });
 }
+
+/// The answer is lost, and the client asks again only when the entry has left the log.
+#[test]
+fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
+    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+        let baton = insert(&mut leader, &mut follower).await;
+        assert_eq!(send(&mut leader, &baton, "COMMIT").await.1, None);
+        hand_over(&mut follower, VOTER).await;
+        for _ in 0..4 {
+            until(&mut follower, Method::POST, "/db/execute", r#"["UPDATE t SET a = a + 1"]"#).await;
+        }
+        until(&mut leader, Method::GET, "/readyz?sync", "").await;
+        until(&mut follower, Method::POST, "/snapshot?trailing_logs=1", "").await;
+        assert_eq!(send(&mut follower, &baton, "COMMIT").await.1.as_deref(), Some("OUTCOME_UNKNOWN"));
+        assert_eq!(rows(&mut follower).await, 1);
+    });
+}

@@ -13,6 +13,7 @@ mod disk;
 mod distance;
 mod every_operation;
 mod first_start;
+mod forwarded;
 mod freshness;
 mod given_up;
 mod h15_gate;

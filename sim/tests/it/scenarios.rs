@@ -89,4 +89,9 @@ scenarios! {
     f70_a_stop_doesnt_wait_for_a_long_statement
     f71_vacuums_in_parts_beside_everything_else
     f72_names_fail_and_then_the_leader
+    f73_changes_outlive_a_snapshot
+    f74_a_leader_of_before_catches_up_first
+    f75_a_recovery_keeps_what_only_a_replica_has
+    f76_leaders_end_during_forwarded_backups
+    f77_checkpoints_overtake_automatic_backups
 }

@@ -22,7 +22,7 @@
 //! | [`engines`] | only a node with the required SQLite changes the database | at each applied entry |
 //! | [`changes`] | whoever follows the delivered changes has the rows of the database | at each request, at the end |
 //! | [`temporary`] | no temporary file is left over | at the end |
-//! | [`uploads`] | each state is backed up once, backups never go back, other objects are left alone | at the end |
+//! | [`uploads`] | each state is backed up once, backups never go back, other objects are left alone | at each report, at the end |
 //! | [`kept`] | what is removed from the archive isn't needed for a moment that is kept | at the end |
 //! | [`stops`] | a node stops only for a reason, and starts when nothing prevents it | at each stop, at the end |
 

@@ -1,5 +1,5 @@
-//! Automatic backups: no state is uploaded twice, the last change is backed up, no backup is replaced by an older one,
-//! and objects of others are left alone. [`super::backups`] checks that each backup is the state that it names.
+//! Automatic backups: no state is uploaded twice, the last change is backed up, no backup is replaced by an older one, a node
+//! only reports backups that the store has got, and objects of others are left alone. [`super::backups`] checks that each backup is the state that it names.
 //!
 //! Source: `docs/design/known-bugs.md#s12`, `#s34`, `#s35`; `docs/design/hazards.md#h17`.
 
@@ -40,6 +40,16 @@ pub fn check(uploads: &[Upload], index: u64, is_conditional: bool) -> Result<(),
     Ok(())
 }
 
+/// Checks what `node` reports: that there is a backup whose last change is at `index`.
+pub fn check_reported(node: &str, index: u64, uploads: &[Upload]) -> Result<(), String> {
+    match uploads.iter().any(|upload| upload.changed.1 == index) {
+        true => Ok(()),
+        false => {
+            Err(format!("uploads: {node} reports a backup of the state at {index}, which the store has never got"))
+        }
+    }
+}
+
 /// Checks `names`, which are all objects beside the backup. There must be only one, named `wanted`.
 pub fn check_others(names: &[String], wanted: &str) -> Result<(), String> {
     if names == [wanted] { Ok(()) } else { Err(format!("uploads: beside the backup there are {names:?}")) }
@@ -57,6 +67,8 @@ mod tests {
         assert_eq!(check(&good, 7, true), Ok(()));
         assert_eq!(check(&[], 0, true), Ok(()));
         assert!(check(&good, 8, true).unwrap_err().contains("the cluster is at 8"));
+        assert_eq!(check_reported("n1", 9, &good), Ok(()));
+        assert!(check_reported("n1", 8, &good).unwrap_err().contains("never got"));
         let twice = [upload("", 1, 3), upload("", 1, 3)];
         assert!(check(&twice, 3, true).unwrap_err().contains("twice"));
         assert_eq!(check(&twice, 3, false), Ok(()));

@@ -1,0 +1,34 @@
+//! A follower forwards a write, and then hears nothing any more. When it gives up, it knows no leader. But it doesn't say that the write
+//! was refused.
+
+use std::time::Duration;
+
+use hyper::Method;
+use sim::clients::http::Manner;
+
+use super::pair::{self, until};
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
+
+#[test]
+fn a_write_whose_answer_is_lost_is_not_called_refused() {
+    pair::run(1, &NODES, &[], async |mut nodes, _| {
+        const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
+        until(&mut nodes[0], Method::POST, "/db/execute", CREATE).await;
+        let leader = nodes[0].call(Method::GET, "/status?key=store.leader.node_id", "".into(), PATIENCE).await;
+        let leader = leader.unwrap().json().unwrap();
+        let leader = NODES.iter().position(|name| leader == *name).expect("there is a leader");
+        let follower = (leader + 1) % NODES.len();
+        // A connection that was just used takes the next request without a test.
+        until(&mut nodes[follower], Method::POST, "/db/execute", CREATE).await;
+        turmoil::partition_oneway(NODES[leader], NODES[follower]);
+
+        let insert = r#"["INSERT INTO t VALUES(1)"]"#.into();
+        let answer = nodes[follower].call(Method::POST, "/db/execute?timeout=4s", insert, PATIENCE).await.unwrap();
+        let text = String::from_utf8_lossy(&answer.body);
+        assert!(text.contains("error") && !text.contains("leader not found"), "{} {text}", answer.status);
+        let rows = nodes[leader].call(Method::GET, "/db/query?q=SELECT%20a%20FROM%20t", "".into(), PATIENCE).await;
+        assert_eq!(rows.unwrap().json().unwrap()["results"][0]["values"][0][0], 1);
+    });
+}
