@@ -41,6 +41,8 @@ fn s07_overlapping_short_reads_cannot_starve_a_checkpoint() {
         served.insert(20).await;
         // Each job takes a while, so that there is always a reader that holds an older state.
         served.disk.set_slowness(Duration::from_millis(3));
+        // New reads come sooner than the next step of the checkpoint.
+        served.disk.slow_down("writer", Duration::from_millis(12));
         let is_over = Arc::new(AtomicBool::new(false));
         let reads = Arc::new(AtomicU64::new(0));
         let readers: Vec<_> =
