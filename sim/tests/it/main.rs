@@ -5,6 +5,7 @@
 // The tests themselves run outside the simulated world, and may use the operating system.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod behind;
 mod behind_a_fault;
 mod checkpoint;
 mod conversation;

@@ -1,0 +1,67 @@
+//! A node is behind, and can't know it from what it has received. It doesn't pass its data off as the newest.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::Value;
+use sim::clients::http::{Client, Manner};
+use tokio::time::sleep;
+
+use super::pair::{self, NON_VOTER, Pair, until};
+
+const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
+const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
+const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
+
+/// Returns the number of rows that a read with these parameters sees. `None`: it isn't answered at once.
+async fn rows(node: &mut Client, parameters: &str) -> Option<u64> {
+    let path = format!("/db/query?{parameters}&q=SELECT%20count(*)%20FROM%20t");
+    let answer = node.call(Method::GET, &path, "".into(), Manner::quick(Duration::from_millis(200))).await.ok()?;
+    answer.json()?["results"][0]["values"][0][0].as_u64()
+}
+
+/// The entry is lost on its way, and the leader takes a while to notice that.
+#[test]
+fn a_node_that_has_missed_an_entry_is_not_in_sync() {
+    pair::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
+        until(&mut leader, Method::POST, "/db/execute", CREATE).await;
+        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        turmoil::partition("n1", NON_VOTER);
+        until(&mut leader, Method::POST, "/db/execute", INSERT).await;
+        turmoil::repair("n1", NON_VOTER);
+        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        assert_eq!(rows(&mut follower, "level=none").await, Some(1));
+    });
+}
+
+/// The leader hears nothing of its successor, and its lease would still last.
+#[test]
+fn a_leader_that_has_handed_over_shows_nothing_old() {
+    const NODES: [&str; 3] = ["n1", "n2", "n3"];
+    const FLAGS: &[&str] =
+        &["-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s", "-raft-leader-lease-timeout=4s"];
+    pair::run(1, &NODES, FLAGS, async |mut nodes, disks| {
+        until(&mut nodes[0], Method::POST, "/db/execute", CREATE).await;
+        for node in &mut nodes {
+            until(node, Method::GET, "/readyz?sync", "").await;
+        }
+        let leader = nodes[0].call(Method::GET, "/status?key=store.leader.node_id", "".into(), PATIENCE).await;
+        let leader: Value = leader.unwrap().json().unwrap();
+        let old = NODES.iter().position(|name| leader == *name).expect("there is a leader");
+        let others = [(old + 1) % 3, (old + 2) % 3];
+        assert_eq!(rows(&mut nodes[old], "level=weak").await, Some(0));
+
+        // The successor needs a while to write its vote, and asks the others only after that.
+        others.iter().for_each(|node| disks[*node].hold_up("raft-log", Duration::from_millis(500)));
+        until(&mut nodes[old], Method::POST, "/leader", "").await;
+        sleep(Duration::from_millis(300)).await;
+        others.iter().for_each(|node| turmoil::partition(NODES[*node], NODES[old]));
+        sleep(Duration::from_millis(1_500)).await;
+        let at_once = Manner::quick(Duration::from_millis(500));
+        let written = nodes[others[0]].call(Method::POST, "/db/execute", INSERT.into(), at_once).await;
+        assert_eq!(written.unwrap().json().unwrap()["results"][0]["rows_affected"], 1);
+        for parameters in ["level=none&freshness=100ms", "level=weak"] {
+            assert_ne!(rows(&mut nodes[old], parameters).await, Some(0), "{parameters}");
+        }
+    });
+}
