@@ -175,16 +175,8 @@ fn counter<'a>(counters: &'a metrics::Cluster, kind: &Kind) -> Option<&'a Counte
         Kind::Remove(_) => &counters.num_remove_node_req,
         Kind::StepDown(_) => &counters.num_stepdown_req,
         Kind::Write(_) => &counters.num_execute_req,
-        Kind::Forward(forward) => match forward.path_and_query.split('?').next().unwrap_or_default() {
-            path if path.starts_with("/db/execute") => &counters.num_execute_req,
-            path if path.starts_with("/db/query") => &counters.num_query_req,
-            path if path.starts_with("/db/request") => &counters.num_request_req,
-            path if path.starts_with("/db/backup") => &counters.num_backup_req,
-            path if path.starts_with("/db/load") => &counters.num_load_req,
-            path if path.starts_with("/remove") => &counters.num_remove_node_req,
-            path if path.starts_with("/leader") => &counters.num_stepdown_req,
-            _ => return None,
-        },
+        // The API counts these by their endpoints.
+        Kind::Forward(_) => return None,
     })
 }
 

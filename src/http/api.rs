@@ -27,7 +27,7 @@ pub struct Route {
     pub path: &'static str,
     /// Whether a request with this path and these parameters belongs here. The first route that matches is used.
     pub matches: fn(&str, &Params) -> bool,
-    /// Decides how failures are answered.
+    /// The kind of endpoint. Most new ones are of the kind [`Endpoint::Status`].
     pub endpoint: Endpoint,
     /// Allowed methods; empty means any.
     pub methods: &'static [Method],

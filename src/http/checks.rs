@@ -151,6 +151,9 @@ async fn check(
         return Ok(response::bare(StatusCode::NOT_FOUND));
     };
     let (endpoint, options) = (route.endpoint, params.results);
+    if sender.is_none() {
+        proxy::count_received(&api.metrics, endpoint);
+    }
     let from = sender.map(|sender| sender.address);
     if let Err(denied) = api.auth.check_from(from, credentials.as_ref(), route.permissions).await {
         let failure = match denied {

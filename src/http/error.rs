@@ -5,7 +5,8 @@
 use crate::http::{body, params};
 use crate::panics::Panicked;
 
-/// The endpoint that a request is for, as far as it matters for errors.
+/// The kind of an endpoint. It decides how failures are answered, whether requests wait for a node that starts, and how
+/// forwarded ones are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Endpoint {
     Execute,
@@ -22,7 +23,7 @@ pub enum Endpoint {
     Snapshot,
     Leader,
     Remove,
-    /// `/status`, `/nodes` and the other pages that show the state of a node.
+    /// `/status`, `/nodes` and the other pages that show the state of a node. With `node=`, another node answers them.
     Status,
 }
 

@@ -5,7 +5,8 @@
 //!                      └ params  └ receive, body                      └─► failure ─► error ─► status and text
 //! ```
 //!
-//! To add an endpoint, write its function and its [`Route`](api::Route) in a file of its own, and list both here.
+//! To add an endpoint, write its function and its [`Route`](api::Route) in one of the modules or a new one, and add the
+//! route to [`ROUTES`].
 
 use api::Route;
 

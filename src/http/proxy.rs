@@ -17,7 +17,7 @@ use crate::cluster;
 use crate::cluster::body::Request;
 use crate::cluster::client::Error;
 use crate::cluster::forward::{ClientAddress, Patience};
-use crate::metrics::{self, Counter};
+use crate::metrics::{Counter, Metrics};
 use crate::store::members::Member;
 
 /// Maximum number of nodes that a request is sent to, one after the other, as long as each names another leader.
@@ -81,7 +81,7 @@ async fn send(call: &Call, leader: Member, body: ForwardBody) -> Result<Response
         return Err(Failure::OtherLeader(leader.node.raft_addr));
     }
     let client = &call.open()?.cluster;
-    let (sent, failed) = counters(&call.api.metrics.proxy, call.route.endpoint);
+    let [sent, failed, _] = counters(&call.api.metrics, call.route.endpoint);
     sent.into_iter().for_each(Counter::increment);
     let response = try_send(call, client, leader.node.raft_addr, body).await;
     if response.is_err() {
@@ -90,18 +90,27 @@ async fn send(call: &Call, leader: Member, body: ForwardBody) -> Result<Response
     response
 }
 
-/// Returns the counter for forwarded requests, and the one for those that could not be forwarded.
-fn counters(counters: &metrics::Proxy, endpoint: Endpoint) -> (Option<&Counter>, Option<&Counter>) {
+/// Counts a request that another node has forwarded to this one.
+pub fn count_received(metrics: &Metrics, endpoint: Endpoint) {
+    let [_, _, received] = counters(metrics, endpoint);
+    received.into_iter().for_each(Counter::increment);
+}
+
+/// Returns the counters for requests that are forwarded, that could not be forwarded, and that other nodes have forwarded.
+fn counters(metrics: &Metrics, endpoint: Endpoint) -> [Option<&Counter>; 3] {
+    use Endpoint as E;
+    let (proxy, cluster) = (&metrics.proxy, &metrics.cluster);
     match endpoint {
-        Endpoint::Execute => (Some(&counters.remote_executions), Some(&counters.remote_executions_failed)),
-        Endpoint::Query => (Some(&counters.remote_queries), Some(&counters.remote_queries_failed)),
-        Endpoint::Request => (Some(&counters.remote_requests), Some(&counters.remote_requests_failed)),
-        Endpoint::Backup => (Some(&counters.remote_backups), None),
-        Endpoint::Load => (Some(&counters.remote_loads), None),
-        Endpoint::Remove => (Some(&counters.remote_remove_node), None),
-        Endpoint::Leader => (Some(&counters.remote_stepdowns), None),
-        Endpoint::Stream => (Some(&counters.remote_requests), Some(&counters.remote_requests_failed)),
-        Endpoint::Queue | Endpoint::Sql | Endpoint::Boot | Endpoint::Snapshot | Endpoint::Status => (None, None),
+        E::Execute => [&proxy.remote_executions, &proxy.remote_executions_failed, &cluster.num_execute_req].map(Some),
+        E::Query => [&proxy.remote_queries, &proxy.remote_queries_failed, &cluster.num_query_req].map(Some),
+        E::Request | E::Stream => {
+            [&proxy.remote_requests, &proxy.remote_requests_failed, &cluster.num_request_req].map(Some)
+        }
+        E::Backup => [Some(&proxy.remote_backups), None, Some(&cluster.num_backup_req)],
+        E::Load => [Some(&proxy.remote_loads), None, Some(&cluster.num_load_req)],
+        E::Remove => [Some(&proxy.remote_remove_node), None, Some(&cluster.num_remove_node_req)],
+        E::Leader => [Some(&proxy.remote_stepdowns), None, Some(&cluster.num_stepdown_req)],
+        E::Queue | E::Sql | E::Boot | E::Snapshot | E::Status => [None; 3],
     }
 }
 

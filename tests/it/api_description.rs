@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use crate::cluster::get;
 use crate::node::Node;
 
 /// `cargo xtask test` installs it there.
@@ -31,7 +32,12 @@ fn every_answer_is_described() {
     ]);
     let output = command.current_dir(directory.path()).output().unwrap();
     let report = String::from_utf8(output.stdout).unwrap();
-    assert!(report.contains("Tested: 26"), "{report}{}", String::from_utf8_lossy(&output.stderr));
+    let description = get(&node, "/openapi.json").json();
+    let paths = description["paths"].as_object().unwrap().iter();
+    // The tool leaves out the description itself.
+    let others = paths.filter(|(path, _)| *path != "/openapi.json");
+    let operations: usize = others.map(|(_, methods)| methods.as_object().unwrap().len()).sum();
+    assert!(report.contains(&format!("Tested: {operations}")), "{report}{}", String::from_utf8_lossy(&output.stderr));
 
     let faults: BTreeSet<&str> = report.lines().filter(|line| line.starts_with("- ST")).collect();
     assert_eq!(faults, BTreeSet::from(["- ST101 Server error"]), "{report}");

@@ -10,7 +10,7 @@ use flate2::read::GzDecoder;
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, get};
 use crate::node::{Node, free_address, try_get};
 
 const ALERTS: &str = include_str!("../../docs/monitoring/alerts.yaml");
@@ -267,4 +267,23 @@ fn the_log_shows_requests_and_slow_statements() {
         node.wait_until(|node| has(node, "request shop-4711: POST /db/query answered with 200 in "));
     }
     assert_eq!(lines(leader)[0]["level"], "DEBUG");
+}
+
+#[test]
+fn a_forwarded_request_counts_on_both_nodes() {
+    let cluster = Cluster::form(2);
+    let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
+    follower.execute("CREATE TABLE t(a)");
+    for path in ["/db/query?q=SELECT+1", "/db/query?q=SELECT+2", "/db/query?level=none&q=SELECT+3", "/db/backup"] {
+        assert_eq!(get(follower, path).status, 200, "{path}");
+    }
+    let (sent, received) = (get(follower, "/debug/vars").json(), get(leader, "/debug/vars").json());
+    for (there, here, count) in [
+        ("remote_executions", "num_execute_req", 1),
+        ("remote_queries", "num_query_req", 2),
+        ("remote_backups", "num_backup_req", 1),
+        ("remote_loads", "num_load_req", 0),
+    ] {
+        assert_eq!([&sent["proxy"][there], &received["cluster"][here]], [count, count], "{here}");
+    }
 }
