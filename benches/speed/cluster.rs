@@ -52,7 +52,6 @@ pub async fn run(directory: &Path, names: &[String]) {
 /// Starts three nodes. The first one leads.
 pub async fn three(directory: &Path) -> [Server; 3] {
     let node = |id: &str, flags: &[&str]| Server::node(&directory.join(id), id, flags);
-    fs::create_dir_all(directory).unwrap();
     let first = node("1", &[]);
     first.ready().await;
     let second = node("2", &["-join", &first.raft]);
@@ -119,7 +118,6 @@ async fn writes(directory: &Path) {
 /// so a round trip is nothing but their own work. The second time they are [`FAR`] apart, and the proxy's timers make
 /// the third digit inexact. `sim/tests/it/distance.rs` counts round trips exactly.
 async fn forwarded(directory: &Path) {
-    fs::create_dir_all(directory).unwrap();
     for (n, delay) in [None, Some(FAR)].into_iter().enumerate() {
         let far = async |address: &str| match delay {
             None => address.to_owned(),
@@ -167,7 +165,6 @@ async fn through(leader: &Server, follower: &Server, http: &str, what: &str) {
 /// Measures how long a checkpoint holds up the writer, while clients change rows all over the database. The amount of
 /// changes that triggers a checkpoint is the default.
 async fn checkpoints(directory: &Path) {
-    fs::create_dir_all(directory).unwrap();
     let node = Server::node(&directory.join("1"), "1", &["-raft-snap-int", "100ms"]);
     node.ready().await;
     let fill = format!(

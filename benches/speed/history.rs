@@ -3,14 +3,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::client::{self, Ask};
 use super::cluster::create;
-use super::server::{Server, TIME};
+use super::server::{self, Server, TIME};
 use super::{MANY, ROUNDS, inserts, is_chosen, verdict};
 
 /// How many writes a day has at ten a second.
@@ -58,16 +57,15 @@ pub async fn run(directory: &Path, names: &[String]) {
     let more = with.memory("VmHWM") - without.memory("VmHWM");
     println!("  more memory at the peak       {more:.0} MiB, at most 64  {}", verdict(more <= 64.0));
     let (at, target) = (format!("{line}/{index}"), directory.join("restored"));
-    let mut restore = Command::new(env!("CARGO_BIN_EXE_rqlited"));
     let began = Instant::now();
-    let output = restore.args(["-restore-from", &file, "-at", &at]).arg(target).output().unwrap();
+    let output = server::command().args(["-restore-from", &file, "-at", &at]).arg(target).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let seconds = began.elapsed().as_secs_f64() * DAY / index as f64;
     println!("  replay of a day, 10 writes/s  {seconds:.0} s, at most 60  {}", verdict(seconds <= 60.0));
 }
 
 /// Waits until everything is archived. Returns the name of the line and its last entry.
-async fn end(node: &Server) -> (String, u64) {
+pub async fn end(node: &Server) -> (String, u64) {
     loop {
         let status = client::try_once(&node.address, &Ask::get("/status")).await.unwrap_or_default();
         let status: Value = serde_json::from_slice(&status).unwrap_or_default();

@@ -2,7 +2,8 @@
 //!
 //! Both are measured in turn, in the same run. The result is the ratio of their rates, because machines are noisy. The
 //! server's CPU time for each answer is also shown, because it is less noisy. Client and server share the machine's
-//! cores, in both cases. With `--plot FILE`, the results are also drawn ([`plot`]).
+//! cores, in both cases. With `--plot FILE`, the results are also drawn ([`plot`]). With `--train`, nothing is
+//! measured: the server only gets a load ([`training`]).
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod alone;
@@ -16,6 +17,7 @@ mod plot;
 mod postgres;
 mod server;
 mod tls;
+mod training;
 mod transactions;
 
 use std::path::Path;
@@ -59,8 +61,11 @@ fn main() {
     let chosen: Vec<_> =
         comparisons().into_iter().filter(|comparison| is_chosen(comparison.name, &arguments)).collect();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    attestation::run(&directory.path().join("attestation"), &arguments);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    if arguments == ["--train"] {
+        return runtime.block_on(training::run(directory.path()));
+    }
+    attestation::run(&directory.path().join("attestation"), &arguments);
     runtime.block_on(cluster::run(directory.path(), &arguments));
     let beside_postgres = runtime.block_on(alone::run(&directory.path().join("alone"), &arguments));
     runtime.block_on(transactions::run(&directory.path().join("transactions"), &arguments));

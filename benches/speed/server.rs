@@ -60,6 +60,12 @@ impl Server {
         let _ = self.process.wait();
     }
 
+    /// Stops the node in order.
+    pub fn stop(mut self) {
+        assert!(Command::new("kill").args(["-TERM", &self.process.id().to_string()]).status().unwrap().success());
+        assert!(self.process.wait().unwrap().success());
+    }
+
     /// Starts a killed node again, with the data that it has left.
     pub fn start(&mut self) {
         self.process = spawn(&self.flags, &self.directory);
@@ -123,10 +129,15 @@ impl Drop for Server {
     }
 }
 
+/// Returns the command for the server that was built with the benchmark, or for the one that the variable `RQLITED` names.
+pub fn command() -> Command {
+    Command::new(std::env::var_os("RQLITED").unwrap_or_else(|| env!("CARGO_BIN_EXE_rqlited").into()))
+}
+
 fn spawn(flags: &[String], directory: &Path) -> Child {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+    fs::create_dir_all(directory.parent().unwrap()).unwrap();
     let log = fs::File::options().create(true).append(true).open(directory.with_extension("log")).unwrap();
-    command.args(flags).arg(directory).stderr(log).spawn().unwrap()
+    command().args(flags).arg(directory).stderr(log).spawn().unwrap()
 }
 
 /// Returns the name and the CPU time in microseconds of a process or thread: fields 2, 14 and 15 in proc(5).

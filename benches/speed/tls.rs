@@ -18,26 +18,11 @@ pub async fn run(directory: &Path, names: &[String]) {
     if !is_chosen("https", names) {
         return;
     }
-    fs::create_dir_all(directory).unwrap();
-    let CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
-    let (certificate, key) = (directory.join("node.crt"), directory.join("node.key"));
-    fs::write(&certificate, cert.pem()).unwrap();
-    fs::write(&key, signing_key.serialize_pem()).unwrap();
-    let tls = TlsConnector::from(Arc::new(trust::client(vec![cert.der().clone()], false, None).unwrap()));
-
-    let plain = Server::node(&directory.join("1"), "1", &[]);
-    let flags = ["-http-cert", certificate.to_str().unwrap(), "-http-key", key.to_str().unwrap()];
-    let encrypted = Server::node(&directory.join("2"), "2", &flags);
+    let (encrypted, tls) = node(directory).await;
+    let plain = Server::node(&directory.join("plain"), "1", &[]);
+    fill(&plain, None).await;
     let both = [(&plain, None), (&encrypted, Some(&tls))];
-    let create =
-        "[\"CREATE TABLE foo(id INTEGER NOT NULL PRIMARY KEY, name TEXT)\", \"INSERT INTO foo VALUES(1, 'fiona')\"]";
-    for (node, tls) in both {
-        while client::try_over(tls, &node.address, &Ask::post("/db/execute", create.into())).await.is_none() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    }
-    let read = Ask::get("/db/query?level=none&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1");
-    for (what, ask) in [("reads", read), ("writes", Ask::post("/db/execute", inserts(1)))] {
+    for (what, ask) in asks() {
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
             let mut rates = Vec::new();
@@ -49,5 +34,33 @@ pub async fn run(directory: &Path, names: &[String]) {
         rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
         let (ratio, https, http) = rounds[ROUNDS / 2];
         println!("https, {what:<17} {https:>8.0}/s   http {http:>8.0}/s   ratio {ratio:.2}");
+    }
+}
+
+/// Returns a read and a write, with their names.
+pub fn asks() -> [(&'static str, Ask); 2] {
+    let read = Ask::get("/db/query?level=none&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1");
+    [("reads", read), ("writes", Ask::post("/db/execute", inserts(1)))]
+}
+
+/// Starts a node with HTTPS, which is ready for [`asks`]. Also returns a connector that trusts it.
+pub async fn node(directory: &Path) -> (Server, TlsConnector) {
+    fs::create_dir_all(directory).unwrap();
+    let CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
+    let (certificate, key) = (directory.join("node.crt"), directory.join("node.key"));
+    fs::write(&certificate, cert.pem()).unwrap();
+    fs::write(&key, signing_key.serialize_pem()).unwrap();
+    let tls = TlsConnector::from(Arc::new(trust::client(vec![cert.der().clone()], false, None).unwrap()));
+    let flags = ["-http-cert", certificate.to_str().unwrap(), "-http-key", key.to_str().unwrap()];
+    let node = Server::node(&directory.join("encrypted"), "1", &flags);
+    fill(&node, Some(&tls)).await;
+    (node, tls)
+}
+
+async fn fill(node: &Server, tls: Option<&TlsConnector>) {
+    let create =
+        "[\"CREATE TABLE foo(id INTEGER NOT NULL PRIMARY KEY, name TEXT)\", \"INSERT INTO foo VALUES(1, 'fiona')\"]";
+    while client::try_over(tls, &node.address, &Ask::post("/db/execute", create.into())).await.is_none() {
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -26,13 +26,8 @@ pub async fn run(directory: &Path, names: &[String]) {
     };
     let node = Server::node(&directory.join("node"), "1", &[]);
     node.ready().await;
-    let create = format!(
-        "CREATE TABLE account(id INTEGER PRIMARY KEY, balance INTEGER); \
-         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ACCOUNTS}) \
-         INSERT INTO account SELECT i, 0 FROM n"
-    );
-    postgres.execute(&create);
-    client::try_once(&node.address, &Ask::post("/db/execute", json!([create]).to_string())).await.unwrap();
+    postgres.execute(&accounts());
+    create(&node).await;
     let script = format!(
         "\\set id random(1, {ACCOUNTS})\nBEGIN ISOLATION LEVEL SERIALIZABLE;\nSELECT balance FROM account WHERE id = :id \\gset\n\
          UPDATE account SET balance = :balance + 1 WHERE id = :id;\nCOMMIT;\n"
@@ -63,8 +58,21 @@ pub async fn run(directory: &Path, names: &[String]) {
     assert_eq!(sum["results"][0]["values"][0][0], committed, "each transaction counts once");
 }
 
+/// Returns the SQL that makes the accounts.
+fn accounts() -> String {
+    format!(
+        "CREATE TABLE account(id INTEGER PRIMARY KEY, balance INTEGER); \
+         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ACCOUNTS}) \
+         INSERT INTO account SELECT i, 0 FROM n"
+    )
+}
+
+pub async fn create(node: &Server) {
+    client::try_once(&node.address, &Ask::post("/db/execute", json!([accounts()]).to_string())).await.unwrap();
+}
+
 /// Runs transactions on random accounts. Returns how many were committed.
-async fn transact(address: String, mut random: u64, until: Instant) -> u64 {
+pub async fn transact(address: String, mut random: u64, until: Instant) -> u64 {
     let (mut connection, mut committed) = (Connection::open(&address).await, 0);
     while Instant::now() < until {
         // The numbers of Knuth's generator for MMIX.

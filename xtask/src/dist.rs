@@ -1,5 +1,7 @@
 //! `cargo xtask dist`: makes the packages of a release, and tries the Debian package in a copy of this system.
 
+mod profile;
+
 use std::env::consts::ARCH;
 use std::path::Path;
 use std::process::Command;
@@ -20,14 +22,21 @@ const GLIBC: &str = "2.28";
 const ZIG: &str = "ziglang==0.15.2";
 const ENVIRONMENT: &str = "target/zig";
 
+/// Without the numbers of lines, the programs have a quarter of the size. Names of functions stay, for the reports of
+/// crashes.
+const WITHOUT_LINES: (&str, &str) = ("CARGO_PROFILE_RELEASE_DEBUG", "false");
+
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))?;
     if Path::new(DIRECTORY).exists() {
         fs::remove_dir_all(DIRECTORY)?;
     }
-    cargo(&["run", "--quiet", "--example", "manuals", "--", &format!("{DIRECTORY}/manuals")])?;
+    // For the whole workspace, libraries have the features that the tests ask for, and aren't built again.
+    cargo(&["build", "--workspace", "--example", "manuals"])?;
+    let written = Command::new("target/debug/examples/manuals").arg(format!("{DIRECTORY}/manuals")).status();
+    ensure!(written.context("the example `manuals` didn't start")?.success(), "cannot write the manuals");
     let target = format!("{ARCH}-unknown-linux-gnu");
-    build(&format!("{target}.{GLIBC}"))?;
+    build(&target)?;
 
     let version = env!("CARGO_PKG_VERSION");
     let package = |version: &str| -> anyhow::Result<String> {
@@ -61,6 +70,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
 }
 
 fn build(target: &str) -> anyhow::Result<()> {
+    let optimised = profile::record(target, &[WITHOUT_LINES])?;
     if !Path::new(ENVIRONMENT).join("bin/pip").exists() {
         let made = Command::new("python3").args(["-m", "venv", ENVIRONMENT]).status()?;
         ensure!(made.success(), "cannot make {ENVIRONMENT}");
@@ -69,16 +79,16 @@ fn build(target: &str) -> anyhow::Result<()> {
     ensure!(installed.success(), "cannot install {ZIG} from PyPI");
     let bin = fs::canonicalize(ENVIRONMENT)?.join("bin");
     let path = format!("{}:{}", bin.display(), env::var("PATH")?);
-    // Names of functions stay, for the reports of crashes. Without the rest, the programs have a quarter of the size.
     let commit = Command::new("git").args(["rev-parse", "--short", "HEAD"]).output().context("git didn't start")?;
     let commit = String::from_utf8(commit.stdout)?;
     let variables = [
         ("PATH", path.as_str()),
-        ("CARGO_PROFILE_RELEASE_STRIP", "debuginfo"),
+        WITHOUT_LINES,
         // The history names it, for restores with the same SQLite.
         ("RQLITE_COMMIT", commit.trim()),
     ];
-    tool::run("zigbuild", "0.25.0", &["--release", "--bins", "--target", target], &variables)
+    let target = format!("{target}.{GLIBC}");
+    tool::run("zigbuild", "0.25.0", &["--release", "--bins", "--target", &target, "--config", &optimised], &variables)
 }
 
 /// Puts the programs and their manuals into an archive, for systems without Debian's packages.

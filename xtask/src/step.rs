@@ -18,12 +18,17 @@ pub fn plain_cargo() -> Command {
 
 /// Runs `cargo ARGUMENTS...` at the root of the workspace.
 pub fn cargo(arguments: &[&str]) -> anyhow::Result<()> {
+    cargo_with(&[], arguments)
+}
+
+/// Does the same as [`cargo`], with these variables in the environment.
+pub fn cargo_with(variables: &[(&str, &str)], arguments: &[&str]) -> anyhow::Result<()> {
     let shown = format!("cargo {}", arguments.join(" "));
     eprintln!("── {shown}");
     let started = Instant::now();
 
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-    let status = plain_cargo().args(arguments).current_dir(root).status();
+    let status = plain_cargo().envs(variables.iter().copied()).args(arguments).current_dir(root).status();
     let status = status.with_context(|| format!("{shown} didn't start"))?;
     if !status.success() {
         bail!("{shown}: {status}");

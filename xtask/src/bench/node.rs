@@ -120,9 +120,10 @@ impl Drop for Node {
     }
 }
 
-/// Returns the path of a program of the release build.
+/// Returns the path of a program of the release build, or of the build whose server the variable `RQLITED` names.
 pub fn binary(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/release").join(name)
+    let built = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/release/rqlited");
+    std::env::var_os("RQLITED").map_or_else(built, PathBuf::from).with_file_name(name)
 }
 
 fn free_address() -> anyhow::Result<String> {
