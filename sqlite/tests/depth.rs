@@ -2,6 +2,8 @@
 //! so they are the same for a connection that has used these before, and for a new one.
 #![allow(clippy::disallowed_methods)]
 
+use std::ops::Range;
+
 use sqlite::Connection;
 
 /// Runs `test` on a thread that has as much stack as a lane of the server.
@@ -102,9 +104,14 @@ fn columns_of_views_keep_their_names() {
     });
 }
 
-/// Returns the first number for which a statement can't be prepared any more. Before each try, SQLite forgets the schema,
-/// and the virtual table `t` is connected only if `is_connected`.
-fn limit(connection: &Connection, is_connected: bool, statement: impl Fn(usize) -> String) -> usize {
+/// Returns the first of the `numbers` for which a statement can't be prepared any more, or their end. Before each try,
+/// SQLite forgets the schema, and the virtual table `t` is connected only if `is_connected`. A try can take seconds.
+fn limit(
+    connection: &Connection,
+    is_connected: bool,
+    numbers: Range<usize>,
+    statement: impl Fn(usize) -> String,
+) -> usize {
     let works = |n: &usize| {
         connection.execute_batch("PRAGMA writable_schema=RESET").unwrap();
         if is_connected {
@@ -112,8 +119,7 @@ fn limit(connection: &Connection, is_connected: bool, statement: impl Fn(usize) 
         }
         connection.prepare(&statement(*n)).is_ok()
     };
-    let numbers: Vec<usize> = (0..2_100).collect();
-    numbers.partition_point(works)
+    numbers.start + Vec::from_iter(numbers).partition_point(works)
 }
 
 #[test]
@@ -122,9 +128,9 @@ fn views_have_the_same_limit_if_their_virtual_table_is_connected() {
         connection.execute_batch("CREATE VIRTUAL TABLE t USING fts5(x)").unwrap();
         create_views(connection, "v", 2_100, "SELECT x FROM ?");
         let query = |n: usize| format!("SELECT x FROM v{n}");
-        let connected = limit(connection, true, query);
+        let connected = limit(connection, true, 1_799..2_100, query);
         assert!((1_800..2_100).contains(&connected), "{connected}");
-        assert_eq!(limit(connection, false, query), connected);
+        assert_eq!(limit(connection, false, connected - 1..connected + 1, query), connected);
     });
 }
 
@@ -152,8 +158,8 @@ fn triggers_have_the_same_limit_if_their_virtual_table_is_connected() {
         let trigger = "CREATE TRIGGER node AFTER INSERT ON t_node BEGIN INSERT INTO short19 VALUES (1); END";
         connection.execute_batch(trigger).unwrap();
         let insert = |n: usize| format!("INSERT INTO long{n} VALUES (1)");
-        assert_eq!(limit(connection, true, insert), 1_000);
-        assert_eq!(limit(connection, false, insert), 1_000);
+        assert_eq!(limit(connection, true, 999..1_001, insert), 1_000);
+        assert_eq!(limit(connection, false, 999..1_001, insert), 1_000);
     });
 }
 
