@@ -70,7 +70,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
 }
 
 fn build(target: &str) -> anyhow::Result<()> {
-    let optimised = profile::record(target, &[WITHOUT_LINES])?;
+    let profile = profile::record(target, &[WITHOUT_LINES])?;
     if !Path::new(ENVIRONMENT).join("bin/pip").exists() {
         let made = Command::new("python3").args(["-m", "venv", ENVIRONMENT]).status()?;
         ensure!(made.success(), "cannot make {ENVIRONMENT}");
@@ -87,8 +87,12 @@ fn build(target: &str) -> anyhow::Result<()> {
         // The history names it, for restores with the same SQLite.
         ("RQLITE_COMMIT", commit.trim()),
     ];
-    let target = format!("{target}.{GLIBC}");
-    tool::run("zigbuild", "0.25.0", &["--release", "--bins", "--target", &target, "--config", &optimised], &variables)
+    // zigbuild switches this off. Then everything that uses a macro has other symbols than in the profile.
+    let as_recorded = "target-applies-to-host=true";
+    let (old_target, optimised) = (format!("{target}.{GLIBC}"), profile.config());
+    let arguments = ["--release", "--bins", "--target", &old_target, "--config", as_recorded, "--config", &optimised];
+    tool::run("zigbuild", "0.25.0", &arguments, &variables)?;
+    profile.check(&format!("target/{target}/release/rqlited"))
 }
 
 /// Puts the programs and their manuals into an archive, for systems without Debian's packages.

@@ -2,8 +2,9 @@
 //!
 //! A first build of the server counts its branches while the benchmark's load runs (`benches/speed/training.rs`).
 
+use std::collections::HashSet;
 use std::path::{self, Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use anyhow::{Context, ensure};
@@ -13,11 +14,42 @@ use crate::test::{install, is_installed};
 
 const DIRECTORY: &str = "target/profile";
 
-/// Records a profile for this `target`. Returns the value of cargo's `--config` with which a build uses it.
-///
-/// The compiler finds functions in the profile by their symbols. So that build must have the same features and the same
-/// `variables` for cargo's profile as this one.
-pub fn record(target: &str, variables: &[(&str, &str)]) -> anyhow::Result<String> {
+/// A recorded profile.
+pub struct Profile {
+    file: PathBuf,
+    /// The program that reads it.
+    merger: PathBuf,
+}
+
+impl Profile {
+    /// Returns the value of cargo's `--config` with which a build uses this profile.
+    pub fn config(&self) -> String {
+        with_flag(&format!("-Cprofile-use={}", self.file.display()))
+    }
+
+    /// Fails unless most functions of the server's own code in `program` are in the profile.
+    ///
+    /// The compiler finds them there by their symbols, which change with features and with settings of cargo. It says nothing
+    /// about those that it doesn't find.
+    pub fn check(&self, program: &str) -> anyhow::Result<()> {
+        let recorded = output(Command::new(&self.merger).args(["show", "--all-functions"]).arg(&self.file))?;
+        let (recorded, built) = (own_symbols(&recorded), output(Command::new("nm").arg(program))?);
+        let built = own_symbols(&built);
+        let known = built.intersection(&recorded).count();
+        eprintln!("── {known} of {} functions are in the profile", built.len());
+        ensure!(2 * known > built.len(), "the profile doesn't fit {program}: the two builds differ in their symbols");
+        Ok(())
+    }
+}
+
+/// Returns the symbols of the crate `rqlite` in a text, without the endings that the optimiser adds.
+fn own_symbols(text: &str) -> HashSet<&str> {
+    let symbols = text.split([' ', '\n', ';', ':']).filter(|word| word.starts_with("_ZN6rqlite"));
+    symbols.filter_map(|symbol| symbol.split(".llvm.").next()).collect()
+}
+
+/// Records a profile for this `target`, with these `variables` for cargo.
+pub fn record(target: &str, variables: &[(&str, &str)]) -> anyhow::Result<Profile> {
     let merger = merger()?;
     let counting = with_flag("-Cprofile-generate");
     cargo_with(variables, &["build", "--release", "--bin", "rqlited", "--target", target, "--config", &counting])?;
@@ -32,10 +64,9 @@ pub fn record(target: &str, variables: &[(&str, &str)]) -> anyhow::Result<String
     let train = ["test", "--workspace", "--bench", "speed", "--", "--train"];
     cargo_with(&[("RQLITED", &program), ("LLVM_PROFILE_FILE", &files)], &train)?;
 
-    let profile = directory.join("rqlited.profdata");
-    let merged = Command::new(&merger).arg("merge").arg("-o").arg(&profile).arg(&counts).status();
-    ensure!(merged.with_context(|| merger.display().to_string())?.success(), "cannot make a profile of {counts}");
-    Ok(with_flag(&format!("-Cprofile-use={}", profile.display())))
+    let file = directory.join("rqlited.profdata");
+    output(Command::new(&merger).arg("merge").arg("-o").arg(&file).arg(&counts))?;
+    Ok(Profile { file, merger })
 }
 
 /// Returns a value for `--config` that adds a flag to those of `.cargo/config.toml`. RUSTFLAGS would replace them.
@@ -62,6 +93,12 @@ fn merger() -> anyhow::Result<PathBuf> {
 }
 
 fn rustc(arguments: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into())).args(arguments).output();
-    Ok(String::from_utf8(output.context("rustc didn't start")?.stdout)?)
+    output(Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into())).args(arguments))
+}
+
+/// Runs a command, and returns what it has printed.
+fn output(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("{command:?} didn't start"))?;
+    ensure!(output.status.success(), "{command:?}: {}", output.status);
+    Ok(String::from_utf8(output.stdout)?)
 }
