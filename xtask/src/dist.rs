@@ -22,8 +22,7 @@ const GLIBC: &str = "2.28";
 const ZIG: &str = "ziglang==0.15.2";
 const ENVIRONMENT: &str = "target/zig";
 
-/// Without the numbers of lines, the programs have a quarter of the size. Names of functions stay, for the reports of
-/// crashes.
+/// Without the numbers of lines, the programs have a quarter of the size.
 const WITHOUT_LINES: (&str, &str) = ("CARGO_PROFILE_RELEASE_DEBUG", "false");
 
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
@@ -44,7 +43,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
         tool::run(
             "deb",
             "3.8.0",
-            &["--no-build", "--target", &target, "--deb-version", version, "--output", &file],
+            &["--no-build", "--no-strip", "--target", &target, "--deb-version", version, "--output", &file],
             &[],
         )?;
         Ok(file)
@@ -90,9 +89,16 @@ fn build(target: &str) -> anyhow::Result<()> {
     // zigbuild switches this off. Then everything that uses a macro has other symbols than in the profile.
     let as_recorded = "target-applies-to-host=true";
     let (old_target, optimised) = (format!("{target}.{GLIBC}"), profile.config());
-    let arguments = ["--release", "--bins", "--target", &old_target, "--config", as_recorded, "--config", &optimised];
-    tool::run("zigbuild", "0.25.0", &arguments, &variables)?;
-    profile.check(&format!("target/{target}/release/rqlited"))
+    let common = ["--release", "--target", &old_target, "--config", as_recorded, "--config", &optimised];
+    let zig = |verb, more: &[&str]| tool::run_verb("zigbuild", "0.25.0", verb, &[&common, more].concat(), &variables);
+    zig("build", &["--bin", "rqlite"])?;
+    // The server keeps the names of its functions, for reports of crashes and for profiles. Zig would remove them together
+    // with the debug information of libraries.
+    zig("rustc", &["--bin", "rqlited", "--", "-Cstrip=none"])?;
+    let server = format!("target/{target}/release/rqlited");
+    let stripped = Command::new("strip").args(["--strip-debug", &server]).status();
+    ensure!(stripped.context("strip didn't start")?.success(), "cannot strip {server}");
+    profile.check(&server)
 }
 
 /// Puts the programs and their manuals into an archive, for systems without Debian's packages.
