@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::Store;
 use crate::raft::state::Follower;
 use crate::raft::types::NodeId;
@@ -29,16 +31,14 @@ pub async fn watch(store: Store) {
     if options == Options::default() {
         return;
     }
-    // A member can't have been silent for longer than this node has led.
-    let mut led_since = None;
+    let mut leading = None;
     loop {
         tokio::time::sleep(LOOK).await;
         if !store.is_leader() {
-            led_since = None;
+            leading = None;
             continue;
         }
-        let since = *led_since.get_or_insert_with(tokio::time::Instant::now);
-        for (node, kind) in store.dead(&options, since.elapsed()) {
+        for (node, kind) in store.dead(&options, &mut leading) {
             match store.remove(node.as_str(), REMOVAL).await {
                 Ok(()) => {
                     tracing::info!("successfully reaped {kind} node {node}: it was unreachable for too long");
@@ -54,9 +54,13 @@ pub async fn watch(store: Store) {
 }
 
 impl Store {
-    /// Returns the members that have been silent for too long. `led` is how long this node has led.
-    fn dead(&self, options: &Options, led: Duration) -> Vec<(NodeId, &'static str)> {
+    /// Returns the members that have been silent for too long. `leading` is the term in which this node was last seen to
+    /// lead, and since when.
+    fn dead(&self, options: &Options, leading: &mut Option<(u64, Instant)>) -> Vec<(NodeId, &'static str)> {
         let state = self.raft.state();
+        // Answers are only known for the present term, which may have begun since the last look.
+        leading.take_if(|(term, _)| *term != state.term());
+        let led = leading.get_or_insert((state.term(), Instant::now())).1.elapsed();
         let dead = state.followers().filter_map(|Follower { id, is_voter, answered, .. }| {
             let (limit, kind) = if is_voter { (options.voters, "voting") } else { (options.others, "non-voting") };
             let silent = answered.map_or(led, |ago| ago.min(led));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sim::clients::http::{Client, Manner};
 use tokio::time::sleep;
 
-use super::pair::{self, Pair, VOTER, until};
+use super::pair::{self, Pair, VOTER, get, hand_over, until};
 
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
 
@@ -22,18 +22,6 @@ async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<Str
         }
         sleep(Duration::from_millis(10)).await;
     }
-}
-
-async fn get(node: &mut Client, path: &str) -> Value {
-    until(node, Method::GET, path, "").await;
-    node.call(Method::GET, path, "".into(), PATIENCE).await.unwrap().json().unwrap()
-}
-
-async fn hand_over(node: &mut Client, to: &str) {
-    while get(node, "/status?key=store.leader.node_id").await != to {
-        let _ = node.call(Method::POST, "/leader?wait", json!({"id": to}).to_string().into(), PATIENCE).await;
-    }
-    until(node, Method::GET, "/db/query?level=strong&q=SELECT%201", "").await;
 }
 
 /// Begins a transaction on `n1` that inserts a row. Returns its baton.

@@ -27,6 +27,7 @@ mod load_swap;
 mod load_syncs;
 mod long_statement;
 mod node_state;
+mod outages;
 mod pair;
 mod past;
 mod patience;

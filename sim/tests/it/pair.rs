@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use hyper::Method;
+use serde_json::{Value, json};
 use sim::clients::http::{Client, Manner};
 use sim::cluster::machine::{HTTP_PORT, Machine};
 use sim::cluster::shared::Shared;
@@ -20,6 +21,8 @@ use sim::world::trace::Trace;
 
 /// How long each network segment takes.
 pub const WAY: Duration = Duration::from_millis(10);
+
+const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
 
 /// Names for the follower: `n2` has a vote, `r1` has none.
 pub const VOTER: &str = "n2";
@@ -123,4 +126,18 @@ pub async fn until(client: &mut Client, method: Method, path: &str, body: &'stat
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+}
+
+/// Returns the JSON of a page, once the node answers.
+pub async fn get(node: &mut Client, path: &str) -> Value {
+    until(node, Method::GET, path, "").await;
+    node.call(Method::GET, path, "".into(), PATIENCE).await.unwrap().json().unwrap()
+}
+
+/// Makes the node `to` the leader, and waits until it has applied its log.
+pub async fn hand_over(node: &mut Client, to: &str) {
+    while get(node, "/status?key=store.leader.node_id").await != to {
+        let _ = node.call(Method::POST, "/leader?wait", json!({"id": to}).to_string().into(), PATIENCE).await;
+    }
+    until(node, Method::GET, "/db/query?level=strong&q=SELECT%201", "").await;
 }
