@@ -175,7 +175,7 @@ impl Director {
             #[rustfmt::skip] // Otherwise each step would take a line.
             Kill(who) | Power(who) | Start(who) | Stop(who) | Arm(who, ..) | Fill(who, _) | Empty(who) | Freeze(who)
             | Thaw(who) | SlowDisk(who, _) | SlowLane(who, ..) | Busy(who, _) | Keep(who) | Restore(who) | Wipe(who) | Move(who) | Mislead(who)
-            | Remove(who) | Upgrade(who) | Jump(who, _) | Spoil(who, _) | Damage(who) => {
+            | Unplug(who) | Remove(who) | Upgrade(who) | Jump(who, _) | Spoil(who, _) | Damage(who) => {
                 for at in self.named(who, machines, shared) {
                     on_machine(step, sim, now, &mut machines[at], shared);
                 }
@@ -207,6 +207,7 @@ fn on_machine(step: Step, sim: &mut turmoil::Sim<'_>, now: Duration, nemesis: &m
     match step {
         Kill(_) => nemesis.put_down(sim, now, End::Kill),
         Power(_) => nemesis.put_down(sim, now, End::Power(PowerFailure::Random)),
+        Unplug(_) => nemesis.put_down(sim, now, End::Power(PowerFailure::DropAll)),
         Start(_) => nemesis.bring_up(now),
         Stop(_) => machine.ask_to_stop(),
         Arm(_, path, error) => {

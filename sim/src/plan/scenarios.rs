@@ -766,6 +766,29 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
+    // The endpoint is away first, so a follower has changes of its own that aren't delivered. It gets a snapshot, loses its power,
+    // and leads. It still has these changes.
+    Scenario {
+        name: "f78_changes_before_a_snapshot_outlive_the_power",
+        workload: Workload { pause_ms: 600, reads: 0, ..LED },
+        // A checkpoint would sync the changes.
+        node: Node { snapshot_entries: 200, ..NODE },
+        steps: &[
+            Lead(Named("n1")), Unreachable, Wait(2_000), Isolate(Named("n3")), AWAY, PURGED, CUT, Rejoin(Same), INSTALLED,
+            Unplug(Same), Start(Same), Wait(2_000), Lead(Same), WRITTEN, Heal, Until("changes: delivered"), Wait(3_000),
+        ],
+        ..BASE
+    },
+    // The store saves parts of the history, but its answers are lost. The leader stays, and finds out where the history ends.
+    Scenario {
+        name: "f79_the_history_outlives_lost_answers",
+        nodes: (1, 0, 0),
+        workload: LED,
+        storage: Some(Storage { lost: 400, refused: 200, archive_ms: Some(300), ..STORAGE }),
+        steps: &[Until("history: line begun"), Wait(15_000)],
+        reaches: &["uploads: answer lost"],
+        ..BASE
+    },
     // A node leads for the second time, but is still busy with the writes of the leader in between. It answers no read without them.
     Scenario {
         name: "f74_a_leader_of_before_catches_up_first",

@@ -53,6 +53,8 @@ pub enum Step {
     Kill(Who),
     /// Cuts the power. The nodes stay down until [`Step::Start`].
     Power(Who),
+    /// Does the same, and nothing survives that wasn't synced.
+    Unplug(Who),
     Start(Who),
     /// Asks the processes to stop, as SIGTERM does. They start again when they have ended.
     Stop(Who),

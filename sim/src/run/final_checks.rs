@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
+use serde_json::Value;
 
 use crate::checks::invariants;
 use crate::clients::http::{Answer, Client, Manner, Vanishes};
@@ -40,6 +41,9 @@ pub async fn check_everything(
     if shared.phase() == Phase::Healed {
         machines.iter().for_each(Machine::correct_addresses);
         check_nothing_hangs(&mut client, &names, &shared).await;
+        if store.as_ref().is_some_and(|store| store.archive_interval().is_some()) {
+            check_history_goes_on(&mut client, &shared).await;
+        }
         if !machines[0].is_scripted() {
             progress::check(&mut client, &machines, &shared).await;
         }
@@ -131,6 +135,25 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
             shared.history().record_check(hangs);
         }
     }
+}
+
+/// Checks that the leader's history has the last change. It must need no restart for that.
+async fn check_history_goes_on(client: &mut Client, shared: &Shared) {
+    let mut history = Value::Null;
+    for _ in 0..TRIES {
+        if let Some(leader) = shared.history().leader() {
+            client.turn_to_machine(leader);
+        }
+        let status = client.call(Method::GET, "/status", Bytes::new(), SECOND).await;
+        let mut status = status.ok().and_then(|status| status.json()).unwrap_or_default();
+        let changed = status["store"]["db_applied_index"].as_u64();
+        history = status["auto_backups"]["history"].take();
+        if changed.is_some() && history["index"].as_u64() >= changed {
+            return;
+        }
+        tokio::time::sleep(TRY_AGAIN).await;
+    }
+    shared.history().record_violation(format!("history: it stands still after all faults ended: {history}"));
 }
 
 /// Asks the node at position `at` until `wanted` accepts its answer. After too many tries, returns the last answer as

@@ -181,6 +181,27 @@ fn a_failed_operation_stops_the_node_and_loses_nothing() {
     at_every_operation(&model, &script, 5, Fate::Fails(Counted::Changes, Error::NoSpace, PowerFailure::Random));
 }
 
+/// The next sync would succeed without the pages that the failed one has dropped. That does harm only if there were such pages and
+/// the power fails, so this test asks for the fault itself.
+#[test]
+fn no_failed_sync_of_a_checkpoint_is_passed_over() {
+    let model = Model::new(entries(8, 10));
+    for form in [Form::Frames, Form::Background, Form::Steps] {
+        for nth in 0.. {
+            let host = Host::new(8);
+            let mut node = host.start().expect("the disk doesn't fail");
+            host.disk.arm(Failure { counted: Counted::Syncs, path: ".sqlite".into(), after: nth, error: Error::Io });
+            let script = Checkpoints { form, readers: 1, every: 5 };
+            let played = script.play(&host, &mut node, &model, &mut Known::default(), &mut Random::new(8));
+            if host.disk.disarm() > 0 {
+                assert!(nth > 0, "{form:?} syncs nothing");
+                break;
+            }
+            assert!(played.is_err(), "{form:?} went on after sync {nth} had failed");
+        }
+    }
+}
+
 /// Returns a node that lost its power while `db.state` said `checkpointing`, with the whole WAL on the disk, and the
 /// number of frames in that WAL.
 fn in_checkpointing(seed: u64) -> (Model, Host, u64) {

@@ -76,8 +76,10 @@ fn survives(script: &[Step], seed: u64, nth: u64, fate: Fate) -> bool {
         run = Run::new(&disk, &sizes);
         run.found_in(&mut model);
     }
-    // The log must still work.
-    run.play(script, &mut model);
+    // The log must still work. The script would hide what the restart has left undone, by doing it again, so sometimes only an
+    // entry follows.
+    let append = [Step::Append { count: 1, bytes: 20, new_term: false }];
+    run.play(if seed.is_multiple_of(3) { &append } else { script }, &mut model);
     assert_eq!(run.fatal(), None);
     run.settle(&mut model);
     run.end();

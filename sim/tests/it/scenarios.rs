@@ -90,6 +90,8 @@ scenarios! {
     f71_vacuums_in_parts_beside_everything_else
     f72_names_fail_and_then_the_leader
     f73_changes_outlive_a_snapshot
+    f78_changes_before_a_snapshot_outlive_the_power
+    f79_the_history_outlives_lost_answers
     f74_a_leader_of_before_catches_up_first
     f75_a_recovery_keeps_what_only_a_replica_has
     f76_leaders_end_during_forwarded_backups
