@@ -9,7 +9,7 @@ use std::{env, fs};
 
 use anyhow::{Context, ensure};
 
-use crate::step::cargo;
+use crate::step::{cargo, output};
 use crate::tool;
 
 /// Where everything goes.
@@ -78,18 +78,18 @@ fn build(target: &str) -> anyhow::Result<()> {
     ensure!(installed.success(), "cannot install {ZIG} from PyPI");
     let bin = fs::canonicalize(ENVIRONMENT)?.join("bin");
     let path = format!("{}:{}", bin.display(), env::var("PATH")?);
-    let commit = Command::new("git").args(["rev-parse", "--short", "HEAD"]).output().context("git didn't start")?;
-    let commit = String::from_utf8(commit.stdout)?;
+    let commit = output(Command::new("git").args(["rev-parse", "--short", "HEAD"]))?;
     let variables = [
         ("PATH", path.as_str()),
         WITHOUT_LINES,
         // The history names it, for restores with the same SQLite.
-        ("RQLITE_COMMIT", commit.trim()),
+        ("RQLITE_COMMIT", commit.as_str()),
     ];
-    // zigbuild switches this off. Then everything that uses a macro has other symbols than in the profile.
+    // The profile was recorded with this setting, which zigbuild switches off. Without it, each crate that uses a procedural
+    // macro gets other symbols, and the profile no longer fits.
     let as_recorded = "target-applies-to-host=true";
-    let (old_target, optimised) = (format!("{target}.{GLIBC}"), profile.config());
-    let common = ["--release", "--target", &old_target, "--config", as_recorded, "--config", &optimised];
+    let (with_glibc, optimised) = (format!("{target}.{GLIBC}"), profile.config());
+    let common = ["--release", "--target", &with_glibc, "--config", as_recorded, "--config", &optimised];
     let zig = |verb, more: &[&str]| tool::run_verb("zigbuild", "0.25.0", verb, &[&common, more].concat(), &variables);
     zig("build", &["--bin", "rqlite"])?;
     // The server keeps the names of its functions, for reports of crashes and for profiles. Zig would remove them together

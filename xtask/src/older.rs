@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::step::plain_cargo;
+use crate::step::{output, plain_cargo};
 
 /// The root of the workspace.
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -86,10 +86,4 @@ fn seed(from: &Path, to: &Path) -> anyhow::Result<()> {
     let libraries: Vec<PathBuf> = files.into_iter().filter(|file| file.extension().is_some()).collect();
     copy(&libraries, &to.join("deps"))?;
     copy(&[from.join("build"), from.join(".fingerprint")], to)
-}
-
-fn output(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.current_dir(ROOT).stderr(Stdio::inherit()).output()?;
-    ensure!(output.status.success(), "{command:?}: {}", output.status);
-    Ok(String::from_utf8(output.stdout)?.trim().into())
 }

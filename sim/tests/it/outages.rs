@@ -1,4 +1,4 @@
-//! What may be given up after a long time is not given up earlier, and what has no limit outlasts a long outage.
+//! Nothing is given up too early: neither a queued write while there is no leader, nor a node that is away.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::pair::{self, NON_VOTER, Pair, VOTER, get, hand_over, until};
 
 const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
 
-/// The outage is longer than all timeouts of the server.
+/// The outage lasts several times as long as any timeout of the queue.
 #[test]
 fn a_queued_write_waits_for_a_leader_however_long() {
     pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {

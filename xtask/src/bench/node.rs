@@ -120,10 +120,9 @@ impl Drop for Node {
     }
 }
 
-/// Returns the path of a program of the release build, or of the build whose server the variable `RQLITED` names.
+/// Returns the path of a program of the release build.
 pub fn binary(name: &str) -> PathBuf {
-    let built = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/release/rqlited");
-    std::env::var_os("RQLITED").map_or_else(built, PathBuf::from).with_file_name(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/release").join(name)
 }
 
 fn free_address() -> anyhow::Result<String> {

@@ -4,12 +4,12 @@
 
 use std::collections::HashSet;
 use std::path::{self, Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context, ensure};
 
-use crate::step::cargo_with;
+use crate::step::{cargo_with, output};
 use crate::test::{install, is_installed};
 
 const DIRECTORY: &str = "target/profile";
@@ -77,7 +77,7 @@ fn with_flag(flag: &str) -> String {
 /// Returns an `llvm-profdata` of the compiler's version of LLVM: rustup's if it is there, or else Debian's.
 fn merger() -> anyhow::Result<PathBuf> {
     let libraries = rustc(&["--print", "target-libdir"])?;
-    let of_rustup = Path::new(libraries.trim()).with_file_name("bin").join("llvm-profdata");
+    let of_rustup = Path::new(&libraries).with_file_name("bin").join("llvm-profdata");
     if of_rustup.exists() {
         return Ok(of_rustup);
     }
@@ -94,11 +94,4 @@ fn merger() -> anyhow::Result<PathBuf> {
 
 fn rustc(arguments: &[&str]) -> anyhow::Result<String> {
     output(Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into())).args(arguments))
-}
-
-/// Runs a command, and returns what it has printed.
-fn output(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("{command:?} didn't start"))?;
-    ensure!(output.status.success(), "{command:?}: {}", output.status);
-    Ok(String::from_utf8(output.stdout)?)
 }
