@@ -165,7 +165,7 @@ impl Store {
     /// Adds the content of the whole database to the digests. Returns the index of the last entry for that.
     async fn inspect(&self) -> Result<u64, Error> {
         // An older version would stop at such an entry.
-        if self.level() < LEVEL {
+        if !self.has_level(LEVEL).await? {
             let release = level::release(LEVEL);
             return Err(Error::Raft(format!(
                 "nodes can be compared only once all of them run rqlited {release} or later"

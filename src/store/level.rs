@@ -1,13 +1,35 @@
 //! Finds out whether all members know a higher level of format than the cluster has (`docs/design/levels.md`). Then
 //! [`super::settings`] raises it, and nodes that don't know it are refused ([`crate::peer::identity`]).
 
-use super::Store;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::{Error, Store};
 use crate::level::{self, FIRST, LEVEL};
+
+/// Longest wait of a request for a level that is about to come.
+const RISE: Duration = Duration::from_secs(5);
+
+/// How often it looks meanwhile.
+const LOOK: Duration = Duration::from_millis(10);
 
 impl Store {
     /// Returns the cluster's level of format.
     pub fn level(&self) -> u32 {
         level::named(self.observed.lock().level)
+    }
+
+    /// Whether the cluster has the level `wanted`. Waits if all members know it already: a new cluster answers requests before
+    /// its first level is in the log, and no client should be told then that a member is too old.
+    pub(super) async fn has_level(&self, wanted: u32) -> Result<bool, Error> {
+        let risen = async {
+            while self.level() < wanted && self.next_level() >= Some(wanted) {
+                sleep(LOOK).await;
+            }
+        };
+        timeout(RISE, risen).await.map_err(|_| Error::NotReady)?;
+        Ok(self.level() >= wanted)
     }
 
     /// Returns the highest level that all members know, if the cluster's is lower.

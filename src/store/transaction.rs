@@ -70,7 +70,7 @@ impl Store {
     ///
     /// Errors: [`Error::TransactionsNotReady`]; those of [`Store::query`].
     pub async fn begin(&self) -> Result<Transaction, Error> {
-        if self.level() < LEVEL {
+        if !self.has_level(LEVEL).await? {
             return Err(Error::TransactionsNotReady);
         }
         let grounds = self.reach(Level::Weak, TIMEOUT).await?;
