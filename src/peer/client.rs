@@ -181,20 +181,22 @@ impl Client {
     async fn introduce(&self, purpose: Purpose, address: &str) -> Result<Connection, Error> {
         let ours = self.shared.identity.hello();
         let mut patience = INTRODUCTION;
-        let (unknown, theirs) = loop {
-            let mut stream = self.shared.net.connect(address).await.map_err(|source| dial(address, source))?;
-            stream.write_all(&[purpose as u8]).await.map_err(|source| dial(address, source))?;
-            let mut unknown = Unknown::new(stream);
+        let exchanged = loop {
+            // With TLS, connecting already waits for an answer.
             let exchanged = async {
+                let mut stream = self.shared.net.connect(address).await.map_err(Error::Broken)?;
+                stream.write_all(&[purpose as u8]).await.map_err(Error::Broken)?;
+                let mut unknown = Unknown::new(stream);
                 unknown.send(&ours).await?;
-                unknown.receive().await
+                let theirs: Hello = unknown.receive().await?;
+                Ok((unknown, theirs))
             };
             match tokio::time::timeout(patience, exchanged).await {
-                Ok(theirs) => break (unknown, theirs),
+                Ok(exchanged) => break exchanged,
                 Err(_) => patience *= 2,
             }
         };
-        let theirs = theirs.map_err(|error| match error {
+        let (unknown, theirs) = exchanged.map_err(|error| match error {
             Error::Broken(source) => dial(address, source),
             other => Error::Refused { address: address.into(), reason: other.to_string() },
         })?;

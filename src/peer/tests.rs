@@ -5,7 +5,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +24,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Connects callers to whoever listens at an address.
 #[derive(Clone, Default)]
-struct Wires(Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<DuplexStream>>>>);
+struct Wires {
+    ports: Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<DuplexStream>>>>,
+    /// Whether the next attempt to connect never ends.
+    hangs: Arc<AtomicBool>,
+}
 
 struct Port(mpsc::UnboundedReceiver<DuplexStream>);
 
@@ -54,14 +58,17 @@ impl Net for Wires {
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        self.0.lock().insert(address.into(), sender);
+        self.ports.lock().insert(address.into(), sender);
         Box::pin(async { Ok(Box::new(Port(receiver)) as Box<dyn Listener>) })
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
+            if self.hangs.swap(false, Ordering::Relaxed) {
+                std::future::pending::<()>().await;
+            }
             let (ours, theirs) = duplex(1 << 10);
-            let sent = self.0.lock().get(address).map(|port| port.send(theirs));
+            let sent = self.ports.lock().get(address).map(|port| port.send(theirs));
             match sent {
                 Some(Ok(())) => Ok(Box::new(ours) as Box<dyn Stream>),
                 _ => Err(io::ErrorKind::ConnectionRefused.into()),
@@ -221,6 +228,16 @@ fn a_connection_that_stays_silent_is_opened_again() {
     });
 }
 
+/// With TLS, the answer that is lost belongs to the handshake.
+#[test]
+fn a_connection_that_is_never_made_is_opened_again() {
+    run(async {
+        let Fixture { wires, client, .. } = Fixture::new("a").await;
+        wires.hangs.store(true, Ordering::Relaxed);
+        assert_eq!(client.open(Purpose::Cluster, ADDRESS, 5 * SECOND).await.unwrap().peer.node_id, "n2");
+    });
+}
+
 #[test]
 fn another_cluster_is_refused() {
     run(async {
@@ -258,7 +275,7 @@ fn a_node_id_belongs_to_one_process() {
 
         // The first process is gone, so the copy takes its place.
         serving.abort();
-        wires.0.lock().remove("h1:1");
+        wires.ports.lock().remove("h1:1");
         assert_eq!(call(&copy, "h2:1").await, Ok(()));
         assert_eq!(second.peers().get("1").unwrap().raft_addr, "h3:1");
         // Connections that the first process still has open are closed.
