@@ -180,13 +180,15 @@ impl Bucket for Folder {
 
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
         let (folder, name) = self.find(name)?;
-        let (found, file) = folder
-            .on_disk(move |disk, path| {
-                let missing = || io::Error::new(io::ErrorKind::NotFound, format!("it has no {name}"));
-                let found = look_at_one(&**disk, path, &name)?.ok_or_else(missing)?;
-                Ok((found, disk.open(&path.join(&name), Open::Read)?))
-            })
-            .await?;
+        let missing = Error::Missing(format!("{}: it has no {name}", folder.path.display()));
+        let opened = folder.on_disk(move |disk, path| {
+            let Some(found) = look_at_one(&**disk, path, &name)? else { return Ok(None) };
+            match disk.open(&path.join(&name), Open::Read) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                file => Ok(Some((found, file?))),
+            }
+        });
+        let (found, file) = opened.await?.ok_or(missing)?;
         let reader = (Lane::start(&*self.world.lanes, "folder", file), 0, self.path.clone());
         let pieces = stream::try_unfold(reader, |(lane, offset, path)| async move {
             let read = lane.call(move |file| {

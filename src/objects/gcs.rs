@@ -224,7 +224,7 @@ impl Bucket for Gcs {
     }
 
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
-        let found = self.look(name).await?.ok_or_else(|| Error::Failed(format!("there is no object {name}")))?;
+        let found = self.look(name).await?.ok_or_else(|| Error::Missing(format!("there is no object {name}")))?;
         let url = format!("{}?alt=media&generation={}", self.object(name), found.version);
         let gcs = self.clone();
         let read = move |offset| {

@@ -137,6 +137,9 @@ pub enum Error {
     /// The store denies access. S3 also answers this if an object doesn't exist and the account may not list objects.
     #[error("{0}")]
     Forbidden(String),
+    /// The object that is to be read doesn't exist.
+    #[error("{0}")]
+    Missing(String),
     /// The object isn't what was written.
     #[error("{0}")]
     Damaged(String),

@@ -235,7 +235,10 @@ impl Bucket for S3 {
 
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
         let (store, path) = (self.store.clone(), path(name)?);
-        let answer = store.get(&path).await.map_err(|error| failed(&error))?;
+        let answer = store.get(&path).await.map_err(|error| match error {
+            object_store::Error::NotFound { .. } => Error::Missing(reason(&error)),
+            error => failed(&error),
+        })?;
         let found = found(&answer);
         let if_match = Some(found.version.clone()).filter(|version| !version.is_empty());
         let rest = move |offset| {

@@ -3,13 +3,16 @@
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use bucket::{Fate, Trouble};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
+use parking_lot::Mutex;
 use prost::Message;
 use rqlite::command;
 use rqlite::go::time::rfc3339;
@@ -444,6 +447,48 @@ fn a_damaged_copy_of_the_database_is_passed_over() {
     let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one copy") };
     std::fs::write(Path::new(base).with_file_name(format!("{index:020}.sqlite.gz")), "nonsense").unwrap();
     assert_eq!(restored(&directory, end, "end.db"), [1]);
+}
+
+/// A store in which the object with this key is gone after this many reads.
+#[derive(Default)]
+struct Expiring(Mutex<(String, u32)>);
+
+impl Trouble for Expiring {
+    fn fate(&self, what: &'static str, key: &str) -> Fate {
+        let (expiring, reads) = &mut *self.0.lock();
+        match reads.checked_sub(1) {
+            _ if what != "GetObject" || key != expiring => {}
+            Some(left) => *reads = left,
+            None => return Fate::Refused(404),
+        }
+        Fate::Done
+    }
+}
+
+#[test]
+fn a_restore_goes_on_while_old_copies_of_the_database_are_removed() {
+    let (directory, expiring) = (tempfile::tempdir().unwrap(), Arc::new(Expiring::default()));
+    let store = S3::start_with(expiring.clone());
+    let config = store.config("db.gz", json!({"interval": "1h", "history": {"every": "50ms"}}));
+    let config = write_config(directory.path(), "backup.json", &config);
+    let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
+    node.start();
+    node.execute("CREATE TABLE t AS SELECT 1 AS a");
+    wait_for_archive(&node);
+    node.kill();
+    let [end] = &ends(&directory)[..] else { panic!("there are several lines") };
+    let (bucket, newest) = store.objects.names().into_iter().rfind(|(_, key)| key.contains("/base/")).unwrap();
+    let old = format!("{}/{:020}.sqlite.gz", newest.rsplit_once('/').unwrap().0, 0);
+    store.objects.put(&bucket, &old, store.objects.get(&bucket, &newest).unwrap().body, Default::default());
+
+    // It is read to find the first moment, and again to choose a copy.
+    for reads in 0..2 {
+        *expiring.0.lock() = (old.clone(), reads);
+        assert_eq!(restored(&directory, end, &format!("{reads}.db")), [1]);
+    }
+    *expiring.0.lock() = (newest, 1);
+    let said = refused(&directory, end);
+    assert!(said.contains("this moment has just been removed from the history"), "{said}");
 }
 
 #[test]

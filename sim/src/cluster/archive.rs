@@ -107,6 +107,7 @@ pub async fn check(
             Err(why) if why.starts_with(UNCLEAR) && shared.history().reached.count("members: clock set wrong") > 0 => {
                 shared.history().reached.note("history: unclear times");
             }
+            Err(_) if has_expired(world, &moment).await => {}
             Err(why) => {
                 return shared.history().record_violation(format!("history: {moment:?}, entries {wanted:?}: {why}"));
             }
@@ -133,6 +134,13 @@ pub async fn check(
             }
         }
     }
+}
+
+/// Whether `keep` has removed a moment that was there a moment ago. [`kept`](crate::checks::invariants::kept) checks what it may remove.
+async fn has_expired(world: &World, moment: &Moment) -> bool {
+    let history = config::backup(world, Path::new(CONFIG)).ok().and_then(|backup| backup.history);
+    history.is_some_and(|history| history.keep.is_some())
+        && find(world, Index::MAX).await.is_ok_and(|(found, _)| !found.iter().any(|range| range.has(moment)))
 }
 
 /// Notes which entries around a change of SQLite can't be restored.

@@ -10,7 +10,7 @@ use super::restore::{CLOCKS, Moment};
 use crate::auto::fetch::Error;
 use crate::go::bytes::friendly;
 use crate::go::time::rfc3339;
-use crate::objects::{Bucket, Http, Place};
+use crate::objects::{self, Bucket, Http, Place};
 use crate::store::history::Base;
 use crate::world::World;
 
@@ -61,12 +61,13 @@ pub async fn ranges(world: &World, place: &Place) -> Result<(Box<dyn Bucket>, Ve
 }
 
 /// Returns what can be restored from a line, or `None` if it has no base. Damaged bases at the beginning, and damaged packs at
-/// the end, are left out.
+/// the end, are left out. So are bases that the leader has removed since the line was opened.
 pub async fn range(bucket: &dyn Bucket, line: Line) -> Result<Option<Range>, Error> {
     let (mut first, mut damage) = (None, None);
     for (_, base) in &line.bases {
         match lines::describe(bucket, &base.name).await {
             Err(Error::Damaged(why)) => drop(damage.get_or_insert(Error::Damaged(why))),
+            Err(Error::Store(objects::Error::Missing(_))) => {}
             base => {
                 first = Some(base?);
                 break;

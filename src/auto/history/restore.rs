@@ -13,7 +13,7 @@ use super::lines::{self, Line, Numbered, Pack};
 use super::ranges::{self, Range, Unreadable, ranges};
 use crate::auto::fetch::{Error, fetch};
 use crate::go::time::rfc3339;
-use crate::objects::{Bucket, Condition, Labels, Place, put};
+use crate::objects::{self, Bucket, Condition, Labels, Place, put};
 use crate::store::history::{Archived, Base};
 use crate::store::replay::{self, Replay};
 use crate::world::World;
@@ -194,6 +194,8 @@ impl Replaying<'_> {
                 match base {
                     Ok(base) => found.push((base, *name)),
                     Err(Error::Damaged(why)) => damage = why,
+                    // The leader removes old bases at any time.
+                    Err(error @ Error::Store(objects::Error::Missing(_))) => damage = unread(error),
                     Err(error) => return Err(text(error)),
                 }
             }
@@ -216,7 +218,7 @@ impl Replaying<'_> {
                     // What can't be removed now goes with the whole directory.
                     let _ = self.world.disk.remove(&file);
                 }
-                Err(error) => return Err(text(error)),
+                Err(error) => return Err(unread(error)),
             }
         }
         Err(damage)
@@ -245,7 +247,7 @@ impl Replaying<'_> {
                 None if has_all => break,
                 pack => pack.ok_or_else(missing)?,
             };
-            let mut pack = Pack::open(bucket, &pack.name).await.map_err(text)?;
+            let mut pack = Pack::open(bucket, &pack.name).await.map_err(unread)?;
             while let Some(entry) =
                 pack.next().await.or_else(|error| if has_all { Ok(None) } else { Err(text(error)) })?
             {
@@ -313,6 +315,16 @@ fn before<T>(bases: &mut Vec<(Base, T)>, (end, now): (Duration, Duration), time:
 
 fn text(error: impl Display) -> String {
     error.to_string()
+}
+
+/// Says why an object that was listed can't be read.
+fn unread(error: Error) -> String {
+    match error {
+        Error::Store(objects::Error::Missing(why)) => {
+            format!("this moment has just been removed from the history, perhaps because of `keep`: {why}")
+        }
+        error => text(error),
+    }
 }
 
 fn is_after(entry: &Archived, time: Duration, moment: &Moment) -> bool {
