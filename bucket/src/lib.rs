@@ -1,7 +1,7 @@
 //! An S3 server that keeps its objects in memory, for tests and the simulation.
 //!
 //! The crate `s3s` implements the protocol and checks signatures. This crate is the store behind it, with whole
-//! objects, multipart uploads, conditional writes and lists. A test can make requests fail with [`Trouble`].
+//! objects, ranges, multipart uploads, conditional writes and lists. A test can make requests fail with [`Trouble`].
 #![allow(clippy::disallowed_methods, reason = "not part of a node; the simulation sets the process's time")]
 
 use std::collections::BTreeMap;
@@ -285,12 +285,24 @@ impl S3 for Objects {
         let input = request.input;
         let fate = self.fate("GetObject", &input.key).await?;
         let object = self.read(input.bucket, input.key, fate)?;
-        let length = object.body.len();
-        let sent = if fate == Fate::CutShort { object.body.slice(..length / 2) } else { object.body };
+        if input
+            .if_match
+            .is_some_and(|wanted| matches!(wanted, ETagCondition::ETag(etag) if etag.value() != object.etag))
+        {
+            return Err(s3_error!(PreconditionFailed));
+        }
+        let size = object.body.len() as u64;
+        let range = input.range.map(|range| range.check(size)).transpose()?;
+        let content_range = range.as_ref().map(|range| format!("bytes {}-{}/{size}", range.start, range.end - 1));
+        let range = range.unwrap_or(0..size);
+        let body = object.body.slice(range.start as usize..range.end as usize);
+        let length = body.len();
+        let sent = if fate == Fate::CutShort { body.slice(..length / 2) } else { body };
         let ending = (fate == Fate::CutShort).then(|| Err(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
         let body = futures::stream::iter([Ok(sent)].into_iter().chain(ending));
         Ok(S3Response::new(GetObjectOutput {
             content_length: Some(length as i64),
+            content_range,
             body: Some(StreamingBlob::wrap(body)),
             metadata: Some(object.metadata.into_iter().collect()),
             last_modified: Some(object.modified.into()),

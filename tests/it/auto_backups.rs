@@ -5,10 +5,11 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bucket::{Fate, Object, Trouble};
 use flate2::read::GzDecoder;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
@@ -199,6 +200,39 @@ fn s13_backups_with_their_time_are_kept_as_long_as_wanted() {
     assert_eq!(restored.query("SELECT count(*) FROM sqlite_schema"), [json!([4])]);
 }
 
+/// A store that refuses the next look at the object with this key.
+#[derive(Default)]
+struct Unseen(Mutex<Option<String>>);
+
+impl Trouble for Unseen {
+    fn fate(&self, what: &'static str, key: &str) -> Fate {
+        let unseen = self.0.lock().take_if(|unseen| what == "HeadObject" && unseen == key);
+        if unseen.is_some() { Fate::Refused(400) } else { Fate::Done }
+    }
+}
+
+#[test]
+fn an_older_backup_is_not_restored_because_the_newest_cant_be_looked_at() {
+    let trouble = Arc::new(Unseen::default());
+    let (directory, store) = (tempdir().unwrap(), S3::start_with(trouble.clone()));
+    let mut node = node(directory.path(), &store, json!({"timestamp": true, "interval": "1s"}));
+    node.start();
+    for n in 0..2 {
+        node.execute(&format!("CREATE TABLE t{n}(a)"));
+        node.wait_until(|node| counter(node, "num_uploads_ok") > n);
+    }
+    node.kill();
+    *trouble.0.lock() =
+        store.objects.names().into_iter().map(|(_, name)| name).rfind(|name| name.ends_with("_db.sqlite3.gz"));
+
+    let other = tempdir().unwrap();
+    let config = write_config(other.path(), "restore.json", &store.config(NAME, json!({"latest": true})));
+    let mut restored = Node::new(other.path(), &["-auto-restore", &config]);
+    restored.start();
+    assert_eq!(restored.query("SELECT count(*) FROM sqlite_schema"), [json!([2])]);
+    assert_eq!(*trouble.0.lock(), None);
+}
+
 /// To a node whose clock jumps, all backups are suddenly old.
 #[test]
 fn s13_a_clock_that_jumps_by_months_removes_few_backups() {
@@ -371,6 +405,36 @@ fn s44_a_large_backup_that_breaks_off_leaves_the_one_before() {
     node.execute("INSERT INTO t VALUES(randomblob(9000000))");
     wait_for_backup(&node, &store);
     assert_eq!(store.objects.versions("backups", NAME).len(), 3);
+}
+
+/// A store that sends only half of what is asked for, this many times.
+#[derive(Default)]
+struct Cut(AtomicU32);
+
+impl Trouble for Cut {
+    fn fate(&self, what: &'static str, _key: &str) -> Fate {
+        let take = || self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        if what == "GetObject" && take().is_ok() { Fate::CutShort } else { Fate::Done }
+    }
+}
+
+#[test]
+fn a_download_goes_on_where_its_connection_broke() {
+    let trouble = Arc::new(Cut::default());
+    let (directory, store) = (tempdir().unwrap(), S3::start_with(trouble.clone()));
+    let mut node = node(directory.path(), &store, json!({}));
+    node.start();
+    node.execute("CREATE TABLE t AS SELECT randomblob(4000000) AS a");
+    wait_for_backup(&node, &store);
+    node.kill();
+
+    // That is more often than `object_store` tries by itself.
+    trouble.0.store(6, Ordering::Relaxed);
+    let other = tempdir().unwrap();
+    let restored = started_from(other.path(), &store, json!({}));
+    assert_eq!(restored.query("SELECT length(a) FROM t"), [json!([4_000_000])]);
+    assert_eq!(trouble.0.load(Ordering::Relaxed), 0);
+    assert!(!restored.log().contains("damaged"), "{}", restored.log());
 }
 
 #[test]

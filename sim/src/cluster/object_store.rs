@@ -24,6 +24,7 @@ use crate::clients::http::{Client, Manner};
 use crate::database::backup_form::{Form, Format};
 use crate::plan::storage::Storage;
 use crate::random::Random;
+use crate::world::clock;
 use crate::world::disk::SimDisk;
 use crate::world::net::SimNet;
 
@@ -40,6 +41,11 @@ const KEYS: (&str, &str) = ("AKIDEXAMPLE", "secret");
 /// The statuses with which S3 and what stands before it refuse a request that is all right. Those that say something about the
 /// object (404, 412) or about what the store can do (501) aren't among them.
 const REFUSALS: [u16; 11] = [301, 307, 400, 403, 408, 409, 429, 500, 502, 503, 504];
+
+/// After this time, a node gives up a request that has got no answer.
+///
+/// Source: `docs/design/backup-and-restore.md`.
+const GIVEN_UP: Duration = Duration::from_secs(30);
 
 /// The nodes' configuration file for automatic backups.
 pub const CONFIG: &str = "/backup.json";
@@ -82,6 +88,7 @@ pub async fn serve(objects: Objects, port: u16, shared: Shared) -> turmoil::Resu
 pub struct Store {
     storage: Storage,
     objects: Objects,
+    faults: Arc<StoreFaults>,
     shared: Shared,
 }
 
@@ -89,6 +96,8 @@ pub struct Store {
 struct StoreFaults {
     storage: Storage,
     random: Mutex<Random>,
+    /// When the last request came that gets no answer.
+    unanswered_at: Mutex<Option<Duration>>,
     shared: Shared,
 }
 
@@ -112,7 +121,10 @@ impl Trouble for StoreFaults {
             Fate::Refused(_) => "uploads: store refuses",
             Fate::ReplyLost => "uploads: answer lost",
             Fate::Stale => "uploads: old answer",
-            Fate::Never => "uploads: no answer",
+            Fate::Never => {
+                *self.unanswered_at.lock() = Some(clock::elapsed());
+                "uploads: no answer"
+            }
             Fate::Done | Fate::CutShort => return fate,
         };
         self.shared.history().reached.note(reached);
@@ -126,10 +138,11 @@ impl Trouble for StoreFaults {
 
 impl Store {
     pub fn new(storage: Storage, random: Random, shared: &Shared) -> Self {
-        let faults = StoreFaults { storage, random: Mutex::new(random), shared: shared.clone() };
-        let objects = Objects::with(Arc::new(faults));
+        let (random, unanswered_at) = (Mutex::new(random), Mutex::default());
+        let faults = Arc::new(StoreFaults { storage, random, unanswered_at, shared: shared.clone() });
+        let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());
-        Self { storage, objects, shared: shared.clone() }
+        Self { storage, objects, faults, shared: shared.clone() }
     }
 
     /// Answers requests until the run ends.
@@ -154,6 +167,11 @@ impl Store {
             history.reached.note("uploads: reported");
             history.record_check(uploads::check_reported(&leader, index, &stored));
         }
+    }
+
+    /// Whether a node may still wait for an answer that never comes. That fault lasts until the node gives up.
+    pub fn keeps_somebody_waiting(&self) -> bool {
+        self.faults.unanswered_at.lock().is_some_and(|since| clock::elapsed() < since + GIVEN_UP)
     }
 
     /// How often the history beside the backups goes on. `None`: there is none.

@@ -41,8 +41,8 @@ pub async fn check_everything(
     if shared.phase() == Phase::Healed {
         machines.iter().for_each(Machine::correct_addresses);
         check_nothing_hangs(&mut client, &names, &shared).await;
-        if store.as_ref().is_some_and(|store| store.archive_interval().is_some()) {
-            check_history_goes_on(&mut client, &shared).await;
+        if let Some(store) = store.as_ref().filter(|store| store.archive_interval().is_some()) {
+            check_history_goes_on(&mut client, store, &shared).await;
         }
         if !machines[0].is_scripted() {
             progress::check(&mut client, &machines, &shared).await;
@@ -138,9 +138,9 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
 }
 
 /// Checks that the leader's history has the last change. It must need no restart for that.
-async fn check_history_goes_on(client: &mut Client, shared: &Shared) {
-    let mut history = Value::Null;
-    for _ in 0..TRIES {
+async fn check_history_goes_on(client: &mut Client, store: &Store, shared: &Shared) {
+    let (mut history, mut tries) = (Value::Null, 0..TRIES);
+    while store.keeps_somebody_waiting() || tries.next().is_some() {
         if let Some(leader) = shared.history().leader() {
             client.turn_to_machine(leader);
         }
