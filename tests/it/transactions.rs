@@ -245,6 +245,26 @@ fn a_commit_that_is_sent_again_gets_the_same_answer() {
     assert_eq!(count(), 3);
 }
 
+/// The entry is still in the log, but the new process begins behind it, and doesn't know its outcome.
+#[test]
+fn a_commit_from_before_a_restart_is_not_denied() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), &[]);
+    node.start();
+    node.execute("CREATE TABLE t(a)");
+    let mut stream = Stream::new(&node);
+    stream.run("BEGIN").unwrap();
+    stream.run("INSERT INTO t VALUES(1)").unwrap();
+    let baton = stream.baton.clone();
+    stream.run("COMMIT").unwrap();
+    node.signal(libc::SIGTERM);
+    node.wait();
+    node.start();
+    let error = Stream { baton, ..Stream::new(&node) }.run("COMMIT").unwrap_err();
+    assert!(error.starts_with("OUTCOME_UNKNOWN"), "{error}");
+    assert_eq!(node.query("SELECT count(*) FROM t"), [json!([1])]);
+}
+
 #[test]
 fn permissions_within_a_transaction() {
     let directory = tempfile::tempdir().unwrap();

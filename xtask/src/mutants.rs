@@ -13,7 +13,7 @@
 //!
 //! Without a NAME all patches are checked, otherwise those whose names contain one of the words. A single copy of the
 //! tree, under `target/mutants/`, contains all bugs, so it is built only once. All bugs are off, and `PLANTED=NN`
-//! switches one on.
+//! switches one on. `PLANTED=NN,MM` switches on several, so that one run of all tests shows which new bugs they find.
 //!
 //! The patches are applied in the order of their numbers, and each may build on those before it. A test finds patches
 //! that no longer apply. They must be updated by hand.
@@ -36,8 +36,9 @@ use crate::step::plain_cargo;
 const PLANTED: &str = r#"
 /// Whether the bug with this number is switched on.
 pub fn planted(number: u32) -> bool {
-    static PLANTED: std::sync::OnceLock<Option<u32>> = std::sync::OnceLock::new();
-    *PLANTED.get_or_init(|| std::env::var("PLANTED").ok()?.parse().ok()) == Some(number)
+    static PLANTED: std::sync::OnceLock<Vec<u32>> = std::sync::OnceLock::new();
+    let read = || std::env::var("PLANTED").unwrap_or_default().split(',').flat_map(str::parse).collect();
+    PLANTED.get_or_init(read).contains(&number)
 }
 "#;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::Manner;
 
-use super::pair::{self, Pair, VOTER, until};
+use super::pair::{self, Pair, VOTER, hand_over, until};
 
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(5));
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
@@ -45,5 +45,21 @@ fn a_load_that_begins_late_is_ended() {
         disk.set_slowness(Duration::ZERO);
         turmoil::repair("n1", VOTER);
         until(&mut leader, Method::POST, "/db/load", TEXT).await;
+    });
+}
+
+/// The client has sent the whole load, and is gone while its data go through the log.
+#[test]
+fn a_load_whose_client_is_gone_runs_to_its_end() {
+    pair::play(VOTER, async |Pair { mut leader, disk, .. }| {
+        until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS other(id)"]"#).await;
+        hand_over(&mut leader, "n1").await;
+        let comments = format!("-- {}\n", "x".repeat(1000)).repeat(3_000);
+        disk.set_slowness(Duration::from_secs(2));
+        let load = leader.call(Method::POST, "/db/load", format!("{comments}{TEXT}").into(), PATIENCE).await;
+        assert!(load.is_err(), "the load has ended before its client gave up");
+        disk.set_slowness(Duration::ZERO);
+        until(&mut leader, Method::GET, "/db/query?q=SELECT%20*%20FROM%20t", "").await;
+        until(&mut leader, Method::GET, "/db/backup", "").await;
     });
 }

@@ -29,15 +29,13 @@ async fn insert(leader: &mut Client, follower: &mut Client) -> Value {
     until(leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
     until(follower, Method::GET, "/readyz?sync", "").await;
     hand_over(leader, "n1").await;
-    loop {
-        // It is refused until the cluster has its level of format.
-        if let (baton, None) = send(leader, &Value::Null, "BEGIN").await {
-            let (baton, error) = send(leader, &baton, "INSERT INTO t VALUES(1)").await;
-            assert_eq!(error, None);
-            return baton;
-        }
-        sleep(Duration::from_millis(100)).await;
+    let mut baton = Value::Null;
+    for sql in ["BEGIN", "INSERT INTO t VALUES(1)"] {
+        let (next, error) = send(leader, &baton, sql).await;
+        assert_eq!(error, None, "{sql}");
+        baton = next;
     }
+    baton
 }
 
 async fn rows(node: &mut Client) -> Value {
@@ -54,6 +52,21 @@ fn what_another_leader_has_refused_is_never_committed() {
         hand_over(&mut leader, "n1").await;
         assert_eq!(send(&mut leader, &baton, "COMMIT").await.1.as_deref(), Some("SQLITE_BUSY"));
         assert_eq!(rows(&mut leader).await, 0);
+    });
+}
+
+/// The client doesn't look at the first error, as if it had sent all statements together.
+#[test]
+fn nothing_of_a_lost_transaction_runs_by_itself() {
+    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+        let mut baton = insert(&mut leader, &mut follower).await;
+        hand_over(&mut follower, VOTER).await;
+        for sql in ["INSERT INTO t VALUES(2)", "INSERT INTO t VALUES(3)", "COMMIT"] {
+            let (next, error) = send(&mut follower, &baton, sql).await;
+            assert_eq!(error.as_deref(), Some("SQLITE_BUSY"), "{sql}");
+            baton = next;
+        }
+        assert_eq!(rows(&mut follower).await, 0);
     });
 }
 

@@ -3,12 +3,19 @@
 use std::time::Duration;
 
 use hyper::Method;
+use serde_json::Value;
 use sim::clients::http::{Client, Manner};
 use tokio::time::sleep;
 
 use super::pair::{self, NON_VOTER, Pair, VOTER, get, hand_over, until};
 
 const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
+const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
+const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
+
+async fn rows(node: &mut Client) -> Value {
+    get(node, "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t").await["results"][0]["values"][0][0].take()
+}
 
 /// The outage lasts several times as long as any timeout of the queue.
 #[test]
@@ -18,8 +25,8 @@ fn a_queued_write_waits_for_a_leader_however_long() {
         turmoil::partition("n1", VOTER);
         sleep(Duration::from_secs(10)).await;
         for node in [&mut leader, &mut follower] {
-            let (insert, patience) = (r#"["INSERT INTO t VALUES(1)"]"#.into(), Manner::quick(Duration::from_secs(1)));
-            let queued = node.call(Method::POST, "/db/execute?queue&noleader", insert, patience).await;
+            let patience = Manner::quick(Duration::from_secs(1));
+            let queued = node.call(Method::POST, "/db/execute?queue&noleader", INSERT.into(), patience).await;
             assert_eq!(queued.unwrap().status, 200);
         }
         sleep(Duration::from_secs(130)).await;
@@ -27,8 +34,41 @@ fn a_queued_write_waits_for_a_leader_however_long() {
         for node in [&mut leader, &mut follower] {
             until(node, Method::POST, "/db/execute?queue&wait", "[]").await;
         }
-        let rows = get(&mut leader, "/db/query?q=SELECT%20count(*)%20FROM%20t").await;
-        assert_eq!(rows["results"][0]["values"][0][0], 2);
+        assert_eq!(rows(&mut leader).await, 2);
+    });
+}
+
+/// The first write holds up the queue, so the second one is still in it when its client gives up.
+#[test]
+fn a_queued_write_happens_although_nobody_waits_any_more() {
+    pair::play(VOTER, async |Pair { mut leader, .. }| {
+        until(&mut leader, Method::POST, "/db/execute", CREATE).await;
+        turmoil::partition("n1", VOTER);
+        sleep(Duration::from_secs(10)).await;
+        for _ in 0..2 {
+            let queued =
+                leader.call(Method::POST, "/db/execute?queue&noleader&wait&timeout=1s", INSERT.into(), PATIENCE);
+            assert_eq!(queued.await.unwrap().status, 408);
+        }
+        turmoil::repair("n1", VOTER);
+        until(&mut leader, Method::POST, "/db/execute?queue&wait", "[]").await;
+        assert_eq!(rows(&mut leader).await, 2);
+    });
+}
+
+/// The leader loses its quorum, but can still answer the node whose queue has sent the write. The entry is committed later.
+#[test]
+fn a_forwarded_queued_write_is_not_sent_again_if_it_may_still_happen() {
+    pair::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut leader, _, mut replica], _| {
+        until(&mut replica, Method::POST, "/db/execute", CREATE).await;
+        hand_over(&mut leader, "n1").await;
+        until(&mut replica, Method::POST, "/db/execute?queue&wait", CREATE).await;
+        turmoil::partition("n1", VOTER);
+        let queued = replica.call(Method::POST, "/db/execute?queue&wait&timeout=20s", INSERT.into(), PATIENCE).await;
+        turmoil::repair("n1", VOTER);
+        until(&mut replica, Method::POST, "/db/execute?queue&wait", "[]").await;
+        assert_eq!(rows(&mut leader).await, 1);
+        assert_eq!(queued.unwrap().status, 500);
     });
 }
 
