@@ -2,7 +2,7 @@
 //! builds. They are restarted at random while clients send random statements. All must have the same data.
 //!
 //! To run it for long, with another build on one of the machines:
-//! `OTHER_RQLITED=$PWD/target/release/rqlited cargo test --package rqlite --test it unequal_machines -- --ignored`.
+//! `OTHER_RQLITED=$PWD/target/release/rqlited cargo xtask test --test it unequal_machines -- --ignored`.
 
 use std::cell::Cell;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! `cargo xtask fuzz [--minutes N] [TARGET...]`: looks for inputs that make a parser panic, hang, or take much memory.
 //! Without a TARGET, all of them run, one after the other.
 //!
-//! An input that makes a parser fail is stored in `fixtures/fuzz/TARGET`, where `cargo test -p fuzz` runs it again.
+//! An input that makes a parser fail is stored in `fixtures/fuzz/TARGET`, where a test runs it again.
 //! Inputs that only reach new code are kept in `target/fuzz/TARGET`, for the next time.
 
 use std::fs;

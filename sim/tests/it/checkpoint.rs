@@ -319,7 +319,7 @@ fn s57_a_full_disk_leaves_a_node_that_starts_again() {
     assert!((10..40).contains(&stopped), "{stopped} nodes met the full disk");
 }
 
-/// `CRASH_SEEDS=100..200 cargo test -p sim --test it -- --ignored more_seeds --nocapture`
+/// `CRASH_SEEDS=100..200 cargo xtask test --test it -- --ignored more_seeds --nocapture`
 #[test]
 #[ignore = "takes minutes: run it by hand after a change of the protocol"]
 fn more_seeds() {

@@ -1,7 +1,7 @@
 //! Clients run transactions of random reads and writes through all nodes, while nodes are cut off, hand over leadership and make
 //! checkpoints. Then an order must explain everything that the clients were told.
 //!
-//! `SEEDS=0..300 cargo test --package sim --test it transactions::` tries more seeds than usual. `SEED=7` runs one of them, and prints why it
+//! `SEEDS=0..300 cargo xtask test transactions_are_strictly` tries more seeds than usual. `SEED=7` runs one of them, and prints why it
 //! fails.
 
 mod order;
