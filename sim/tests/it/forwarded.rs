@@ -1,16 +1,15 @@
-//! A follower forwards a write, and then hears nothing any more. When it gives up, it knows no leader. But it doesn't say that the write
-//! was refused.
+//! Requests that break off between a follower and the leader.
 
 use std::time::Duration;
 
 use hyper::Method;
-use sim::clients::http::Manner;
+use sim::clients::http::Vanishes;
 
-use super::pair::{self, until};
+use super::pair::{self, PATIENCE, Pair, VOTER, get, hand_over, until};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
-const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
 
+/// The follower hears nothing any more. When it gives up, it knows no leader. But it doesn't say that the write was refused.
 #[test]
 fn a_write_whose_answer_is_lost_is_not_called_refused() {
     pair::run(1, &NODES, &[], async |mut nodes, _| {
@@ -30,5 +29,22 @@ fn a_write_whose_answer_is_lost_is_not_called_refused() {
         assert!(text.contains("error") && !text.contains("leader not found"), "{} {text}", answer.status);
         let rows = nodes[leader].call(Method::GET, "/db/query?q=SELECT%20a%20FROM%20t", "".into(), PATIENCE).await;
         assert_eq!(rows.unwrap().json().unwrap()["results"][0]["values"][0][0], 1);
+    });
+}
+
+/// What has arrived is a valid text by itself.
+#[test]
+fn a_text_that_breaks_off_between_two_statements_is_not_loaded() {
+    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+        until(&mut follower, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+        hand_over(&mut leader, "n1").await;
+        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        // Each part that the client sends ends with a line.
+        let text = format!("{:1023}\n", "INSERT INTO t VALUES(1);").repeat(64);
+        let vanishing = PATIENCE.slow(Duration::from_millis(500)).vanishing(Vanishes::Sending(text.len() / 2));
+        assert!(follower.call(Method::POST, "/db/load", text.into(), vanishing).await.is_err());
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let rows = get(&mut leader, "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t").await;
+        assert_eq!(rows["results"][0]["values"][0][0], 0);
     });
 }

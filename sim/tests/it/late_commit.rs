@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Client;
 use tokio::time::sleep;
 
-use super::pair::{self, Pair, VOTER, get, hand_over, until};
-
-const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
+use super::pair::{self, PATIENCE, Pair, VOTER, get, hand_over, until};
 
 /// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
 async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {

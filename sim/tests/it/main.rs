@@ -23,6 +23,7 @@ mod install;
 mod large_work;
 mod late_commit;
 mod lease;
+mod load_changes;
 mod load_swap;
 mod load_syncs;
 mod long_statement;

@@ -7,11 +7,10 @@ use serde_json::Value;
 use sim::clients::http::{Client, Manner};
 use tokio::time::sleep;
 
-use super::pair::{self, NON_VOTER, Pair, VOTER, get, hand_over, until};
+use super::pair::{self, NON_VOTER, PATIENCE, Pair, VOTER, get, hand_over, until};
 
 const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
 const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
-const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
 
 async fn rows(node: &mut Client) -> Value {
     get(node, "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t").await["results"][0]["values"][0][0].take()

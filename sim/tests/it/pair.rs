@@ -22,7 +22,8 @@ use sim::world::trace::Trace;
 /// How long each network segment takes.
 pub const WAY: Duration = Duration::from_millis(10);
 
-const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
+/// Long enough for any answer that doesn't wait for a fault to end.
+pub const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
 
 /// Names for the follower: `n2` has a vote, `r1` has none.
 pub const VOTER: &str = "n2";
