@@ -81,10 +81,10 @@ pub fn run(words: &[String]) -> anyhow::Result<()> {
     let mutants = read(&root.join("sim/mutants"))?;
     let scratch = Scratch { tree: root.join("target/mutants/tree"), target: root.join("target/mutants/target") };
     scratch.renew(root, &mutants)?;
-    // The tests look there for what `cargo xtask test` has installed.
+    // The tests look there for the programs that they need.
     std::os::unix::fs::symlink(root.join("target"), scratch.tree.join("target"))?;
     scratch.adopt_dependencies(&root.join("target/debug"))?;
-    let programs = scratch.build()?;
+    let programs = crate::test::prepare(|| scratch.build())?;
 
     let is_wanted = |mutant: &&Mutant| words.is_empty() || words.iter().any(|word| mutant.name.contains(word.as_str()));
     let wanted = mutants.iter().filter(is_wanted);

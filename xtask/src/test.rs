@@ -60,6 +60,16 @@ const JS_CLIENT: &str = "libsql/shop.mjs";
 
 /// Installs what is missing, then runs the tests with `arguments` for `cargo test`.
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
+    let run = |flags: &[&str]| {
+        let given: Vec<&str> = arguments.iter().map(String::as_str).collect();
+        cargo(&[&["test", "--workspace"], flags, &given].concat())
+    };
+    prepare(|| run(&["--no-run"]))?;
+    run(&[])
+}
+
+/// Installs what the tests need, while `build` builds them.
+pub fn prepare<T>(build: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let missing = PROGRAMS.into_iter().filter(|(program, _)| !is_installed(program));
     let mut missing: Vec<&str> = missing.map(|(_, package)| package).collect();
     if !succeeds(Command::new("python3").args(["-c", "import ensurepip"])) {
@@ -69,10 +79,6 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
         install(&missing)
             .with_context(|| format!("the tests need {}: install it, then run this again", missing.join(" and ")))?;
     }
-    let run = |flags: &[&str]| {
-        let given: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        cargo(&[&["test", "--workspace"], flags, &given].concat())
-    };
     // Downloading takes no processor, so the tests are built meanwhile.
     thread::scope(|scope| {
         let installed = scope.spawn(|| {
@@ -81,10 +87,9 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
             install_js_clients()?;
             UNPACKED.into_iter().try_for_each(|(package, program)| unpack(package, program))
         });
-        let built = run(&["--no-run"]);
+        let built = build();
         installed.join().expect("it doesn't panic").and(built)
-    })?;
-    run(&[])
+    })
 }
 
 fn build_go_client(name: &str) -> anyhow::Result<()> {
