@@ -478,6 +478,11 @@ fn a_restore_goes_on_while_old_copies_of_the_database_are_removed() {
     node.kill();
     let [end] = &ends(&directory)[..] else { panic!("there are several lines") };
     let (bucket, newest) = store.objects.names().into_iter().rfind(|(_, key)| key.contains("/base/")).unwrap();
+    // A line doesn't count as absent because its only copy can't be read.
+    *expiring.0.lock() = (newest.clone(), 0);
+    let said = refused(&directory, end);
+    assert!(said.contains("404"), "{said}");
+
     let old = format!("{}/{:020}.sqlite.gz", newest.rsplit_once('/').unwrap().0, 0);
     store.objects.put(&bucket, &old, store.objects.get(&bucket, &newest).unwrap().body, Default::default());
 

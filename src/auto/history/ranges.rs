@@ -61,13 +61,15 @@ pub async fn ranges(world: &World, place: &Place) -> Result<(Box<dyn Bucket>, Ve
 }
 
 /// Returns what can be restored from a line, or `None` if it has no base. Damaged bases at the beginning, and damaged packs at
-/// the end, are left out. So are bases that the leader has removed since the line was opened.
+/// the end, are left out. So are bases that the leader has removed since the line was opened. If no base is left,
+/// that is an error.
 pub async fn range(bucket: &dyn Bucket, line: Line) -> Result<Option<Range>, Error> {
     let (mut first, mut damage) = (None, None);
     for (_, base) in &line.bases {
         match lines::describe(bucket, &base.name).await {
-            Err(Error::Damaged(why)) => drop(damage.get_or_insert(Error::Damaged(why))),
-            Err(Error::Store(objects::Error::Missing(_))) => {}
+            Err(error @ (Error::Damaged(_) | Error::Store(objects::Error::Missing(_)))) => {
+                damage.get_or_insert(error);
+            }
             base => {
                 first = Some(base?);
                 break;
