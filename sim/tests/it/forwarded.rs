@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::Vanishes;
 
-use super::pair::{self, PATIENCE, Pair, VOTER, get, hand_over, until};
+use super::pair::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -44,7 +44,6 @@ fn a_text_that_breaks_off_between_two_statements_is_not_loaded() {
         let vanishing = PATIENCE.slow(Duration::from_millis(500)).vanishing(Vanishes::Sending(text.len() / 2));
         assert!(follower.call(Method::POST, "/db/load", text.into(), vanishing).await.is_err());
         tokio::time::sleep(Duration::from_secs(5)).await;
-        let rows = get(&mut leader, "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t").await;
-        assert_eq!(rows["results"][0]["values"][0][0], 0);
+        assert_eq!(rows(&mut leader).await, 0);
     });
 }

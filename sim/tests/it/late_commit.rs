@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sim::clients::http::Client;
 use tokio::time::sleep;
 
-use super::pair::{self, PATIENCE, Pair, VOTER, get, hand_over, until};
+use super::pair::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
 
 /// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
 async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {
@@ -34,10 +34,6 @@ async fn insert(leader: &mut Client, follower: &mut Client) -> Value {
         baton = next;
     }
     baton
-}
-
-async fn rows(node: &mut Client) -> Value {
-    get(node, "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t").await["results"][0]["values"][0][0].take()
 }
 
 /// The first request is held up in the network until its node leads once more.

@@ -3,18 +3,13 @@
 use std::time::Duration;
 
 use hyper::Method;
-use serde_json::Value;
 use sim::clients::http::{Client, Manner};
 use tokio::time::sleep;
 
-use super::pair::{self, NON_VOTER, PATIENCE, Pair, VOTER, get, hand_over, until};
+use super::pair::{self, NON_VOTER, PATIENCE, Pair, VOTER, get, hand_over, rows, until};
 
 const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
 const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
-
-async fn rows(node: &mut Client) -> Value {
-    get(node, "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t").await["results"][0]["values"][0][0].take()
-}
 
 /// The outage lasts several times as long as any timeout of the queue.
 #[test]

@@ -135,6 +135,11 @@ pub async fn get(node: &mut Client, path: &str) -> Value {
     node.call(Method::GET, path, "".into(), PATIENCE).await.unwrap().json().unwrap()
 }
 
+/// Returns the number of rows in the table `t`, after all writes so far.
+pub async fn rows(node: &mut Client) -> Value {
+    get(node, "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t").await["results"][0]["values"][0][0].take()
+}
+
 /// Makes the node `to` the leader, and waits until it has applied its log.
 pub async fn hand_over(node: &mut Client, to: &str) {
     while get(node, "/status?key=store.leader.node_id").await != to {

@@ -30,15 +30,14 @@ fn no_statement_fails_with_status_200_while_a_node_starts() {
     });
 }
 
-/// A new cluster is ready before its level of format is in the log. Told that a member is too old, a shell does without transactions.
+/// A new cluster is ready before its level of format is in the log. BEGIN must wait for that, and not say that a member is too old.
 #[test]
 fn a_new_cluster_has_transactions_as_soon_as_it_is_ready() {
     pair::run(1, &["n1"], &[], async |[mut node], [disk]| {
         disk.set_slowness(Duration::from_millis(500));
         until(&mut node, Method::GET, "/readyz", "").await;
         let begin = json!({"baton": null, "requests": [{"type": "execute", "stmt": {"sql": "BEGIN"}}]}).to_string();
-        let answer =
-            node.call(Method::POST, "/v3/pipeline", begin.into(), Manner::quick(Duration::from_secs(30))).await;
+        let answer = node.call(Method::POST, "/v3/pipeline", begin.into(), pair::PATIENCE).await;
         let result = answer.unwrap().json().unwrap()["results"][0].take();
         assert_eq!(result["type"], "ok", "{result}");
     });
