@@ -141,7 +141,7 @@ async fn check(
     if request.method() == Method::OPTIONS {
         return Ok(response::bare(StatusCode::OK));
     }
-    let (params, path, credentials) = match panics::contain(|| parse(request)) {
+    let (mut params, path, credentials) = match panics::contain(|| parse(request)) {
         Ok((Ok(params), Some(path), credentials)) => (params, path, credentials),
         Ok((Err(error), ..)) => return Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),
         Ok((_, None, _)) => return Ok(response::bare(StatusCode::BAD_REQUEST)),
@@ -153,6 +153,7 @@ async fn check(
     let (endpoint, options) = (route.endpoint, params.results);
     if sender.is_none() {
         proxy::count_received(&api.metrics, endpoint);
+        params.level = params.level.forwarded();
     }
     let from = sender.map(|sender| sender.address);
     if let Err(denied) = api.auth.check_from(from, credentials.as_ref(), route.permissions).await {

@@ -219,6 +219,15 @@ impl Params {
 }
 
 impl Level {
+    /// Returns the level at which a node answers a read that another one has forwarded. The sender wants what the leader
+    /// has, and a node that has just been elected, or replaced, may have less than its client has already seen.
+    pub fn forwarded(self) -> Level {
+        match self {
+            Level::None | Level::Auto => Level::Weak,
+            Level::Weak | Level::Strong | Level::Linearizable => self,
+        }
+    }
+
     /// Parses a level, ignoring case. An unknown text means weak.
     fn parse(text: &str) -> Level {
         match text.to_lowercase().as_str() {

@@ -15,6 +15,7 @@ use hyper_util::rt::TokioIo;
 use rqlite::world::Net;
 use serde_json::Value;
 
+use crate::cluster::machine::HTTP_PORT;
 use crate::world::net::{NetworkState, SimNet};
 use crate::world::trace::{HASH_START, Trace, fold};
 
@@ -26,6 +27,8 @@ pub struct Answer {
     pub index: Option<u64>,
     /// Value of the header `Location`.
     pub location: Option<String>,
+    /// Whether the node has let another one answer. The header `X-RQLITE-SERVED-BY` then holds an address for Raft.
+    pub is_forwarded: bool,
     pub body: Bytes,
 }
 
@@ -179,6 +182,7 @@ impl Client {
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         let index = header("x-rqlite-raft-index").and_then(|index| index.parse().ok());
         let location = header("location").map(str::to_string);
+        let is_forwarded = header("x-rqlite-served-by").is_some_and(|node| !node.ends_with(&format!(":{HTTP_PORT}")));
         let mut parts = response.into_body();
         let mut body = Vec::new();
         while let Some(part) = parts.frame().await {
@@ -195,7 +199,7 @@ impl Client {
             }
         }
         self.connection = Some(sender);
-        Ok(Answer { status, index, location, body: body.into() })
+        Ok(Answer { status, index, location, is_forwarded, body: body.into() })
     }
 }
 

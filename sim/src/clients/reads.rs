@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::http::{Client, Manner, Vanishes};
 use crate::checks::invariants::reads;
+use crate::checks::operations::Index;
 use crate::cluster::shared::{Phase, Shared};
 use crate::database::ops::{MANY_MARKS, MARK, Mark, mark_in};
 use crate::plan::workload::{FRESH, IN_SYNC};
@@ -16,6 +17,19 @@ use crate::world::clock;
 
 /// Consistency levels of reads.
 pub const LEVELS: [&str; 4] = ["none", "weak", "strong", "linearizable"];
+
+/// What clients had seen when a read began: from the leader, and from the data of the node that is asked.
+struct Floors {
+    cluster: Index,
+    node: Index,
+}
+
+impl Floors {
+    fn now(node: &str, shared: &Shared) -> Self {
+        let history = shared.history();
+        Self { cluster: history.floor(), node: history.local_floor(node) }
+    }
+}
 
 /// Reads with hardly a pause, from one node at one level for some time, then from another. This finds a node that shows
 /// old data only for a moment. With weak reads, that is a leader that doesn't know of its successor. So half of these
@@ -95,7 +109,7 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
     let freshness = Duration::from_millis(freshness);
     let strict = if random.chance(1, 2) { "&freshness_strict" } else { "" };
     let path = format!("/db/query?level=none&freshness={}ms{strict}", freshness.as_millis());
-    let floor = shared.history().local_floor(&node);
+    let floors = Floors::now(&node, shared);
     let body = json!([MARK]).to_string().into();
     let manner = Manner::quick(Duration::from_secs(5)).hesitating(hesitates);
     let result = client.call(Method::POST, &path, body, manner).await;
@@ -111,7 +125,10 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
             let heard = shared.network.heard(&node);
             let result = reads::check_fresh(&node, history.leader(), freshness, began + hesitates, heard);
             history.record_check(result);
-            history.read_local(&node, floor, mark);
+            match answer.is_forwarded {
+                true => history.read("none", floors.cluster, mark),
+                false => history.read_local(&node, floors.node, mark),
+            }
             true
         }
         None => {
@@ -137,20 +154,21 @@ async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
 
 /// Reads with a query whose rows all tell the state of the database. All rows of an answer must show the same state.
 async fn read_as(client: &mut Client, level: &str, query: &str, manner: Manner, shared: &Shared) -> bool {
-    // At level `none` a node answers from its own data, and other nodes may be ahead of it.
-    let is_local = level == "none" && client.servers() > 1;
     let node = client.server().to_string();
     // A read begins when the node has the whole request, so it shows what was there when the body left the client.
-    let floor = async {
+    let floors = async {
         if !manner.hesitates.is_zero() {
             tokio::time::sleep(manner.hesitates).await;
         }
-        if is_local { shared.history().local_floor(&node) } else { shared.history().floor() }
+        Floors::now(&node, shared)
     };
     let body = json!([query]).to_string().into();
     let path = format!("/db/query?level={level}");
-    let (floor, result) = futures::join!(floor, client.call(Method::POST, &path, body, manner));
-    let parsed = result.ok().and_then(|answer| answer.json());
+    let (floors, result) = futures::join!(floors, client.call(Method::POST, &path, body, manner));
+    let Ok(answer) = result else { return false };
+    // At level `none` a node answers from its own data if it can, and other nodes may be ahead of it.
+    let is_local = level == "none" && client.servers() > 1 && !answer.is_forwarded;
+    let parsed = answer.json();
     let Some(result) = parsed.as_ref().and_then(|parsed| parsed["results"].get(0)) else { return false };
     let rows = result["values"].as_array();
     match rows.and_then(|rows| mark_in(rows.first()?)) {
@@ -163,15 +181,15 @@ async fn read_as(client: &mut Client, level: &str, query: &str, manner: Manner, 
                 history.record_check(reads::check_total(result["values"][0][3].as_i64()));
             }
             match is_local {
-                true => history.read_local(&node, floor, mark),
-                false => history.read(level, floor, mark),
+                true => history.read_local(&node, floors.node, mark),
+                false => history.read(level, floors.cluster, mark),
             }
             true
         }
         None => {
             let is_before_schema = result["error"].as_str().is_some_and(|error| error.contains("no such table"));
             if is_before_schema && !is_local {
-                shared.history().read(level, floor, Mark::default());
+                shared.history().read(level, floors.cluster, Mark::default());
             }
             is_before_schema
         }

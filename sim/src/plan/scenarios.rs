@@ -565,8 +565,21 @@ pub const ALL: &[Scenario] = &[
         reaches: &["engines: entries passed over", "engines: changed"],
         ..BASE
     },
-    // The same, but the power of the last node with the old SQLite fails as soon as the cluster requires the new one. Until
-    // it is back, nobody can apply the log.
+    // A node has another SQLite, so it forwards all reads. The other two lead in turn, each before it has applied its log.
+    Scenario {
+        name: "h16_forwarded_reads_never_go_back",
+        workload: Workload { probes: 5, probe_levels: &["none"], ..LED },
+        steps: &[
+            Lead(Named("n2")), Upgrade(Named("n1")), Until("engines: entries passed over"), Wait(2_000),
+            Busy(Named("n3"), 2_500), Wait(500), Lead(Same), Wait(3_000),
+            Busy(Named("n2"), 2_500), Wait(500), Lead(Same), Wait(3_000),
+            Busy(Named("n3"), 2_500), Wait(500), Lead(Same), Wait(3_000),
+            Upgrade(Named("n2")), TAKEN_OVER, WRITTEN, Upgrade(Named("n3")), Wait(4_000), WRITTEN,
+        ],
+        ..BASE
+    },
+    // During an upgrade, the power of the last node with the old SQLite fails as soon as the cluster requires the new one.
+    // Until it is back, nobody can apply the log.
     Scenario {
         name: "h16_the_old_engine_fails_right_after_the_change",
         steps: &[

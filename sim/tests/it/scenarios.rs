@@ -72,6 +72,7 @@ scenarios! {
     h12_nodes_join_after_a_boot
     h16_another_engine_is_refused
     h16_the_engine_changes_node_by_node
+    h16_forwarded_reads_never_go_back
     h16_the_old_engine_fails_right_after_the_change
     h16_no_crash_needs_the_old_engine
     h16_a_single_node_needs_no_old_engine

@@ -2,8 +2,8 @@
 //!
 //! With a single node this holds for every level, also for `none`, and across restarts: a node isn't ready until it has
 //! applied the saved commit index again (`docs/design/hazards.md#h22`). In a cluster, a read of a node's own data is
-//! never older than what the same process has shown before. With `freshness` it is also no older than the client
-//! allows, as far as the node can know.
+//! never older than what the same process has shown before, and one that is forwarded counts as the leader's. With
+//! `freshness` it is also no older than the client allows, as far as the node can know.
 //!
 //! Source: `docs/rqlite/http.md`.
 
