@@ -76,8 +76,16 @@ impl Client {
 
     /// Asks the node at `address` about itself and its cluster.
     pub async fn describe(&self, address: &str, timeout: Duration) -> Result<Description, Error> {
-        match self.ask(address, Kind::Describe(Describe {}), timeout).await? {
+        match self.ask(address, Kind::Describe(Describe { as_leader: false }), timeout).await? {
             Answer::Description(description) => Ok(description),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// Asks the leader at `address` for [`Store::confirmed_index`](crate::store::Store::confirmed_index).
+    pub async fn confirmed_index(&self, address: &str, timeout: Duration) -> Result<u64, Error> {
+        match self.ask(address, Kind::Describe(Describe { as_leader: true }), timeout).await? {
+            Answer::Description(description) => Ok(description.commit_index),
             other => Err(unexpected(other)),
         }
     }

@@ -88,6 +88,10 @@ impl ClusterService {
             return Ok(proto::Answer { kind: Some(Answer::Unauthorized(Unauthorized {})) }.encode_to_vec().into());
         }
         let answer = match kind {
+            Kind::Describe(describe) if describe.as_leader => match self.store.confirmed_index().await {
+                Ok(commit_index) => Answer::Description(Description { commit_index, ..Description::default() }),
+                Err(error) => failed(&error),
+            },
             Kind::Describe(_) => {
                 self.metrics.cluster.num_get_node_api_resp.increment();
                 Answer::Description(Description {

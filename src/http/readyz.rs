@@ -1,11 +1,17 @@
 //! GET /readyz: shows whether this node can serve requests.
 
+use std::time::Duration;
+
 use hyper::StatusCode;
+use tokio::time::{sleep, timeout};
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
 use crate::cluster::proto::Description;
 use crate::store::Store;
+
+/// Pause before the leader is asked again what it has acknowledged.
+const PAUSE: Duration = Duration::from_millis(50);
 
 pub const ROUTE: Route = Route {
     path: "/readyz",
@@ -67,7 +73,9 @@ pub async fn handle(call: Call) -> Result<Response, Failure> {
     }
     lines.push("[+]store ok");
     if call.params.sync {
-        if !store.catch_up(described.commit_index, call.params.timeout.to_std()).await || store.is_waiting() {
+        let limit = call.params.timeout.to_std();
+        let synced = timeout(limit, async { store.catch_up(confirmed_index(&call, store).await, limit).await });
+        if synced.await != Ok(true) || store.is_waiting() {
             lines.push("[+]sync timeout");
             return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
         }
@@ -79,6 +87,23 @@ pub async fn handle(call: Call) -> Result<Response, Failure> {
     }
     lines.push("[+]db ok");
     text(StatusCode::OK, &lines)
+}
+
+/// Returns the index of the last write that was acknowledged, as soon as a leader is sure of it.
+async fn confirmed_index(call: &Call, store: &Store) -> u64 {
+    loop {
+        let other = store.leader().filter(|leader| leader.id != call.api.config.node_id).zip(call.api.open.get());
+        let index = match other {
+            Some((leader, open)) => {
+                open.cluster.confirmed_index(&leader.node.raft_addr, call.params.timeout.to_std()).await.ok()
+            }
+            None => store.confirmed_index().await.ok(),
+        };
+        match index {
+            Some(index) => return index,
+            None => sleep(PAUSE).await,
+        }
+    }
 }
 
 /// Asks the leader about its state.

@@ -10,6 +10,9 @@ use crate::command::{Barrier, Kind, Limits};
 use crate::raft::state::Role;
 use crate::raft::types::LogId;
 
+/// How long [`Store::confirmed_index`] waits for a quorum.
+const CONFIRMATION: Duration = Duration::from_secs(1);
+
 /// What a node knows about the state that its reads may show.
 pub(super) struct Consistency {
     /// The last entry that was committed before this start. Reads are refused until it is applied again, so that
@@ -120,6 +123,15 @@ impl Store {
         let is_prepared = state.role() == Role::Leader && self.consistency.lease.was_granted(state.term());
         let last = if is_prepared { applied.max(state.applied()) } else { state.local_committed() };
         last.map_or(0, |id| id.index)
+    }
+
+    /// Returns [`Store::acknowledged_index`], if this node is sure to lead. One that was just elected, or was replaced without knowing it,
+    /// may not know of the last writes.
+    pub async fn confirmed_index(&self) -> Result<u64, Error> {
+        if !self.has_read_lease() {
+            self.read_index(CONFIRMATION).await?;
+        }
+        Ok(self.acknowledged_index())
     }
 
     /// Writes a no-op entry, and returns its index once it is applied. Everything acknowledged before the call is

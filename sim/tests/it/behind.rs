@@ -63,5 +63,7 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
         for parameters in ["level=none&freshness=100ms", "level=weak"] {
             assert_ne!(rows(&mut nodes[old], parameters).await, Some(0), "{parameters}");
         }
+        let synced = nodes[old].call(Method::GET, "/readyz?sync&timeout=200ms", "".into(), PATIENCE).await.unwrap();
+        assert!(String::from_utf8_lossy(&synced.body).contains("sync timeout"), "{synced:?}");
     });
 }
