@@ -105,7 +105,8 @@ impl Store {
                 });
             }
         }
-        Ok(Fate::Undone)
+        // On a full disk no barrier was written, and the next start may apply more of the log.
+        Ok(if self.free_space.is_used_up() { Fate::Unknown } else { Fate::Undone })
     }
 
     /// Returns the index of the last entry that has changed the database, as far as its changes can be read.

@@ -115,3 +115,19 @@ fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
         assert_eq!(rows(&mut follower).await, 1);
     });
 }
+
+/// The entry is in the log, and the disk fills up while it is applied. The node will apply it when there is space again.
+#[test]
+fn a_commit_that_waits_for_disk_space_is_not_denied() {
+    pair::run(1, &["n1"], &[], async |[mut node], [disk]| {
+        until(&mut node, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+        let (baton, _) = send(&mut node, &Value::Null, "BEGIN").await;
+        let (baton, error) = send(&mut node, &baton, "INSERT INTO t VALUES(zeroblob(500000))").await;
+        assert_eq!(error, None);
+        disk.set_capacity(Some(disk.used() + 100_000));
+        for _ in 0..2 {
+            assert_eq!(send(&mut node, &baton, "COMMIT").await.1.as_deref(), Some("OUTCOME_UNKNOWN"));
+            sleep(Duration::from_secs(1)).await;
+        }
+    });
+}
