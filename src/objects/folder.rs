@@ -27,6 +27,9 @@ const LOCK: &str = ".lock";
 const LOCK_TRIES: u32 = 600;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
+/// How often an object is opened again that is replaced just then.
+const OPEN_TRIES: u32 = 20;
+
 /// Prefix of the names of incomplete files; 16 hexadecimal digits follow.
 const UPLOAD: &str = ".upload-";
 
@@ -70,7 +73,7 @@ impl Folder {
     /// Creates the directory if it doesn't exist, and checks that it can be written to.
     pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
         let touch = path.join(".touch");
-        let tried = disk.create_dir(path).and_then(|()| disk.open(&touch, Open::Create)).map(drop);
+        let tried = create(disk, path, &missing(disk, path)).and_then(|()| disk.open(&touch, Open::Create)).map(drop);
         let removed = tried.and_then(|()| match disk.remove(&touch) {
             // Another node makes the same check, and was faster.
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -88,12 +91,13 @@ impl Folder {
         self.lane.call(move |()| work(&disk, &path)).await.map_err(|error| failed(&self.path, &error))
     }
 
-    /// Keeps others from changing this directory until the returned value is dropped. Returns `None` if its file system has no locks.
+    /// Keeps others from changing this directory until the returned value is dropped. Returns `None` if this node can never lock it.
     async fn lock(&self) -> Result<Option<Box<dyn Any + Send + Sync>>, Error> {
         for _ in 0..LOCK_TRIES {
             match self.on_disk(|disk, path| Ok(disk.lock(&path.join(LOCK)))).await? {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(LOCK_PAUSE).await,
-                locked => return Ok(locked.ok()),
+                Err(error) if has_no_locks(&error) => return Ok(None),
+                locked => return locked.map(Some).map_err(|error| failed(&self.path.join(LOCK), &error)),
             }
         }
         Err(Error::Failed(format!("{}: another program keeps {LOCK} locked", self.path.display())))
@@ -113,6 +117,43 @@ impl Folder {
         let path = if directory.is_empty() { self.path.clone() } else { self.path.join(directory) };
         Ok((Self { path, ..self.share() }, file.into()))
     }
+}
+
+/// Whether a lock has failed because the file system has none, or because the file belongs to another user.
+fn has_no_locks(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    matches!(error.kind(), Unsupported | InvalidInput | PermissionDenied) || error.raw_os_error() == Some(libc::ENOLCK)
+}
+
+/// Returns `directory` and its parents, as far as they don't exist.
+fn missing(disk: &dyn Disk, directory: &Path) -> Vec<PathBuf> {
+    let missing = directory.ancestors().take_while(|path| disk.exists(path).is_ok_and(|exists| !exists));
+    missing.map(Path::to_path_buf).collect()
+}
+
+/// Creates `directory`, and makes the names of those durable that were `missing`.
+fn create(disk: &dyn Disk, directory: &Path, missing: &[PathBuf]) -> io::Result<()> {
+    disk.create_dir(directory)?;
+    let mut parents = missing.iter().filter_map(|path| path.parent()).filter(|parent| !parent.as_os_str().is_empty());
+    parents.try_for_each(|parent| disk.sync_dir(parent))
+}
+
+/// Opens an object. Returns `None` if there is none.
+fn open(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<(Found, Box<dyn File>)>> {
+    let (mut looked, mut tries) = (look_at_one(disk, directory, name)?, 1);
+    while let Some(found) = looked {
+        let file = match disk.open(&directory.join(name), Open::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+            file => file?,
+        };
+        // If it was replaced meanwhile, the checksum in these labels is that of another file.
+        looked = look_at_one(disk, directory, name)?;
+        if looked.as_ref() == Some(&found) || tries == OPEN_TRIES {
+            return Ok(Some((found, file)));
+        }
+        tries += 1;
+    }
+    Ok(None)
 }
 
 /// Removes directories that were created for a file that isn't there. One that has another file by now stays.
@@ -181,13 +222,7 @@ impl Bucket for Folder {
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
         let (folder, name) = self.find(name)?;
         let missing = Error::Missing(format!("{}: it has no {name}", folder.path.display()));
-        let opened = folder.on_disk(move |disk, path| {
-            let Some(found) = look_at_one(&**disk, path, &name)? else { return Ok(None) };
-            match disk.open(&path.join(&name), Open::Read) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                file => Ok(Some((found, file?))),
-            }
-        });
+        let opened = folder.on_disk(move |disk, path| open(&**disk, path, &name));
         let (found, file) = opened.await?.ok_or(missing)?;
         let reader = (Lane::start(&*self.world.lanes, "folder", file), 0, self.path.clone());
         let pieces = stream::try_unfold(reader, |(lane, offset, path)| async move {
@@ -216,9 +251,8 @@ impl Bucket for Folder {
         let path = temporary.clone();
         let (file, made) = folder
             .on_disk(move |disk, directory| {
-                let missing = directory.ancestors().take_while(|path| disk.exists(path).is_ok_and(|exists| !exists));
-                let made: Vec<PathBuf> = missing.map(Path::to_path_buf).collect();
-                let opened = disk.create_dir(directory).and_then(|()| disk.open(&path, Open::CreateNew));
+                let made = missing(&**disk, directory);
+                let opened = create(&**disk, directory, &made).and_then(|()| disk.open(&path, Open::CreateNew));
                 match opened {
                     Ok(file) => Ok((file, made)),
                     Err(error) => {
