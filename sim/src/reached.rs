@@ -101,6 +101,7 @@ pub const ALL: &[&str] = &[
     "uploads: no answer",
     "history: line begun",
     "history: lines",
+    "history: ends",
     "history: log of another node",
     "history: moments restored",
     "history: entries applied again",

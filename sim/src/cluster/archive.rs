@@ -89,6 +89,7 @@ pub async fn check(
         return shared.history().record_violation(violation);
     }
     shared.history().reached.add("history: lines", found.len() as u64);
+    shared.history().reached.add("history: ends", ranges::ends(&found).len() as u64);
     note_gaps(&found, shared);
     let mut moments = Vec::new();
     for range in found.iter().rev().take(3) {

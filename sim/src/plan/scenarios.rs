@@ -328,6 +328,32 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: lines", 1)],
         ..BASE
     },
+    // The same, but the voter that it asks first is down.
+    Scenario {
+        name: "f32_the_history_outlives_a_snapshot_and_a_voter",
+        workload: Workload { pause_ms: 200, ..LED },
+        storage: Some(Storage { archive_ms: Some(30_000), ..STORAGE }),
+        steps: &[
+            Lead(Named("n2")), Isolate(Named("n3")), AWAY, PURGED, CUT, Rejoin(Same), INSTALLED, Kill(Named("n1")),
+            Lead(Named("n3")), Wait(8_000), Start(Named("n1")), Wait(2_000),
+        ],
+        reaches: &["history: log of another node"],
+        at_most: &[("history: lines", 1)],
+        ..BASE
+    },
+    // The node is killed while it uploads the first base for its new SQLite. The line that it then begins still follows on the old one.
+    Scenario {
+        name: "f32_a_line_that_begins_twice_follows_the_old_one",
+        nodes: (1, 0, 0),
+        workload: Workload { pause_ms: 200, ..LED },
+        storage: Some(Storage { archive_ms: Some(500), ..STORAGE }),
+        steps: &[
+            Wait(4_000), SlowLane(Everyone, "backup", 5_000), Upgrade(Everyone), Down(Everyone), Wait(5_000), Kill(Everyone),
+            SlowLane(Everyone, "backup", 0), Start(Everyone), WRITTEN, Wait(3_000),
+        ],
+        at_most: &[("history: ends", 1)],
+        ..BASE
+    },
     // The store never answers. Writes don't notice it, and afterwards the history has them all. The timeouts are long, because
     // a write may also go wrong when another node leads.
     Scenario {

@@ -51,6 +51,8 @@ scenarios! {
     s30_a_follower_whose_disk_fails
     f32_the_history_outlives_its_leaders
     f32_the_history_outlives_snapshots
+    f32_the_history_outlives_a_snapshot_and_a_voter
+    f32_a_line_that_begins_twice_follows_the_old_one
     f32_a_dead_store_holds_up_nothing
     f32_the_history_knows_both_engines
     f32_the_history_survives_a_wrong_clock

@@ -48,6 +48,11 @@ fn a_cluster_begins_with_a_backup_although_its_leaders_are_killed() {
     );
 }
 
+#[test]
+fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
+    play("shared_store::the_backup_of_a_lost_cluster_stays_until_it_is_copied", follow_while_the_copy_fails);
+}
+
 /// Plays a story with several seeds. Each runs in a process of its own, because two simulated runs can't share one. `test` is the path of
 /// the test that calls this.
 pub fn play<F: Future<Output = ()> + 'static>(test: &str, story: fn(Scene) -> F) {
@@ -136,6 +141,24 @@ async fn share_a_store(scene: Scene) {
         successor.write().await;
         check(&mut successor, NAME).await;
     }
+}
+
+async fn follow_while_the_copy_fails(scene: Scene) {
+    let settings = scene.settings(true, NAME, &json!({}));
+    let mut first = scene.start("first", settings.clone(), &["-auto-backup=/backup.json"], 0).await;
+    first.write().await;
+    first.wait_for_backup().await;
+    let aside = first.own_place().await;
+    scene.lose(&first).await;
+    scene.forget_sign();
+    scene.refuse_for_a_while(&aside);
+
+    let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
+    let mut successor = scene.start("successor", settings, flags, 0).await;
+    successor.write().await;
+    assert_eq!(successor.wait_for_backup().await, NAME);
+    assert!(scene.has_backup(&aside), "the lost cluster's backup is gone");
+    assert_eq!(scene.restored(&aside, &json!({})).await, first.rows);
 }
 
 /// The restore takes a fraction of a second, so some of the leaders are killed before it, some during the download, and some while the

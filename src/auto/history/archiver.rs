@@ -37,12 +37,21 @@ const SECOND: Duration = Duration::from_secs(1);
 const REST: u32 = 10;
 pub const FIRST_REST: u32 = 1;
 
-/// Stands for a line whose first base is being uploaded: the log is kept for it, but the archive has no such name.
-pub(super) const BEGINNING: &str = "-";
+/// Returns what stands for a line whose first base is being uploaded: the log is kept for it, but the archive has no such name. It
+/// tells what the line follows (`Base::previous`), because another leader may have to begin the upload again.
+pub(super) fn beginning((line, end): &(String, u64)) -> String {
+    if line.is_empty() { "-".into() } else { format!("-{line}-{end}") }
+}
+
+/// Reverses [`beginning`]. Returns `None` if `line` isn't one that begins.
+pub(super) fn follows(line: &str) -> Option<(String, u64)> {
+    let previous = line.strip_prefix('-')?.rsplit_once('-');
+    Some(previous.and_then(|(line, end)| Some((line.into(), end.parse().ok()?))).unwrap_or_default())
+}
 
 /// Whether `line` is one that the archive has, and not the lack of one.
 pub fn has_begun(line: &str) -> bool {
-    !line.is_empty() && line != BEGINNING
+    !line.is_empty() && follows(line).is_none()
 }
 
 /// A new base is due after this time if the database has changed, or after entries that took [`APPLYING_MAX`] to apply.
@@ -78,8 +87,6 @@ pub struct Memory {
     pub line_after: Instant,
     /// Whether this leader has begun to upload a first base before.
     pub has_tried: bool,
-    /// What the line follows whose first base is being uploaded; see `Base::previous`.
-    pub previous: (String, u64),
 }
 
 /// Returns the end of a pause that is `times` as long as the time since `began`.
@@ -97,8 +104,7 @@ impl Archiver {
     /// Goes on with the archive forever.
     pub async fn watch(&self) {
         let (every, now) = (self.own.settings.every, Instant::now());
-        let memory =
-            Memory { position: None, base_after: now, line_after: now, has_tried: false, previous: Default::default() };
+        let memory = Memory { position: None, base_after: now, line_after: now, has_tried: false };
         tokio::join!(self.run(every, every * SEEN, memory), self.tidy());
     }
 
@@ -254,7 +260,7 @@ impl Work for Archiver {
     }
 
     fn forget(memory: &mut Memory) {
-        (memory.position, memory.has_tried, memory.previous) = Default::default();
+        (memory.position, memory.has_tried) = Default::default();
     }
 
     fn lost(name: &str) -> String {

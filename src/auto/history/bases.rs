@@ -9,7 +9,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
-use super::archiver::{Archiver, BEGINNING, FIRST_REST, Memory, rest};
+use super::archiver::{Archiver, FIRST_REST, Memory, beginning, follows, rest};
 use super::lines::{self, Line};
 use super::position::Position;
 use crate::auto::publish::sweep;
@@ -73,10 +73,10 @@ impl Archiver {
         // The base of an earlier leader needs the log behind it. But the log must not grow for ever while uploads fail.
         let keeps_log = !mem::replace(&mut memory.has_tried, true) && may_follow(progress);
         let archived = if keeps_log { progress.archived } else { progress.changed.max(progress.engine_since) };
-        self.store.set_archived(Some(BEGINNING.into()), archived).await?;
-        let progress = Progress { line: BEGINNING.into(), archived, ..progress.clone() };
+        let progress = Progress { line: beginning(&previous), archived, ..progress.clone() };
+        self.store.set_archived(Some(progress.line.clone()), archived).await?;
         let (mut base, backup) = self.store.base(QUORUM_TIMEOUT).await?;
-        (base.previous, memory.previous) = (previous.clone(), previous);
+        base.previous = previous;
         let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()));
         let directory = lines::directory(&self.place, &progress.cluster_id, &name);
         let uploaded = self.upload_base(bucket, &directory, &base, backup, Purpose::First(&progress)).await;
@@ -223,5 +223,5 @@ impl Archiver {
 
 /// Whether an earlier attempt has begun a line that this one could go on with.
 fn may_follow(progress: &Progress) -> bool {
-    progress.line == BEGINNING && progress.archived >= progress.engine_since
+    follows(&progress.line).is_some() && progress.archived >= progress.engine_since
 }

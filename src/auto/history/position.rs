@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 
-use super::archiver::{Archiver, BEGINNING, Memory};
+use super::archiver::{Archiver, Memory, follows};
 use super::lines::{self, Line, Numbered, Pack};
 use crate::auto::fetch;
 use crate::auto::publisher::Failure;
@@ -42,8 +42,8 @@ impl Archiver {
         memory: &mut Memory,
     ) -> Result<Position, Failure> {
         let Progress { cluster_id, line, archived, .. } = progress;
-        if line == BEGINNING {
-            return self.begin(bucket, progress, memory.previous.clone(), memory).await;
+        if let Some(previous) = follows(line) {
+            return self.begin(bucket, progress, previous, memory).await;
         }
         if !line.is_empty() {
             let directory = lines::directory(&self.place, cluster_id, line);

@@ -52,6 +52,7 @@ pub struct Scene {
     acts: Rc<RefCell<Vec<Act>>>,
     /// Number of clusters that were started to look at a backup.
     restored: Cell<u64>,
+    outage: Outage,
 }
 
 /// A cluster of one node.
@@ -69,13 +70,23 @@ struct Account {
     random: Mutex<Random>,
     /// How many of a hundred requests fail.
     failures: u64,
+    outage: Outage,
 }
 
+/// A key, and how many more requests about it are refused.
+type Outage = Arc<Mutex<(String, u64)>>;
+
 impl Trouble for Account {
-    fn fate(&self, what: &'static str, _key: &str) -> Fate {
+    fn fate(&self, what: &'static str, key: &str) -> Fate {
         let is_read = ["HeadObject", "GetObject", "ListObjectsV2", "ListMultipartUploads"].contains(&what);
         if is_read && !self.may_read {
             return Fate::Refused(403);
+        }
+        if let (failing, left @ 1..) = &mut *self.outage.lock()
+            && failing == key
+        {
+            *left -= 1;
+            return Fate::Refused(503);
         }
         let mut random = self.random.lock();
         match random.below(100) < self.failures {
@@ -103,7 +114,10 @@ pub fn run<F: Future<Output = ()> + 'static>(seed: u64, story: impl FnOnce(Scene
 
     let mut random = Random::new(seed).fork("shared store");
     let failures = random.below(15);
-    let account = |may_read, label| Arc::new(Account { may_read, random: random.fork(label).into(), failures });
+    let outage = Outage::default();
+    let account = |may_read, label| {
+        Arc::new(Account { may_read, random: random.fork(label).into(), failures, outage: outage.clone() })
+    };
     let objects = Objects::with(account(true, "reader"));
     let writer = objects.share(account(false, "writer"));
     let accounts = [(PORT, objects.clone()), (WRITE_ONLY, writer)];
@@ -120,7 +134,7 @@ pub fn run<F: Future<Output = ()> + 'static>(seed: u64, story: impl FnOnce(Scene
         "timeout": "5m",
     });
     let acts = Rc::<RefCell<Vec<Act>>>::default();
-    let scene = Scene { seed, objects, shared, settings, acts: Rc::clone(&acts), restored: Cell::new(0) };
+    let scene = Scene { seed, objects, outage, shared, settings, acts: Rc::clone(&acts), restored: Cell::new(0) };
     sim.client("client", async move {
         scope(1, story(scene)).await;
         Ok(())
@@ -272,6 +286,11 @@ impl Scene {
 
     pub fn has_backup(&self, name: &str) -> bool {
         self.objects.names().iter().any(|(_, key)| is_backup(name, key))
+    }
+
+    /// Lets the store refuse so many requests about the object `key` that a node gives up several times.
+    pub fn refuse_for_a_while(&self, key: &str) {
+        *self.outage.lock() = (key.into(), 16);
     }
 
     /// Tells new clusters that the one before is lost.
