@@ -1,5 +1,8 @@
-//! A leader hands over while it uploads the whole database to the history. Its upload is completed all the same, and the next leader
-//! goes on with it.
+//! A leader hands over while it has to do with the object store:
+//!
+//! - it uploads the whole database to the history. Its upload is completed all the same, and the next leader goes on with it;
+//! - it looks after the newest backup, and does so again when it leads for the second time;
+//! - it downloads the backup that the cluster starts from. The next leader is faster, and what it has acknowledged stays.
 
 use std::time::Duration;
 
@@ -7,14 +10,25 @@ use bytes::Bytes;
 use hyper::Method;
 use serde_json::{Value, json};
 use sim::clients::http::Manner;
+use sim::cluster::object_store::BUCKET;
 use tokio::time::sleep;
 
-use crate::shared_store::play;
 use crate::shared_store::scene::{Cluster, NAME, Scene};
+use crate::shared_store::{play, play_seeds};
 
 #[test]
 fn a_base_outlives_its_leader() {
     play("handed_over::a_base_outlives_its_leader", hand_over);
+}
+
+#[test]
+fn a_node_that_leads_again_replaces_a_removed_backup() {
+    play_seeds("handed_over::a_node_that_leads_again_replaces_a_removed_backup", "0..1", lead_again);
+}
+
+#[test]
+fn a_late_download_replaces_no_writes() {
+    play_seeds("handed_over::a_late_download_replaces_no_writes", "0..1", download_slowly);
 }
 
 async fn call(node: &mut Cluster, method: Method, path: &str, body: Value) -> Value {
@@ -25,6 +39,14 @@ async fn call(node: &mut Cluster, method: Method, path: &str, body: Value) -> Va
         Some(answer.json().unwrap_or_default()).filter(|found| found["error"].is_null())
     })
     .await
+}
+
+/// Makes `node` the leader.
+async fn lead(node: &mut Cluster) {
+    while !node.leads() {
+        let to = json!({"id": node.name()});
+        call(node, Method::POST, "/leader?wait", to).await;
+    }
 }
 
 async fn hand_over(scene: Scene) {
@@ -60,10 +82,7 @@ async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
     new.write().await;
     call(new, Method::GET, "/readyz?sync", Value::Null).await;
     let written = call(new, Method::GET, "/db/log?limit=1", Value::Null).await["writes"][0]["index"].as_u64().unwrap();
-    while !new.leads() {
-        let to = json!({"id": new.name()});
-        call(new, Method::POST, "/leader?wait", to).await;
-    }
+    lead(new).await;
     new.write().await;
     let moment = new.wait_for_history().await;
     sleep(Duration::from_secs(60)).await;
@@ -71,4 +90,60 @@ async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
     assert!(next.is_none_or(|next| next < written), "the next base is at {next:?}, after the write at {written}");
     assert_eq!(scene.restored(NAME, &json!({"at": moment})).await, new.rows);
     next.is_some()
+}
+
+async fn lead_again(scene: Scene) {
+    let settings = scene.settings(true, NAME, &json!({"interval": "1s"}));
+    let mut nodes = scene.start_three(&settings, &["-auto-backup=/backup.json"]).await;
+    for node in &mut nodes {
+        call(node, Method::GET, "/readyz?sync", Value::Null).await;
+    }
+    let first = nodes.iter().position(Cluster::leads).expect("there is a leader");
+    nodes[first].write().await;
+    nodes[first].wait_for_backup().await;
+    for next in [(first + 1) % 3, first] {
+        lead(&mut nodes[next]).await;
+        sleep(Duration::from_secs(5)).await;
+    }
+
+    scene.clean_up(&[NAME]);
+    sleep(Duration::from_secs(15)).await;
+    assert!(scene.has_backup(NAME), "the backup is not replaced");
+    assert!(scene.objects.get(BUCKET, &format!("{NAME}.owner/sign")).is_some(), "there is no sign of life");
+}
+
+async fn download_slowly(scene: Scene) {
+    /// A download has several steps, and each takes this long.
+    const STEP: Duration = Duration::from_secs(10);
+    let settings = scene.settings(true, NAME, &json!({}));
+    let mut lost = scene.start("lost", settings.clone(), &["-auto-backup=/backup.json"], 0).await;
+    lost.write().await;
+    lost.wait_for_backup().await;
+    scene.lose(&lost).await;
+
+    let mut nodes = scene.start_three(&settings, &["-auto-restore=/backup.json"]).await;
+    for node in &nodes {
+        node.slow_down("fetch", STEP);
+    }
+    nodes[0].wait_for_leader(0).await;
+    sleep(Duration::from_secs(2)).await;
+    let first = nodes.iter().position(Cluster::leads).expect("there is a leader");
+    nodes.rotate_left(first);
+    let [slow, fast, _] = &mut nodes;
+    fast.speed_up();
+    lead(fast).await;
+    fast.wait_for_rows(&lost.rows).await;
+    fast.rows = lost.rows;
+    fast.write().await;
+
+    lead(slow).await;
+    let downloads = async |node: &mut Cluster| {
+        let counters = call(node, Method::GET, "/debug/vars", Value::Null).await;
+        counters["downloader"]["num_downloads_ok"].as_u64()
+    };
+    assert_eq!(downloads(slow).await, Some(0), "the download ends too early");
+    slow.speed_up();
+    sleep(STEP + Duration::from_secs(5)).await;
+    assert_eq!(downloads(slow).await, Some(1), "the download does not end");
+    assert_eq!(slow.read("strong").await, Some(Ok(fast.rows.clone())));
 }

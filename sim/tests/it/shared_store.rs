@@ -56,10 +56,15 @@ fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
 /// Plays a story with several seeds. Each runs in a process of its own, because two simulated runs can't share one. `test` is the path of
 /// the test that calls this.
 pub fn play<F: Future<Output = ()> + 'static>(test: &str, story: fn(Scene) -> F) {
+    play_seeds(test, SEEDS, story);
+}
+
+/// Does the same as [`play`], with other seeds for a usual run.
+pub fn play_seeds<F: Future<Output = ()> + 'static>(test: &str, usual: &str, story: fn(Scene) -> F) {
     if let Ok(seed) = std::env::var(SEED) {
         return scene::run(seed.parse().unwrap(), story);
     }
-    let seeds = std::env::var("SEEDS").unwrap_or(SEEDS.into());
+    let seeds = std::env::var("SEEDS").unwrap_or(usual.into());
     let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..300");
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         let this = std::env::current_exe().unwrap();

@@ -44,7 +44,7 @@ type Act = Box<dyn FnOnce(&mut turmoil::Sim<'static>)>;
 /// What a story has to do with.
 pub struct Scene {
     pub seed: u64,
-    objects: Objects,
+    pub objects: Objects,
     shared: Shared,
     /// Settings that the seed decides.
     settings: Value,
@@ -73,8 +73,9 @@ struct Account {
     outage: Outage,
 }
 
-/// A key, and how many more requests about it are refused.
-type Outage = Arc<Mutex<(String, u64)>>;
+/// Gets the operation and the key of a request, and returns its fate. `None` leaves that to chance.
+type Rule = Box<dyn FnMut(&str, &str) -> Option<Fate> + Send>;
+type Outage = Arc<Mutex<Option<Rule>>>;
 
 impl Trouble for Account {
     fn fate(&self, what: &'static str, key: &str) -> Fate {
@@ -82,11 +83,8 @@ impl Trouble for Account {
         if is_read && !self.may_read {
             return Fate::Refused(403);
         }
-        if let (failing, left @ 1..) = &mut *self.outage.lock()
-            && failing == key
-        {
-            *left -= 1;
-            return Fate::Refused(503);
+        if let Some(fate) = self.outage.lock().as_mut().and_then(|rule| rule(what, key)) {
+            return fate;
         }
         let mut random = self.random.lock();
         match random.below(100) < self.failures {
@@ -290,7 +288,21 @@ impl Scene {
 
     /// Lets the store refuse so many requests about the object `key` that a node gives up several times.
     pub fn refuse_for_a_while(&self, key: &str) {
-        *self.outage.lock() = (key.into(), 16);
+        self.refuse(None, key);
+    }
+
+    /// Does the same for one `operation` of S3, or for all.
+    pub fn refuse(&self, operation: Option<&'static str>, key: &str) {
+        let (failing, mut left) = (key.to_string(), 0..16);
+        self.decide(move |what, key| {
+            let is_meant = key == failing && operation.is_none_or(|operation| operation == what);
+            (is_meant && left.next().is_some()).then_some(Fate::Refused(503))
+        });
+    }
+
+    /// From now on, a [`Rule`] decides about requests. It replaces the one before.
+    pub fn decide(&self, rule: impl FnMut(&str, &str) -> Option<Fate> + Send + 'static) {
+        *self.outage.lock() = Some(Box::new(rule));
     }
 
     /// Tells new clusters that the one before is lost.
@@ -308,7 +320,8 @@ fn host(sim: &mut turmoil::Sim<'static>, machine: Machine) {
     sim.host(machine.name().to_string(), move || machine.clone().run_node());
 }
 
-async fn get(client: &mut Client, path: &str) -> Option<Value> {
+/// Returns the JSON of a page, if the node answers.
+pub async fn get(client: &mut Client, path: &str) -> Option<Value> {
     let answer = client.call(Method::GET, path, Bytes::new(), Manner::quick(Duration::from_secs(5))).await.ok()?;
     answer.json().filter(|_| answer.status == 200)
 }
@@ -338,6 +351,11 @@ impl Cluster {
     /// Lets each job on the lanes with this name take `time`.
     pub fn slow_down(&self, lane: &'static str, time: Duration) {
         self.machine.disk.slow_down(lane, time);
+    }
+
+    /// Ends [`Cluster::slow_down`] for the jobs that haven't begun yet.
+    pub fn speed_up(&self) {
+        self.machine.disk.speed_up();
     }
 
     /// Returns how often a node of this cluster has begun to lead.

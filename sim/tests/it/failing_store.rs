@@ -1,0 +1,134 @@
+//! The object store fails for a while, just when a node draws a conclusion from its answer. That only causes a delay.
+
+use std::time::Duration;
+
+use bucket::{Fate, Objects};
+use bytes::Bytes;
+use hyper::Method;
+use rqlite::auto::history::archiver::PACK;
+use serde_json::json;
+use sim::clients::http::Manner;
+use sim::cluster::object_store::BUCKET;
+use tokio::time::sleep;
+
+use crate::shared_store::play_seeds;
+use crate::shared_store::scene::{Cluster, NAME, Scene, get};
+
+const BACKUP: &[&str] = &["-auto-backup=/backup.json"];
+
+#[test]
+fn backups_are_checked_although_the_first_reads_fail() {
+    play_seeds("failing_store::backups_are_checked_although_the_first_reads_fail", "0..2", fail_the_probe);
+}
+
+#[test]
+fn a_damaged_backup_is_replaced_although_uploads_fail() {
+    play_seeds("failing_store::a_damaged_backup_is_replaced_although_uploads_fail", "0..2", fail_the_replacement);
+}
+
+#[test]
+fn a_restore_waits_for_the_newest_pack() {
+    play_seeds("failing_store::a_restore_waits_for_the_newest_pack", "0..2", fail_the_newest_pack);
+}
+
+#[test]
+fn the_log_is_kept_for_the_rest_of_a_backlog() {
+    play_seeds("failing_store::the_log_is_kept_for_the_rest_of_a_backlog", "0..1", fail_within_a_backlog);
+}
+
+async fn fail_the_probe(scene: Scene) {
+    scene.refuse(Some("HeadObject"), &format!("{NAME}.probe"));
+    let mut cluster = scene.start("first", scene.settings(true, NAME, &json!({})), BACKUP, 0).await;
+    cluster.write().await;
+    let checked = cluster.wait_for("a backup that was read back", async |client| {
+        let backups = get(client, "/status?key=auto_backups").await?;
+        assert_ne!(backups["may_read"], false, "the account counts as write-only");
+        (backups["last_verified_age"].as_str()? != "never").then_some(())
+    });
+    checked.await;
+}
+
+async fn fail_the_replacement(scene: Scene) {
+    let settings = scene.settings(true, NAME, &json!({"interval": "1s", "verify": "5s"}));
+    let mut cluster = scene.start("first", settings, BACKUP, 0).await;
+    cluster.write().await;
+    cluster.wait_for_backup().await;
+
+    let backup = scene.objects.get(BUCKET, NAME).unwrap();
+    let mut damaged = backup.body.to_vec();
+    damaged[backup.body.len() / 2] ^= 0xff;
+    scene.objects.put(BUCKET, NAME, damaged.clone(), backup.metadata);
+    scene.refuse(Some("PutObject"), NAME);
+    let is_replaced = || scene.objects.get(BUCKET, NAME).is_some_and(|backup| backup.body != damaged);
+    cluster.wait_for("a sound backup", async |_| is_replaced().then_some(())).await;
+    assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
+}
+
+async fn fail_the_newest_pack(scene: Scene) {
+    let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
+    let mut cluster = scene.start("first", settings, BACKUP, 0).await;
+    for _ in 0..3 {
+        cluster.write().await;
+        cluster.wait_for_history().await;
+    }
+    scene.lose(&cluster).await;
+    // Without a backup, a cluster starts from the end of the history.
+    scene.clean_up(&[NAME]);
+    scene.refuse_for_a_while(packs(&scene.objects).last().unwrap());
+    assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
+}
+
+async fn fail_within_a_backlog(scene: Scene) {
+    /// After this many packs, the leader tells the cluster how far it has got.
+    const PACKS: usize = 16;
+    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s"}}));
+    let mut cluster = scene.start("first", settings, BACKUP, 0).await;
+    cluster.write().await;
+    let began = cluster.wait_for_history().await;
+    let before = packs(&scene.objects).len();
+
+    take_packs(&scene, before);
+    let fills_a_pack = json!([["DELETE FROM t WHERE ? IS NULL", "x".repeat(PACK)]]);
+    let fills_a_pack = Bytes::from(fills_a_pack.to_string());
+    for _ in 0..PACKS {
+        post(&mut cluster, "/db/execute", &fills_a_pack).await;
+    }
+    cluster.write().await;
+    cluster.write().await;
+    // An attempt that began before these writes fails meanwhile.
+    sleep(Duration::from_secs(10)).await;
+
+    take_packs(&scene, before + PACKS);
+    let is_uploaded = || packs(&scene.objects).len() == before + PACKS;
+    cluster.wait_for("most of the backlog", async |_| is_uploaded().then_some(())).await;
+    cluster.write().await;
+    post(&mut cluster, "/snapshot?trailing_logs=1", &Bytes::new()).await;
+    sleep(Duration::from_secs(5)).await;
+
+    take_packs(&scene, usize::MAX);
+    let ended = cluster.wait_for_history().await;
+    assert_eq!(ended.split('/').next(), began.split('/').next(), "the history has a gap");
+}
+
+/// Lets the store fail before each further pack once it has `most`, and at no other time.
+fn take_packs(scene: &Scene, most: usize) {
+    let objects = scene.objects.clone();
+    scene.decide(move |what, key| {
+        let is_refused = what == "HeadObject" && key.contains("/log/") && packs(&objects).len() >= most;
+        Some(if is_refused { Fate::Refused(503) } else { Fate::Done })
+    });
+}
+
+/// Returns the names of the packs in the history, the oldest first.
+fn packs(objects: &Objects) -> Vec<String> {
+    objects.names().into_iter().map(|(_, key)| key).filter(|key| key.contains("/log/")).collect()
+}
+
+async fn post(cluster: &mut Cluster, path: &str, body: &Bytes) {
+    let answered = cluster.wait_for(path, async |client| {
+        client.call(Method::POST, path, body.clone(), Manner::quick(Duration::from_secs(30))).await.ok()
+    });
+    let answer = answered.await;
+    let text = String::from_utf8_lossy(&answer.body);
+    assert!((answer.status == 200 || answer.status == 204) && !text.contains("error"), "{path}: {text}");
+}
