@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::Vanishes;
 
-use super::pair::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
+use super::pair::{self, NON_VOTER, PATIENCE, Pair, VOTER, hand_over, rows, until};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -29,6 +29,28 @@ fn a_write_whose_answer_is_lost_is_not_called_refused() {
         assert!(text.contains("error") && !text.contains("leader not found"), "{} {text}", answer.status);
         let rows = nodes[leader].call(Method::GET, "/db/query?q=SELECT%20a%20FROM%20t", "".into(), PATIENCE).await;
         assert_eq!(rows.unwrap().json().unwrap()["results"][0]["values"][0][0], 1);
+    });
+}
+
+/// The node that forwards can't reach the old leader, and then hears of the new one. It still has the body of a write,
+/// but not that of a load.
+#[test]
+fn a_request_goes_on_to_a_new_leader_only_with_its_body() {
+    pair::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
+        for (path, body, status) in
+            [("/db/execute", r#"["INSERT INTO t VALUES(1)"]"#, 200), ("/db/load", "INSERT INTO t VALUES(2);", 503)]
+        {
+            hand_over(&mut old, "n1").await;
+            until(&mut replica, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+            // A connection that was idle is tested first, so nothing is sent to the old leader.
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            turmoil::hold("n1", NON_VOTER);
+            let sent = replica.call(Method::POST, path, body.into(), PATIENCE);
+            let (answer, ()) = tokio::join!(sent, hand_over(&mut new, VOTER));
+            turmoil::release("n1", NON_VOTER);
+            assert_eq!(rows(&mut new).await, 1, "{path}");
+            assert_eq!(answer.unwrap().status, status, "{path}");
+        }
     });
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::Manner;
 
-use super::pair::{self, Pair, VOTER, hand_over, until};
+use super::pair::{self, Pair, VOTER, hand_over, rows, until};
 
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(5));
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
@@ -45,6 +45,36 @@ fn a_load_that_begins_late_is_ended() {
         disk.set_slowness(Duration::ZERO);
         turmoil::repair("n1", VOTER);
         until(&mut leader, Method::POST, "/db/load", TEXT).await;
+    });
+}
+
+/// The quorum goes away a little later in each round, until the load is faster. A client that is refused sends its text
+/// again, so the text must not have run.
+#[test]
+fn a_load_that_may_still_happen_is_not_called_refused() {
+    pair::play(VOTER, async |Pair { mut leader, .. }| {
+        let mut was_unknown = false;
+        for delay in (0..).step_by(15).map(Duration::from_millis) {
+            hand_over(&mut leader, "n1").await;
+            until(&mut leader, Method::POST, "/db/load", "DROP TABLE IF EXISTS t; CREATE TABLE t(id);").await;
+            let load = leader.call(Method::POST, "/db/load", "INSERT INTO t VALUES(1);".into(), pair::PATIENCE);
+            let (answer, ()) = tokio::join!(load, async {
+                tokio::time::sleep(delay).await;
+                turmoil::hold("n1", VOTER);
+                tokio::time::sleep(Duration::from_secs(3)).await;
+                turmoil::release("n1", VOTER);
+            });
+            let answer = answer.expect("the node answers");
+            let (text, count) = (String::from_utf8_lossy(&answer.body), rows(&mut leader).await);
+            if text.contains("load outcome unknown") {
+                was_unknown = true;
+                continue;
+            }
+            assert_eq!(count, u64::from(answer.status == 200), "after {delay:?}: {text}");
+            if answer.status == 200 && was_unknown {
+                break;
+            }
+        }
     });
 }
 

@@ -11,12 +11,18 @@ use super::pair::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
 
 /// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
 async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {
-    let body = json!({"baton": baton, "requests": [{"type": "execute", "stmt": {"sql": sql}}]}).to_string();
+    send_all(node, baton, &[&json!({"type": "execute", "stmt": {"sql": sql}})]).await
+}
+
+/// Does the same with several requests at once. The error is that of the last one.
+async fn send_all(node: &mut Client, baton: &Value, requests: &[&Value]) -> (Value, Option<String>) {
+    let body = json!({"baton": baton, "requests": requests}).to_string();
     loop {
         let answer = node.call(Method::POST, "/v3/pipeline", body.clone().into(), PATIENCE).await;
         // Other statuses say that there is no leader.
         if let Some(answer) = answer.ok().filter(|answer| answer.status == 200).and_then(|answer| answer.json()) {
-            return (answer["baton"].clone(), answer["results"][0]["error"]["code"].as_str().map(String::from));
+            let error = &answer["results"][requests.len() - 1]["error"];
+            return (answer["baton"].clone(), error["code"].as_str().map(String::from));
         }
         sleep(Duration::from_millis(10)).await;
     }
@@ -80,6 +86,52 @@ fn an_entry_that_is_still_on_its_way_counts() {
         disk.set_slowness(Duration::ZERO);
         assert_eq!(send(&mut leader, &baton, "COMMIT").await.1, None);
         assert_eq!(rows(&mut leader).await, 1);
+    });
+}
+
+/// The old leader hears of the election, but is cut off before it has applied its entry.
+#[test]
+fn an_entry_that_is_in_the_log_during_an_election_counts() {
+    pair::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+        let baton = insert(&mut leader, &mut follower).await;
+        disk.hold_up("writer", Duration::from_secs(8));
+        let election = async {
+            sleep(Duration::from_millis(200)).await;
+            hand_over(&mut follower, VOTER).await;
+            turmoil::partition("n1", VOTER);
+        };
+        let ((_, error), ()) = tokio::join!(send(&mut leader, &baton, "COMMIT"), election);
+        turmoil::repair("n1", VOTER);
+        assert_eq!(rows(&mut follower).await, 1);
+        assert_eq!(error.as_deref(), Some("OUTCOME_UNKNOWN"));
+        assert_eq!(send(&mut follower, &baton, "COMMIT").await.1, None);
+    });
+}
+
+/// The COMMIT is a stored text, which the next leader doesn't have when the request arrives.
+#[test]
+fn a_commit_by_a_stored_text_is_not_denied() {
+    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+        let store = json!({"type": "store_sql", "sql_id": 1, "sql": "COMMIT"});
+        let execute = json!({"type": "execute", "stmt": {"sql_id": 1}});
+        let sequence = json!({"type": "sequence", "sql_id": 1});
+        for (count, commit) in (1..).zip([&execute, &sequence]) {
+            let baton = insert(&mut leader, &mut follower).await;
+            assert_eq!(send_all(&mut leader, &baton, &[&store, commit]).await.1, None);
+            hand_over(&mut follower, VOTER).await;
+            assert_eq!(send_all(&mut follower, &baton, &[&store, commit]).await.1, None, "{commit}");
+            assert_eq!(rows(&mut follower).await, count);
+        }
+
+        // An earlier request has stored the text, so the client has to store it again.
+        let baton = insert(&mut leader, &mut follower).await;
+        let (baton, _) = send_all(&mut leader, &baton, &[&store]).await;
+        assert_eq!(send_all(&mut leader, &baton, &[&execute]).await.1, None);
+        hand_over(&mut follower, VOTER).await;
+        let (baton, error) = send_all(&mut follower, &baton, &[&execute]).await;
+        assert_ne!(error.as_deref(), Some("SQLITE_BUSY"));
+        assert_eq!(send_all(&mut follower, &baton, &[&store, &execute]).await.1, None);
+        assert_eq!(rows(&mut follower).await, 3);
     });
 }
 

@@ -32,6 +32,27 @@ fn a_queued_write_waits_for_a_leader_however_long() {
     });
 }
 
+/// The leader refuses all writes for a while, those from its own queue and those from the queue of its follower.
+#[test]
+fn a_queued_write_waits_until_the_leader_has_disk_space() {
+    pair::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+        until(&mut follower, Method::POST, "/db/execute", CREATE).await;
+        hand_over(&mut leader, "n1").await;
+        // This is less than the reserve.
+        disk.set_size(Some(disk.used() + (20 << 20)));
+        sleep(Duration::from_secs(2)).await;
+        for node in [&mut leader, &mut follower] {
+            let queued = node.call(Method::POST, "/db/execute?queue&wait&timeout=3s", INSERT.into(), PATIENCE).await;
+            assert_eq!(queued.unwrap().status, 408);
+        }
+        disk.set_size(None);
+        for node in [&mut leader, &mut follower] {
+            until(node, Method::POST, "/db/execute?queue&wait", "[]").await;
+        }
+        assert_eq!(rows(&mut leader).await, 2);
+    });
+}
+
 /// The first write holds up the queue, so the second one is still in it when its client gives up.
 #[test]
 fn a_queued_write_happens_although_nobody_waits_any_more() {
