@@ -221,8 +221,14 @@ fn nodes_that_are_each_recovered_alone_stay_one_cluster() {
     // Nobody else runs, so this may be all that is left.
     start(&mut cluster, &[0]);
     wait_until_formed(&mut cluster.nodes[0]);
+    let leads = |node: &Node| try_get(&node.agent(), &node.url("/readyz")).is_ok_and(|answer| answer.status == 200);
     for at in [1, 2] {
         start(&mut cluster, &[at]);
+        let node = &cluster.nodes[at];
+        eventually("the node has decided", || {
+            assert!(!leads(node), "there are two clusters: {}", node.log());
+            node.log().contains("failed to recover node")
+        });
         assert_eq!(cluster.nodes[at].wait().code(), Some(1));
         let want = "failed to recover node: node 1 is running at ";
         assert!(cluster.nodes[at].log().contains(want), "{}", cluster.nodes[at].log());
@@ -230,7 +236,6 @@ fn nodes_that_are_each_recovered_alone_stay_one_cluster() {
     // At most one of those that start at the same moment goes on.
     cluster.nodes[0].kill();
     start(&mut cluster, &[1, 2]);
-    let leads = |node: &Node| try_get(&node.agent(), &node.url("/readyz")).is_ok_and(|answer| answer.status == 200);
     let refused = |node: &Node| node.log().matches("failed to recover node").count() == 2;
     eventually("both have decided", || cluster.nodes[1..].iter().all(|node| leads(node) || refused(node)));
     assert!(cluster.nodes[1..].iter().any(refused));
