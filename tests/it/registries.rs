@@ -91,6 +91,38 @@ fn nodes_find_each_other_through_consul() {
     assert!(leader["api_addr"].as_str().unwrap().starts_with("http://127.0.0.1:"), "{leader}");
 }
 
+/// The key still names the node, with its id and its addresses. But the data belongs to the others now.
+#[test]
+fn a_leader_that_has_lost_its_disk_forms_no_second_cluster() {
+    let keys = Keys::default();
+    let (address, _runtime) = serve(consul(&keys));
+    let (directory, config) = (tempfile::tempdir().unwrap(), json!({"address": address}).to_string());
+    let mut nodes: Vec<Node> = (1..=3).map(|number| node(directory.path(), number)).collect();
+    for node in &mut nodes {
+        node.add_flags(&["-disco-mode", "consul-kv", "-disco-key", "shop", "-disco-config", &config]);
+        node.add_flags(&["-join-attempts", "1"]);
+        node.spawn();
+        wait_until_formed(node);
+    }
+    nodes[0].execute("CREATE TABLE t AS SELECT 1 AS a");
+    nodes.iter_mut().for_each(Node::kill);
+    let leader: Value = serde_json::from_str(&keys.lock().unwrap()["shop/leader"]).unwrap();
+    let mut emptied = nodes.remove(leader["id"].as_str().unwrap().parse::<usize>().unwrap() - 1);
+    std::fs::remove_dir_all(&emptied.data_dir).unwrap();
+
+    let before = emptied.log().len();
+    let has_logged = |node: &Node, text: &str| node.log()[before..].contains(text);
+    emptied.spawn();
+    emptied.wait_until(|node| has_logged(node, "could not join") || has_logged(node, "forming a new cluster"));
+    assert!(!has_logged(&emptied, "forming a new cluster"), "{}", emptied.log());
+
+    nodes.iter_mut().for_each(Node::spawn);
+    wait_until_formed(&mut emptied);
+    eventually("the node has the data again", || {
+        ask(&emptied, "/db/query?level=none&q=SELECT%20a%20FROM%20t").text().contains(r#""values":[[1]]"#)
+    });
+}
+
 /// The variables are those of Consul's own programs.
 #[test]
 fn consul_is_found_through_the_environment() {

@@ -4,21 +4,14 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::Value;
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Manner;
 use tokio::time::sleep;
 
-use super::pair::{self, NON_VOTER, Pair, until};
+use super::pair::{self, NON_VOTER, Pair, begin_with_table, insert_large_row, rows_at_once, until};
 
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
 const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
 const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
-
-/// Returns the number of rows that a read with these parameters sees. `None`: it isn't answered at once.
-async fn rows(node: &mut Client, parameters: &str) -> Option<u64> {
-    let path = format!("/db/query?{parameters}&q=SELECT%20count(*)%20FROM%20t");
-    let answer = node.call(Method::GET, &path, "".into(), Manner::quick(Duration::from_millis(200))).await.ok()?;
-    answer.json()?["results"][0]["values"][0][0].as_u64()
-}
 
 /// The entry is lost on its way, and the leader takes a while to notice that.
 #[test]
@@ -30,7 +23,7 @@ fn a_node_that_has_missed_an_entry_is_not_in_sync() {
         until(&mut leader, Method::POST, "/db/execute", INSERT).await;
         turmoil::repair("n1", NON_VOTER);
         until(&mut follower, Method::GET, "/readyz?sync", "").await;
-        assert_eq!(rows(&mut follower, "level=none").await, Some(1));
+        assert_eq!(rows_at_once(&mut follower, "level=none").await, Some(1));
     });
 }
 
@@ -49,7 +42,7 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
         let leader: Value = leader.unwrap().json().unwrap();
         let old = NODES.iter().position(|name| leader == *name).expect("there is a leader");
         let others = [(old + 1) % 3, (old + 2) % 3];
-        assert_eq!(rows(&mut nodes[old], "level=weak").await, Some(0));
+        assert_eq!(rows_at_once(&mut nodes[old], "level=weak").await, Some(0));
 
         // The successor needs a while to write its vote, and asks the others only after that.
         others.iter().for_each(|node| disks[*node].hold_up("raft-log", Duration::from_millis(500)));
@@ -61,9 +54,40 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
         let written = nodes[others[0]].call(Method::POST, "/db/execute", INSERT.into(), at_once).await;
         assert_eq!(written.unwrap().json().unwrap()["results"][0]["rows_affected"], 1);
         for parameters in ["level=none&freshness=100ms", "level=weak"] {
-            assert_ne!(rows(&mut nodes[old], parameters).await, Some(0), "{parameters}");
+            assert_ne!(rows_at_once(&mut nodes[old], parameters).await, Some(0), "{parameters}");
         }
         let synced = nodes[old].call(Method::GET, "/readyz?sync&timeout=200ms", "".into(), PATIENCE).await.unwrap();
         assert!(String::from_utf8_lossy(&synced.body).contains("sync timeout"), "{synced:?}");
+    });
+}
+
+/// The old leader acknowledges a write, and is cut off before it tells anybody of the commit. Its successor can commit
+/// the write only after the third node has caught up, but that node answers heartbeats at once.
+#[test]
+fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
+    pair::run(1, &["n1", "n2", "n3"], &[], async |mut nodes, mut disks| {
+        let [leader, successor, third] = begin_with_table(&mut nodes, &mut disks).await;
+        let [mut old, mut new, _] = nodes;
+        turmoil::partition(leader, third);
+        insert_large_row(&mut old).await;
+        until(&mut new, Method::GET, "/readyz?sync", "").await;
+
+        disks[1].hold_up("raft-log", Duration::from_millis(200));
+        let cut = async {
+            sleep(Duration::from_millis(100)).await;
+            turmoil::partition_oneway(leader, successor);
+        };
+        let write = old.call(Method::POST, "/db/execute", r#"["CREATE TABLE last(a)"]"#.into(), PATIENCE);
+        let (written, ()) = tokio::join!(write, cut);
+        assert!(written.unwrap().json().unwrap()["results"][0].as_object().is_some_and(|it| !it.contains_key("error")));
+        turmoil::partition(leader, successor);
+
+        let backup = loop {
+            let answer = new.call(Method::GET, "/db/backup?fmt=sql&redirect", "".into(), PATIENCE).await.unwrap();
+            if answer.status == 200 {
+                break answer.body;
+            }
+        };
+        assert!(String::from_utf8_lossy(&backup).contains("CREATE TABLE last"), "the backup lacks the last write");
     });
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::{Client, Manner};
 
-use super::pair::{self, NON_VOTER, Pair, WAY, until};
+use super::pair::{self, NON_VOTER, Pair, WAY, begin_with_table, insert_large_row, rows_at_once, until};
 
 /// How much longer each job takes on the follower's slow disk.
 const SLOW: Duration = Duration::from_secs(2);
@@ -27,6 +27,52 @@ fn a_slow_disk_does_not_make_old_rows_fresh() {
 
         assert!(is_fresh(&mut follower, SLOW * 2).await);
         assert!(!is_fresh(&mut follower, SLOW).await);
+    });
+}
+
+/// The follower got its last entry late, and the next one is on its way. Heartbeats overtake that entry, and tell the
+/// follower that it is committed.
+#[test]
+fn a_follower_that_lacks_committed_entries_refuses_strict_reads() {
+    const STRICT: &str = "level=none&freshness=300ms&freshness_strict";
+    pair::run(1, &["n1", NON_VOTER], &[], async |mut nodes, mut disks| {
+        begin_with_table(&mut nodes, &mut disks).await;
+        let [mut leader, mut follower] = nodes;
+        // The first comparison of the databases is over by then.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        turmoil::partition("n1", NON_VOTER);
+        until(&mut leader, Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(1)"]"#).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        turmoil::repair("n1", NON_VOTER);
+        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        assert_eq!(rows_at_once(&mut follower, STRICT).await, Some(1));
+
+        insert_large_row(&mut leader).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert_eq!(rows_at_once(&mut follower, STRICT).await, None);
+        assert_eq!(rows_at_once(&mut follower, "level=none&freshness=300ms").await, Some(1));
+        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        assert_eq!(rows_at_once(&mut follower, STRICT).await, Some(2));
+    });
+}
+
+/// Two followers are cut off from the majority, and ask each other for votes again and again.
+#[test]
+fn followers_without_a_leader_do_not_keep_each_other_fresh() {
+    pair::run(1, &["n1", "n2", "n3", "n4", "n5"], &[], async |mut nodes, mut disks| {
+        let names = begin_with_table(&mut nodes, &mut disks).await;
+        let (majority, minority) = names.split_at(3);
+        for name in minority {
+            majority.iter().for_each(|other| turmoil::partition(*name, *other));
+        }
+        let most = Duration::from_secs(2);
+        tokio::time::sleep(most).await;
+        for _ in 0..10 {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            for node in &mut nodes[majority.len()..] {
+                assert!(!is_fresh(node, most).await, "{} takes itself for fresh", node.server());
+            }
+        }
     });
 }
 

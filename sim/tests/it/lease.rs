@@ -1,12 +1,14 @@
 //! A leader that is cut off still answers weak reads, because a follower has promised to elect nobody else for a while. The follower keeps
-//! this promise although it restarts.
+//! this promise although it restarts, and the leader relies on it no longer than it lasts.
 
 use std::time::Duration;
 
+use hyper::Method;
 use serde_json::json;
 use sim::random::Random;
 use tokio::time::sleep;
 
+use super::pair::{self, WAY, begin_with_table, rows_at_once, until, wait_for_successor};
 use super::shared_store::play;
 use super::shared_store::scene::{Cluster, Scene};
 
@@ -45,6 +47,62 @@ async fn cut_off(scene: Scene) {
             turmoil::repair(name(leader), name(node));
         }
     }
+}
+
+#[test]
+fn a_lease_gets_shorter_with_the_timeouts_of_the_followers() {
+    play("lease::a_lease_gets_shorter_with_the_timeouts_of_the_followers", shorten_timeouts);
+}
+
+/// The followers come back with the default timeouts, one after the other. The leader is cut off before its turn.
+async fn shorten_timeouts(scene: Scene) {
+    const LONG: &[&str] = &["-raft-heartbeat-timeout=8s", "-raft-election-timeout=8s", "-raft-leader-lease-timeout=8s"];
+    let (mut nodes, mut rows) = (scene.start_three(&json!({}), LONG).await, Vec::new());
+    write(&mut nodes[0], &mut rows).await;
+    let first = nodes.iter().position(Cluster::leads).expect("somebody leads");
+    nodes.rotate_left(first);
+    let [leader, followers @ ..] = &mut nodes;
+    for (follower, machine) in followers.iter_mut().zip(["x1", "x2"]) {
+        follower.wait_for_rows(&rows).await;
+        // A machine keeps its flags, so the node moves to another one.
+        scene.lose(follower).await;
+        *follower = scene.copy(machine, follower, &[], 0).await;
+        write(follower, &mut rows).await;
+    }
+    assert_eq!(leader.read("weak&redirect").await, Some(Ok(rows.clone())), "the leader is still the same");
+
+    followers.iter().for_each(|follower| turmoil::partition(leader.name(), follower.name()));
+    sleep(Duration::from_secs(2)).await;
+    write(&mut followers[0], &mut rows).await;
+    assert_eq!(leader.read("weak").await, None, "{} was replaced, and still answers", leader.name());
+}
+
+/// The followers' answers to a heartbeat are under way for almost the whole lease, and nothing gets through after them.
+/// The lease counts from when that heartbeat was sent, although later ones have been waiting.
+#[test]
+fn a_late_answer_does_not_renew_the_lease() {
+    const LONG: &[&str] = &[
+        "-raft-heartbeat-timeout=4s",
+        "-raft-election-timeout=4s",
+        "-raft-leader-lease-timeout=4s",
+        "-raft-commit-timeout=100ms",
+    ];
+    pair::run(1, &["n1", "n2", "n3"], LONG, async |mut nodes, mut disks| {
+        let [leader, followers @ ..] = begin_with_table(&mut nodes, &mut disks).await;
+        // The first comparison of the databases is over by then, and only heartbeats are sent.
+        sleep(Duration::from_secs(3)).await;
+        // First the next heartbeat is held back and delivered, and then its answer.
+        for held_ms in [120, 3_500] {
+            followers.iter().for_each(|name| turmoil::hold(leader, *name));
+            sleep(Duration::from_millis(held_ms)).await;
+            followers.iter().for_each(|name| turmoil::release(leader, *name));
+            sleep(WAY / 2).await;
+        }
+        followers.iter().for_each(|name| turmoil::partition(leader, *name));
+        wait_for_successor(&mut nodes[1], leader).await;
+        until(&mut nodes[1], Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(1)"]"#).await;
+        assert_eq!(rows_at_once(&mut nodes[0], "level=weak").await, None);
+    });
 }
 
 /// Writes one more row through a node.

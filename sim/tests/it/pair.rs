@@ -147,3 +147,42 @@ pub async fn hand_over(node: &mut Client, to: &str) {
     }
     until(node, Method::GET, "/db/query?level=strong&q=SELECT%201", "").await;
 }
+
+/// Waits until all nodes of a new cluster have the empty table `t`. Then moves the leader's client and disk to the front,
+/// and returns the names of the nodes in the new order.
+pub async fn begin_with_table<const N: usize>(nodes: &mut [Client; N], disks: &mut [SimDisk; N]) -> [&'static str; N] {
+    until(&mut nodes[0], Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+    for node in &mut *nodes {
+        until(node, Method::GET, "/readyz?sync", "").await;
+    }
+    let leader = get(&mut nodes[0], "/status?key=store.leader.node_id").await;
+    let first = nodes.iter().position(|node| leader == node.server()).expect("there is a leader");
+    nodes.rotate_left(first);
+    disks.rotate_left(first);
+    nodes.each_ref().map(|node| &*node.server().to_string().leak())
+}
+
+/// Waits until the node knows another leader than `old`.
+pub async fn wait_for_successor(node: &mut Client, old: &str) {
+    loop {
+        let leader = get(node, "/status?key=store.leader.node_id").await;
+        if leader != "" && leader != old {
+            return;
+        }
+    }
+}
+
+/// Returns the number of rows in the table `t` that a read with these parameters sees. `None`: the read is refused, or
+/// isn't answered at once.
+pub async fn rows_at_once(node: &mut Client, parameters: &str) -> Option<u64> {
+    let path = format!("/db/query?{parameters}&q=SELECT%20count(*)%20FROM%20t");
+    let answer = node.call(Method::GET, &path, "".into(), Manner::quick(Duration::from_millis(200))).await.ok()?;
+    answer.json()?["results"][0]["values"][0][0].as_u64()
+}
+
+/// Adds a row of a megabyte to the table `t`. It needs more than a second to get from one node to another.
+pub async fn insert_large_row(node: &mut Client) {
+    let insert = format!(r#"["INSERT INTO t VALUES('{}')"]"#, "x".repeat(1 << 20));
+    let answer = node.call(Method::POST, "/db/execute", insert.into(), PATIENCE).await.unwrap();
+    assert_eq!(answer.json().unwrap()["results"][0]["rows_affected"], 1, "{answer:?}");
+}

@@ -1,0 +1,33 @@
+//! The disk of a leader is full, so its Raft stops. The other voters go on without it.
+
+use std::time::Duration;
+
+use hyper::Method;
+use sim::clients::http::Manner;
+use sim::world::disk::{Counted, Error, Failure};
+
+use super::pair::{self, PATIENCE, begin_with_table, rows_at_once, until, wait_for_successor};
+
+const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
+
+#[test]
+fn a_leader_with_a_full_disk_shows_nothing_old() {
+    pair::run(1, &["n1", "n2", "n3"], &[], async |mut nodes, mut disks| {
+        let [leader, ..] = begin_with_table(&mut nodes, &mut disks).await;
+        let ([mut old, mut other, _], [disk, ..]) = (nodes, disks);
+        // The disk gets full after the leader has accepted a write, and before the write is in its log.
+        disk.hold_up("raft-log", Duration::from_millis(200));
+        let _ = old.call(Method::POST, "/db/execute", INSERT.into(), Manner::quick(Duration::from_millis(100))).await;
+        disk.set_capacity(Some(disk.used()));
+        disk.arm(Failure { counted: Counted::Changes, path: ".seg".into(), after: 0, error: Error::NoSpace });
+
+        wait_for_successor(&mut other, leader).await;
+        until(&mut other, Method::POST, "/db/execute", INSERT).await;
+        let ready = old.call(Method::GET, "/readyz", "".into(), PATIENCE).await.unwrap();
+        assert!(String::from_utf8_lossy(&ready.body).contains("disk full"), "{ready:?}");
+        let own = rows_at_once(&mut old, "level=none").await.expect("the node still shows its own data");
+        for level in ["weak", "auto", "linearizable", "strong", "none&freshness=100ms"] {
+            assert_ne!(rows_at_once(&mut old, &format!("level={level}")).await, Some(own), "{level}");
+        }
+    });
+}
