@@ -7,6 +7,7 @@
 
 use std::path::PathBuf;
 
+use hyper::Method;
 use rqlite::command::{Kind, LoadBegin, LoadChunk, LoadCommit, LoadContent};
 use rqlite::db::check;
 use rqlite::db::database::Fault;
@@ -17,10 +18,11 @@ use rqlite::raft::types::Entry;
 use rqlite::world::Open;
 use sim::database::scratch::Scratch;
 use sim::random::Random;
-use sim::world::disk::{Counted, Error, PowerFailure};
+use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 
 use crate::checkpoint::workload;
 use crate::node_state::{Fate, Host, Known, Model, Node, Script, at_every_operation, entry, rest};
+use crate::pair::{self, NON_VOTER, PATIENCE, get, until};
 
 /// A snapshot as the leader sends it.
 struct Snapshot {
@@ -222,4 +224,30 @@ fn a_full_disk_or_a_failed_sync_is_a_fault_or_no_harm() {
 fn a_failed_read_is_a_fault_or_no_harm() {
     let (story, model) = Story::new(5);
     at_every_operation(&model, &story, 5, Fate::Fails(Counted::Reads, Error::Io, PowerFailure::DropAll));
+}
+
+/// A large snapshot is also synced while it arrives. If that fails, the sync at its end succeeds without the lost pages.
+/// So the node must not install this file.
+#[test]
+fn a_large_snapshot_is_sent_again_after_a_failed_sync() {
+    const FLAGS: &[&str] = &["-raft-snap=10000", "-raft-snap-wal-size=0", "-attest-int=0s"];
+    const INSERT: &str = r#"["INSERT INTO t VALUES(zeroblob(18000000)), (zeroblob(18000000))"]"#;
+    const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
+    pair::run(1, &["n1", NON_VOTER], FLAGS, async |[mut leader, mut follower], [_, disk]| {
+        // The log is purged before the follower can join.
+        turmoil::partition("n1", NON_VOTER);
+        for write in [CREATE, INSERT, CREATE, CREATE] {
+            until(&mut leader, Method::POST, "/db/execute", write).await;
+        }
+        let purged = leader.call(Method::POST, "/snapshot?trailing_logs=1", "".into(), PATIENCE).await;
+        assert_eq!(purged.expect("the node answers").status, 200);
+        disk.arm(Failure { counted: Counted::Syncs, path: "/tmp/snapshot-".into(), after: 0, error: Error::Io });
+        turmoil::repair("n1", NON_VOTER);
+
+        let rows = get(&mut follower, "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t").await;
+        assert_eq!(rows["results"][0]["values"][0][0], 2);
+        assert!(!disk.is_armed(), "no sync has failed");
+        // Two snapshots arrive, and SQLite creates a WAL for the one that is installed.
+        assert_eq!(disk.temporaries("snapshot"), 2 + 1, "the follower didn't receive the snapshot exactly twice");
+    });
 }

@@ -7,9 +7,13 @@
 mod model;
 mod script;
 
+use std::path::Path;
+use std::sync::Arc;
+
 use proptest::prelude::*;
 use proptest::test_runner::Config;
-use rqlite::raft::log::Options;
+use rqlite::raft::log::{self, Log, Options};
+use rqlite::world::{World, os};
 use sim::world::disk::{Counted, Error, Failure, PowerFailure, SimDisk};
 
 use model::Model;
@@ -130,6 +134,34 @@ fn a_commit_index_beyond_the_end_of_the_log_truncates_nothing() {
     let append = |bytes| Step::Append { count: 1, bytes, new_term: false };
     let script = [append(700), Step::Committed, Step::Truncate { count: 0 }, append(700), append(0), Step::Committed];
     at_every_operation(&script, 0, Fate::Power(PowerFailure::Random));
+}
+
+/// Records of the same batch don't prove that a damaged one was durable, but those of a later batch do. If the start took
+/// the damage for a torn tail, it would drop acknowledged entries.
+#[test]
+fn a_flipped_bit_before_the_last_batch_is_damage() {
+    const HEADER: u64 = 64;
+    // With this size, records have no padding: their checksums cover every byte.
+    let batch = [Step::Append { count: 3, bytes: 24, new_term: false }, Step::Lane];
+    let segment = Path::new("/raft/log/00000000000000000000.seg");
+    let (disk, sizes) = (SimDisk::new(1), sizes(1 << 63));
+    let mut model = Model::default();
+    let mut run = Run::new(&disk, &sizes);
+    run.play(&batch, &mut model);
+    run.play(&batch, &mut model);
+    let last_byte = disk.content(segment).unwrap().iter().rposition(|byte| *byte != 0).unwrap() as u64;
+    run.play(&batch, &mut model);
+    run.end();
+    disk.power_fail(PowerFailure::DropAll);
+
+    let world = World { disk: Arc::new(disk.clone()), ..os::world() };
+    for bit in (8 * HEADER..8 * last_byte).step_by(13) {
+        assert!(disk.flip_bit(segment, bit));
+        let opened = Log::open(&world, Path::new("/raft"), sizes.clone(), |_| {}).map(drop);
+        assert!(matches!(opened, Err(log::Error::Damaged { .. })), "byte {}: {opened:?}", bit / 8);
+        disk.flip_bit(segment, bit);
+    }
+    Run::new(&disk, &sizes).found_in(&mut model);
 }
 
 proptest! {

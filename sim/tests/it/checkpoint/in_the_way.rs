@@ -1,0 +1,82 @@
+//! A long read or a backup keeps a checkpoint from completing.
+
+use std::any::Any;
+
+use rqlite::db::connection::Connection;
+use rqlite::db::value::StatementResult;
+use rqlite::raft::machine::{Checkpoint, Response, Room};
+use rqlite::raft::types::Entry;
+
+use super::workload::execute;
+use crate::node_state::{Host, Known, Model, Node, entry};
+
+/// The checkpoint copies only what the reader can see. The main file then holds neither the old state nor the new one.
+#[test]
+fn no_snapshot_comes_from_half_a_checkpoint() {
+    let sqls = ["CREATE TABLE a(x)", "CREATE TABLE b(x)", "INSERT INTO a VALUES(1)", "INSERT INTO b VALUES(1)"];
+    let model = Model::new((1..).zip(sqls).map(|(index, sql)| write(index, sql)).collect());
+    let host = Host::new(1);
+    let mut node = host.start().expect("the disk doesn't fail");
+    let apply = |node: &mut Node| node.apply(&model, &mut Known::default()).expect("the disk doesn't fail");
+    // Returns the index of the snapshot, if the node offers one.
+    let snapshot = |node: &mut Node| {
+        let (lease, applied) = node.machine.lease_clean().expect("the disk doesn't fail")?;
+        let index = applied.last_applied.expect("a snapshot has an index").index;
+        model.check_lease(&host, (index, lease, Ok(Vec::new())));
+        Some(index)
+    };
+    apply(&mut node);
+    apply(&mut node);
+    assert_eq!(node.machine.checkpoint(), Ok(Checkpoint::Clean(Some(2))));
+    apply(&mut node);
+    let reader = long_read(&node);
+    apply(&mut node);
+    assert_eq!(snapshot(&mut node), Some(2));
+
+    assert_eq!(node.machine.checkpoint(), Ok(Checkpoint::Busy));
+    assert_eq!(snapshot(&mut node), None);
+    let background = node.machine.begin_background().expect("the disk doesn't fail").expect("something is left");
+    assert_eq!(snapshot(&mut node), None);
+    background.copy().expect("the disk doesn't fail");
+    drop(background);
+    assert_eq!(snapshot(&mut node), None);
+
+    drop(reader);
+    assert_eq!(node.machine.checkpoint(), Ok(Checkpoint::Clean(Some(4))));
+    assert_eq!(snapshot(&mut node), Some(4));
+}
+
+/// The database stays small, but each entry adds a megabyte to the WAL. Together they are more than the disk holds.
+#[test]
+fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
+    let obstacles: [fn(&mut Node) -> Box<dyn Any>; 2] =
+        [|node| Box::new(long_read(node)), |node| Box::new(node.machine.lease().expect("the disk doesn't fail"))];
+    for obstacle in obstacles {
+        let host = Host::new(1);
+        let mut node = host.start().expect("the disk doesn't fail");
+        node.machine.apply(write(1, "CREATE TABLE t AS SELECT 1 AS b"), true).expect("the disk doesn't fail");
+        let mut obstacle = Some(obstacle(&mut node));
+        host.disk.set_capacity(Some(host.disk.used() + (14 << 20)));
+        for index in 2..20 {
+            let update = write(index, &format!("UPDATE t SET b = zeroblob(1000000 + {index})"));
+            let response = node.machine.apply(update, true).expect("there is room for the entry");
+            let Response::Executed(executed) = response else { panic!("{response:?}") };
+            assert!(matches!(executed.results[..], [StatementResult::Write { .. }]), "{executed:?}");
+            while node.machine.make_room().expect("there is room for a checkpoint") == Room::None {
+                assert!(obstacle.take().is_some(), "entries wait, although nothing is in the way");
+            }
+        }
+        assert!(obstacle.is_none(), "no entry had to wait");
+    }
+}
+
+fn write(index: u64, sql: &str) -> Entry {
+    entry(index, Some(execute(1, index, vec![sql.into()], false)))
+}
+
+/// Returns a reader that sees the present state until it is dropped.
+fn long_read(node: &Node) -> Connection {
+    let reader = node.reader();
+    reader.look(|raw| raw.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema")).expect("the disk doesn't fail");
+    reader
+}
