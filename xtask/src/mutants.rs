@@ -7,6 +7,7 @@
 //! check: unit FILTER                        one of these unit tests of the server must fail
 //! check: real FILTER                        one of these tests of the real program must fail
 //! check: seeds N                            one of the first N seeds of the simulation must fail
+//! check: seeds N from M                     the same, but M is tried first, because it is known to fail
 //! check: open N                             no check is known to find the bug; tries N seeds if NAME is given
 //! --- a/src/...                             the bug, behind `if crate::planted(NN)`
 //! ```
@@ -54,7 +55,7 @@ enum Check {
     Test(String),
     Unit(String),
     Real(String),
-    Seeds(u64),
+    Seeds { count: u64, first: u64 },
     Open(u64),
 }
 
@@ -96,8 +97,8 @@ pub fn run(words: &[String]) -> anyhow::Result<()> {
         checks.extend(open);
     }
     ensure!(!checks.is_empty(), "no such mutant");
-    // Seeds take longest. If they came last, one core would have nothing to do at the end.
-    checks.sort_by_key(|(_, check)| !matches!(check, Check::Seeds(_)));
+    // What takes longest comes first, so that no core is idle at the end.
+    checks.sort_by_key(|(_, check)| (!matches!(check, Check::Real(_)), !matches!(check, Check::Seeds { .. })));
     let (left, survivors) = (Mutex::new(checks.into_iter()), Mutex::new(Vec::new()));
     let work = || -> anyhow::Result<()> {
         loop {
@@ -114,7 +115,8 @@ pub fn run(words: &[String]) -> anyhow::Result<()> {
         }
     };
     thread::scope(|scope| {
-        let workers: Vec<_> = (0..thread::available_parallelism()?.get()).map(|_| scope.spawn(work)).collect();
+        // With a bug, many tests of the real program only wait until they give up.
+        let workers: Vec<_> = (0..2 * thread::available_parallelism()?.get()).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| worker.join().expect("no check panics"))
     })?;
     let survivors = survivors.into_inner()?;
@@ -135,7 +137,12 @@ fn read(directory: &Path) -> anyhow::Result<Vec<Mutant>> {
                 Some(("test", filter)) => Ok(Check::Test(filter.into())),
                 Some(("unit", filter)) => Ok(Check::Unit(filter.into())),
                 Some(("real", filter)) => Ok(Check::Real(filter.into())),
-                Some(("seeds", count)) => Ok(Check::Seeds(count.parse()?)),
+                Some(("seeds", seeds)) => {
+                    let (count, first) = seeds.split_once(" from ").unwrap_or((seeds, "0"));
+                    let (count, first) = (count.parse()?, first.parse()?);
+                    ensure!(first < count, "check: {line}");
+                    Ok(Check::Seeds { count, first })
+                }
                 Some(("open", count)) => Ok(Check::Open(count.parse()?)),
                 _ => bail!("check: {line}"),
             })
@@ -157,7 +164,7 @@ impl Check {
             Self::Test(filter) => format!("test {filter}"),
             Self::Unit(filter) => format!("unit {filter}"),
             Self::Real(filter) => format!("real {filter}"),
-            Self::Seeds(count) => format!("seeds {count}"),
+            Self::Seeds { count, .. } => format!("seeds {count}"),
             Self::Open(count) => format!("open {count}"),
         }
     }
@@ -300,8 +307,9 @@ impl Programs {
                 }
                 Ok(Some(failures(&text(&ran))))
             }
-            Check::Seeds(count) | Check::Open(count) => {
-                for seed in 0..*count {
+            Check::Seeds { count, .. } | Check::Open(count) => {
+                let first = if let Check::Seeds { first, .. } = check { *first } else { 0 };
+                for (tried, seed) in (1..).zip((first..*count).chain(0..first)) {
                     let arguments = ["--seed", &seed.to_string()];
                     let ran = run(number, &self.simulation, &arguments)?;
                     if !ran.status.success() {
@@ -312,7 +320,7 @@ impl Programs {
                         let text = text(&ran);
                         let verdict = text.lines().rfind(|line| !line.trim().is_empty());
                         let verdict: String = verdict.unwrap_or_default().chars().take(160).collect();
-                        return Ok(Some(format!("{} seeds: {verdict}", seed + 1)));
+                        return Ok(Some(format!("{tried} seeds tried: {verdict}")));
                     }
                 }
                 Ok(None)

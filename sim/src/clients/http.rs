@@ -163,6 +163,9 @@ impl Client {
 
     async fn exchange(&mut self, method: Method, path: &str, body: Bytes, manner: Manner) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(path).header("host", &self.servers[self.at]);
+        // Without this, the node wouldn't look at whom the body names as the next leader.
+        let names_leader = path.starts_with("/leader") && !body.is_empty();
+        let request = if names_leader { request.header("content-type", "application/json") } else { request };
         // The full length is announced, even if the client will send less.
         let request = request.header("content-length", body.len()).body(outgoing(body, manner))?;
         let mut sender = match self.connection.take() {

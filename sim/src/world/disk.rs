@@ -421,6 +421,11 @@ impl SimDisk {
             (Open::Create, None) | (Open::CreateNew, _) => self.change("create", path, create)?,
         };
         let mut state = self.state();
+        if !state.inodes.contains_key(&inode) {
+            // In a test with threads, another one has replaced the file meanwhile.
+            drop(state);
+            return self.open_file(path, mode);
+        }
         state.file(inode)?;
         state.inode(inode).open += 1;
         let process = state.process;

@@ -4,7 +4,6 @@
 use std::any::type_name_of_val;
 use std::cell::RefCell;
 use std::path::Path;
-use std::process::Command;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ use sim::world::trace::Trace;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::pair::WAY;
+use crate::pair::{WAY, alone};
 
 const DATA: &str = "/data";
 
@@ -72,6 +71,8 @@ struct Plan {
     /// Whether the machine doesn't follow this plan yet.
     is_new: bool,
     starts: u64,
+    /// Asks the process to stop. `None`: it has ended.
+    stop: Option<watch::Sender<bool>>,
 }
 
 /// A machine for a node. Nodes whose names begin with `r` join without a vote.
@@ -80,6 +81,8 @@ pub struct Node {
     pub client: Client,
     /// What the next start runs.
     pub version: Version,
+    /// More flags for the next start.
+    pub flags: &'static [&'static str],
     machine: Machine,
     plan: Rc<RefCell<Plan>>,
 }
@@ -110,7 +113,17 @@ impl Node {
         self.follow(None).await;
     }
 
-    async fn follow(&self, flags: Option<Vec<String>>) {
+    /// Stops the node in order, and waits until its process has ended.
+    pub async fn stop(&self) {
+        self.plan.borrow().stop.as_ref().expect("the node runs").send_replace(true);
+        while self.plan.borrow().stop.is_some() {
+            sleep(WAY).await;
+        }
+        self.kill().await;
+    }
+
+    async fn follow(&self, mut flags: Option<Vec<String>>) {
+        flags.iter_mut().for_each(|flags| flags.extend(self.flags.iter().map(ToString::to_string)));
         {
             let mut plan = self.plan.borrow_mut();
             (plan.process, plan.is_new) = (flags.map(|flags| (self.version, flags)), true);
@@ -202,22 +215,12 @@ pub async fn give_peers(nodes: &[&Node]) {
     }
 }
 
-/// Runs `test` with a machine for each of `names`. No node runs yet. Two simulated runs can't share a process, so the
-/// test is started again in another one.
+/// Runs `test` with a machine for each of `names`. No node runs yet.
 pub fn run<const N: usize, F: Future<Output = ()> + 'static>(
     names: [&'static str; N],
     test: impl FnOnce([Node; N]) -> F + 'static,
 ) {
-    const ALONE: &str = "SIM_TEST_ALONE";
-    if std::env::var_os(ALONE).is_some() {
-        return run_here(names, test);
-    }
-    let name = type_name_of_val(&test).split_once("::").and_then(|(_, path)| path.split("::{{").next()).unwrap();
-    let this = std::env::current_exe().unwrap();
-    let output = Command::new(this).args(["--exact", name]).env(ALONE, "1").output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    let has_passed = output.status.success() && said.contains("1 passed");
-    assert!(has_passed, "{said}\n{}", String::from_utf8_lossy(&output.stderr));
+    alone(type_name_of_val(&test), || run_here(names, test));
 }
 
 fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
@@ -250,7 +253,7 @@ fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
     let nodes = machines.clone().map(|(machine, plan)| {
         let server = format!("{}:{HTTP_PORT}", machine.name());
         let client = Client::new("client", &[server], &shared.network, shared.trace.clone());
-        Node { disk: machine.disk.clone(), client, version: Version::CURRENT, machine, plan }
+        Node { disk: machine.disk.clone(), client, version: Version::CURRENT, flags: &[], machine, plan }
     });
     sim.client("client", async move {
         scope(1, test(nodes)).await;
@@ -287,11 +290,13 @@ async fn process(machine: Machine, plan: Rc<RefCell<Plan>>) -> turmoil::Result {
     arguments.push(DATA.into());
     let config::Outcome::Run(config) = config::parse(&arguments, Path::new("/")) else { panic!("{arguments:?}") };
     let world = World { chaos: Arc::new(version), ..machine.restorer(&seed, false) };
-    let (_stop, stopped) = watch::channel(false);
+    let (stop, stopped) = watch::channel(false);
+    plan.borrow_mut().stop = Some(stop);
     let node = rqlite::node::run(world, *config, stopped, Box::new(|_: &str| {}));
     let result = scope(seed.fork("tasks").next(), node).await;
     // A process that has ended must not write any more.
     machine.disk.cut();
+    plan.borrow_mut().stop = None;
     println!("{name} has ended: {:?}", result.map_err(|error| error.to_string()));
     std::future::pending().await
 }

@@ -58,7 +58,7 @@ pub fn run<const N: usize, F: Future<Output = ()> + 'static>(
 }
 
 /// Runs the test again that contains the closure with this name, in another process. There it calls `run`.
-fn alone(closure: &str, run: impl FnOnce()) {
+pub fn alone(closure: &str, run: impl FnOnce()) {
     const ALONE: &str = "SIM_TEST_ALONE";
     if std::env::var_os(ALONE).is_some() {
         return run();
