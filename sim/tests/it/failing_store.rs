@@ -36,6 +36,11 @@ fn the_log_is_kept_for_the_rest_of_a_backlog() {
     play_seeds("failing_store::the_log_is_kept_for_the_rest_of_a_backlog", "0..1", fail_within_a_backlog);
 }
 
+#[test]
+fn a_late_pack_is_not_taken_for_a_longer_one() {
+    play_seeds("failing_store::a_late_pack_is_not_taken_for_a_longer_one", "0..2", delay_a_pack);
+}
+
 async fn fail_the_probe(scene: Scene) {
     scene.refuse(Some("HeadObject"), &format!("{NAME}.probe"));
     let mut cluster = scene.start("first", scene.settings(true, NAME, &json!({})), BACKUP, 0).await;
@@ -108,6 +113,38 @@ async fn fail_within_a_backlog(scene: Scene) {
     take_packs(&scene, usize::MAX);
     let ended = cluster.wait_for_history().await;
     assert_eq!(ended.split('/').next(), began.split('/').next(), "the history has a gap");
+}
+
+/// An upload that has failed arrives after all, just before the next one of the same name, which has more entries.
+async fn delay_a_pack(scene: Scene) {
+    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s"}}));
+    let mut cluster = scene.start("first", settings, BACKUP, 0).await;
+    cluster.write().await;
+    cluster.wait_for_history().await;
+
+    let (objects, before) = (scene.objects.clone(), packs(&scene.objects).len());
+    scene.decide(move |what, key| match packs(&objects).len() > before {
+        true => Some(Fate::Refused(503)),
+        false => Some(if what == "PutObject" && key.contains("/log/") { Fate::ReplyLost } else { Fate::Done }),
+    });
+    cluster.write().await;
+    let name = cluster.wait_for("a pack", async |_| packs(&scene.objects).into_iter().nth(before)).await;
+    scene.decide(|_, _| Some(Fate::Refused(503)));
+    let late = scene.objects.get(BUCKET, &name).unwrap();
+    scene.objects.remove(BUCKET, &name);
+    cluster.write().await;
+    // An attempt that began before this write fails meanwhile.
+    sleep(Duration::from_secs(20)).await;
+
+    let objects = scene.objects.clone();
+    scene.decide(move |what, key| {
+        if what == "PutObject" && key == name && objects.get(BUCKET, key).is_none() {
+            objects.put(BUCKET, key, late.body.to_vec(), late.metadata.clone());
+        }
+        Some(Fate::Done)
+    });
+    let moment = cluster.wait_for_history().await;
+    assert_eq!(scene.restored(NAME, &json!({"at": moment})).await, cluster.rows);
 }
 
 /// Lets the store fail before each further pack once it has `most`, and at no other time.

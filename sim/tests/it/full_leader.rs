@@ -31,3 +31,18 @@ fn a_leader_with_a_full_disk_shows_nothing_old() {
         }
     });
 }
+
+/// The entry is in the log, and the disk fills up while it is applied. A 507 would say that it never will be.
+#[test]
+fn a_write_that_a_full_disk_interrupts_is_not_called_refused() {
+    pair::run(1, &["n1"], &[], async |[mut node], [disk]| {
+        until(&mut node, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+        disk.set_capacity(Some(disk.used() + 100_000));
+        let insert = r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#;
+        for status in [500, 507] {
+            let answer = node.call(Method::POST, "/db/execute", insert.into(), PATIENCE).await.unwrap();
+            assert_eq!(answer.status, status, "{answer:?}");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    });
+}

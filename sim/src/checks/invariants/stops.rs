@@ -26,7 +26,9 @@ pub fn check_copy(original: &str, address: &str, reason: &str) -> Result<(), Str
 
 /// Checks that a node stopped for the right reason after it was told to recover alone while its cluster runs.
 pub fn check_misled(reason: &str) -> Result<(), String> {
-    match reason.contains("the other nodes of the cluster are running") {
+    // It is the second one if only some of the others answer, for example while one restarts for an upgrade.
+    let refusals = ["the other nodes of the cluster are running", "leaves it out, so there could be two clusters"];
+    match refusals.iter().any(|refusal| reason.contains(refusal)) {
         true => Ok(()),
         false => Err(format!("stops: a recovery beside a running cluster was not refused: {reason}")),
     }
@@ -44,6 +46,7 @@ mod tests {
         assert!(check_copy("n1", "n2:4002", "clustering failure: node id n1 is in use at n2:4002").is_ok());
         assert!(check_copy("n1", "n1:4002", "node id n1 is in use at x1:4002").is_err());
         assert!(check_misled("the other nodes of the cluster are running (n2, n3)").is_ok());
+        assert!(check_misled("n2 is running, but peers.json leaves it out, so there could be two clusters").is_ok());
         assert!(check_misled("node id n1 is in use at x1:4002").is_err());
     }
 }
