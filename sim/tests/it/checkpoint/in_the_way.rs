@@ -49,7 +49,8 @@ fn no_snapshot_comes_from_half_a_checkpoint() {
 /// The database stays small, but each entry adds a megabyte to the WAL. Together they are more than the disk holds.
 #[test]
 fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
-    let obstacles: [fn(&mut Node) -> Box<dyn Any>; 2] =
+    type Obstacle = fn(&mut Node) -> Box<dyn Any>;
+    let obstacles: [Obstacle; 2] =
         [|node| Box::new(long_read(node)), |node| Box::new(node.machine.lease().expect("the disk doesn't fail"))];
     for obstacle in obstacles {
         let host = Host::new(1);

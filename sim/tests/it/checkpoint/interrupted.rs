@@ -14,8 +14,8 @@ use crate::node_state::{Host, Known, Model, Node, entry};
 /// by then.
 #[test]
 fn a_power_failure_loses_no_recorded_change() {
-    let checkpoints: [fn(&mut Node) -> Result<(), Fault>; 3] =
-        [|node| node.machine.checkpoint().map(drop), in_the_background, with_a_long_wal];
+    type Checkpoint = fn(&mut Node) -> Result<(), Fault>;
+    let checkpoints: [Checkpoint; 3] = [|node| node.machine.checkpoint().map(drop), in_the_background, with_a_long_wal];
     for checkpoint in checkpoints {
         at_every_operation(checkpoint, |disk| disk.power_fail(PowerFailure::DropAll));
     }
