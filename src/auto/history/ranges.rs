@@ -88,12 +88,19 @@ pub async fn range(bucket: &dyn Bucket, line: Line) -> Result<Option<Range>, Err
             break;
         }
     }
+    let first = (first.0, first_time(&base, last.1));
     let proved = line.proofs.last().and_then(|(index, _)| line.bases.iter().find(|(base, _)| base == index));
     let proved = match proved {
         Some((_, base)) => lines::describe(bucket, &base.name).await.ok().map(|base| base.time),
         None => None,
     };
     Ok(Some(Range { line, first, last, base, proved, damage }))
+}
+
+/// Returns the first time that can be restored from `base`, in a line that reaches to `end`. If the leader before had a clock that was
+/// further on, the base has entries from after its own time. A time after the end is certainly wrong.
+fn first_time(base: &Base, end: Duration) -> Duration {
+    if base.latest <= end { base.time.max(base.latest) } else { base.time }
 }
 
 /// Returns the lines that a moment may be about. A time that only one of them has may be about another one all the same: if
@@ -158,5 +165,20 @@ impl Range {
             self.proved.map_or("not proved yet".into(), |time| format!("proved up to {}", rfc3339(Some(time))));
         let (bases, log, directory) = (bases.len(), friendly(log), &self.line.directory);
         Ok(format!("copies of the database: {bases} ({size}); log: {log}; {proved}; in {directory}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A restore doesn't begin with a base that has something later than its moment.
+    #[test]
+    fn a_line_begins_at_the_latest_time_in_its_oldest_base() {
+        for (latest, want) in [(0, 50), (50, 50), (51, 51), (100, 100), (1_000, 50)] {
+            let mut base = Base::default();
+            (base.time, base.latest) = (Duration::from_secs(50), Duration::from_secs(latest));
+            assert_eq!(first_time(&base, Duration::from_secs(100)).as_secs(), want, "{latest}");
+        }
     }
 }
