@@ -129,7 +129,7 @@ fn a_commit_by_a_stored_text_is_not_denied() {
         assert_eq!(send_all(&mut leader, &baton, &[&execute]).await.1, None);
         hand_over(&mut follower, VOTER).await;
         let (baton, error) = send_all(&mut follower, &baton, &[&execute]).await;
-        assert_ne!(error.as_deref(), Some("SQLITE_BUSY"));
+        assert_eq!(error.as_deref(), Some("ANSWER_LOST"));
         assert_eq!(send_all(&mut follower, &baton, &[&store, &execute]).await.1, None);
         assert_eq!(rows(&mut follower).await, 3);
     });

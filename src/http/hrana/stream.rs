@@ -110,11 +110,13 @@ impl Stream {
     fn text(&self, text: Text) -> Done<String> {
         match text {
             Text { sql: Some(sql), sql_id: None } => Ok(sql),
-            Text { sql: None, sql_id: Some(id) } => self
-                .texts
-                .get(&id)
-                .map(|(text, _)| text.clone())
-                .ok_or_else(|| Error::text(format!("no SQL text is stored under the number {id}"))),
+            Text { sql: None, sql_id: Some(id) } => match (self.texts.get(&id), &self.state) {
+                (Some((text, _)), _) => Ok(text.clone()),
+                // Only the leader before had the text. It may be the COMMIT, so the client must hear what became of that.
+                (None, State::Committed) => Err(Error::answer_lost()),
+                (None, State::Lost(error)) => Err(error.clone()),
+                (None, _) => Err(Error::text(format!("no SQL text is stored under the number {id}"))),
+            },
             _ => Err(Error::text("a statement needs either a text or the number of a stored one")),
         }
     }
