@@ -61,7 +61,8 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
             give_up_early(&mut client, &mut random, &options, &shared).await;
         }
         shared.history().reached.note("calls");
-        let answered = match random.weighted(&calls) {
+        let call = if shared.lacks_writes() { Call::Write } else { random.weighted(&calls) };
+        let answered = match call {
             Call::Write => match random.below(6) {
                 0 => registers::call(number, &mut client, &mut random, &shared).await,
                 _ => writes::write(&mut client, &mut random, &options, &shared).await,

@@ -13,6 +13,7 @@ use bucket::{Fate, Name, Object, Objects, Trouble};
 use bytes::Bytes;
 use hyper::Method;
 use parking_lot::Mutex;
+use rqlite::auto::history::archiver::FIRST_REST;
 use rqlite::world::Net;
 use rqlite::world::disk::replace_small;
 use serde_json::{Value, json};
@@ -96,8 +97,8 @@ pub struct Store {
 struct StoreFaults {
     storage: Storage,
     random: Mutex<Random>,
-    /// When the last request came that gets no answer.
-    unanswered_at: Mutex<Option<Duration>>,
+    /// Until when a request that gets no answer holds a node up.
+    waiting_until: Mutex<Duration>,
     shared: Shared,
 }
 
@@ -122,7 +123,10 @@ impl Trouble for StoreFaults {
             Fate::ReplyLost => "uploads: answer lost",
             Fate::Stale => "uploads: old answer",
             Fate::Never => {
-                *self.unanswered_at.lock() = Some(clock::elapsed());
+                // After a first base has failed, the leader pauses for as long as that took (`FIRST_REST`).
+                let pauses = if key.contains("/base/") { FIRST_REST } else { 0 };
+                let mut until = self.waiting_until.lock();
+                *until = (clock::elapsed() + GIVEN_UP * (1 + pauses)).max(*until);
                 "uploads: no answer"
             }
             Fate::Done | Fate::CutShort => return fate,
@@ -138,8 +142,8 @@ impl Trouble for StoreFaults {
 
 impl Store {
     pub fn new(storage: Storage, random: Random, shared: &Shared) -> Self {
-        let (random, unanswered_at) = (Mutex::new(random), Mutex::default());
-        let faults = Arc::new(StoreFaults { storage, random, unanswered_at, shared: shared.clone() });
+        let (random, waiting_until) = (Mutex::new(random), Mutex::default());
+        let faults = Arc::new(StoreFaults { storage, random, waiting_until, shared: shared.clone() });
         let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());
         Self { storage, objects, faults, shared: shared.clone() }
@@ -169,9 +173,9 @@ impl Store {
         }
     }
 
-    /// Whether a node may still wait for an answer that never comes. That fault lasts until the node gives up.
+    /// Whether a node may still wait for an answer that never comes. That fault lasts until the node tries again.
     pub fn keeps_somebody_waiting(&self) -> bool {
-        self.faults.unanswered_at.lock().is_some_and(|since| clock::elapsed() < since + GIVEN_UP)
+        clock::elapsed() < *self.faults.waiting_until.lock()
     }
 
     /// How often the history beside the backups goes on. `None`: there is none.

@@ -78,6 +78,8 @@ struct Stage {
     phase: Phase,
     /// See [`Shared::is_quiet`].
     is_quiet: bool,
+    /// See [`Shared::lacks_writes`].
+    lacks_writes: bool,
     busy_clients: u64,
     /// Machines that are to be down.
     resting: Vec<String>,
@@ -96,6 +98,7 @@ impl Shared {
             stage: Arc::new(Mutex::new(Stage {
                 phase: Phase::Setup,
                 is_quiet: false,
+                lacks_writes: false,
                 busy_clients: clients,
                 resting: Vec::new(),
             })),
@@ -191,6 +194,16 @@ impl Shared {
     /// Whether neither faults nor the operator may disturb the cluster now.
     pub fn is_quiet(&self) -> bool {
         self.stage().is_quiet
+    }
+
+    /// Whether the run is near its end, and has too few acknowledged writes. Then clients do nothing but write.
+    pub fn lacks_writes(&self) -> bool {
+        self.stage().lacks_writes
+    }
+
+    /// Changes [`Shared::lacks_writes`].
+    pub fn set_lacks_writes(&self, lacks_writes: bool) {
+        self.stage().lacks_writes = lacks_writes;
     }
 
     /// Changes [`Shared::is_quiet`].
