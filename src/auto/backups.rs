@@ -106,8 +106,10 @@ impl Backups {
         let bucket = self.bucket()?;
         let mut upload = Upload::prepare(self, &*bucket, memory, cluster_id).await?;
         let outcome = upload.run().await;
-        let sign = upload.sign;
+        let Upload { sign, has_read, .. } = upload;
+        // An account that may not list objects is also refused a look at a backup that somebody has just removed.
         if let Err(Failure::Store(Error::Changed)) = &outcome
+            && !has_read
             && !may_read(&*bucket, &sign.name).await
         {
             // There is a backup, and this account can't know whose it is.

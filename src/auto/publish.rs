@@ -12,6 +12,10 @@ use futures::{Stream, TryStreamExt};
 
 use crate::objects::{Bucket, Condition, Error, Found, Labels, Place, Upload, put};
 
+/// An ability counts as missing only if this many tests say so. All nodes use the same test object, and each removes it at its end. If that
+/// happens in the middle of a test, the store lets it be created again, and refuses a look at it to an account that may not list objects.
+const TESTS: usize = 3;
+
 /// What the store can do, and the account may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Abilities {
@@ -140,22 +144,37 @@ pub async fn sweep(bucket: &dyn Bucket, name: &str, now: Duration) {
     }
 }
 
-/// Tests what the store and the account can do with an object beside the backups. The store has conditional writes if it refuses to
-/// create an object that already exists.
+/// Tests what the store and the account can do with an object beside the backups.
 pub async fn abilities(bucket: &dyn Bucket, place: &Place) -> Result<Abilities, Error> {
     let probe = format!("{}.probe", place.name());
-    let labels = Labels::new();
-    put(bucket, &probe, &labels, Condition::None, "?".into()).await?;
-    let written = put(bucket, &probe, &labels, Condition::Absent, "?".into()).await;
-    let may_read = may_read(bucket, &probe).await;
+    let testing = async {
+        let mut found = Abilities { is_conditional: false, may_read: false };
+        for _ in 0..TESTS {
+            let Abilities { is_conditional, may_read } = test(bucket, &probe).await?;
+            found.is_conditional |= is_conditional;
+            found.may_read |= may_read;
+            if found == Abilities::USUAL {
+                break;
+            }
+        }
+        Ok(found)
+    };
+    let found = testing.await;
     // Some accounts may not delete objects. Then the next test overwrites this one.
     let _ = bucket.remove(&probe).await;
-    let is_conditional = match written {
+    found
+}
+
+/// Writes the object `probe`, and tests once. The store has conditional writes if it refuses to create an object that already exists.
+async fn test(bucket: &dyn Bucket, probe: &str) -> Result<Abilities, Error> {
+    let labels = Labels::new();
+    put(bucket, probe, &labels, Condition::None, "?".into()).await?;
+    let is_conditional = match put(bucket, probe, &labels, Condition::Absent, "?".into()).await {
         Ok(()) | Err(Error::Unconditional) => false,
         Err(Error::Changed) => true,
         Err(error) => return Err(error),
     };
-    Ok(Abilities { is_conditional, may_read })
+    Ok(Abilities { is_conditional, may_read: may_read(bucket, probe).await })
 }
 
 /// Whether the account may read an object that exists. One refusal may have another reason.

@@ -39,6 +39,8 @@ pub struct Upload<'a> {
     memory: &'a mut Memory,
     /// The cluster, and where its backups go.
     pub sign: Sign,
+    /// Whether the store has shown the old backup to this attempt.
+    pub has_read: bool,
     /// Current time since 1970.
     now: Duration,
 }
@@ -67,7 +69,7 @@ impl<'a> Upload<'a> {
             (backups.world.clone(), backups.place.name(), backups.store.identity().hello().run);
         let name = memory.home.find(bucket, name, &cluster).await.map_err(Failure::Look)?.ok_or(Failure::Early)?;
         let now = world.clock.unix_now();
-        Ok(Self { backups, bucket, memory, sign: Sign { world, name, cluster, process }, now })
+        Ok(Self { backups, bucket, memory, sign: Sign { world, name, cluster, process }, has_read: false, now })
     }
 
     /// Makes the backup, unless the newest one holds the same state. Returns `None` if nothing was ever written to the database.
@@ -134,6 +136,7 @@ impl<'a> Upload<'a> {
             Err(Error::Forbidden(_)) if is_conditional || !may_read => None,
             found => found.map_err(Failure::Look)?,
         };
+        self.has_read = found.is_some();
         // Read the state only after looking at the backup: otherwise another leader may have written and uploaded in between,
         // and its backup would seem to be newer than this node's data.
         let Some((state, origin)) = backups.store.state(QUORUM_TIMEOUT).await? else { return Ok(None) };

@@ -22,6 +22,17 @@ fn backups_are_checked_although_the_first_reads_fail() {
 }
 
 #[test]
+fn conditions_are_used_although_another_node_removes_the_test_object() {
+    let test = "failing_store::conditions_are_used_although_another_node_removes_the_test_object";
+    play_seeds(test, "0..2", remove_the_probe);
+}
+
+#[test]
+fn an_account_may_still_read_after_its_backup_was_removed() {
+    play_seeds("failing_store::an_account_may_still_read_after_its_backup_was_removed", "0..2", remove_the_backup);
+}
+
+#[test]
 fn a_damaged_backup_is_replaced_although_uploads_fail() {
     play_seeds("failing_store::a_damaged_backup_is_replaced_although_uploads_fail", "0..2", fail_the_replacement);
 }
@@ -51,6 +62,45 @@ async fn fail_the_probe(scene: Scene) {
         (backups["last_verified_age"].as_str()? != "never").then_some(())
     });
     checked.await;
+}
+
+/// Another node ends its own test before the second request of this one, or before the third.
+async fn remove_the_probe(scene: Scene) {
+    remove_before(&scene, format!("{NAME}.probe"), ["PutObject", "HeadObject"][scene.seed as usize % 2]);
+    let mut cluster = scene.start("first", scene.settings(true, NAME, &json!({})), BACKUP, 0).await;
+    cluster.write().await;
+    cluster.wait_for_backup().await;
+    assert_usual_abilities(&mut cluster).await;
+}
+
+/// An operator removes the backup while the next one is on its way.
+async fn remove_the_backup(scene: Scene) {
+    scene.decide(|_, _| Some(Fate::Done));
+    let mut cluster = scene.start("first", scene.settings(true, NAME, &json!({})), BACKUP, 0).await;
+    cluster.write().await;
+    cluster.wait_for_backup().await;
+    remove_before(&scene, NAME.into(), "PutObject");
+    cluster.write().await;
+    cluster.wait_for_backup().await;
+    assert_usual_abilities(&mut cluster).await;
+}
+
+/// Removes the object `name` once, right before an `operation` would meet it. The account may not list objects, so the store
+/// doesn't tell it that the object is missing.
+fn remove_before(scene: &Scene, name: String, operation: &'static str) {
+    let (objects, mut is_due) = (scene.objects.clone(), true);
+    scene.decide(move |what, key| {
+        if key == name && what == operation && objects.get(BUCKET, key).is_some() && std::mem::take(&mut is_due) {
+            objects.remove(BUCKET, key);
+        }
+        let is_hidden = key == name && what == "HeadObject" && objects.get(BUCKET, key).is_none();
+        Some(if is_hidden { Fate::Refused(403) } else { Fate::Done })
+    });
+}
+
+async fn assert_usual_abilities(cluster: &mut Cluster) {
+    let backups = cluster.wait_for("the status", async |client| get(client, "/status?key=auto_backups").await).await;
+    assert!(backups["conditional_writes"] == true && backups["may_read"] == true, "{backups}");
 }
 
 async fn fail_the_replacement(scene: Scene) {
