@@ -280,8 +280,8 @@ impl Queue {
     }
 
     /// Removes the oldest changes if there are too many, and returns those that weren't delivered. If the disk is nearly
-    /// full, only about one file is left: to remove less than that would hardly help the disk, but lose changes. The file
-    /// that is being written always stays. No transaction may be open.
+    /// full, only the last [`FILE_BYTES`] are left, in whole files: to remove these too would hardly help the disk, but lose changes
+    /// that the endpoint had no time to take. The file that is being written always stays. No transaction may be open.
     pub fn make_room(&self) -> io::Result<Vec<Removed>> {
         let mut removed = Vec::new();
         loop {
@@ -289,12 +289,17 @@ impl Queue {
             let kept = usize::from(self.current.is_some());
             let free = self.files.disk.free_space(&self.files.directory);
             let most = if free.is_ok_and(|free| free < 2 * FREE_MIN) { self.most.min(FILE_BYTES) } else { self.most };
-            if list.len() <= kept || list.iter().map(|part| part.length).sum::<u64>() <= most {
+            let bytes = list.iter().map(|part| part.length).sum::<u64>();
+            if list.len() <= kept || bytes <= most {
                 return Ok(removed);
             }
             let (oldest, after) = (list[0], list.get(1));
             let end = after.map_or(self.next, |after| after.first);
             if end > self.delivered {
+                // A file that has grown far too long could keep the disk full, so that no newer changes ever come.
+                if bytes - oldest.length < FILE_BYTES && oldest.length <= 2 * FILE_BYTES {
+                    return Ok(removed);
+                }
                 // All changes of an entry are in one file.
                 let before = |after: &Part| Some(self.files.entry(*after, 0)? - 1);
                 removed.push(Removed {

@@ -68,7 +68,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
     let client = client(&shared);
     while shared.phase() < Phase::Draining {
         tokio::time::sleep(Duration::from_millis(random.between(gap_ms.0, gap_ms.1))).await;
-        if shared.phase() != Phase::Chaos || shared.is_quiet() {
+        if shared.phase() != Phase::Chaos || shared.is_quiet() || shared.lacks_writes() {
             continue;
         }
         let asked = &machines[random.below(machines.len() as u64) as usize];

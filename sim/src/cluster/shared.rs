@@ -196,7 +196,8 @@ impl Shared {
         self.stage().is_quiet
     }
 
-    /// Whether the run is near its end, and has too few acknowledged writes. Then clients do nothing but write.
+    /// Whether the run is near its end, and has too few acknowledged writes. Then clients do nothing but write, and no
+    /// new faults begin.
     pub fn lacks_writes(&self) -> bool {
         self.stage().lacks_writes
     }

@@ -97,7 +97,7 @@ impl Nemesis {
         {
             return Some(stuck);
         }
-        let is_active = phase == Phase::Chaos && !self.shared.is_quiet();
+        let is_active = phase == Phase::Chaos && !self.shared.is_quiet() && !self.shared.lacks_writes();
         if is_active && self.recovery.is_some_and(|after| since > after) {
             self.recover(sim, now);
         }

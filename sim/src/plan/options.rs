@@ -150,7 +150,7 @@ impl Options {
     }
 
     /// Lets every fourth run deliver changes of rows. There no file replaces the database, since that isn't a change of
-    /// rows. The disks are large, so that no change has to be removed.
+    /// rows. The disks are large, and the endpoint is seldom 8 MiB behind, so no change has to be removed.
     fn with_changes(mut self, mut random: Random) -> Self {
         if random.chance(1, 4) && self.disk_bytes.is_none() {
             self.delivers_changes = true;

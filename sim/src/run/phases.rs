@@ -57,7 +57,7 @@ pub fn drive(sim: &mut turmoil::Sim<'_>, nemesis: &mut Nemesis, options: &Option
             Phase::Chaos if now > began + chaos * CHAOS_STRETCH => shared.enter(Phase::Draining),
             // If faults are rare, the phase lasts until there were enough of them.
             Phase::Chaos if now > began + chaos && is_enough() => shared.enter(Phase::Draining),
-            // Slow reads can take up all the time of the only client whose writes are acknowledged.
+            // Faults can keep a small cluster without a leader, and slow reads can take up all the time of its clients.
             Phase::Chaos if now > began + chaos * (CHAOS_STRETCH - 1) => {
                 let acknowledged = shared.history().reached.count("writes");
                 shared.set_lacks_writes(acknowledged < ACKNOWLEDGED_MIN);

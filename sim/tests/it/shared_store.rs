@@ -61,8 +61,13 @@ pub fn play<F: Future<Output = ()> + 'static>(test: &str, story: fn(Scene) -> F)
 
 /// Does the same as [`play`], with other seeds for a usual run.
 pub fn play_seeds<F: Future<Output = ()> + 'static>(test: &str, usual: &str, story: fn(Scene) -> F) {
+    in_processes(test, usual, |seed| scene::run(seed, story));
+}
+
+/// Calls `run` with each seed, in a process of its own. `test` is the name of the caller.
+pub fn in_processes(test: &str, usual: &str, run: impl FnOnce(u64)) {
     if let Ok(seed) = std::env::var(SEED) {
-        return scene::run(seed.parse().unwrap(), story);
+        return run(seed.parse().unwrap());
     }
     let seeds = std::env::var("SEEDS").unwrap_or(usual.into());
     let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..300");

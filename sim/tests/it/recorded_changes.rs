@@ -1,0 +1,48 @@
+//! Changes of rows that wait for their delivery, when there is little room for them.
+
+use std::sync::Arc;
+
+use rqlite::changes::{Change, Queue};
+use rqlite::world::Disk;
+use sim::world::disk::SimDisk;
+
+const MIB: u64 = 1 << 20;
+
+/// Records and commits a change of about this size. Returns how many changes were removed for it.
+fn commit(queue: &mut Queue, bytes: u64) -> u64 {
+    queue.push(Change { index: queue.next() + 1, table: "x".repeat(bytes as usize), ..Change::default() }).unwrap();
+    let removed = [queue.publish().unwrap(), queue.make_room().unwrap()].concat();
+    // A removed file takes up space until it is closed, which happens at the next checkpoint.
+    queue.sync().unwrap();
+    removed.iter().map(|removed| removed.changes).sum()
+}
+
+fn open(disk_bytes: u64, most: u64) -> (SimDisk, Queue) {
+    let disk = SimDisk::new(0);
+    disk.set_capacity(Some(disk_bytes));
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    (disk, Queue::open(&shared, "/data/cdc".into(), 0, most).unwrap())
+}
+
+#[test]
+fn the_last_8_mib_are_kept_wherever_a_file_ends() {
+    for (disk_bytes, most) in [(60 * MIB, u64::MAX), (1_000 * MIB, MIB)] {
+        let (disk, mut queue) = open(disk_bytes, most);
+        let mut removed = 0;
+        for recorded in 1..=20 {
+            removed += commit(&mut queue, MIB);
+            assert!(recorded - removed >= recorded.min(8), "{removed} of {recorded} were removed");
+            assert!(disk.used() < 17 * MIB, "{} bytes after {recorded} changes", disk.used());
+            let mut reader = queue.reader();
+            let mut position = reader.find(0).unwrap();
+            assert_eq!(reader.next(&mut position).unwrap().unwrap().number, removed);
+        }
+    }
+}
+
+#[test]
+fn one_huge_change_does_not_keep_the_disk_full() {
+    let (disk, mut queue) = open(60 * MIB, u64::MAX);
+    assert_eq!(commit(&mut queue, 30 * MIB), 1);
+    assert!(disk.used() < MIB);
+}

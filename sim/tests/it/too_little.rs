@@ -1,0 +1,30 @@
+//! A run in which too little happens fails. The faults of the run itself must not be the reason.
+
+use sim::plan::cluster::Cluster;
+use sim::plan::faults::Fault;
+use sim::plan::options::Options;
+use sim::plan::workload::WRITES;
+use sim::run::{self, Manner};
+
+use crate::shared_store::in_processes;
+
+#[test]
+fn a_cluster_that_is_always_down_gets_time_for_writes() {
+    in_processes("too_little::a_cluster_that_is_always_down_gets_time_for_writes", "0..1", |seed| {
+        let mut options = Options {
+            clients: 3,
+            workload: WRITES,
+            faults: vec![(Fault::Kill, 1)],
+            fault_gap_ms: (200, 700),
+            disk_bytes: None,
+            cluster: Cluster { voters: 2, operator_gap_ms: (60_000, 60_001), ..Cluster::default() },
+            delivers_changes: false,
+            storage: None,
+            ..Options::draw(seed)
+        };
+        options.node.flags = &["-raft-heartbeat-timeout=3s", "-raft-election-timeout=4s"];
+        let report = run::run(&options, &Manner { trace: None, is_seeded: true }).unwrap();
+        assert_eq!(report.failure, None);
+        assert!(report.simulated.as_secs() > 2 * options.seconds, "there were enough writes in spite of the faults");
+    });
+}
