@@ -1,0 +1,87 @@
+//! Scenarios about backups and loads by hand.
+
+use super::{BASE, LOADS, Scenario};
+use crate::plan::steps::Step::{self, *};
+use crate::plan::steps::Who::*;
+use crate::plan::workload::{WRITES, Workload};
+
+const BACKUPS: Workload = Workload { backups: 30, ..WRITES };
+const LOADING: Step = Until("loads: begun");
+const COMMITTING: Step = Until("loads: commit proposed");
+
+#[rustfmt::skip] // Otherwise each step would take a line.
+pub const ALL: &[Scenario] = &[
+    // Checkpoints and purges are due all the time while the chunks of loads are being sent, and nodes are restarted.
+    Scenario {
+        name: "s10_restarts_in_the_middle_of_loads",
+        workload: LOADS,
+        steps: &[
+            LOADING, Power(Follower), Wait(500), Start(Same), Until("loads"), LOADING, Kill(Follower), Wait(500),
+            Start(Same), Until("loads"), LOADING, Power(Leader), Wait(500), Start(Same), Until("loads"), LOADING,
+            Power(Everyone), Start(Everyone), Until("loads"),
+        ],
+        reaches: &["loads: aborted"],
+        ..BASE
+    },
+    // Backups in every format, loads and SQL texts give the same results through every node as through the leader.
+    Scenario {
+        name: "s15_backups_and_loads_through_followers",
+        workload: Workload { backups: 30, loads: 8, bad_loads: 4, texts: 8, ..WRITES },
+        steps: &[Wait(10_000), StepDown, Wait(10_000)],
+        reaches: &[
+            "backups: binary",
+            "backups: delete",
+            "backups: vacuum",
+            "backups: sql",
+            "backups: compressed",
+            "loads",
+        ],
+        ..BASE
+    },
+    // A leader without followers is asked for backups. None of them lacks a write that another leader has acknowledged.
+    Scenario {
+        name: "s36_a_deposed_leader_serves_no_backup",
+        workload: BACKUPS,
+        steps: &[
+            Wait(2_000), Isolate(Leader), Wait(4_000), Heal, Wait(2_000), Mute(Leader), Wait(4_000), Heal,
+            Wait(2_000), Isolate(Leader), Wait(4_000), Heal, Wait(1_000),
+        ],
+        reaches: &["backups", "terms: another node leads"],
+        ..BASE
+    },
+    // The leader is cut off or killed before it can answer a load. What the client was told is true, and all nodes
+    // agree.
+    Scenario {
+        name: "s40_loads_whose_leader_is_gone",
+        workload: LOADS,
+        steps: &[
+            LOADING, Isolate(Leader), Wait(4_000), Heal, Until("loads"), LOADING, Mute(Leader), Wait(4_000),
+            Heal, Until("loads"), LOADING, Slow(200), Wait(4_000), Heal, Until("loads"), LOADING, Kill(Leader),
+            Wait(3_000), Start(Same), Until("loads"),
+        ],
+        reaches: &["loads: unknown"],
+        ..BASE
+    },
+    // The leader is killed while it sends the commit of a load. A node that has received the commit is elected, and
+    // finishes the load.
+    Scenario {
+        name: "s40_loads_that_the_next_leader_commits",
+        workload: LOADS,
+        steps: [[
+            Slow(200), COMMITTING, Wait(50), Kill(Leader), Heal, Wait(3_000), Start(Same), Until("loads"),
+        ]; 8].as_flattened(),
+        reaches: &["loads: committed under a new leader"],
+        ..BASE
+    },
+    // Leaders end while followers pass their large backups on. No client takes a part for the whole.
+    Scenario {
+        name: "f76_leaders_end_during_forwarded_backups",
+        workload: Workload { backups: 120, reads: 0, filler_bytes: 2 << 20, ..WRITES },
+        steps: &[
+            SlowLane(Everyone, "backup", 200), Wait(1_500), Kill(Leader), Wait(300), Start(Same), Until("backups"), Wait(1_000),
+            Kill(Leader), Wait(300), Start(Same), Until("backups"), Wait(1_000), Stop(Leader), Down(Same),
+        ],
+        reaches: &["backups"],
+        ..BASE
+    },
+];

@@ -1,0 +1,100 @@
+//! Scenarios about disks that are full or fail, and data that is wrong.
+
+use super::{AWAY, BASE, CUT, INSTALLED, LOADS, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
+use crate::plan::cluster::Node;
+use crate::plan::steps::Step::{self, *};
+use crate::plan::steps::Who::*;
+use crate::plan::workload::{WRITES, Workload};
+use crate::world::disk::Error;
+
+/// Enough to compare nodes of which one has wrong data. Clients don't look at what is wrong.
+const COMPARED: Workload = Workload { backups: 0, ..WRITES };
+/// A disk is full, and its node can't write any more.
+const ONLY_READS: Step = Until("disks: full, and reads go on");
+/// A node has found out that its data differs from that of the others.
+const DIFFERENT: Step = Until("attestation: wrong data found");
+const HAS_OTHER_HEADER: &str = "PRAGMA user_version=7";
+const COMPUTES_MORE: &str =
+    "CREATE TRIGGER IF NOT EXISTS more AFTER INSERT ON ops BEGIN INSERT INTO noise(op) VALUES (0); END";
+
+#[rustfmt::skip] // Otherwise each step would take a line.
+pub const ALL: &[Scenario] = &[
+    // The disk of a follower is full while it applies a load. It applies nothing more, starts again once there is space, and
+    // skips nothing.
+    Scenario {
+        name: "s30_a_follower_whose_disk_is_full_during_a_load",
+        workload: LOADS,
+        steps: &[
+            Wait(2_000), Fill(Follower, 20_000), ONLY_READS, Wait(5_000), Empty(Same), Down(Same), Until("loads"),
+            Wait(3_000),
+        ],
+        reaches: &["stops: disk full, and applied again"],
+        ..BASE
+    },
+    // A node starts on a disk that others have filled, and has much to apply and to catch up with. At first it uses its
+    // reserve. Once that is used up, the node applies nothing more, and starts again when there is space.
+    Scenario {
+        name: "s30_a_node_that_starts_on_a_full_disk",
+        workload: Workload { value_bytes: 400_000, ..WRITES },
+        node: Node { snapshot_entries: 8192, ..NODE },
+        steps: &[
+            Wait(5_000), Kill(Follower), Wait(2_000), Fill(Same, 20_000), Start(Same), ONLY_READS, Wait(5_000),
+            Empty(Same), Down(Same), Until("writes"), Wait(3_000),
+        ],
+        reaches: &["restarts: on a full disk", "stops: disk full, and applied again"],
+        ..BASE
+    },
+    // The disk of a follower is full while it installs a snapshot. It asks for the snapshot again when there is space.
+    // Until then, loads don't wait for this follower.
+    Scenario {
+        name: "s30_a_follower_whose_disk_is_full_during_an_installation",
+        workload: LOADS,
+        steps: &[
+            Isolate(Follower), AWAY, PURGED, CUT, Fill(Same, 40_000), Heal, Until("loads"), Until("loads"), Empty(Same),
+            INSTALLED, Wait(1_000),
+        ],
+        ..BASE
+    },
+    // The disk of a follower fails while it applies entries or installs a snapshot. The node stops, and recovers with
+    // the data that it has or with a new snapshot.
+    Scenario {
+        name: "s30_a_follower_whose_disk_fails",
+        steps: &[
+            Wait(2_000), Arm(Follower, "/db/", Error::Io), Down(Same), Wait(2_000), Isolate(Follower), AWAY,
+            PURGED, CUT, Arm(Same, "/tmp/", Error::Io), Heal, INSTALLED, Wait(1_000),
+        ],
+        reaches: &["stops"],
+        ..BASE
+    },
+    // Something differs on one node that no statement of a client meets. Only the comparison of the files can find it.
+    Scenario {
+        name: "f29_a_database_that_differs_is_found",
+        workload: COMPARED,
+        steps: &[
+            Wait(3_000), WRITTEN, Spoil(Follower, HAS_OTHER_HEADER), DIFFERENT, TAKEN_OVER, WRITTEN, Wait(3_000),
+            Spoil(Leader, HAS_OTHER_HEADER), DIFFERENT, TAKEN_OVER, WRITTEN, Wait(3_000), Kill(Everyone), Start(Everyone), WRITTEN,
+            Wait(2_000),
+        ],
+        ..BASE
+    },
+    // A node computes something else than the others. The next write shows it. The node is killed before it has another
+    // database, but not for so long that it gets a snapshot for another reason.
+    Scenario {
+        name: "f29_another_result_is_found",
+        workload: COMPARED,
+        steps: &[
+            Wait(3_000), WRITTEN, Spoil(Follower, COMPUTES_MORE), DIFFERENT, Kill(Same), Wait(300), Start(Same), TAKEN_OVER,
+            WRITTEN, Wait(3_000),
+        ],
+        ..BASE
+    },
+    // A disk has lost a bit while the node was down.
+    Scenario {
+        name: "f29_a_lost_bit_is_found",
+        workload: Workload { filler_bytes: 2 << 20, ..COMPARED },
+        steps: &[
+            Wait(4_000), WRITTEN, Kill(Follower), Damage(Same), Start(Same), DIFFERENT, TAKEN_OVER, WRITTEN, Wait(3_000),
+        ],
+        ..BASE
+    },
+];

@@ -1,0 +1,76 @@
+//! Scenarios about nodes with different versions of SQLite.
+
+use super::{BASE, LED, NODE, Scenario, TAKEN_OVER, WRITTEN};
+use crate::plan::cluster::Node;
+use crate::plan::steps::Step::*;
+use crate::plan::steps::Who::*;
+use crate::plan::workload::Workload;
+
+#[rustfmt::skip] // Otherwise each step would take a line.
+pub const ALL: &[Scenario] = &[
+    // A node that would compute other results from the same log can't join.
+    Scenario {
+        name: "h16_another_engine_is_refused",
+        steps: &[Wait(2_000), JoinWithOtherEngine, Until("members: refused"), Wait(1_000)],
+        ..BASE
+    },
+    // The nodes are restarted one by one with another SQLite, while clients write.
+    Scenario {
+        name: "h16_the_engine_changes_node_by_node",
+        steps: &[
+            Wait(2_000), Upgrade(Named("n1")), Wait(4_000), WRITTEN, Upgrade(Named("n2")), TAKEN_OVER, WRITTEN, Wait(2_000),
+            Upgrade(Named("n3")), Wait(4_000), WRITTEN, Wait(2_000),
+        ],
+        reaches: &["engines: entries passed over", "engines: changed"],
+        ..BASE
+    },
+    // A node has another SQLite, so it forwards all reads. The other two lead in turn, each before it has applied its log.
+    Scenario {
+        name: "h16_forwarded_reads_never_go_back",
+        workload: Workload { probes: 5, probe_levels: &["none"], ..LED },
+        steps: &[
+            Lead(Named("n2")), Upgrade(Named("n1")), Until("engines: entries passed over"), Wait(2_000),
+            Busy(Named("n3"), 2_500), Wait(500), Lead(Same), Wait(3_000),
+            Busy(Named("n2"), 2_500), Wait(500), Lead(Same), Wait(3_000),
+            Busy(Named("n3"), 2_500), Wait(500), Lead(Same), Wait(3_000),
+            Upgrade(Named("n2")), TAKEN_OVER, WRITTEN, Upgrade(Named("n3")), Wait(4_000), WRITTEN,
+        ],
+        ..BASE
+    },
+    // During an upgrade, the power of the last node with the old SQLite fails as soon as the cluster requires the new one.
+    // Until it is back, nobody can apply the log.
+    Scenario {
+        name: "h16_the_old_engine_fails_right_after_the_change",
+        steps: &[
+            Wait(2_000), Upgrade(Named("n1")), Wait(4_000), Upgrade(Named("n2")), Until("engines: changed"),
+            Power(Named("n3")), Wait(5_000), Start(Same), TAKEN_OVER, WRITTEN, Wait(2_000), Upgrade(Same), Wait(4_000),
+            WRITTEN, Kill(Everyone), Start(Everyone), Wait(2_000),
+        ],
+        reaches: &["engines: entries passed over"],
+        ..BASE
+    },
+    // All nodes are killed with entries that they have to apply again, and come back with another SQLite. No old one is left
+    // that could apply them.
+    Scenario {
+        name: "h16_no_crash_needs_the_old_engine",
+        node: Node { snapshot_entries: 8192, ..NODE },
+        steps: &[
+            Wait(4_000), WRITTEN, Upgrade(Everyone), Kill(Everyone), Start(Everyone), TAKEN_OVER, WRITTEN, Wait(2_000),
+            Kill(Everyone), Start(Everyone), WRITTEN, Wait(2_000),
+        ],
+        reaches: &["engines: entries recomputed", "levels: raised"],
+        ..BASE
+    },
+    // The same with a single node.
+    Scenario {
+        name: "h16_a_single_node_needs_no_old_engine",
+        nodes: (1, 0, 0),
+        node: Node { snapshot_entries: 8192, ..NODE },
+        steps: &[
+            Wait(4_000), WRITTEN, Upgrade(Everyone), Kill(Everyone), Start(Everyone), WRITTEN, Wait(2_000), Kill(Everyone),
+            Start(Everyone), WRITTEN, Wait(2_000),
+        ],
+        reaches: &["engines: entries recomputed", "levels: raised"],
+        ..BASE
+    },
+];

@@ -1,0 +1,97 @@
+//! Scenarios: runs that play a fixed series of faults instead of drawing faults from the seed. Most of them show that a
+//! known bug of a similar system can't happen here.
+//!
+//! Clients, invariants and final checks are the same as in every run. A scenario adds its steps, and the events that
+//! must have happened in it. To add a scenario, add a row to the file of its topic, and its name in
+//! `sim/tests/it/scenarios.rs`.
+//!
+//! A name that begins with `s` and a number refers to `docs/design/known-bugs.md`, one with `h` to
+//! `docs/design/hazards.md`. The others, with `f`, play faults that are on neither page; their numbers mean nothing.
+
+mod backups;
+mod disks;
+mod engines;
+mod members;
+mod requests;
+mod snapshots;
+mod uploads;
+
+use super::cluster::{Cluster, Node};
+use super::steps::Step::{self, *};
+use super::storage::Storage;
+use super::workload::{WRITES, Workload};
+
+/// A scenario: see the module's documentation.
+#[derive(Debug)]
+pub struct Scenario {
+    pub name: &'static str,
+    /// Number of voters, of voters that join later, and of nodes without a vote.
+    pub nodes: (u64, u64, u64),
+    pub workload: Workload,
+    pub node: Node,
+    /// The object store for automatic backups.
+    pub storage: Option<Storage>,
+    pub steps: &'static [Step],
+    /// Events that must have happened at the end.
+    pub reaches: &'static [&'static str],
+    /// Events that may have happened at most this often.
+    pub at_most: &'static [(&'static str, u64)],
+}
+
+/// Keeps some writes in flight all the time.
+const MANY: Workload = Workload { pause_ms: 5, reads: 5, backups: 0, ..WRITES };
+const LOADS: Workload = Workload { loads: 12, texts: 4, filler_bytes: 2 << 20, ..WRITES };
+/// Only the steps change the leader.
+const LED: Workload = Workload { keeps_leader: true, backups: 0, ..WRITES };
+const NODE: Node = Node { snapshot_entries: 16, snapshot_wal_bytes: 0, snapshot_interval_ms: 200, flags: &[] };
+
+const BASE: Scenario = Scenario {
+    name: "",
+    nodes: (3, 0, 0),
+    workload: WRITES,
+    node: NODE,
+    storage: None,
+    steps: &[],
+    reaches: &[],
+    at_most: &[],
+};
+
+/// Keeps a follower away for so long that it needs a snapshot: `store/purge` keeps the log for 30 s.
+const AWAY: Step = Wait(31_000);
+const PURGED: Step = Until("log purged past a follower");
+/// openraft keeps the log entries that it is sending, so it purges them only after sending to the follower has failed
+/// once more.
+const CUT: Step = Wait(3_000);
+const INSTALLED: Step = Until("snapshots: installed");
+const TAKEN_OVER: Step = Until("engines: database taken over");
+const WRITTEN: Step = Until("writes");
+
+/// Returns all scenarios.
+pub fn all() -> impl Iterator<Item = &'static Scenario> {
+    [backups::ALL, disks::ALL, engines::ALL, members::ALL, requests::ALL, snapshots::ALL, uploads::ALL]
+        .into_iter()
+        .flatten()
+}
+
+/// The scenario `name`.
+pub fn find(name: &str) -> Option<&'static Scenario> {
+    all().find(|scenario| scenario.name == name)
+}
+
+impl Scenario {
+    /// The nodes of this scenario.
+    pub fn cluster(&self) -> Cluster {
+        let (voters, late, non_voters) = self.nodes;
+        let begins_old = self.steps.iter().any(|step| matches!(step, Upgrade(_)));
+        Cluster { voters, late, non_voters, late_ms: 12_000, begins_old, ..Cluster::default() }
+    }
+
+    /// Returns which event didn't happen, or happened too often.
+    pub fn verdict(&self, count: impl Fn(&'static str) -> u64) -> Option<String> {
+        if let Some(what) = self.reaches.iter().find(|what| count(what) == 0) {
+            return Some(format!("the scenario never reached: {what}"));
+        }
+        let (what, most) = self.at_most.iter().find(|(what, most)| count(what) > *most)?;
+        Some(format!("the scenario reached {} times, {most} are allowed: {what}", count(what)))
+    }
+}

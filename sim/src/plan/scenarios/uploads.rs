@@ -1,0 +1,196 @@
+//! Scenarios about what leaves the cluster by itself: automatic backups, the history, and changes of rows.
+
+use super::{AWAY, BASE, CUT, INSTALLED, LED, MANY, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
+use crate::plan::cluster::Node;
+use crate::plan::steps::Step::*;
+use crate::plan::steps::Who::*;
+use crate::plan::storage::Storage;
+use crate::plan::workload::{WRITES, Workload};
+
+/// An object store without faults.
+const STORAGE: Storage = Storage {
+    interval_ms: 300,
+    is_compressed: true,
+    is_vacuumed: false,
+    is_conditional: true,
+    archive_ms: None,
+    keep_ms: None,
+    refused: 0,
+    lost: 0,
+    stale: 0,
+    cut: 0,
+    unanswered: 0,
+};
+
+#[rustfmt::skip] // Otherwise each step would take a line.
+pub const ALL: &[Scenario] = &[
+    // Leaders come and go, and each purges its log. The next one still goes on with the same line of the history.
+    Scenario {
+        name: "f32_the_history_outlives_its_leaders",
+        workload: MANY,
+        storage: Some(Storage { archive_ms: Some(300), ..STORAGE }),
+        steps: &[
+            Wait(3_000), Kill(Leader), Wait(2_000), Start(Same), Wait(2_000), StepDown, Wait(2_000), Isolate(Leader),
+            Wait(3_000), Heal, Wait(2_000), Power(Everyone), Start(Everyone), Wait(3_000),
+        ],
+        reaches: &["terms: another node leads", "history: line begun"],
+        at_most: &[("history: lines", 1)],
+        ..BASE
+    },
+    // A node that was cut off gets a snapshot, and may lead before the next upload. Then it archives what another node has in its log.
+    Scenario {
+        name: "f32_the_history_outlives_snapshots",
+        workload: MANY,
+        storage: Some(Storage { archive_ms: Some(10_000), ..STORAGE }),
+        steps: [[
+            Wait(1_000), Isolate(Leader), Wait(4_000), Heal, Wait(1_500), Kill(Leader), Wait(2_000), Start(Same), Wait(1_000),
+        ]; 5].as_flattened(),
+        reaches: &["snapshots: installed", "history: log of another node"],
+        at_most: &[("history: lines", 1)],
+        ..BASE
+    },
+    // The same, but the voter that it asks first is down.
+    Scenario {
+        name: "f32_the_history_outlives_a_snapshot_and_a_voter",
+        workload: Workload { pause_ms: 200, ..LED },
+        storage: Some(Storage { archive_ms: Some(30_000), ..STORAGE }),
+        steps: &[
+            Lead(Named("n2")), Isolate(Named("n3")), AWAY, PURGED, CUT, Rejoin(Same), INSTALLED, Kill(Named("n1")),
+            Lead(Named("n3")), Wait(8_000), Start(Named("n1")), Wait(2_000),
+        ],
+        reaches: &["history: log of another node"],
+        at_most: &[("history: lines", 1)],
+        ..BASE
+    },
+    // The node is killed while it uploads the first base for its new SQLite. The line that it then begins still follows on the old one.
+    Scenario {
+        name: "f32_a_line_that_begins_twice_follows_the_old_one",
+        nodes: (1, 0, 0),
+        workload: Workload { pause_ms: 200, ..LED },
+        storage: Some(Storage { archive_ms: Some(500), ..STORAGE }),
+        steps: &[
+            Wait(4_000), SlowLane(Everyone, "backup", 5_000), Upgrade(Everyone), Down(Everyone), Wait(5_000), Kill(Everyone),
+            SlowLane(Everyone, "backup", 0), Start(Everyone), WRITTEN, Wait(3_000),
+        ],
+        at_most: &[("history: ends", 1)],
+        ..BASE
+    },
+    // The store never answers. Writes don't notice it, and afterwards the history has them all. The timeouts are long, because
+    // a write may also go wrong when another node leads.
+    Scenario {
+        name: "f32_a_dead_store_holds_up_nothing",
+        workload: MANY,
+        node: Node { flags: &["-raft-heartbeat-timeout=10s", "-raft-election-timeout=10s"], ..NODE },
+        storage: Some(Storage { archive_ms: Some(300), unanswered: 1_000, ..STORAGE }),
+        steps: &[Wait(30_000)],
+        reaches: &["uploads: no answer", "history: line begun"],
+        at_most: &[("writes: unknown to a patient client", 0), ("history: lines", 1)],
+        ..BASE
+    },
+    // The nodes change their SQLite while clients write. The line of the old one has everything up to the change, and the
+    // next one begins right behind it.
+    Scenario {
+        name: "f32_the_history_knows_both_engines",
+        workload: MANY,
+        storage: Some(Storage { archive_ms: Some(5_000), ..STORAGE }),
+        steps: &[
+            Wait(3_000), Upgrade(Named("n1")), Wait(4_000), WRITTEN, Upgrade(Named("n2")), TAKEN_OVER, WRITTEN, Wait(2_000),
+            Upgrade(Named("n3")), Wait(4_000), WRITTEN, Wait(2_000),
+        ],
+        reaches: &["engines: changed", "history: line begun"],
+        at_most: &[("history: lines", 2), ("history: entries missing before a change of SQLite", 0)],
+        ..BASE
+    },
+    // The clock is behind for a while, and then ahead. A time from before is restored as if nothing had happened. If it isn't clear
+    // what a time means, it is refused.
+    Scenario {
+        name: "f32_the_history_survives_a_wrong_clock",
+        workload: Workload { pause_ms: 200, ..WRITES },
+        nodes: (1, 0, 0),
+        storage: Some(Storage { archive_ms: Some(300), ..STORAGE }),
+        steps: &[
+            Wait(50_000), Jump(Everyone, -30), Wait(35_000), Jump(Everyone, 30), Wait(5_000), Jump(Everyone, 30), Wait(2_000),
+            Jump(Everyone, -30), Wait(10_000),
+        ],
+        reaches: &["history: times restored"],
+        ..BASE
+    },
+    // Leaders change while they upload a backup. An old leader doesn't replace the backup of the new one, and nobody
+    // uploads a state again that is already there (`docs/design/known-bugs.md#s12`).
+    Scenario {
+        name: "s34_a_deposed_leader_uploads_nothing",
+        workload: MANY,
+        storage: Some(STORAGE),
+        steps: &[
+            Wait(2_000), Isolate(Leader), Wait(4_000), Heal, Wait(2_000), Hold(Leader), Wait(4_000), Heal, Wait(2_000),
+            StepDown, Wait(2_000), Kill(Leader), Wait(2_000), Start(Same), Wait(2_000), Power(Everyone), Start(Everyone),
+            Wait(3_000),
+        ],
+        reaches: &["terms: another node leads"],
+        ..BASE
+    },
+    // The store saves a backup, but its answer is lost. The node finds the backup there, and doesn't upload it again.
+    Scenario {
+        name: "f32_lost_answers_of_uploads",
+        nodes: (1, 0, 0),
+        storage: Some(Storage { lost: 300, ..STORAGE }),
+        steps: &[Wait(20_000), Kill(Everyone), Start(Everyone), Wait(10_000)],
+        reaches: &["uploads: answer lost"],
+        ..BASE
+    },
+    // After a recovery, log indexes are used again for other writes. The new state is uploaded although its index is
+    // the same.
+    Scenario {
+        name: "s35_a_recovered_cluster_is_backed_up",
+        storage: Some(STORAGE),
+        steps: &[
+            Wait(3_000), Power(Everyone), GivePeers, Start(Everyone), Wait(3_000), Power(Everyone), Wipe(Named("n3")),
+            GivePeers, Start(Everyone), Wait(5_000),
+        ],
+        ..BASE
+    },
+    // A follower is away while changes are delivered, and then the endpoint is away too. The follower gets a snapshot and leads. It
+    // delivers everything that the endpoint lacks, although it has applied none of that.
+    Scenario {
+        name: "f73_changes_outlive_a_snapshot",
+        workload: Workload { pause_ms: 600, reads: 0, ..LED },
+        steps: &[
+            Lead(Named("n1")), Wait(1_000), Isolate(Named("n3")), AWAY, PURGED, Unreachable, CUT, Rejoin(Same), INSTALLED,
+            Lead(Same), WRITTEN, Heal, Until("changes: delivered"), Wait(3_000),
+        ],
+        ..BASE
+    },
+    // The endpoint is away first, so a follower has changes of its own that aren't delivered. It gets a snapshot, loses its power,
+    // and leads. It still has these changes.
+    Scenario {
+        name: "f78_changes_before_a_snapshot_outlive_the_power",
+        workload: Workload { pause_ms: 600, reads: 0, ..LED },
+        // A checkpoint would sync the changes.
+        node: Node { snapshot_entries: 200, ..NODE },
+        steps: &[
+            Lead(Named("n1")), Unreachable, Wait(2_000), Isolate(Named("n3")), AWAY, PURGED, CUT, Rejoin(Same), INSTALLED,
+            Unplug(Same), Start(Same), Wait(2_000), Lead(Same), WRITTEN, Heal, Until("changes: delivered"), Wait(3_000),
+        ],
+        ..BASE
+    },
+    // The store saves parts of the history, but its answers are lost. The leader stays, and finds out where the history ends.
+    Scenario {
+        name: "f79_the_history_outlives_lost_answers",
+        nodes: (1, 0, 0),
+        workload: LED,
+        storage: Some(Storage { lost: 400, refused: 200, archive_ms: Some(300), ..STORAGE }),
+        steps: &[Until("history: line begun"), Wait(15_000)],
+        reaches: &["uploads: answer lost"],
+        ..BASE
+    },
+    // A backup is read twice, for its checksum and for its upload, and checkpoints are due in between. It holds one state all the same.
+    Scenario {
+        name: "f77_checkpoints_overtake_automatic_backups",
+        workload: Workload { pause_ms: 200, ..LED },
+        node: Node { snapshot_interval_ms: 1_300, ..NODE },
+        storage: Some(STORAGE),
+        steps: &[SlowLane(Everyone, "backup", 500), Wait(20_000), SlowLane(Everyone, "backup", 0)],
+        reaches: &["uploads"],
+        ..BASE
+    },
+];
