@@ -31,7 +31,7 @@ struct Arguments {
     /// Take randomness from the system, so that no two runs are the same
     #[arg(long)]
     no_entropy: bool,
-    /// Play a scenario of `sim/src/plan/scenarios.rs` instead of what the seed would do
+    /// Play a scenario of `sim/src/plan/scenarios` instead of what the seed would do
     #[arg(long, value_name = "NAME", value_parser = scenario)]
     scenario: Option<&'static Scenario>,
     /// Make a short run in which this change of the disk fails, and nothing else
@@ -46,6 +46,9 @@ struct Arguments {
     /// With another number, the same faults meet clients, nodes and a network that do everything at other times
     #[arg(long, value_name = "N", default_value_t = 0)]
     luck: u64,
+    /// Run nothing, but print the traits of this many seeds, each in a line
+    #[arg(long, value_name = "COUNT")]
+    traits: Option<u64>,
 }
 
 fn scenario(name: &str) -> Result<&'static Scenario, String> {
@@ -64,6 +67,10 @@ fn error(name: &str) -> Result<Error, String> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let seed = arguments.seed;
+    if let Some(count) = arguments.traits {
+        (seed..seed.saturating_add(count)).for_each(|seed| println!("{}", Options::draw(seed).traits().join(" ")));
+        return ExitCode::SUCCESS;
+    }
     let mut options = match (arguments.fail_at, arguments.scenario) {
         (Some(nth), _) => Options::failing_at(seed, nth, arguments.error),
         (None, Some(scenario)) => Options::directed(seed, scenario),
@@ -75,7 +82,10 @@ fn main() -> ExitCode {
     }
     println!("{options:#?}");
     match run::run(&options, &Manner { trace: arguments.trace.as_deref(), is_seeded: !arguments.no_entropy }) {
-        Ok(report) => print(seed, &report),
+        Ok(report) => {
+            println!("traits {}", options.traits().join(" "));
+            print(seed, &report)
+        }
         Err(error) => {
             println!("seed {seed} FAILED: {error:#}");
             ExitCode::FAILURE

@@ -1,8 +1,7 @@
 //! Results of a sweep over many seeds, as a Markdown page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::ops::Range;
 use std::process::Command;
 use std::time::Duration;
 
@@ -12,8 +11,8 @@ pub type Counts = BTreeMap<String, u64>;
 /// The results of all runs.
 #[derive(Default)]
 pub struct Sweep {
-    /// Seeds that were run.
-    pub seeds: Range<u64>,
+    /// Which seeds were run, in words.
+    pub seeds: String,
     pub took: Duration,
     pub passed: u64,
     pub failed: Vec<Failure>,
@@ -23,8 +22,10 @@ pub struct Sweep {
     pub simulated: Duration,
     pub faults: Counts,
     pub reached: Counts,
-    /// Pairs of a fault and an event that has followed it soon.
-    pub pairs: BTreeSet<String>,
+    /// Number of different pairs of a fault and an event that has followed it soon.
+    pub pairs: usize,
+    /// A few seeds that reach many of these together.
+    pub best: Vec<u64>,
 }
 
 /// A run that failed.
@@ -68,7 +69,7 @@ impl Sweep {
             reached("calls"),
             reached("writes"),
             self.faults.values().sum::<u64>(),
-            self.pairs.len()
+            self.pairs
         )
     }
 
@@ -79,8 +80,7 @@ impl Sweep {
 
     /// Returns the page. `version` says what was run, and when.
     pub fn page(&self, version: &str) -> String {
-        let Range { start, end } = self.seeds;
-        let mut page = format!("# Simulation\n\n{version}, `--seeds {start}..{end}`\n\n{}\n", self.summary());
+        let mut page = format!("# Simulation\n\n{version}, {}\n\n{}\n", self.seeds, self.summary());
         if !self.failed.is_empty() {
             page += "\n## Failed\n\n```text\n";
             for Failure { verdict, replay, .. } in &self.failed {
@@ -95,6 +95,8 @@ impl Sweep {
         if !missed.is_empty() {
             page += &format!("\n## Never reached\n\n- {missed}\n");
         }
+        let best: Vec<_> = self.best.iter().map(u64::to_string).collect();
+        page += &format!("\n## Seeds for sim/corpus.txt\n\n{}\n", best.join(" "));
         page + &table("Faults", &self.faults) + &table("Reached", &self.reached)
     }
 }
@@ -114,7 +116,7 @@ mod tests {
         let (verdict, replay) = ("seed 8 FAILED: no end".into(), "sim --seed 8".into());
         let failure = Failure { verdict, replay, seed: 8, extra: Vec::new() };
         let sweep = Sweep {
-            seeds: 7..10,
+            seeds: "`--seeds 7..10`".into(),
             took: Duration::from_secs(90),
             passed: 2,
             failed: vec![failure],
@@ -122,7 +124,8 @@ mod tests {
             simulated: Duration::from_secs(5_400),
             faults: counts(&[("Kill", 3), ("Partition", 4)]),
             reached: counts(&[("calls", 2_000), ("boots", 0), ("writes", 900)]),
-            pairs: BTreeSet::from(["Kill, then boots".into()]),
+            pairs: 1,
+            best: vec![9, 7],
         };
         let expected = "\
 # Simulation
@@ -147,6 +150,10 @@ n1: power loss
 ## Never reached
 
 - boots
+
+## Seeds for sim/corpus.txt
+
+9 7
 
 ## Faults
 

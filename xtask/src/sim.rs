@@ -1,8 +1,8 @@
 //! `cargo xtask sim`: runs seeds of the simulation in child processes, and reports the results.
 //!
 //! The simulation counts what happens in a run. A long sweep fails if something that should happen never did. With
-//! `--minutes`, each sweep uses new seeds, unless `--seeds A..` says where to begin, and the results are also written
-//! to a report.
+//! `--minutes`, the results are also written to a report. Unless `--seeds A..` says which seeds to run, such a sweep begins
+//! with those in `sim/corpus.txt`, and goes on with new ones that `guide` chooses. `--corpus` runs only the former.
 //!
 //! After a sweep, the first failed seed is cut down to the smallest run that fails in the same way (`shrink`).
 //!
@@ -14,15 +14,15 @@
 //! traces are written to `target/sim/`, and the first different line is shown.
 
 mod child;
+mod guide;
+mod seeds;
 mod shrink;
 mod story;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -31,6 +31,8 @@ use anyhow::{Context, anyhow, bail, ensure};
 use crate::report::{self, Counts, Failure, Sweep};
 use crate::step::plain_cargo;
 use child::Ended;
+use guide::{Guide, Run};
+use seeds::{CORPUS_SEEDS, Seeds};
 
 /// Fewest lines that a trace must have: comparing two shorter ones would prove nothing.
 const TRACE_LINES_MIN: u64 = 10_000;
@@ -41,7 +43,7 @@ const SHRINK_TIME: Duration = Duration::from_secs(180);
 
 struct Options {
     what: What,
-    seeds: Range<u64>,
+    seeds: Seeds,
     /// No run starts after this time.
     time: Option<Duration>,
     /// Where to write the report (`--report`). Without it, a sweep with a time limit writes to `target/sim/report.md`,
@@ -86,7 +88,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
         let ran = run_once(&binary, seed, &far, None)?;
         let changes = ran.changes.context("the simulation didn't say how often it changed the disk")?;
         println!("{changes} operations, {} runs", changes * ERRORS.len() as u64);
-        options.seeds = 0..changes * ERRORS.len() as u64;
+        options.seeds.rest = 0..changes * ERRORS.len() as u64;
     }
     let version = report::version();
     let path = match (&options.report, options.time) {
@@ -99,7 +101,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     // A copy, so that a build in the meantime doesn't change what the other seeds run.
     let running = directory(&binary)?.join(format!("running-{}", std::process::id()));
     std::fs::copy(&binary, &running)?;
-    let mut sweep = sweep(&options, &binary, &running);
+    let mut sweep = sweep(&options, &binary, &running)?;
     if let Some(Failure { seed, extra, .. }) = sweep.failed.first() {
         sweep.smallest = shrink::shrink((&binary, &running), &directory(&binary)?, (*seed, extra), SHRINK_TIME);
         println!("{}", sweep.smallest.as_deref().unwrap_or("the first failed seed can't be cut down"));
@@ -125,22 +127,22 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
 }
 
 /// Runs all seeds, or as many as the time allows, on all cores.
-fn sweep(options: &Options, binary: &Path, running: &Path) -> Sweep {
+fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Sweep> {
     let started = Instant::now();
-    let next = AtomicU64::new(options.seeds.start);
-    let sweep = Mutex::new(Sweep::default());
-    let work = || {
+    let state = Mutex::new((Sweep::default(), options.seeds.clone(), Guide::default()));
+    let work = || -> anyhow::Result<()> {
         while options.time.is_none_or(|time| started.elapsed() < time) {
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            if number >= options.seeds.end {
-                return;
-            }
+            let next = {
+                let (_, seeds, guide) = &mut *state.lock().expect("no thread panics");
+                seeds.next(guide, running)?
+            };
+            let Some(number) = next else { break };
             let (seed, extra) = options.what.arguments(number);
             let result = match options.is_twice {
                 true => run_twice(running, seed),
                 false => run_once(running, seed, &extra, None),
             };
-            let mut sweep = sweep.lock().expect("no thread panics");
+            let (sweep, _, guide) = &mut *state.lock().expect("no thread panics");
             match result {
                 Ok(ran) => {
                     if options.what == What::Seeds {
@@ -150,7 +152,7 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> Sweep {
                     sweep.simulated += ran.simulated;
                     report::add(&mut sweep.faults, ran.faults);
                     report::add(&mut sweep.reached, ran.reached);
-                    sweep.pairs.extend(ran.pairs);
+                    guide.learn(ran.run);
                 }
                 Err(why) => {
                     println!("{why:#}");
@@ -161,48 +163,59 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> Sweep {
                 }
             }
         }
+        Ok(())
     };
     thread::scope(|scope| {
-        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(work);
-        }
-    });
-    let seeds = options.seeds.start..next.into_inner().min(options.seeds.end);
-    Sweep { seeds, took: started.elapsed(), ..sweep.into_inner().expect("no thread panics") }
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().try_for_each(|worker| worker.join().expect("no thread panics"))
+    })?;
+    let (sweep, left, guide) = state.into_inner().expect("no thread panics");
+    let seeds = options.seeds.described(&left);
+    Ok(Sweep { seeds, took: started.elapsed(), pairs: guide.pairs(), best: guide.best(CORPUS_SEEDS), ..sweep })
 }
 
 fn parse(arguments: &[String]) -> anyhow::Result<Options> {
-    let mut options = Options { what: What::Seeds, seeds: 0..0, time: None, report: None, is_twice: false };
+    let mut options = Options { what: What::Seeds, seeds: Seeds::default(), time: None, report: None, is_twice: false };
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         if argument == "--twice" {
             options.is_twice = true;
             continue;
         }
+        if argument == "--corpus" {
+            options.seeds.known = seeds::corpus()?;
+            continue;
+        }
         let value = rest.next().with_context(|| format!("{argument} needs a value"))?;
         match argument.as_str() {
             "--seed" => {
                 let seed = value.parse()?;
-                options.seeds = seed..seed + 1;
+                options.seeds.rest = seed..seed + 1;
             }
             "--every-operation" => options.what = What::Operations(value.parse()?),
             "--seeds" => {
                 let (start, end) = value.split_once("..").context("--seeds A..B")?;
-                options.seeds = start.parse()?..if end.is_empty() { u64::MAX } else { end.parse()? };
+                options.seeds.rest = start.parse()?..if end.is_empty() { u64::MAX } else { end.parse()? };
             }
             "--minutes" => options.time = Some(Duration::from_secs_f64(value.parse::<f64>()? * 60.0)),
             "--report" => options.report = Some(value.into()),
             other => bail!("unknown argument {other}"),
         }
     }
-    if options.what == What::Seeds && options.seeds.is_empty() {
-        ensure!(options.time.is_some(), "one of --seed N, --seeds A..B, --minutes M, --every-operation N is needed");
-        // Use the current time as the first seed, so that each sweep has new ones.
+    if options.what == What::Seeds && options.seeds.rest.is_empty() && options.seeds.known.is_empty() {
+        let needed = "one of --seed N, --seeds A..B, --corpus, --minutes M, --every-operation N is needed";
+        ensure!(options.time.is_some(), needed);
+        // Use the current time as the first seed, so that each sweep has new ones. It looks at far fewer than one in a millisecond.
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
-        options.seeds = now.as_secs()..u64::MAX;
+        options.seeds = Seeds { known: seeds::corpus()?, rest: now.as_millis() as u64..u64::MAX, is_guided: true };
     }
     ensure!(options.what == What::Seeds || options.report.is_none(), "--report can't be used with --every-operation");
-    ensure!(options.seeds.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
+    ensure!(
+        options.what == What::Seeds || options.seeds.known.is_empty(),
+        "--corpus can't be used with --every-operation"
+    );
+    ensure!(options.seeds.rest.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
     Ok(options)
 }
 
@@ -235,14 +248,14 @@ struct Ran {
     simulated: Duration,
     faults: Counts,
     reached: Counts,
-    /// Pairs of a fault and an event that has followed it soon.
-    pairs: Vec<String>,
+    run: Run,
 }
 
 fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) -> anyhow::Result<Ran> {
     let mut arguments = vec!["--seed".to_string(), seed.to_string()];
     arguments.extend_from_slice(extra);
     arguments.extend(trace.map(|trace| format!("--trace={}", trace.display())));
+    let started = Instant::now();
     let ended = child::run(binary, &arguments).map_err(|error| anyhow!("seed {seed} FAILED: {error:#}"))?;
     let verdict = ended.verdict().unwrap_or_default().to_string();
     let Ended { status, lines, errors } = ended;
@@ -264,7 +277,12 @@ fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) ->
         simulated: Duration::from_secs(seconds),
         faults: counts("fault ")?,
         reached: counts("reached ")?,
-        pairs: lines.iter().filter_map(|line| line.strip_prefix("pair ")).map(str::to_string).collect(),
+        run: Run {
+            seed,
+            traits: seeds::traits(&find("traits ").unwrap_or_default()),
+            pairs: lines.iter().filter_map(|line| line.strip_prefix("pair ")).map(str::to_string).collect(),
+            took: started.elapsed(),
+        },
     })
 }
 

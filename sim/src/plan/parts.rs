@@ -79,6 +79,19 @@ impl Options {
         };
         PARTS.iter().filter(is_in).map(|(name, _)| *name).collect()
     }
+
+    /// Returns words for what is special about these options. `cargo xtask sim` learns which of them lead to rare events.
+    pub fn traits(&self) -> Vec<String> {
+        let parts = self.parts().into_iter().map(String::from);
+        let faults = self.faults.iter().map(|(fault, _)| format!("{fault:?}"));
+        let network = self.cluster.faults.iter().map(|(fault, _)| format!("network-{fault:?}"));
+        let sizes = [
+            format!("snapshots-after-{}", self.node.snapshot_entries),
+            format!("faults-after-{}s", self.fault_gap_ms.0 / 1_000),
+        ];
+        let timing = self.node.flags.first().map(ToString::to_string);
+        parts.chain(faults).chain(network).chain(sizes).chain(timing).collect()
+    }
 }
 
 #[cfg(test)]
