@@ -28,6 +28,8 @@ const TRIES: usize = 60;
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 /// For requests that a node can answer without work.
 const SECOND: Manner = Manner::quick(Duration::from_secs(1));
+/// A read that goes through the log.
+const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
 
 /// Waits until all faults are healed, then checks everything.
 pub async fn check_everything(
@@ -40,6 +42,7 @@ pub async fn check_everything(
     shared.wait_for(Phase::Healed).await;
     if shared.phase() == Phase::Healed {
         machines.iter().for_each(Machine::correct_addresses);
+        wait_for_the_end_of_an_upgrade(&mut client, &shared).await;
         check_nothing_hangs(&mut client, &names, &shared).await;
         if let Some(store) = store.as_ref().filter(|store| store.archive_interval().is_some()) {
             check_history_goes_on(&mut client, store, &shared).await;
@@ -53,7 +56,7 @@ pub async fn check_everything(
     }
     for at in 0..names.len() {
         let is_ready = |answer: &Answer| (answer.status == 200).then_some(());
-        let ready = within_a_minute(&mut client, at, (Method::GET, "/readyz", ""), SECOND, is_ready).await;
+        let ready = ask_until(&mut client, at, (Method::GET, "/readyz", ""), SECOND, is_ready).await;
         if let Err(last) = ready {
             let violation = format!("stops: the node is not ready although all faults were healed: {last}");
             return shared.history().record_violation(violation);
@@ -114,13 +117,24 @@ async fn check_last_backup(client: &mut Client, shared: &Shared) {
     shared.history().record_violation(format!("stops: no backup of a healed node: {last:?}"));
 }
 
+/// If no node can apply the log, the leader first waits for members that it hasn't heard. One that has lost its data is never heard again.
+/// The time of the checks begins after this wait.
+///
+/// Source: `docs/design/levels.md#when-nobody-has-the-old-sqlite`.
+async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
+    if shared.history().reached.count("engines: entries passed over") > 0 {
+        let is_done = |answer: &Answer| (answer.status == 200).then_some(());
+        let _ = ask_until(client, 0, (Method::GET, STRONG_READ, ""), SECOND, is_done).await;
+    }
+}
+
 /// Checks that nothing which a client began and abandoned is in the way of new requests.
 async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Shared) {
     for (at, name) in names.iter().enumerate() {
         // The text for /db/load goes through the log, fails there, and changes nothing.
         for (method, path, body, statuses) in [
             (Method::GET, "/readyz", "", [200, 200]),
-            (Method::GET, "/db/query?level=strong&q=SELECT%201", "", [200, 200]),
+            (Method::GET, STRONG_READ, "", [200, 200]),
             (Method::POST, "/snapshot", "", [200, 204]),
             (Method::POST, "/db/load", "nonsense;", [200, 200]),
             (Method::GET, "/db/backup", "", [200, 200]),
@@ -130,7 +144,7 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
                 (statuses.contains(&answer.status) && is_done).then_some(())
             };
             let patience = Manner::quick(Duration::from_secs(5));
-            let done = within_a_minute(client, at, (method, path, body), patience, is_good).await;
+            let done = ask_until(client, at, (method, path, body), patience, is_good).await;
             let hangs = done.map_err(|last| format!("stops: {path} of {name} hangs after all faults ended: {last}"));
             shared.history().record_check(hangs);
         }
@@ -158,7 +172,7 @@ async fn check_history_goes_on(client: &mut Client, store: &Store, shared: &Shar
 
 /// Asks the node at position `at` until `wanted` accepts its answer. After too many tries, returns the last answer as
 /// the error.
-async fn within_a_minute<T>(
+async fn ask_until<T>(
     client: &mut Client,
     at: usize,
     (method, path, body): (Method, &str, &'static str),
@@ -183,7 +197,7 @@ async fn within_a_minute<T>(
 /// Returns a number in the answer of /status.
 async fn index_in_status(client: &mut Client, at: usize, pointer: &str) -> Result<u64, String> {
     let index = |answer: &Answer| answer.json()?.pointer(pointer)?.as_u64();
-    within_a_minute(client, at, (Method::GET, "/status", ""), SECOND, index).await
+    ask_until(client, at, (Method::GET, "/status", ""), SECOND, index).await
 }
 
 /// Checks that all nodes reach the same index, now that nobody writes any more.

@@ -51,6 +51,7 @@ scenarios! {
     h16_forwarded_reads_never_go_back
     h16_the_old_engine_fails_right_after_the_change
     h16_no_crash_needs_the_old_engine
+    h16_a_lost_member_only_delays_an_upgrade
     h16_a_single_node_needs_no_old_engine
 
     s28_all_addresses_change_at_once

@@ -61,7 +61,17 @@ pub const ALL: &[Scenario] = &[
         reaches: &["engines: entries recomputed", "levels: raised"],
         ..BASE
     },
-    // The same with a single node.
+    // The same, but the read replica comes back without its data. It can't join yet, and the leader doesn't wait for ever for the member
+    // that it was.
+    Scenario {
+        name: "h16_a_lost_member_only_delays_an_upgrade",
+        nodes: (3, 0, 1),
+        node: Node { snapshot_entries: 8192, ..NODE },
+        steps: &[Wait(14_000), WRITTEN, Wipe(Named("r1")), Upgrade(Everyone), Kill(Everyone), Start(Everyone)],
+        reaches: &["engines: entries recomputed"],
+        ..BASE
+    },
+    // All nodes are killed, as above, but the cluster has only one.
     Scenario {
         name: "h16_a_single_node_needs_no_old_engine",
         nodes: (1, 0, 0),
