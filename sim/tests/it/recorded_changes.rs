@@ -1,10 +1,15 @@
-//! Changes of rows that wait for their delivery, when there is little room for them.
+//! Changes of rows that wait for their delivery stay: when there is little room for them, and when their leader is in doubt.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use hyper::Method;
 use rqlite::changes::{Change, Queue};
 use rqlite::world::Disk;
 use sim::world::disk::SimDisk;
+use tokio::time::sleep;
+
+use super::pair::{self, get, hand_over, until};
 
 const MIB: u64 = 1 << 20;
 
@@ -45,4 +50,23 @@ fn one_huge_change_does_not_keep_the_disk_full() {
     let (disk, mut queue) = open(60 * MIB, u64::MAX);
     assert_eq!(commit(&mut queue, 30 * MIB), 1);
     assert!(disk.used() < MIB);
+}
+
+/// Nobody listens at the endpoint. The leader loses its quorum in a pause between two attempts, and gets it back in the same term, or later.
+#[test]
+fn a_lost_quorum_delivers_nothing() {
+    pair::run(1, &["n1", "n2"], &["-cdc-config=http://n1:9/changes"], async |[mut node, _], _| {
+        while get(&mut node, "/status?key=store.cdc.enabled").await != true {}
+        let write = r#"["CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)", "INSERT OR IGNORE INTO t VALUES(1)"]"#;
+        until(&mut node, Method::POST, "/db/execute", write).await;
+        for tenths in 5..20 {
+            hand_over(&mut node, "n1").await;
+            sleep(Duration::from_secs(2)).await;
+            turmoil::hold("n1", "n2");
+            sleep(Duration::from_millis(tenths * 100)).await;
+            turmoil::release("n1", "n2");
+            hand_over(&mut node, "n1").await;
+            assert_eq!(get(&mut node, "/status?key=cdc.fifo.length").await, 1, "after {tenths} tenths of a second");
+        }
+    });
 }
