@@ -405,6 +405,8 @@ fn a_boot_does_not_wait_for_the_next_upload() {
     node.kill();
     configure(&directory, "1h");
     node.start();
+    // A new leader uploads at once. That upload must not be the one that has the row.
+    wait_for_archive(&node);
     node.execute("INSERT INTO t VALUES(1)");
     assert_eq!(node.post("/boot", file).status, 200);
     assert!(!node.log().contains("the history will lack"), "{}", node.log());
