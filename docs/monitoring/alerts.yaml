@@ -21,9 +21,9 @@ groups:
           summary: "{{ $value }} nodes have other data than the rest"
           description: "/status?key=store.attestation on {{ $labels.instance }} names them. With two nodes, somebody has to decide which one is right."
       - alert: RqliteBackupsStopped
-        expr: rqlite_backup_age_seconds > 3600
+        expr: rqlite_backup_age_seconds - rqlite_backup_interval_seconds > 3600
         annotations:
-          summary: "The newest backup misses up to {{ $value | humanizeDuration }} of changes"
+          summary: "The next backup is overdue by {{ $value | humanizeDuration }}"
           description: "/status?key=auto_backups.last_error on {{ $labels.instance }} says why."
       - alert: RqliteHistoryStopped
         expr: rqlite_history_age_seconds > 600

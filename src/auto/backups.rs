@@ -1,13 +1,15 @@
 //! Makes a backup at each interval while this node leads. Reads a backup back now and then to check it, and removes old
 //! ones.
 
+use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::catalogue::Catalogue;
-use super::config::{self, Keep};
+use super::config::{self, DAY, Keep};
 use super::history::archiver::{Archive, Archiver};
 use super::home::{self, Home};
 use super::publish::{Abilities, abilities, may_read};
@@ -22,6 +24,9 @@ use crate::objects::{Error, Http};
 use crate::store::backup::State;
 use crate::store::{self, Store};
 use crate::world::World;
+
+/// How often the leader checks whether a daily backup is due.
+const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The automatic backups of one node.
 pub type Backups = Publisher<Copies>;
@@ -43,6 +48,10 @@ pub struct Memory {
     pub catalogue: Catalogue,
     /// State that the newest backup holds.
     known: Option<State>,
+    /// When the newest backup was made, as time since 1970, if that is known.
+    made_at: Option<Duration>,
+    /// Whether the log has said how much is uploaded each day.
+    has_logged_volume: bool,
     /// State of a backup that was found to be newer than this node's data.
     pub ahead: Option<State>,
     /// When this node began to make backups.
@@ -85,18 +94,35 @@ impl Backups {
                 archiver.watch().await;
             }
         };
-        tokio::join!(history, self.run(interval, home::every(interval), memory));
+        let poll_interval = if self.own.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
+        tokio::join!(history, self.run(poll_interval, home::every(interval), memory));
+    }
+
+    /// Whether the backup of the state `there` will do for now, although the database is in the newer `state`. It does if backups
+    /// are daily and it is from the last day: the log archive has the rest.
+    pub fn is_recent(&self, there: &State, made_at: Option<Duration>, state: &State) -> bool {
+        // A backup from the future was made with a wrong clock.
+        let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));
+        self.own.settings.is_daily
+            && there.incarnation == state.incarnation
+            && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
     }
 
     /// Uploads a backup. Returns false if there is nothing new to upload.
     async fn upload(&self, memory: &mut Memory) -> Result<bool, Failure> {
         let uploader = &self.metrics.uploader;
+        let asked_at = self.world.clock.unix_now();
         let state = self.store.state(QUORUM_TIMEOUT).await?.map(|(state, _)| state);
-        let is_due = |state: &State| memory.known.as_ref() != Some(state) || memory.is_damaged;
-        let Some(State { cluster_id, .. }) = state.filter(is_due) else {
+        let known = memory.known.as_ref().filter(|_| !memory.is_damaged);
+        let Some(wanted) = state.filter(|state| known != Some(state)) else {
             uploader.num_uploads_skipped.increment();
+            self.standing().complete_at = Some(asked_at);
             return Ok(false);
         };
+        if known.is_some_and(|known| self.is_recent(known, memory.made_at, &wanted)) {
+            uploader.num_uploads_skipped.increment();
+            return Ok(false);
+        }
         let (started, now) = (Instant::now(), self.world.clock.unix_now());
         if self.standing().abilities.is_none() {
             let found = abilities(&*self.bucket()?, &self.place).await.ok();
@@ -104,7 +130,7 @@ impl Backups {
         }
         // The test may have found out that the store wants checksums.
         let bucket = self.bucket()?;
-        let mut upload = Upload::prepare(self, &*bucket, memory, cluster_id).await?;
+        let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
         let outcome = upload.run().await;
         let Upload { sign, has_read, .. } = upload;
         // An account that may not list objects is also refused a look at a backup that somebody has just removed.
@@ -115,7 +141,7 @@ impl Backups {
             // There is a backup, and this account can't know whose it is.
             self.standing().abilities = Some(Abilities { is_conditional: false, may_read: false });
         }
-        let Some(Current { name, state, bytes }) = outcome? else { return Ok(false) };
+        let Some(Current { name, state, made_at, bytes }) = outcome? else { return Ok(false) };
         let mut shown = self.shown();
         (shown.index, shown.name) = (state.changed.1, sign.name.clone());
         if let Some(bytes) = bytes {
@@ -126,17 +152,41 @@ impl Backups {
             uploader.num_uploads_ok.increment();
             uploader.last_upload_bytes.set(bytes as i64);
             uploader.total_upload_bytes.add(bytes as usize);
-            if memory.verified.as_ref().is_none_or(|(at, _)| at.elapsed() >= self.own.settings.verify) {
+            if !mem::replace(&mut memory.has_logged_volume, true) {
+                self.log_volume(bytes);
+            }
+            // A daily backup comes a little earlier than a day after the last one was read back.
+            let margin = if self.own.settings.is_daily { DAY / 4 } else { Duration::ZERO };
+            if memory.verified.as_ref().is_none_or(|(at, _)| at.elapsed() + margin >= self.own.settings.verify) {
                 memory.unverified = Some(name.clone());
             }
             memory.is_damaged = false;
         } else {
             uploader.num_uploads_skipped_id.increment();
         }
-        memory.known = Some(state);
         let mut standing = self.standing();
+        standing.complete_at = if bytes.is_some() || state == wanted { Some(asked_at) } else { made_at };
+        (memory.known, memory.made_at) = (Some(state), made_at);
         (standing.newest, standing.sign, standing.error) = (vec![name], Some(sign), None);
         Ok(bytes.is_some())
+    }
+
+    /// Logs how much the `interval` of the settings uploads a day, if each backup has `bytes`.
+    fn log_volume(&self, bytes: u64) {
+        let settings = &self.own.settings;
+        if settings.is_daily {
+            return;
+        }
+        let daily = go::bytes::friendly((bytes as f64 * DAY.div_duration_f64(settings.interval)) as u64);
+        let (size, interval) = (go::bytes::friendly(bytes), go::Duration::from_std(settings.interval));
+        let volume = format!("a backup of {size} every {interval} uploads up to {daily} a day");
+        if settings.history.is_some() && settings.interval < DAY {
+            tracing::warn!(
+                "{volume}; the log archive has every write already, so remove \"interval\" for daily backups"
+            );
+        } else {
+            tracing::info!("{volume}");
+        }
     }
 
     /// Reads a backup back and checks it.
@@ -215,9 +265,7 @@ impl Work for Backups {
 
     /// Makes a backup if the database has changed, and reads one back if that is due.
     async fn turn(&self, memory: &mut Memory) -> Result<(), Failure> {
-        let now = self.world.clock.unix_now();
         let is_new = self.upload(memory).await?;
-        self.standing().complete_at = Some(now);
         // Without changes there are no new backups to check, so the newest one is read back again.
         let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);
         if !is_new && last.is_some_and(|at| at.elapsed() >= self.own.settings.verify) {

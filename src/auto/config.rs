@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::history;
-use super::history::restore::Moment;
+use super::recovery::Target;
 use crate::go;
 use crate::go::json::{decode, decode_ignoring, duration, parse};
 use crate::objects::encrypted::Keys;
@@ -25,7 +25,7 @@ const VERIFY: Duration = Duration::from_secs(24 * 3600);
 /// Default of `every` of the history.
 const EVERY: Duration = Duration::from_secs(10);
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The fields of `sub` for all kinds of stores. Those for another kind have no effect, as in rqlite: a file may still have them
 /// after somebody has changed its `type`.
@@ -48,6 +48,9 @@ const SUB: [&str; 11] = [
 pub struct Backup {
     pub place: Place,
     pub interval: Duration,
+    /// Whether the file has `history` and no `interval`. Then the age of the newest backup decides when the next one is due, so that
+    /// restarts neither add backups nor postpone them. Not in rqlite.
+    pub is_daily: bool,
     pub compress: bool,
     pub vacuum: bool,
     /// Whether each backup becomes a new object, with the time in its name.
@@ -83,8 +86,11 @@ pub struct Restore {
     pub latest: bool,
     /// Whose backups these objects are, if several clusters have made some. Not in rqlite.
     pub cluster: String,
-    /// Which moment to restore from the history beside the backup. Not in rqlite.
-    pub at: Option<Moment>,
+    /// Which state to restore. Not in rqlite.
+    pub at: Target,
+    /// What the same file says about the backups: whether they have a time in their names, and a log archive beside them.
+    pub timestamp: bool,
+    pub has_history: bool,
 }
 
 /// The content of a file. Both kinds have the same fields, because people use one file for backups and for the restore.
@@ -180,10 +186,13 @@ fn parse_backup(text: &str) -> Result<Backup, String> {
         return Err("encrypt_to and decrypt_with must be given together: backups are read back to check them".into());
     }
     let place = encrypted(place(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
-    let interval = duration(&file.interval)?.filter(|interval| !interval.is_zero()).ok_or("invalid interval")?;
+    let is_daily = file.interval.is_null() && !file.history.is_null();
+    let interval = if is_daily { Some(DAY) } else { duration(&file.interval)? };
+    let interval = interval.filter(|interval| !interval.is_zero()).ok_or("invalid interval")?;
     Ok(Backup {
         place,
         interval,
+        is_daily,
         compress: !file.no_compress,
         vacuum: file.vacuum,
         timestamp: file.timestamp,
@@ -197,8 +206,8 @@ fn parse_backup(text: &str) -> Result<Backup, String> {
 fn parse_restore(text: &str) -> Result<Restore, String> {
     let file: File = parse(text)?;
     check_version(file.version)?;
-    let at = if file.at.is_empty() { None } else { Some(file.at.parse().map_err(|why| format!("at: {why}"))?) };
-    if at.is_some() && file.latest {
+    let at = if file.at.is_empty() { Target::Latest } else { file.at.parse().map_err(|why| format!("at: {why}"))? };
+    if matches!(at, Target::Moment(_)) && file.latest {
         return Err("at and latest exclude each other".into());
     }
     Ok(Restore {
@@ -208,6 +217,8 @@ fn parse_restore(text: &str) -> Result<Restore, String> {
         latest: file.latest,
         cluster: file.cluster,
         at,
+        timestamp: file.timestamp,
+        has_history: !file.history.is_null(),
     })
 }
 
@@ -343,6 +354,7 @@ mod tests {
         check(&s3(r#""interval":"0s""#), "invalid interval");
         check(&s3(r#""interval":"-1s""#), "invalid interval");
         check(&s3(r#""version":1"#), "invalid interval");
+        check(&s3(r#""interval":"0s","history":{}"#), "invalid interval");
         check(&s3(r#""interval":"xx""#), "time: invalid duration \"xx\"");
         check(&s3(r#""interval":"1s","keep":3"#), "keep needs timestamp: without it there is only one backup");
         check(
@@ -375,7 +387,7 @@ mod tests {
         assert_eq!((said.timeout, said.continue_on_failure), (RESTORE_TIMEOUT, true));
 
         let said = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","decrypt_with":"/key",{S3}}}"#)).unwrap();
-        assert_eq!(said.at, Some(Moment::Entry { line: "a".into(), index: 7 }));
+        assert_eq!(said.at, Target::Moment(history::restore::Moment::Entry { line: "a".into(), index: 7 }));
         assert!(matches!(&said.place, Place::Encrypted(_, keys) if keys.decrypt_with == Path::new("/key")));
         let of_backups = parse_restore(&format!(r#"{{"type":"s3","interval":"5m","vacuum":true,{S3}}}"#));
         assert!(of_backups.is_ok(), "one file can serve for both");

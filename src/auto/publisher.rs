@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::fetch;
+use super::history::archiver::has_begun;
 use super::home::Sign;
 use super::publish::Abilities;
 use crate::metrics::Metrics;
@@ -24,8 +25,9 @@ use crate::store::backup::State;
 use crate::store::{self, Store};
 use crate::world::World;
 
-/// Pause before a failed turn is tried again. It doubles after each failure.
+/// Pause before a failed turn is tried again. It doubles after each failure, up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Longest wait for a turn as long as the store has nothing, because everything would be lost with the nodes.
 const FIRST: Duration = Duration::from_secs(10);
@@ -147,6 +149,11 @@ impl<T> Publisher<T> {
         self.standing.lock()
     }
 
+    /// Returns the timeline that the cluster writes, if it has one.
+    pub fn line(&self) -> Option<String> {
+        Some(self.store.applied_end().line).filter(|line| has_begun(line))
+    }
+
     pub fn bucket(&self) -> Result<Box<dyn Bucket>, Error> {
         self.place.open(&self.http)
     }
@@ -219,7 +226,7 @@ where
                     self.report(&failure.to_string());
                     is_refused = matches!(failure, Failure::Refused(_) | Failure::Ahead(..) | Failure::Twin(_));
                     if !is_refused && now + pause < next {
-                        (due, pause) = (now + pause, pause * 2);
+                        (due, pause) = (now + pause, PAUSE_MAX.min(pause * 2));
                     }
                 }
             }
@@ -239,6 +246,7 @@ where
             if newest.is_empty() && sign.is_none() || !self.store.is_leader() {
                 continue;
             }
+            let sign = sign.map(|sign| Sign { line: self.line(), ..sign });
             let looked = async { look_at(&*self.bucket()?, &newest, sign.as_ref()).await };
             match looked.await {
                 // What was replaced meanwhile is no loss.
@@ -360,7 +368,7 @@ mod tests {
         fs::create_dir(&path).unwrap();
         let bucket = Emptied { name: "db.copy", folder: Folder::open(&world, &path), path };
         put(&bucket, "db.copy", &Labels::new(), Condition::None, "content".into()).await.unwrap();
-        let sign = Sign { world, name: "db.copy".into(), cluster: "copy".into(), process: "1".into() };
+        let sign = Sign { world, name: "db.copy".into(), cluster: "copy".into(), process: "1".into(), line: None };
         assert_eq!(sign.renew(&bucket).await, Ok(true));
 
         let looked = look_at(&bucket, &["db.copy".into()], Some(&sign)).await;

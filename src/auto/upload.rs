@@ -24,10 +24,12 @@ use crate::store::backup::{Backup, Options, Sealed, State};
 /// Label of a copy: the version of the object that was copied.
 const COPY_OF: &str = "rqlite-copy-of";
 
-/// A backup that holds the current state.
+/// A backup that holds the current state, or one that is recent enough.
 pub struct Current {
     pub name: String,
     pub state: State,
+    /// When it was made, as time since 1970, if that is known.
+    pub made_at: Option<Duration>,
     /// Bytes that were sent, so after compression. `None` if the backup was there already.
     pub bytes: Option<u64>,
 }
@@ -69,7 +71,7 @@ impl<'a> Upload<'a> {
             (backups.world.clone(), backups.place.name(), backups.store.identity().hello().run);
         let name = memory.home.find(bucket, name, &cluster).await.map_err(Failure::Look)?.ok_or(Failure::Early)?;
         let now = world.clock.unix_now();
-        Ok(Self { backups, bucket, memory, sign: Sign { world, name, cluster, process }, has_read: false, now })
+        Ok(Self { backups, bucket, memory, sign: Sign { world, name, cluster, process, line: backups.line() }, has_read: false, now })
     }
 
     /// Makes the backup, unless the newest one holds the same state. Returns `None` if nothing was ever written to the database.
@@ -86,7 +88,15 @@ impl<'a> Upload<'a> {
         let Some(Look { state, is_loaded, name, whose, found }) = looked? else { return Ok(None) };
         if whose == Some(Owner::Ours(state.clone())) && !self.memory.is_damaged {
             self.claim().await?;
-            return Ok(Some(Current { name, state, bytes: None }));
+            let made_at = self.made_at(&name).await?;
+            return Ok(Some(Current { name, state, made_at, bytes: None }));
+        }
+        if let Some(Owner::Ours(there)) = whose.as_ref().filter(|_| !self.memory.is_damaged)
+            && let made_at = self.made_at(&name).await?
+            && self.backups.is_recent(there, made_at, &state)
+        {
+            self.claim().await?;
+            return Ok(Some(Current { name, state: there.clone(), made_at, bytes: None }));
         }
 
         let format = if settings.vacuum { Format::Vacuumed } else { Format::Binary };
@@ -110,7 +120,18 @@ impl<'a> Upload<'a> {
         if settings.timestamp {
             self.memory.catalogue.add(name.clone(), &labels);
         }
-        Ok(Some(Current { name, state, bytes: Some(bytes) }))
+        Ok(Some(Current { name, state, made_at: Some(self.now), bytes: Some(bytes) }))
+    }
+
+    /// Returns when the backup `name` was made, if backups are daily. Otherwise that doesn't matter.
+    async fn made_at(&mut self, name: &str) -> Result<Option<Duration>, Failure> {
+        if !self.backups.own.settings.is_daily {
+            return Ok(None);
+        }
+        match self.bucket.look(name).await {
+            Err(Error::Forbidden(_)) => Ok(None),
+            found => Ok(found.map_err(Failure::Look)?.and_then(|found| identity::time(&found.labels))),
+        }
     }
 
     /// Leaves a sign of life in the place, if this leader hasn't done so yet.

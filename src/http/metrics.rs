@@ -133,9 +133,13 @@ fn describe(api: &Api, registry: &mut Registry) {
         let help = "Time since another node has answered this leader";
         registry.register_with_unit("node_silence", help, Unit::Seconds, silence);
     }
-    if let Some(age) = api.backups().and_then(|backups| backups.age()) {
+    if let Some(backups) = api.backups()
+        && let Some(age) = backups.age()
+    {
         let help = "How long the newest automatic backup has been older than the database, at most";
         registry.register_with_unit("backup_age", help, Unit::Seconds, ConstGauge::new(age.as_secs_f64()));
+        let interval = ConstGauge::new(backups.own.settings.interval.as_secs_f64());
+        registry.register_with_unit("backup_interval", "Time between two automatic backups", Unit::Seconds, interval);
     }
 
     let backups = api.backups();
@@ -154,6 +158,8 @@ fn describe(api: &Api, registry: &mut Registry) {
         register("history_last_timestamp", help, last);
         let help = "Up to when the history was proved, as time since 1970, or 0";
         register("history_proved_timestamp", help, proved);
+        let help = "Gaps in the current timeline of the log archive: objects that are missing or damaged";
+        registry.register("history_gaps", help, ConstGauge::new(history.gaps() as i64));
     }
 
     for (map, counters) in api.metrics.tree() {

@@ -646,3 +646,43 @@ fn a_cluster_that_begins_with_a_backup_of_rqlite_goes_on_backing_up() {
     wait_for_backup(&restored, &store);
     assert!(store.objects.get("backups", &format!("{NAME}.rqlite")).is_some());
 }
+
+#[test]
+fn with_a_log_archive_the_whole_backup_is_daily_whatever_restarts() {
+    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let mut node = node(directory.path(), &store, json!({"interval": null, "history": {"every": "50ms"}}));
+    let restart = |node: &mut Node| {
+        node.kill();
+        // Otherwise the node waits for two minutes, in case it runs from a copied disk.
+        forget_signs(&store);
+        node.start();
+    };
+    // The first round of the next process finds a write, so the test doesn't wait for a later one.
+    node.start();
+    node.execute("CREATE TABLE t(a)");
+    restart(&mut node);
+    let mut first = wait_for_backup(&node, &store);
+    assert_eq!(status(&node)["upload_interval"], "24h0m0s");
+    node.execute("INSERT INTO t VALUES(1)");
+    restart(&mut node);
+    node.wait_until(|node| counter(node, "num_uploads_skipped_id") == 1);
+    assert_eq!(store.objects.get("backups", NAME).unwrap().etag, first.etag);
+
+    first.metadata.insert("rqlite-time".into(), "2020-01-01T00:00:00Z".into());
+    store.objects.put("backups", NAME, first.body.clone(), first.metadata);
+    restart(&mut node);
+    assert_ne!(wait_for_backup(&node, &store).body, first.body);
+    assert!(!node.log().contains(" a day"), "{}", node.log());
+}
+
+#[test]
+fn the_log_says_once_what_an_interval_uploads_a_day() {
+    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let mut node = node(directory.path(), &store, json!({"history": {}}));
+    node.start();
+    for table in ["one", "two"] {
+        node.execute(&format!("CREATE TABLE {table}(a)"));
+        wait_until_backed_up(&node);
+    }
+    assert_eq!(node.log().matches(" every 100ms uploads up to ").count(), 1, "{}", node.log());
+}
