@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::{Mutex, MutexGuard};
@@ -60,6 +61,11 @@ pub trait Trouble: Send + Sync {
     /// Whether the server supports conditional writes. If not, it ignores their conditions.
     fn supports_conditions(&self) -> bool {
         true
+    }
+
+    /// Returns the status with which the server refuses a write that has this `If-Match` or `If-None-Match`, whether it holds or not.
+    fn refuses_condition(&self, _what: &'static str, _condition: &str) -> Option<u16> {
+        None
     }
 
     /// Whether the server refuses to store anything without a checksum, as for a bucket whose objects are locked.
@@ -177,6 +183,14 @@ impl Objects {
         }
     }
 
+    /// Fails if the server doesn't take the condition of a write as it was sent.
+    fn check_form(&self, what: &'static str, headers: &hyper::HeaderMap) -> S3Result<()> {
+        let condition = headers.get(IF_MATCH).or(headers.get(IF_NONE_MATCH)).and_then(|value| value.to_str().ok());
+        condition
+            .and_then(|condition| self.trouble.refuses_condition(what, condition))
+            .map_or(Ok(()), |status| Err(refused(status)))
+    }
+
     async fn fate(&self, what: &'static str, key: &str) -> S3Result<Fate> {
         match self.trouble.fate(what, key) {
             Fate::Refused(status) => Err(refused(status)),
@@ -273,6 +287,7 @@ impl S3 for Objects {
     async fn put_object(&self, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
         let input = request.input;
         let fate = self.fate("PutObject", &input.key).await?;
+        self.check_form("PutObject", &request.headers)?;
         self.check_checksum(input.checksum_sha256.as_ref())?;
         let body = collect(input.body).await?;
         let metadata = input.metadata.unwrap_or_default().into_iter().collect();
@@ -411,6 +426,7 @@ impl S3 for Objects {
     ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
         let input = request.input;
         let fate = self.fate("CompleteMultipartUpload", &input.key).await?;
+        self.check_form("CompleteMultipartUpload", &request.headers)?;
         let wanted = input.multipart_upload.and_then(|upload| upload.parts).unwrap_or_default();
         let (body, metadata) = {
             let state = self.state();

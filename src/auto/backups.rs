@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::catalogue::Catalogue;
 use super::config::{self, DAY, Keep};
+use super::examine::{Enforcement, Finding, conditions, judge};
 use super::history::archiver::{Archive, Archiver};
 use super::home::{self, Home};
 use super::publish::{Abilities, abilities, may_read};
@@ -27,6 +28,12 @@ use crate::world::World;
 
 /// How often the leader checks whether a daily backup is due.
 const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Least time for which a large transfer waits for a store that is unavailable, however short the interval is.
+const RETRY_LIMIT_MIN: Duration = Duration::from_secs(60);
+
+/// Pause after an examination of the store has failed.
+const EXAMINATION_PAUSE: Duration = Duration::from_secs(600);
 
 /// The automatic backups of one node.
 pub type Backups = Publisher<Copies>;
@@ -50,6 +57,8 @@ pub struct Memory {
     known: Option<State>,
     /// When the newest backup was made, as time since 1970, if that is known.
     made_at: Option<Duration>,
+    /// When the store was last examined, or that was tried.
+    examined: Option<Instant>,
     /// Whether the log has said how much is uploaded each day.
     has_logged_volume: bool,
     /// State of a backup that was found to be newer than this node's data.
@@ -123,11 +132,8 @@ impl Backups {
             uploader.num_uploads_skipped.increment();
             return Ok(false);
         }
+        self.test_store(memory).await?;
         let (started, now) = (Instant::now(), self.world.clock.unix_now());
-        if self.standing().abilities.is_none() {
-            let found = abilities(&*self.bucket()?, &self.place).await.ok();
-            self.standing().abilities = found;
-        }
         // The test may have found out that the store wants checksums.
         let bucket = self.bucket()?;
         let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
@@ -169,6 +175,46 @@ impl Backups {
         (memory.known, memory.made_at) = (Some(state), made_at);
         (standing.newest, standing.sign, standing.error) = (vec![name], Some(sign), None);
         Ok(bytes.is_some())
+    }
+
+    /// Finds out what the store and the account can do, and logs what weakens backups. Backups are tried even if that fails: some
+    /// accounts may write only the backup itself.
+    async fn test_store(&self, memory: &mut Memory) -> Result<(), Error> {
+        if self.standing().abilities.is_none() {
+            let found = abilities(&*self.bucket()?, &self.place).await.ok();
+            self.standing().abilities = found;
+            if let Some(archiver) = self.history() {
+                archiver.standing().abilities = found;
+            }
+        }
+        let is_first = memory.examined.is_none();
+        let is_open = self.shown().enforces_conditions.is_none();
+        if !is_open || memory.examined.is_some_and(|at| at.elapsed() < EXAMINATION_PAUSE) {
+            return Ok(());
+        }
+        memory.examined = Some(Instant::now());
+        let bucket = self.bucket()?;
+        if is_first && let Some(rules) = bucket.rules().await {
+            for finding in judge(&rules, self.place.name(), self.own.settings.timestamp) {
+                if let Finding::Warning(text) = finding {
+                    tracing::warn!("{}: {text}", self.place);
+                }
+            }
+        }
+        if !self.standing().abilities.is_some_and(|abilities| abilities.may_read) {
+            return Ok(());
+        }
+        match conditions(&*bucket, &self.http, &self.place).await {
+            Ok(found) => {
+                let ignored = found.iter().find(|found| !found.is_enforced);
+                if let Some(Finding::Note(text)) = ignored.map(Enforcement::finding) {
+                    tracing::info!("{}: {text}", self.place);
+                }
+                self.shown().enforces_conditions = Some(ignored.is_none());
+            }
+            Err(error) => tracing::debug!("cannot test the conditional writes of {}: {error}", self.place),
+        }
+        Ok(())
     }
 
     /// Logs how much the `interval` of the settings uploads a day, if each backup has `bytes`.
@@ -277,6 +323,10 @@ impl Work for Backups {
             self.verify(name, memory).await?;
         }
         if is_new { self.clean_up(memory).await } else { Ok(()) }
+    }
+
+    fn retry_limit(&self) -> Duration {
+        self.own.settings.interval.max(RETRY_LIMIT_MIN)
     }
 
     fn forget(memory: &mut Memory) {

@@ -210,9 +210,11 @@ fn parse_restore(text: &str) -> Result<Restore, String> {
     if matches!(at, Target::Moment(_)) && file.latest {
         return Err("at and latest exclude each other".into());
     }
+    let place = encrypted(place(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
+    let timeout = duration(&file.timeout)?.filter(|timeout| !timeout.is_zero()).unwrap_or(RESTORE_TIMEOUT);
     Ok(Restore {
-        place: encrypted(place(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?,
-        timeout: duration(&file.timeout)?.filter(|timeout| !timeout.is_zero()).unwrap_or(RESTORE_TIMEOUT),
+        place: place.for_restore(timeout),
+        timeout,
         continue_on_failure: file.continue_on_failure,
         latest: file.latest,
         cluster: file.cluster,

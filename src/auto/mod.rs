@@ -3,7 +3,7 @@
 //! ```text
 //! config ─► backups ─► upload ──► objects        at each interval, on the leader
 //!        ├► history ──────────────► objects        every few seconds, on the leader
-//!        └► restore ─► fetch ───► objects        once, on the leader of an empty cluster
+//!        └► restore ─► recovery ► objects        once, on the leader of an empty cluster
 //! ```
 //!
 //! A [`publisher`] runs the backups, and another one the history. [`publish`] writes every object. The labels of a backup say which state
@@ -18,9 +18,11 @@ pub mod history;
 pub mod identity;
 pub mod moments;
 pub mod probe;
+pub mod recovery;
 pub mod restore;
 
 mod catalogue;
+mod examine;
 mod home;
 mod publish;
 mod publisher;
@@ -30,6 +32,8 @@ mod upload;
 
 use std::path::Path;
 
+use tokio::sync::watch;
+
 use crate::objects::Http;
 use crate::world::World;
 
@@ -38,6 +42,8 @@ pub struct Auto {
     pub http: Http,
     pub backup: Option<config::Backup>,
     pub restore: Option<config::Restore>,
+    /// Is told what the restore has recovered.
+    pub recovered: watch::Sender<Option<recovery::Recovered>>,
 }
 
 /// Why the node can't start. The texts are rqlite's.
@@ -67,6 +73,6 @@ impl Auto {
             let opened = restore.place.open(&http);
             opened.map_err(|error| Error::Restore(format!("failed to parse auto-restore file: {error}")))?;
         }
-        Ok(Some(Self { http, backup, restore }))
+        Ok(Some(Self { http, backup, restore, recovered: watch::Sender::new(None) }))
     }
 }

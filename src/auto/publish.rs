@@ -14,12 +14,15 @@ use crate::objects::{Bucket, Condition, Error, Found, Labels, Place, Upload, put
 
 /// An ability counts as missing only if this many tests say so. All nodes use the same test object, and each removes it at its end. If that
 /// happens in the middle of a test, the store lets it be created again, and refuses a look at it to an account that may not list objects.
-const TESTS: usize = 3;
+pub const TESTS: usize = 3;
+
+/// An object with fewer bytes is sent in one request, also if it is encrypted.
+const SMALL: u64 = 4 << 20;
 
 /// What the store can do, and the account may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Abilities {
-    /// Whether the store has conditional writes.
+    /// Whether the store refuses to create a small object that exists. It may still ignore other conditions.
     pub is_conditional: bool,
     /// Whether the account may read what is in the store.
     pub may_read: bool,
@@ -44,8 +47,8 @@ pub struct Publishing<'a> {
 }
 
 impl<'a> Publishing<'a> {
-    /// Begins to write an object of at most `size` bytes. If the store has conditional writes, the object replaces only what was
-    /// there `before`. Others are looked at right before the end.
+    /// Begins to write an object of at most `size` bytes. It replaces only what was there `before`: the write has that
+    /// condition, and because stores may ignore it, the object is also looked at right before the end.
     pub async fn begin(
         bucket: &'a dyn Bucket,
         name: &str,
@@ -54,9 +57,7 @@ impl<'a> Publishing<'a> {
         abilities: Abilities,
         size: u64,
     ) -> Result<Self, Error> {
-        let Abilities { is_conditional, may_read } = abilities;
-        let condition =
-            if is_conditional && may_read { Condition::unchanged(before.as_ref()) } else { Condition::None };
+        let condition = if abilities.may_read { Condition::unchanged(before.as_ref()) } else { Condition::None };
         let upload = bucket.write(name, &labels, condition, size).await?;
         Ok(Self { bucket, name: name.into(), labels, before, abilities, upload, bytes: 0 })
     }
@@ -70,22 +71,34 @@ impl<'a> Publishing<'a> {
     /// Makes the object visible if everything was `written`, and this node still led after that. Otherwise removes what the store has
     /// received.
     pub async fn finish<T, E: From<Error>>(mut self, written: Result<T, E>) -> Result<T, E> {
-        let ready = async {
-            let written = written?;
-            compare(self.bucket, &self.name, self.before.as_ref(), self.abilities, &self.labels).await?;
-            Ok(written)
-        };
-        let error = match ready.await {
-            Ok(written) => match self.upload.finish().await {
+        let error = match written {
+            Ok(written) => match self.commit().await {
                 Ok(()) => return Ok(written),
-                // The store may have finished the upload although the answer was lost.
-                Err(_) if is_there(self.bucket, &self.name, &self.labels).await => return Ok(written),
                 Err(error) => error.into(),
             },
             Err(error) => error,
         };
         self.upload.abort().await;
         Err(error)
+    }
+
+    /// Makes the object visible. If the store has an outage, compares again before each attempt.
+    async fn commit(&mut self) -> Result<(), Error> {
+        // Small objects without labels are many, and only ever created. For this, the condition is enough.
+        let is_guarded = self.abilities.is_conditional && self.labels.is_empty() && self.bytes < SMALL;
+        loop {
+            if !is_guarded {
+                compare(self.bucket, &self.name, self.before.as_ref(), self.abilities).await?;
+            }
+            let Err(error) = self.upload.finish().await else { return Ok(()) };
+            // The store may have finished the upload although the answer was lost.
+            if is_there(self.bucket, &self.name, &self.labels).await {
+                return Ok(());
+            }
+            if !self.upload.wait_for_retry().await {
+                return Err(error);
+            }
+        }
     }
 }
 
@@ -117,10 +130,8 @@ async fn compare(
     name: &str,
     before: Option<&Found>,
     Abilities { is_conditional, may_read }: Abilities,
-    labels: &Labels,
 ) -> Result<(), Error> {
-    // Objects without labels are many and small, and only ever created. For this, the condition is enough.
-    if !may_read || is_conditional && labels.is_empty() {
+    if !may_read {
         return Ok(());
     }
     let there = match bucket.look(name).await {
@@ -144,9 +155,14 @@ pub async fn sweep(bucket: &dyn Bucket, name: &str, now: Duration) {
     }
 }
 
+/// Returns the name of the test object.
+pub fn probe_name(place: &Place) -> String {
+    format!("{}.probe", place.name())
+}
+
 /// Tests what the store and the account can do with an object beside the backups.
 pub async fn abilities(bucket: &dyn Bucket, place: &Place) -> Result<Abilities, Error> {
-    let probe = format!("{}.probe", place.name());
+    let probe = probe_name(place);
     let testing = async {
         let mut found = Abilities { is_conditional: false, may_read: false };
         for _ in 0..TESTS {
@@ -170,7 +186,7 @@ async fn test(bucket: &dyn Bucket, probe: &str) -> Result<Abilities, Error> {
     let labels = Labels::new();
     put(bucket, probe, &labels, Condition::None, "?".into()).await?;
     let is_conditional = match put(bucket, probe, &labels, Condition::Absent, "?".into()).await {
-        Ok(()) | Err(Error::Unconditional) => false,
+        Ok(()) => false,
         Err(Error::Changed) => true,
         Err(error) => return Err(error),
     };

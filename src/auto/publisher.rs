@@ -19,7 +19,10 @@ use super::fetch;
 use super::history::archiver::has_begun;
 use super::home::Sign;
 use super::publish::Abilities;
+use crate::go;
 use crate::metrics::Metrics;
+use crate::objects::dialect::{Form, Kind};
+use crate::objects::retry::RetryPolicy;
 use crate::objects::{Bucket, Error, Http, Place};
 use crate::store::backup::State;
 use crate::store::{self, Store};
@@ -31,6 +34,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Longest wait for a turn as long as the store has nothing, because everything would be lost with the nodes.
 const FIRST: Duration = Duration::from_secs(10);
+
+/// Begins the error that /status shows while a transfer waits for the store.
+const UNAVAILABLE: &str = "the store is unavailable";
 
 /// Longest wait for a quorum, or for the end of a load.
 pub const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,6 +89,12 @@ pub trait Work {
         std::future::pending()
     }
 
+    /// Returns for how long a large transfer waits for a store that is unavailable. The log archive stands still meanwhile, even if
+    /// the store would take its small objects.
+    fn retry_limit(&self) -> Duration {
+        Duration::from_secs(600)
+    }
+
     /// Forgets what others may change: another leader, or somebody who removes objects.
     fn forget(memory: &mut Self::Memory);
 
@@ -101,7 +113,7 @@ pub struct Publisher<T> {
     pub place: Place,
     pub metrics: Arc<Metrics>,
     pub own: T,
-    standing: Mutex<Standing>,
+    standing: Arc<Mutex<Standing>>,
     /// The store isn't as this node has left it.
     disturbed: Notify,
 }
@@ -140,7 +152,7 @@ impl<T> Publisher<T> {
             place: place.clone(),
             metrics: metrics.clone(),
             own,
-            standing: Mutex::default(),
+            standing: Arc::default(),
             disturbed: Notify::new(),
         }
     }
@@ -154,13 +166,12 @@ impl<T> Publisher<T> {
         Some(self.store.applied_end().line).filter(|line| has_begun(line))
     }
 
-    pub fn bucket(&self) -> Result<Box<dyn Bucket>, Error> {
-        self.place.open(&self.http)
-    }
-
     pub fn abilities(&self) -> Abilities {
         // Some accounts may write only the backup itself, so the test of their abilities fails.
-        self.standing().abilities.unwrap_or(Abilities::USUAL)
+        let mut abilities = self.standing().abilities.unwrap_or(Abilities::USUAL);
+        abilities.is_conditional &=
+            self.http.dialect().form(Kind { replaces: false, is_multipart: false }) != Form::Omitted;
+        abilities
     }
 
     /// Returns for how long the store has lacked something, at most. `None`: this node doesn't have to publish anything.
@@ -174,6 +185,11 @@ impl<T: Send + Sync> Publisher<T>
 where
     Self: Work,
 {
+    pub fn bucket(&self) -> Result<Box<dyn Bucket>, Error> {
+        let policy = WhileLeading { store: self.store.clone(), limit: self.retry_limit(), errors: self.errors() };
+        self.place.open(&self.http.with_policy(Arc::new(policy)))
+    }
+
     /// Publishes forever, in each `interval`. Looks after the newest objects in each interval `look`.
     pub async fn run(&self, interval: Duration, look: Duration, memory: <Self as Work>::Memory) {
         tokio::join!(self.publish(interval, memory), self.look_after(look));
@@ -215,12 +231,6 @@ where
                 }
                 Ok(()) => {}
                 Err(Failure::Early) => due = now + interval.min(FIRST),
-                Err(Failure::Store(Error::Unconditional)) => {
-                    // Some stores have conditional writes only for small objects, such as that of the first test.
-                    let abilities = Abilities { is_conditional: false, ..self.abilities() };
-                    self.standing().abilities = Some(abilities);
-                    due = now + PAUSE;
-                }
                 Err(failure) => {
                     self.learn(&failure, &mut memory);
                     self.report(&failure.to_string());
@@ -268,13 +278,61 @@ where
         }
     }
 
-    /// Notes an error for /status. Logs it, unless the one before was of the same kind.
+    /// Notes an error for /status and the log.
     pub fn report(&self, text: &str) {
+        self.errors().report(text);
+    }
+
+    fn errors(&self) -> Errors {
+        Errors { standing: self.standing.clone(), subject: format!("{} {}", Self::FAILED, self.place) }
+    }
+}
+
+/// Where the errors of a publisher go.
+struct Errors {
+    standing: Arc<Mutex<Standing>>,
+    /// Begins each line in the log.
+    subject: String,
+}
+
+impl Errors {
+    /// Notes an error for /status. Logs it, unless the one before was of the same kind.
+    fn report(&self, text: &str) {
         // The names of objects contain numbers, which differ each time.
         let kind = |text: &str| text.replace(|c: char| c.is_ascii_hexdigit(), "");
-        let before = self.standing().error.replace(text.into());
+        let before = self.standing.lock().error.replace(text.into());
         if before.is_none_or(|before| kind(&before) != kind(text)) {
-            tracing::error!("{} {}: {text}", Self::FAILED, self.place);
+            tracing::error!("{}: {text}", self.subject);
+        }
+    }
+}
+
+/// Lets a transfer wait for the end of an outage as long as this node leads, and shows the outage meanwhile.
+struct WhileLeading {
+    store: Store,
+    limit: Duration,
+    errors: Errors,
+}
+
+impl RetryPolicy for WhileLeading {
+    fn limit(&self) -> Duration {
+        self.limit
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.store.is_leader()
+    }
+
+    fn waiting(&self, error: &Error, _is_first: bool) {
+        if self.is_wanted() {
+            let limit = go::Duration::from_std(self.limit);
+            self.errors.report(&format!("{UNAVAILABLE}: {error}; the transfer waits for up to {limit}"));
+        }
+    }
+
+    fn recovered(&self) {
+        if self.errors.standing.lock().error.take_if(|error| error.starts_with(UNAVAILABLE)).is_some() {
+            tracing::info!("the object store is available again, and the transfer continues");
         }
     }
 }

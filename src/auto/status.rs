@@ -20,12 +20,14 @@ pub struct Shown {
     pub verified_at: Option<Duration>,
     /// How long it took to download and check the backup then.
     pub verifying: Duration,
+    /// Whether the store enforces the conditions of all kinds of writes. `None` until they have been tried.
+    pub enforces_conditions: Option<bool>,
 }
 
 impl Backups {
     /// Returns `auto_backups` in /status: rqlite's keys, and some of our own.
     pub fn status(&self) -> Value {
-        let (Shown { index, name, uploaded_at, took, verified_at, verifying }, standing) =
+        let (Shown { index, name, uploaded_at, took, verified_at, verifying, enforces_conditions }, standing) =
             (self.shown().clone(), self.standing().clone());
         let age = |at| self.since(at).map_or("never".into(), |age| go::Duration::from_std(age).to_string());
         let mut status = json!({
@@ -39,8 +41,12 @@ impl Backups {
             "last_verification_duration": go::Duration::from_std(verifying).to_string(),
             "last_error": standing.error.unwrap_or_default(),
         });
-        if let Some(Abilities { is_conditional, may_read }) = standing.abilities {
-            status["conditional_writes"] = json!(is_conditional);
+        if self.http.dialect().omits_conditions() || standing.abilities.is_some_and(|found| !found.is_conditional) {
+            status["conditional_writes"] = json!(false);
+        } else if standing.abilities.is_some() {
+            status["conditional_writes"] = json!(enforces_conditions != Some(false));
+        }
+        if let Some(Abilities { may_read, .. }) = standing.abilities {
             status["may_read"] = json!(may_read);
         }
         if !name.is_empty() {

@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{AsyncReadExt, StreamExt, TryStreamExt, stream};
 
+use super::rules::Rules;
 use super::{Bucket, Condition, Content, Error, Found, Labels, Listing, Upload};
 use crate::world::Disk;
 use crate::world::disk::read_small;
@@ -155,6 +156,10 @@ impl Bucket for Encrypted {
         Ok((found, content.boxed()))
     }
 
+    async fn rules(&self) -> Option<Rules> {
+        self.bucket.rules().await
+    }
+
     async fn write(
         &self,
         name: &str,
@@ -213,6 +218,14 @@ impl Upload for Encrypting {
             self.send().await?;
         }
         self.upload.finish().await
+    }
+
+    async fn wait_for_retry(&mut self) -> bool {
+        self.upload.wait_for_retry().await
+    }
+
+    fn force_multipart(&mut self) -> bool {
+        self.upload.force_multipart()
     }
 
     async fn abort(&mut self) {

@@ -279,7 +279,7 @@ impl Bucket for Folder {
             let after = after.clone();
             async move {
                 if left.is_empty() {
-                    return Ok(None);
+                    return Ok::<_, Error>(None);
                 }
                 let page = folder.on_disk(move |disk, path| Ok((list_some(disk, path, &mut left, &after)?, left)));
                 let (page, left) = page.await?;

@@ -1,7 +1,9 @@
 //! Google Cloud Storage, through its JSON API. `object_store` only gets the credentials: it uses the XML API, which
 //! can't write large objects conditionally.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,8 +20,10 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::http::{PAUSE, TRIES, collected, reason, settled};
-use super::resumed::resumed;
+use super::download::Open;
+use super::http::{collected, reason};
+use super::retry::{Failed, PAUSE, TRIES, Transfer, is_transient};
+use super::rules::{self, Rules};
 use super::{Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, warn_once, with_scheme};
 use crate::secret::Secret;
 use crate::world::disk::read_small;
@@ -47,6 +51,9 @@ pub struct Settings {
     pub name: String,
     /// File with the key of a service account. If empty, the machine's own credentials are used.
     pub credentials_path: PathBuf,
+    /// `timeout` of the file, if the store is opened for a restore.
+    #[serde(skip)]
+    pub restore_timeout: Option<Duration>,
 }
 
 #[derive(Clone)]
@@ -65,6 +72,8 @@ struct Pieces {
     /// Number of bytes that the store has taken.
     sent: u64,
     waiting: BytesMut,
+    /// `None` as long as the upload is small.
+    transfer: Option<Transfer>,
 }
 
 #[derive(Deserialize)]
@@ -116,7 +125,12 @@ impl Gcs {
         let endpoint =
             if settings.endpoint.is_empty() { GOOGLE.into() } else { with_scheme(settings.endpoint.reveal())? };
         let credentials = store.credentials().clone();
-        Ok(Self { http: http.clone(), credentials, endpoint, bucket: settings.bucket.clone() })
+        Ok(Self {
+            http: http.for_bucket(settings.restore_timeout),
+            credentials,
+            endpoint,
+            bucket: settings.bucket.clone(),
+        })
     }
 
     fn object(&self, name: &str) -> String {
@@ -131,22 +145,58 @@ impl Gcs {
         headers: &[(HeaderName, String)],
         body: Bytes,
     ) -> Result<HttpResponse, Error> {
-        let uri = url.parse::<Uri>().map_err(|error| Error::Failed(format!("{url}: {error}")))?;
-        let mut tries = 0;
-        loop {
-            let credential = self.credentials.get_credential().await;
-            let bearer = credential.map_err(|error| Error::Failed(reason(&error)))?.bearer.clone();
-            let mut request = HttpRequest::new(HttpRequestBody::from(body.clone()));
-            (*request.method_mut(), *request.uri_mut()) = (method.clone(), uri.clone());
-            for (name, value) in headers.iter().chain([&(AUTHORIZATION, format!("Bearer {bearer}"))]) {
-                let value =
-                    value.parse().map_err(|_| Error::Failed(format!("the header {name} has an invalid value")))?;
-                request.headers_mut().insert(name, value);
-            }
-            if let Some(answer) = settled(self.http.call(request).await, &mut tries).await? {
-                return Ok(answer);
-            }
+        Ok(self.http.retries.run(|| self.attempt(method.clone(), url, headers, body.clone())).await?)
+    }
+
+    /// Sends a request once. Fails if the store has a temporary problem; the caller judges all other answers.
+    async fn attempt(
+        &self,
+        method: Method,
+        url: &str,
+        headers: &[(HeaderName, String)],
+        body: Bytes,
+    ) -> Result<HttpResponse, Failed> {
+        let invalid = |why| Failed::lasting(Error::Failed(why));
+        let uri = url.parse::<Uri>().map_err(|error| invalid(format!("{url}: {error}")))?;
+        let credential = self.credentials.get_credential().await;
+        let credential = credential.map_err(|error| Failed { error: Error::Failed(reason(&error)), ..error.into() })?;
+        let mut request = HttpRequest::new(HttpRequestBody::from(body));
+        (*request.method_mut(), *request.uri_mut()) = (method, uri);
+        for (name, value) in headers.iter().chain([&(AUTHORIZATION, format!("Bearer {}", credential.bearer))]) {
+            let value = value.parse().map_err(|_| invalid(format!("the header {name} has an invalid value")))?;
+            request.headers_mut().insert(name, value);
         }
+        let answer = self.http.call(request).await.map_err(|error| Failed::unanswered(reason(&error)))?;
+        let status = answer.status();
+        if is_transient(status.as_u16()) {
+            return Err(Failed { error: Error::Failed(status.to_string()), status: Some(status.as_u16()) });
+        }
+        Ok(answer)
+    }
+
+    fn media(&self, name: &str, generation: &str) -> String {
+        format!("{}?alt=media&generation={generation}", self.object(name))
+    }
+
+    /// Returns what reads ranges of one `generation` of an object.
+    fn ranges(&self, name: &str, generation: &str) -> Open {
+        let (gcs, url) = (self.clone(), self.media(name, generation));
+        Arc::new(move |range| {
+            let (gcs, url) = (gcs.clone(), url.clone());
+            let reading = async move {
+                let headers = [(RANGE, format!("bytes={}-{}", range.start, range.end - 1))];
+                let answer = gcs.attempt(Method::GET, &url, &headers, Bytes::new()).await?;
+                if answer.status() == StatusCode::NOT_FOUND {
+                    return Err(Failed::lasting(Error::Changed));
+                }
+                let answer = succeeded(answer).await.map_err(Failed::lasting)?;
+                if range.start > 0 && answer.status() != StatusCode::PARTIAL_CONTENT {
+                    return Err(Failed::lasting(Error::Failed("the store can't send a part of an object".into())));
+                }
+                Ok(stream_of(answer))
+            };
+            reading.boxed()
+        })
     }
 
     /// Returns all objects whose names begin with `prefix`. `options` are more parameters for the store.
@@ -156,7 +206,7 @@ impl Gcs {
         let pages = stream::try_unfold((self.clone(), Some(String::new())), move |(gcs, page)| {
             let url = page.map(|page| format!("{url}{page}"));
             async move {
-                let Some(url) = url else { return Ok(None) };
+                let Some(url) = url else { return Ok::<_, Error>(None) };
                 let list: Option<List> = gcs.get(&url).await?;
                 let list = list.ok_or_else(|| Error::Failed(format!("there is no bucket {}", gcs.bucket)))?;
                 let next =
@@ -197,6 +247,10 @@ fn service_account(path: &Path, content: &[u8]) -> Result<String, Error> {
     }
 }
 
+fn stream_of(answer: HttpResponse) -> Content {
+    answer.into_body().bytes_stream().map_err(|error| Error::Failed(reason(&error))).boxed()
+}
+
 async fn succeeded(answer: HttpResponse) -> Result<HttpResponse, Error> {
     let status = answer.status();
     if status.is_success() {
@@ -225,24 +279,20 @@ impl Bucket for Gcs {
 
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
         let found = self.look(name).await?.ok_or_else(|| Error::Missing(format!("there is no object {name}")))?;
-        let url = format!("{}?alt=media&generation={}", self.object(name), found.version);
-        let gcs = self.clone();
-        let read = move |offset| {
-            let (gcs, url) = (gcs.clone(), url.clone());
-            async move {
-                let from = (offset > 0).then(|| (RANGE, format!("bytes={offset}-")));
-                let answer = gcs.ask(Method::GET, &url, from.as_slice(), Bytes::new()).await?;
-                let answer = succeeded(answer).await?;
-                if offset > 0 && answer.status() != StatusCode::PARTIAL_CONTENT {
-                    return Err(Error::Failed("the store can't send a part of an object".into()));
-                }
-                let content = answer.into_body().bytes_stream().map_err(|error| Error::Failed(reason(&error)));
-                Ok(content.boxed())
-            }
-            .boxed()
-        };
-        let content = read(0).await?;
-        Ok((found.clone(), resumed(found.size, content, read)))
+        let answer = self.ask(Method::GET, &self.media(name, &found.version), &[], Bytes::new()).await?;
+        let content = stream_of(succeeded(answer).await?);
+        let content = self.http.download(found.size, content, self.ranges(name, &found.version));
+        Ok((found, content))
+    }
+
+    async fn read_range(&self, name: &str, version: &str, range: Range<u64>) -> Result<Option<Content>, Error> {
+        let open = self.ranges(name, version);
+        Ok(Some(self.http.retries.run(|| open(range.clone())).await?))
+    }
+
+    async fn rules(&self) -> Option<Rules> {
+        let bucket = self.get(&format!("{}/storage/v1/b/{}", self.endpoint, self.bucket)).await;
+        Some(bucket.ok().flatten().map_or_else(Rules::default, |bucket| rules::of_google(&bucket)))
     }
 
     async fn write(
@@ -250,8 +300,9 @@ impl Bucket for Gcs {
         name: &str,
         labels: &Labels,
         condition: Condition,
-        _size: u64,
+        size: u64,
     ) -> Result<Box<dyn Upload>, Error> {
+        let transfer = (size > 2 * PIECE as u64).then(|| self.http.retries.begin_transfer());
         let condition = match condition {
             Condition::None => String::new(),
             Condition::Absent => "&ifGenerationMatch=0".into(),
@@ -264,7 +315,7 @@ impl Bucket for Gcs {
         let answer = succeeded(self.ask(Method::POST, &url, &headers, about.into()).await?).await?;
         let session = answer.headers().get(LOCATION).and_then(|session| session.to_str().ok());
         let session = session.ok_or_else(|| Error::Failed("the store didn't say where to upload to".into()))?;
-        Ok(Box::new(Pieces { gcs: self.clone(), session: session.into(), sent: 0, waiting: BytesMut::new() }))
+        Ok(Box::new(Pieces { gcs: self.clone(), session: session.into(), sent: 0, waiting: BytesMut::new(), transfer }))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -331,6 +382,7 @@ impl Upload for Pieces {
         self.waiting.extend_from_slice(&bytes);
         // Keep at least one byte for `finish`: the last piece may have any length, but mustn't be empty.
         while self.waiting.len() > PIECE {
+            self.transfer.get_or_insert_with(|| self.gcs.http.retries.begin_transfer());
             self.send(PIECE, None).await?;
         }
         Ok(())
@@ -342,8 +394,9 @@ impl Upload for Pieces {
     }
 
     async fn abort(&mut self) {
+        let retries = self.gcs.http.retries.separate();
         // If this fails, the store removes the upload after a week.
-        let _ = self.gcs.ask(Method::DELETE, &self.session, &[], Bytes::new()).await;
+        let _ = retries.run(|| self.gcs.attempt(Method::DELETE, &self.session, &[], Bytes::new())).await;
     }
 }
 

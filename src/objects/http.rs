@@ -3,15 +3,14 @@
 use std::error::Error as StdError;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::header::{HeaderName, HeaderValue};
 use object_store::ClientOptions;
@@ -20,9 +19,12 @@ use object_store::client::{
     HttpService,
 };
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::Error;
+use super::dialect::Dialect;
+use super::download::{Open, download};
+use super::retry::{Failed, Retries, RetryPolicy, Transfer};
+use super::{Content, Error};
 use crate::world::World;
 use crate::{reload, trust, web};
 
@@ -32,9 +34,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Slowest upload that doesn't time out, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 50_000;
 
-/// Number of attempts for each request. The pauses between them begin at twice [`PAUSE`] and double each time.
-pub(super) const TRIES: u32 = 5;
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
+/// For how long a transfer waits for the store if nobody sets a policy.
+const RETRY_FOR: Duration = Duration::from_secs(60);
 
 /// The client. Clones share its connections.
 #[derive(Clone)]
@@ -45,6 +46,12 @@ pub struct Http {
     condition: Arc<Mutex<Option<(HeaderName, HeaderValue)>>>,
     /// Whether a store has asked for checksums.
     checksums: Arc<AtomicBool>,
+    dialect: Arc<Dialect>,
+    /// Whether downloads use only one connection; see [`download`].
+    is_serial: Arc<AtomicBool>,
+    pub(super) retries: Retries,
+    /// For a restore, all its objects together are one transfer, which begins with the first download.
+    restore: Option<Arc<OnceLock<Transfer>>>,
 }
 
 impl Http {
@@ -61,12 +68,41 @@ impl Http {
         };
         let config = trust::client(trusted, false, None).map_err(Error::Failed)?;
         let client = web::proxied_client(world, config);
-        Ok(Self { world: world.clone(), client, condition: Arc::default(), checksums: Arc::default() })
+        Ok(Self {
+            world: world.clone(),
+            client,
+            condition: Arc::default(),
+            checksums: Arc::default(),
+            dialect: Arc::default(),
+            is_serial: Arc::default(),
+            retries: Retries::new(Arc::new(RETRY_FOR)),
+            restore: None,
+        })
     }
 
-    /// Returns a client that shares the connections, but not the condition.
-    pub fn separate(&self) -> Self {
-        Self { condition: Arc::default(), ..self.clone() }
+    /// Returns a client whose transfers get through outages as `policy` says.
+    pub fn with_policy(&self, policy: Arc<dyn RetryPolicy>) -> Self {
+        Self { retries: Retries::new(policy), ..self.clone() }
+    }
+
+    /// Returns a client for one bucket. It shares the connections and what is known about the store, but not the condition and
+    /// the transfers.
+    pub(super) fn for_bucket(&self, restore_timeout: Option<Duration>) -> Self {
+        let retries =
+            restore_timeout.map_or_else(|| self.retries.separate(), |timeout| Retries::new(Arc::new(timeout)));
+        Self { condition: Arc::default(), retries, restore: restore_timeout.map(|_| Arc::default()), ..self.clone() }
+    }
+
+    /// Returns the `size` bytes of an object, of which `content` has the first ones at least.
+    pub(super) fn download(&self, size: u64, content: Content, open: Open) -> Content {
+        if let Some(restore) = &self.restore {
+            restore.get_or_init(|| self.retries.begin_transfer());
+        }
+        download(size, content, open, &self.retries, &self.is_serial)
+    }
+
+    pub fn dialect(&self) -> &Dialect {
+        &self.dialect
     }
 
     pub fn world(&self) -> &World {
@@ -150,33 +186,11 @@ pub(super) fn status(error: &(dyn StdError + 'static)) -> Option<u16> {
 /// Maximum size of an answer that isn't an object's content, in bytes. A list of a thousand objects is much shorter.
 const SHORT_MAX: usize = 16 << 20;
 
-/// Parameters of GET requests whose answer is a list.
-const LISTS: [&str; 2] = ["list-type=", "uploads"];
+/// Parameters of GET requests whose answer is a list, or the settings of the bucket.
+const LISTS: [&str; 4] = ["list-type=", "uploads", "versioning", "lifecycle"];
 
 /// Text that `object_store` writes before the status.
 const ANSWERED: &str = "status code: ";
-
-/// Returns the answer to a request, or `None` after a pause if the store had a temporary problem. Then the request has to be sent
-/// again. `tries` counts the attempts, and the last one fails.
-pub(super) async fn settled(
-    answer: Result<HttpResponse, HttpError>,
-    tries: &mut u32,
-) -> Result<Option<HttpResponse>, Error> {
-    let is_passing = |status: StatusCode| {
-        status.is_server_error() || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&status)
-    };
-    let why = match answer {
-        Ok(answer) if is_passing(answer.status()) => answer.status().to_string(),
-        Ok(answer) => return Ok(Some(answer)),
-        Err(error) => reason(&error),
-    };
-    *tries += 1;
-    if *tries == TRIES {
-        return Err(Error::Failed(why));
-    }
-    sleep(PAUSE * 2_u32.pow(*tries)).await;
-    Ok(None)
-}
 
 /// Returns the original cause of an error in short, such as `403 Forbidden: SignatureDoesNotMatch: …`.
 pub(super) fn reason(error: &(dyn StdError + 'static)) -> String {
@@ -197,8 +211,8 @@ pub(super) fn reason(error: &(dyn StdError + 'static)) -> String {
 }
 
 /// Reads the whole body of a short answer.
-pub(super) async fn collected(body: HttpResponseBody) -> Result<Bytes, Error> {
-    body.bytes().await.map_err(|error| Error::Failed(reason(&error)))
+pub(super) async fn collected(body: HttpResponseBody) -> Result<Bytes, Failed> {
+    body.bytes().await.map_err(|error| Failed::unanswered(reason(&error)))
 }
 
 #[cfg(test)]

@@ -8,9 +8,12 @@
 //!
 //! [`encrypted`] can be around each of them.
 //!
-//! An object is replaced whole or not at all, and only if a condition is met.
+//! An object is replaced whole or not at all, and only if a condition is met. Stores differ in how they want conditions ([`dialect`]).
+//! Large uploads and downloads outlast outages ([`retry`]).
 
 pub mod aws;
+pub mod dialect;
+mod download;
 pub mod encrypted;
 pub mod folder;
 pub mod gcs;
@@ -19,10 +22,12 @@ mod metadata;
 mod parts;
 pub mod place;
 mod profile;
-mod resumed;
+pub mod retry;
+pub mod rules;
 pub mod s3;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -33,6 +38,7 @@ use parking_lot::Mutex;
 
 pub use http::Http;
 pub use place::Place;
+use rules::Rules;
 
 use crate::secret;
 
@@ -107,14 +113,14 @@ pub struct Listed {
     pub written: Duration,
 }
 
-/// Condition for writing an object.
+/// Condition for writing an object. Some stores ignore it, or can't be told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// No object has this name.
     Absent,
     /// The object still has this version.
     Still(String),
-    /// No condition, for stores that don't support any.
+    /// No condition.
     None,
 }
 
@@ -131,9 +137,6 @@ pub enum Error {
     /// The condition of a write isn't met.
     #[error("another program has changed the object meanwhile")]
     Changed,
-    /// The store doesn't support the condition of a write.
-    #[error("the store has no conditional writes")]
-    Unconditional,
     /// The store denies access. S3 also answers this if an object doesn't exist and the account may not list objects.
     #[error("{0}")]
     Forbidden(String),
@@ -166,6 +169,17 @@ pub trait Bucket: Send + Sync {
 
     /// Reads an object. Also returns the properties of the version that is read.
     async fn read(&self, name: &str) -> Result<(Found, Content), Error>;
+
+    /// Reads a range of this `version` as downloads do, but without decrypting it. Returns `None` if the store has no use for ranges.
+    /// Fails with [`Error::Changed`] if the version is gone.
+    async fn read_range(&self, _name: &str, _version: &str, _range: Range<u64>) -> Result<Option<Content>, Error> {
+        Ok(None)
+    }
+
+    /// Returns what the store does to objects by itself, or `None` if it has no such settings.
+    async fn rules(&self) -> Option<Rules> {
+        None
+    }
 
     /// Begins to write an object of at most `size` bytes. Nobody sees any of it before [`Upload::finish`].
     async fn write(
@@ -219,6 +233,17 @@ pub trait Upload: Send {
     /// Completes the object and makes it visible. After [`Error::Failed`], the object may or may not have been
     /// replaced.
     async fn finish(&mut self) -> Result<(), Error>;
+
+    /// Waits after [`Upload::finish`] has failed. Returns whether to call it again, because the store has an outage. The caller
+    /// may check first that nobody else has written the object meanwhile.
+    async fn wait_for_retry(&mut self) -> bool {
+        false
+    }
+
+    /// Makes this upload go the way of large objects, whatever its size, to test that way. Returns false if there is only one way.
+    fn force_multipart(&mut self) -> bool {
+        false
+    }
 
     /// Gives the upload up, and removes what the store has received.
     async fn abort(&mut self);

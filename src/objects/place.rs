@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::encrypted::{Encrypted, Keys};
 use super::folder::Folder;
@@ -30,6 +31,22 @@ impl Place {
             Self::Gcs(settings) => &settings.name,
             Self::Folder { name, .. } => name,
             Self::Encrypted(place, _) => place.name(),
+        }
+    }
+
+    /// Returns the same place without encryption.
+    pub fn unencrypted(&self) -> &Self {
+        if let Self::Encrypted(place, _) = self { place } else { self }
+    }
+
+    /// Returns the place for a restore, which gives up when the store has been unavailable for `timeout`.
+    pub fn for_restore(self, timeout: Duration) -> Self {
+        let restore_timeout = Some(timeout);
+        match self {
+            Self::S3(settings) => Self::S3(s3::Settings { restore_timeout, ..settings }),
+            Self::Gcs(settings) => Self::Gcs(gcs::Settings { restore_timeout, ..settings }),
+            Self::Folder { .. } => self,
+            Self::Encrypted(place, keys) => Self::Encrypted(Box::new(place.for_restore(timeout)), keys),
         }
     }
 

@@ -1,36 +1,36 @@
 //! Amazon S3, and the many stores that have the same API.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use futures::future::ready;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 use hyper::{Method, StatusCode, Uri};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, Checksum};
 use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::{
-    Attribute, AttributeValue, Attributes, BackoffConfig, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt,
-    RetryConfig,
+    Attribute, AttributeValue, Attributes, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, RetryConfig,
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::aws::{Aws, partition};
-use super::http::{TRIES, collected, reason, settled, status};
+use super::download::Open;
+use super::http::{collected, reason, status};
 use super::parts::Parts;
-use super::resumed::resumed;
+use super::retry::Failed;
+use super::rules::{Rules, S3Lifecycle, S3Versioning};
 use super::{
     ABANDONED, Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, has_time, split,
     with_scheme,
 };
 use crate::secret::Secret;
-
-/// For how long a request that may be repeated is tried again.
-const RETRY_FOR: Duration = Duration::from_secs(60);
 
 /// The `sub` section of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -46,8 +46,12 @@ pub struct Settings {
     /// The object's name.
     pub path: String,
     pub force_path_style: bool,
+    /// `timeout` of the file, if the store is opened for a restore.
+    #[serde(skip)]
+    pub restore_timeout: Option<Duration>,
 }
 
+#[derive(Clone)]
 pub struct S3 {
     pub(super) http: Http,
     pub(super) store: AmazonS3,
@@ -91,14 +95,13 @@ struct UnfinishedUpload {
 impl S3 {
     pub fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
         // Uploads to two objects may end at the same time, each with its own condition.
-        let http = &http.separate();
+        let http = &http.for_bucket(settings.restore_timeout);
         let aws = Aws::read(http.world())?;
         let region = Some(settings.region.clone()).filter(|region| !region.is_empty());
         let region = region.or_else(|| aws.region()).unwrap_or_else(|| "us-east-1".into());
         let endpoint = Some(settings.endpoint.reveal().clone()).filter(|endpoint| !endpoint.is_empty());
         let endpoint = endpoint.or_else(|| aws.endpoint()).map(|endpoint| with_scheme(&endpoint)).transpose()?;
         let url = address(endpoint.as_deref(), &region, &settings.bucket, settings.force_path_style)?;
-        let backoff = BackoffConfig { max_backoff: Duration::from_secs(5), ..BackoffConfig::default() };
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(&settings.bucket)
             .with_region(&region)
@@ -108,7 +111,8 @@ impl S3 {
             .with_allow_http(true)
             // Some stores can't remove several objects with one request.
             .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true")
-            .with_retry(RetryConfig { backoff, max_retries: TRIES as usize - 1, retry_timeout: RETRY_FOR })
+            // The module `retry` decides that.
+            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_http_connector(http.clone());
         if http.wants_checksums() {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
@@ -124,27 +128,52 @@ impl S3 {
     /// Asks the store for a list, with these parameters. `object_store` has no call for some lists, and its others end at the first
     /// name that it doesn't understand, such as `a//b`.
     async fn list<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Error> {
-        let uri = format!("{}/?{parameters}", self.url).parse::<Uri>();
-        let uri = uri.map_err(|error| Error::Failed(error.to_string()))?;
-        let mut tries = 0;
-        let answer = loop {
+        self.ask(parameters).await.map_err(|failed| match failed.error {
+            Error::Forbidden(why) => Error::Forbidden(format!("{why}: the account may not list objects")),
+            error => error,
+        })
+    }
+
+    /// Sends a GET request with these parameters to the bucket, and reads the answer.
+    async fn ask<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Failed> {
+        let invalid = |why: String| Failed::lasting(Error::Failed(why));
+        let uri = format!("{}/?{parameters}", self.url).parse::<Uri>().map_err(|error| invalid(error.to_string()))?;
+        let asking = self.http.retries.run(|| async {
             let mut request = HttpRequest::new(HttpRequestBody::empty());
             (*request.method_mut(), *request.uri_mut()) = (Method::GET, uri.clone());
-            let credential = self.store.credentials().get_credential().await.map_err(|error| failed(&error))?;
-            let authorizer = AwsAuthorizer::new(&credential, "s3", &self.region);
-            authorizer.try_authorize(&mut request, None).map_err(|error| failed(&error))?;
-            if let Some(answer) = settled(self.http.call(request).await, &mut tries).await? {
-                break answer;
-            }
-        };
-        if answer.status() == StatusCode::FORBIDDEN {
-            return Err(Error::Forbidden("403 Forbidden: the account may not list objects".into()));
-        }
-        if !answer.status().is_success() {
-            return Err(Error::Failed(answer.status().to_string()));
-        }
-        let body = collected(answer.into_body()).await?;
-        quick_xml::de::from_reader(&body[..]).map_err(|error| Error::Failed(error.to_string()))
+            let credential = self.store.credentials().get_credential().await?;
+            AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
+            let answer = self.http.call(request).await.map_err(|error| Failed::unanswered(reason(&error)))?;
+            let error = match answer.status() {
+                status if status.is_success() => return collected(answer.into_body()).await,
+                status @ StatusCode::FORBIDDEN => Error::Forbidden(status.to_string()),
+                status => Error::Failed(status.to_string()),
+            };
+            Err(Failed { error, status: Some(answer.status().as_u16()) })
+        });
+        quick_xml::de::from_reader(&asking.await?[..]).map_err(|error| invalid(error.to_string()))
+    }
+
+    /// Returns what reads ranges of one `version` of an object. It compares the ETag of each answer: stores differ in how they want
+    /// `If-Match`, and some ignore it.
+    fn ranges(&self, path: Path, version: &str) -> Open {
+        let (store, version) = (self.store.clone(), bare(version).to_string());
+        Arc::new(move |range| {
+            let (store, path, version) = (store.clone(), path.clone(), version.clone());
+            let reading = async move {
+                let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
+                match store.get_opts(&path, options).await.map_err(Failed::from) {
+                    Ok(answer) if bare(&found(&answer).version) == version => Ok(stream_of(answer)),
+                    Ok(_) | Err(Failed { status: Some(404 | 416), .. }) => Err(Failed::lasting(Error::Changed)),
+                    // `object_store` says so only in its text.
+                    Err(failed) if failed.error.to_string().contains("non-partial response") => {
+                        Err(Failed::lasting(Error::Failed("the store can't send a part of an object".into())))
+                    }
+                    Err(failed) => Err(failed),
+                }
+            };
+            reading.boxed()
+        })
     }
 
     /// Returns the objects whose names begin with `prefix` and come after `after`, in the order of the store. `options` are more
@@ -155,10 +184,10 @@ impl S3 {
         if !after.is_empty() {
             parameters += &format!("&start-after={}", encoded(after));
         }
-        let pages = stream::try_unfold((self.share(), Some(String::new())), move |(s3, page)| {
+        let pages = stream::try_unfold((self.clone(), Some(String::new())), move |(s3, page)| {
             let parameters = page.map(|page| format!("{parameters}{page}"));
             async move {
-                let Some(parameters) = parameters else { return Ok(None) };
+                let Some(parameters) = parameters else { return Ok::<_, Error>(None) };
                 let Page { contents, next_continuation_token } = s3.list(&parameters).await?;
                 // Some stores end with an empty one.
                 let next = next_continuation_token
@@ -173,10 +202,6 @@ impl S3 {
             written: object.last_modified.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
         });
         listed.boxed()
-    }
-
-    fn share(&self) -> Self {
-        Self { http: self.http.clone(), store: self.store.clone(), region: self.region.clone(), url: self.url.clone() }
     }
 }
 
@@ -207,6 +232,11 @@ fn found(answer: &GetResult) -> Found {
     Found { size: answer.meta.size, labels, version: answer.meta.e_tag.clone().unwrap_or_default() }
 }
 
+/// Returns an ETag without its quotes, and without the mark of a weak one, which proxies add.
+pub(super) fn bare(etag: &str) -> &str {
+    etag.trim_start_matches("W/").trim_matches('"')
+}
+
 fn stream_of(answer: GetResult) -> Content {
     answer.into_stream().map_err(|error| failed(&error)).boxed()
 }
@@ -215,39 +245,54 @@ fn path(name: &str) -> Result<Path, Error> {
     Path::parse(name).map_err(|error| failed(&error.into()))
 }
 
-pub(super) fn failed(error: &object_store::Error) -> Error {
+fn failed(error: &object_store::Error) -> Error {
     match status(error) {
         Some(403) => Error::Forbidden(reason(error)),
         _ => Error::Failed(reason(error)),
     }
 }
 
+impl From<object_store::Error> for Failed {
+    fn from(error: object_store::Error) -> Self {
+        Self { error: failed(&error), status: status(&error) }
+    }
+}
+
 #[async_trait]
 impl Bucket for S3 {
     async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
-        let options = GetOptions { head: true, ..GetOptions::default() };
-        match self.store.get_opts(&path(name)?, options).await {
+        let (path, options) = (path(name)?, GetOptions { head: true, ..GetOptions::default() });
+        match self.http.retries.run(|| self.store.get_opts(&path, options.clone()).err_into()).await {
             Ok(answer) => Ok(Some(found(&answer))),
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(failed(&error)),
+            Err(Failed { status: Some(404), .. }) => Ok(None),
+            Err(failed) => Err(failed.error),
         }
     }
 
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
-        let (store, path) = (self.store.clone(), path(name)?);
-        let answer = store.get(&path).await.map_err(|error| match error {
-            object_store::Error::NotFound { .. } => Error::Missing(reason(&error)),
-            error => failed(&error),
-        })?;
-        let found = found(&answer);
-        let if_match = Some(found.version.clone()).filter(|version| !version.is_empty());
-        let rest = move |offset| {
-            let range = Some(GetRange::Offset(offset));
-            let options = GetOptions { range, if_match: if_match.clone(), ..GetOptions::default() };
-            let (store, path) = (store.clone(), path.clone());
-            async move { store.get_opts(&path, options).await.map(stream_of).map_err(|error| failed(&error)) }.boxed()
+        let path = path(name)?;
+        let answer = match self.http.retries.run(|| self.store.get(&path).err_into()).await {
+            Err(Failed { error, status: Some(404) }) => return Err(Error::Missing(error.to_string())),
+            answer => answer?,
         };
-        Ok((found.clone(), resumed(found.size, stream_of(answer), rest)))
+        let found = found(&answer);
+        let content = self.http.download(found.size, stream_of(answer), self.ranges(path, &found.version));
+        Ok((found, content))
+    }
+
+    async fn read_range(&self, name: &str, version: &str, range: Range<u64>) -> Result<Option<Content>, Error> {
+        let open = self.ranges(path(name)?, version);
+        Ok(Some(self.http.retries.run(|| open(range.clone())).await?))
+    }
+
+    async fn rules(&self) -> Option<Rules> {
+        let versioning = self.ask::<S3Versioning>("versioning=").await;
+        let lifecycle = match self.ask::<S3Lifecycle>("lifecycle=").await {
+            Ok(lifecycle) => Some(lifecycle.rules()),
+            Err(Failed { status: Some(404), .. }) => Some(Vec::new()),
+            Err(_) => None,
+        };
+        Some(Rules { is_versioned: versioning.ok().map(|versioning| versioning.status == "Enabled"), lifecycle })
     }
 
     async fn write(
@@ -262,7 +307,7 @@ impl Bucket for S3 {
         for (name, value) in labels {
             attributes.insert(Attribute::Metadata(name.clone().into()), value.clone().into());
         }
-        Ok(Box::new(Parts::new(self.share(), path(name)?, attributes, condition, size)))
+        Ok(Box::new(Parts::new(self.clone(), path(name)?, attributes, condition, size)))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -289,8 +334,9 @@ impl Bucket for S3 {
     }
 
     async fn remove(&self, name: &str) -> Result<(), Error> {
-        match self.store.delete(&path(name)?).await {
-            Err(error) if !matches!(error, object_store::Error::NotFound { .. }) => Err(failed(&error)),
+        let path = path(name)?;
+        match self.http.retries.run(|| self.store.delete(&path).err_into()).await {
+            Err(failed) if failed.status != Some(404) => Err(failed.error),
             _ => Ok(()),
         }
     }
@@ -303,8 +349,8 @@ impl Bucket for S3 {
             // Anything else belongs to other programs. `name` may be a directory of ours.
             let is_ours = has_time(name, &key) || name.ends_with('/') && key.starts_with(name);
             if key == name || is_old && is_ours {
-                let ended = self.store.abort_multipart(&path(&key)?, &upload_id).await;
-                ended.map_err(|error| failed(&error))?;
+                let path = path(&key)?;
+                self.http.retries.run(|| self.store.abort_multipart(&path, &upload_id).err_into()).await?;
             }
         }
         Ok(())

@@ -5,6 +5,7 @@
 // The tests themselves run outside the simulated world, and may use the operating system.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod backup_length;
 mod behind;
 mod behind_a_fault;
 mod checkpoint;
@@ -49,6 +50,7 @@ mod slow_disk;
 mod stalled_snapshot;
 mod starting;
 mod stopped;
+mod store_outage;
 mod timing;
 mod too_little;
 mod transactions;

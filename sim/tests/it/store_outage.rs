@@ -1,0 +1,132 @@
+//! The object store is unavailable for minutes in the middle of a large transfer. What has arrived isn't sent again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bucket::Fate;
+use bytes::Bytes;
+use hyper::Method;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use sim::clients::http::Manner;
+use tokio::time::{Instant, sleep};
+
+use crate::shared_store::play_seeds;
+use crate::shared_store::scene::{Cluster, NAME, Scene, get};
+
+const BACKUP: &[&str] = &["-auto-backup=/backup.json"];
+
+/// The backup has three parts.
+const LARGE: &str = "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(17000000)";
+
+/// Longer than any time limit that doesn't come from the settings.
+const OUTAGE: Duration = Duration::from_secs(90);
+
+#[test]
+fn a_transfer_goes_on_after_each_outage() {
+    play_seeds("store_outage::a_transfer_goes_on_after_each_outage", "0..1", interrupt_each_step);
+}
+
+#[test]
+fn an_upload_that_waits_ends_with_the_leadership() {
+    play_seeds("store_outage::an_upload_that_waits_ends_with_the_leadership", "0..1", hand_over_meanwhile);
+}
+
+/// The requests for the backup.
+#[derive(Default)]
+struct Requests {
+    done: BTreeMap<String, u32>,
+    /// An outage begins when this operation has been carried out so often.
+    trigger: Option<(&'static str, u32)>,
+    is_down: bool,
+}
+
+/// Counts the requests for the backup, and refuses all of them during an outage.
+fn watch(scene: &Scene, trigger: (&'static str, u32)) -> Arc<Mutex<Requests>> {
+    let requests = Arc::new(Mutex::new(Requests { trigger: Some(trigger), ..Requests::default() }));
+    let shared = requests.clone();
+    scene.decide(move |what, key| {
+        let mut requests = shared.lock();
+        if key != NAME {
+            return Some(Fate::Done);
+        }
+        let done = requests.done.get(what).copied().unwrap_or(0);
+        requests.is_down |= requests.trigger == Some((what, done));
+        if requests.is_down {
+            return Some(Fate::Refused(503));
+        }
+        requests.done.insert(what.into(), done + 1);
+        Some(Fate::Done)
+    });
+    requests
+}
+
+async fn post(node: &mut Cluster, path: &str, body: Value) {
+    let body = Bytes::from(body.to_string());
+    node.wait_for(path, async |client| {
+        let answer = client.call(Method::POST, path, body.clone(), Manner::quick(Duration::from_secs(30))).await;
+        answer.ok().filter(|answer| answer.status == 200 && !String::from_utf8_lossy(&answer.body).contains("error"))
+    })
+    .await;
+}
+
+async fn wait_until_shown(node: &mut Cluster) {
+    node.wait_for("the outage in /status", async |client| {
+        let backups = get(client, "/status?key=auto_backups").await?;
+        backups["last_error"].as_str()?.starts_with("the store is unavailable: 503").then_some(())
+    })
+    .await;
+}
+
+async fn interrupt_each_step(scene: Scene) {
+    let requests = watch(&scene, ("CreateMultipartUpload", 0));
+    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "no_compress": true}));
+    let mut node = scene.start("first", settings, BACKUP, 0).await;
+    post(&mut node, "/db/execute", json!([LARGE])).await;
+    // The last outage interrupts the download that checks the backup.
+    for next in [Some(("UploadPart", 1)), Some(("CompleteMultipartUpload", 0)), Some(("GetObject", 2)), None] {
+        node.wait_for("an outage", async |_| requests.lock().is_down.then_some(())).await;
+        sleep(OUTAGE).await;
+        wait_until_shown(&mut node).await;
+        let mut requests = requests.lock();
+        (requests.trigger, requests.is_down) = (next, false);
+    }
+    let checked = node.wait_for("a backup that was read back", async |client| {
+        get(client, "/status?key=auto_backups").await.filter(|backups| backups["last_verified_age"] != "never")
+    });
+    assert_eq!(checked.await["last_error"], "");
+    let done = requests.lock().done.clone();
+    let count = |what: &str| done.get(what).copied().unwrap_or(0);
+    let steps = ["CreateMultipartUpload", "UploadPart", "CompleteMultipartUpload", "AbortMultipartUpload"];
+    assert_eq!(steps.map(count), [1, 3, 1, 0], "{done:?}");
+    // One connection, and ranges of 4 MiB for the rest.
+    assert!((4..=5).contains(&count("GetObject")), "{done:?}");
+}
+
+async fn hand_over_meanwhile(scene: Scene) {
+    watch(&scene, ("UploadPart", 1));
+    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "no_compress": true}));
+    let mut nodes = scene.start_three(&settings, BACKUP).await;
+    post(&mut nodes[0], "/db/execute", json!([LARGE])).await;
+    let old = nodes.iter().position(Cluster::leads).expect("there is a leader");
+    wait_until_shown(&mut nodes[old]).await;
+
+    // Only parts fail from now on, so the old leader can remove what it has sent.
+    let aborted = Arc::new(Mutex::new(false));
+    let seen = aborted.clone();
+    scene.decide(move |what, key| {
+        *seen.lock() |= key == NAME && what == "AbortMultipartUpload";
+        // The next leader doesn't get as far as removing the parts itself.
+        let is_refused = what == "UploadPart" && key == NAME || what == "ListMultipartUploads";
+        Some(if is_refused { Fate::Refused(503) } else { Fate::Done })
+    });
+    let new = &mut nodes[(old + 1) % 3];
+    while !new.leads() {
+        let to = json!({"id": new.name()});
+        post(new, "/leader?wait", to).await;
+    }
+    let began = Instant::now();
+    new.wait_for("the end of the upload", async |_| aborted.lock().then_some(())).await;
+    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+}

@@ -1,0 +1,109 @@
+//! Learns in which form an S3 store takes the conditions of writes.
+//!
+//! R2 wants the ETag of `If-Match` in quotes, as HTTP says. Ceph answers 412 to that, and wants it bare. Others answer 501 or 400 to any
+//! condition, or 412 although it holds. A store may also treat uploads in parts differently. So each [`Kind`] of write goes through
+//! the forms until one succeeds:
+//!
+//! ```text
+//! Standard ─► Bare (only If-Match) ─► Omitted
+//! ```
+//!
+//! The test of a store goes this way with its test object. For an account that may not write that object, the backups do.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+/// A form is given up after this many wrong refusals. A single one may come from a stale read, or from a proxy.
+const REFUSALS_MAX: u32 = 5;
+
+/// A kind of conditional write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Kind {
+    /// Whether it replaces a version (`If-Match`). Otherwise it creates the object (`If-None-Match`).
+    pub replaces: bool,
+    pub is_multipart: bool,
+}
+
+/// How a condition is sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Form {
+    #[default]
+    Standard,
+    /// The ETag has no quotes.
+    Bare,
+    Omitted,
+}
+
+/// What is known about one store.
+#[derive(Default)]
+pub struct Dialect(Mutex<BTreeMap<Kind, Known>>);
+
+#[derive(Clone, Copy, Default)]
+struct Known {
+    form: Form,
+    /// Whether a write in this form has succeeded. From then on, the store's refusals are believed.
+    is_proven: bool,
+    refusals: u32,
+}
+
+impl Dialect {
+    pub fn form(&self, kind: Kind) -> Form {
+        self.known(kind).form
+    }
+
+    /// Whether some writes go without their conditions.
+    pub fn omits_conditions(&self) -> bool {
+        self.0.lock().values().any(|known| known.form == Form::Omitted)
+    }
+
+    pub(super) fn is_proven(&self, kind: Kind) -> bool {
+        self.known(kind).is_proven
+    }
+
+    pub(super) fn note_success(&self, kind: Kind, form: Form) {
+        self.update(kind, form, |known| known.is_proven = true);
+    }
+
+    /// Notes that the store has refused a condition that holds, or doesn't understand it.
+    pub(super) fn note_refusal(&self, kind: Kind, form: Form) {
+        self.update(kind, form, |known| {
+            known.refusals += 1;
+            if known.refusals >= REFUSALS_MAX {
+                *known = next(kind, form);
+            }
+        });
+    }
+
+    /// Notes that the store has said that it doesn't implement this form.
+    pub(super) fn note_unsupported(&self, kind: Kind, form: Form) {
+        self.update(kind, form, |known| *known = next(kind, form));
+    }
+
+    /// Notes that a write without its condition was refused too. If no such write has succeeded, the condition wasn't the cause.
+    pub(super) fn note_other_cause(&self, kind: Kind) {
+        self.update(kind, Form::Omitted, |known| {
+            if !known.is_proven {
+                *known = Known::default();
+            }
+        });
+    }
+
+    fn known(&self, kind: Kind) -> Known {
+        self.0.lock().get(&kind).copied().unwrap_or_default()
+    }
+
+    /// Changes what is known, unless another write has gone on to another form meanwhile.
+    fn update(&self, kind: Kind, form: Form, change: impl FnOnce(&mut Known)) {
+        let mut all = self.0.lock();
+        let known = all.entry(kind).or_default();
+        if known.form == form {
+            change(known);
+        }
+    }
+}
+
+fn next(kind: Kind, form: Form) -> Known {
+    let form = if kind.replaces && form == Form::Standard { Form::Bare } else { Form::Omitted };
+    Known { form, ..Known::default() }
+}
