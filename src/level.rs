@@ -9,7 +9,7 @@ pub const LEVEL: u32 = RELEASES.len() as u32;
 pub const FIRST: u32 = 1;
 
 /// The first release that knows each level, from [`FIRST`] on.
-const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.2.0"];
+const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.2.0", "0.2.0"];
 
 /// Returns the level that a message or file names. 0 means that it names none.
 pub fn named(level: u32) -> u32 {

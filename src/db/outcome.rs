@@ -1,20 +1,29 @@
 //! What a statement of a transaction has returned, as a digest. If the statement returns the same when the transaction is
 //! committed, nothing that its client has seen was changed by others (`docs/design/transactions.md`).
 //!
-//! The order of the rows doesn't count. Without an ORDER BY it depends on how SQLite plans the statement.
+//! The order of the rows has digests of its own, because entries from before format 4 have none.
 
 use sha2::{Digest, Sha256};
 
 use super::value::{StatementResult, Value};
+use crate::split::words;
 
 /// Bytes of both digests.
 const EXACT: usize = 16;
 const ROUGH: usize = 8;
 
+/// Bytes of an outcome in which the order of the rows doesn't count. Two digests of the order follow, of [`ORDER`] bytes each.
+pub const UNORDERED: usize = EXACT + ROUGH;
+const ORDER: usize = 8;
+
 /// Two digests of a result. The second one leaves out the last digits of real numbers, in which two versions of SQLite may
 /// differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outcome([u8; EXACT + ROUGH]);
+pub struct Outcome {
+    bytes: [u8; UNORDERED + 2 * ORDER],
+    /// Whether there are several rows.
+    has_order: bool,
+}
 
 /// Which differences count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +40,7 @@ impl Outcome {
         let mut head = Sha256::new();
         head.update(counts.map(i64::to_le_bytes).as_flattened());
         let (mut exact, mut rough) = (0_u128, 0_u128);
+        let (mut exact_order, mut rough_order) = (Sha256::new(), Sha256::new());
         match result {
             StatementResult::Write { .. } => head.update(b"w"),
             StatementResult::Rows { columns, rows, .. } => {
@@ -44,7 +54,10 @@ impl Outcome {
                     let of_row = digest_row(row, Precision::Exact);
                     exact = exact.wrapping_add(of_row);
                     let has_reals = row.iter().any(|value| matches!(value, Value::Real(_)));
-                    rough = rough.wrapping_add(if has_reals { digest_row(row, Precision::Rough) } else { of_row });
+                    let roughly = if has_reals { digest_row(row, Precision::Rough) } else { of_row };
+                    rough = rough.wrapping_add(roughly);
+                    exact_order.update(of_row.to_le_bytes());
+                    rough_order.update(roughly.to_le_bytes());
                 }
             }
             StatementResult::Error(_) | StatementResult::ReadError(_) => {
@@ -52,22 +65,33 @@ impl Outcome {
                 head.update(error.unwrap_or_default());
             }
         }
-        let mut both = [0; EXACT + ROUGH];
-        both[..EXACT].copy_from_slice(&head.clone().chain_update(exact.to_le_bytes()).finalize()[..EXACT]);
-        both[EXACT..].copy_from_slice(&head.chain_update(rough.to_le_bytes()).finalize()[..ROUGH]);
-        Self(both)
+        let digests = [
+            &head.clone().chain_update(exact.to_le_bytes()).finalize()[..EXACT],
+            &head.chain_update(rough.to_le_bytes()).finalize()[..ROUGH],
+            &exact_order.finalize()[..ORDER],
+            &rough_order.finalize()[..ORDER],
+        ]
+        .concat();
+        let has_order = matches!(result, StatementResult::Rows { rows, .. } if rows.len() > 1);
+        Self { bytes: digests.try_into().expect("the lengths add up"), has_order }
     }
 
     /// The digests as a log entry has them.
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        if self.has_order { &self.bytes } else { &self.bytes[..UNORDERED] }
     }
 
-    /// Whether a log entry has the same outcome.
-    pub fn is(&self, in_entry: &[u8], precision: Precision) -> bool {
+    /// Whether a log entry has the same outcome for the statement `sql`.
+    pub fn is(&self, in_entry: &[u8], sql: &str, precision: Precision) -> bool {
+        let agree = |part: std::ops::Range<usize>| in_entry.get(part.clone()) == self.bytes.get(part);
+        let is_unordered = in_entry.len() == UNORDERED;
         match precision {
-            Precision::Exact => self.0 == in_entry,
-            Precision::Rough => in_entry.get(EXACT..) == Some(&self.0[EXACT..]),
+            Precision::Exact => agree(0..UNORDERED) && (is_unordered || agree(UNORDERED..UNORDERED + ORDER)),
+            // Another SQLite may choose another plan, which decides the order unless the statement does.
+            Precision::Rough => {
+                let sorts = || words(sql).any(|word| word.eq_ignore_ascii_case("ORDER"));
+                agree(EXACT..UNORDERED) && (is_unordered || agree(UNORDERED + ORDER..self.bytes.len()) || !sorts())
+            }
         }
     }
 }
@@ -118,7 +142,11 @@ mod tests {
         let text = |text: &str| Value::Text(text.into());
         let usual = rows(&["a"], vec![vec![text("x"), Value::Integer(1)], vec![text("y"), Value::Null]]);
         let other_order = rows(&["a"], vec![vec![text("y"), Value::Null], vec![text("x"), Value::Integer(1)]]);
-        assert_eq!(usual, other_order);
+        assert!(!other_order.is(usual.as_bytes(), "SELECT * FROM sorted_view", Precision::Exact));
+        assert!(!other_order.is(usual.as_bytes(), "SELECT * FROM t order by a", Precision::Rough));
+        assert!(other_order.is(usual.as_bytes(), "SELECT 'order' FROM t", Precision::Rough));
+        // Entries of format 3 must be applied as they always were.
+        assert!(other_order.is(&usual.as_bytes()[..UNORDERED], "SELECT * FROM t ORDER BY a", Precision::Exact));
         for other in [
             rows(&["b"], vec![vec![text("x"), Value::Integer(1)], vec![text("y"), Value::Null]]),
             rows(&["a"], vec![vec![text("x"), Value::Integer(2)], vec![text("y"), Value::Null]]),
@@ -126,7 +154,9 @@ mod tests {
             rows(&["a"], vec![vec![text("x"), Value::Null], vec![text("y"), Value::Integer(1)]]),
             rows(&["a"], vec![vec![Value::Blob("x".into()), Value::Integer(1)], vec![text("y"), Value::Null]]),
         ] {
-            assert!(!other.is(usual.as_bytes(), Precision::Exact) && !other.is(usual.as_bytes(), Precision::Rough));
+            assert!(
+                !other.is(usual.as_bytes(), "", Precision::Exact) && !other.is(usual.as_bytes(), "", Precision::Rough)
+            );
         }
         let write = StatementResult::Write { last_insert_id: 1, rows_affected: 1, elapsed: Duration::ZERO };
         let failed = StatementResult::Error("text".into());
@@ -145,7 +175,7 @@ mod tests {
     fn another_version_of_sqlite_may_differ_in_the_last_digits() {
         let sum = |real| rows(&["sum"], vec![vec![Value::Real(real)]]);
         let (one, other) = (sum(0.1 + 0.2), sum(0.3));
-        assert!(one.is(other.as_bytes(), Precision::Rough) && !one.is(other.as_bytes(), Precision::Exact));
-        assert!(!one.is(sum(0.3001).as_bytes(), Precision::Rough));
+        assert!(one.is(other.as_bytes(), "", Precision::Rough) && !one.is(other.as_bytes(), "", Precision::Exact));
+        assert!(!one.is(sum(0.3001).as_bytes(), "", Precision::Rough));
     }
 }

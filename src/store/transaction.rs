@@ -14,12 +14,16 @@ use crate::command::{self, Author, Kind, Limits, Parameter, Statement};
 use crate::db::SqlError;
 use crate::db::budget::STATEMENT_STEPS;
 use crate::db::execute::Executed;
+use crate::db::outcome::UNORDERED;
 use crate::db::session::{Answer, Description, Lost, Session, Start};
 use crate::raft::machine::Response;
 use crate::raft::machine::transaction::LEVEL;
 
 /// How long a new transaction may wait until this node may answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The first format in which the order of a step's rows counts.
+const ORDER_LEVEL: u32 = 4;
 
 /// A running transaction. Dropping it ends it.
 pub struct Transaction {
@@ -164,9 +168,13 @@ impl From<Error> for Failed {
 
 impl Store {
     /// Writes a transaction that began in `term` to the log, and returns its index.
-    async fn commit(&self, transaction: command::Transaction, term: u64) -> Result<u64, Error> {
+    async fn commit(&self, mut transaction: command::Transaction, term: u64) -> Result<u64, Error> {
         if self.free_space.is_used_up() {
             return Err(Error::DiskLow);
+        }
+        if self.level() < ORDER_LEVEL {
+            // An older node would take the longer digests for a conflict, and differ from the others.
+            transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));
         }
         self.enqueue().await?;
         let limits = self.limits(transaction.encoded_len(), None)?;

@@ -103,6 +103,38 @@ fn a_transaction_reads_decides_and_writes() {
 }
 
 #[test]
+fn two_transactions_that_take_the_first_row_conflict() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), &[]);
+    node.start();
+    node.execute("CREATE TABLE queue AS SELECT 1 AS id, 1 AS place UNION SELECT 2, 2");
+    let mut streams = [Stream::new(&node), Stream::new(&node)];
+    for stream in &mut streams {
+        stream.run("BEGIN").unwrap();
+        let first = stream.number("SELECT id FROM queue ORDER BY place").unwrap();
+        stream.run(&format!("UPDATE queue SET place = place + 10 WHERE id = {first}")).unwrap();
+    }
+    streams[0].run("COMMIT").unwrap();
+    assert!(streams[1].run("COMMIT").unwrap_err().starts_with("SQLITE_BUSY: conflict"));
+}
+
+#[test]
+fn a_real_argument_is_stored_exactly() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), &[]);
+    node.start();
+    let reals: Vec<f64> = (1..100).map(|n| 1.0 / f64::from(n * 7)).collect();
+    let select =
+        |real| json!({"type": "execute", "stmt": {"sql": "SELECT ?", "args": [{"type": "float", "value": real}]}});
+    let body = json!({"requests": reals.iter().map(select).collect::<Vec<_>>()});
+    // The text is compared, so that the test doesn't depend on the parser that it checks.
+    let answer = node.post("/v3/pipeline", body.to_string()).text();
+    for real in reals {
+        assert!(answer.contains(&format!(":{real}}}")), "{real}: {answer}");
+    }
+}
+
+#[test]
 fn the_whole_protocol() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(directory.path(), &[]);

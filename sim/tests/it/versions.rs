@@ -15,7 +15,7 @@ const LOOKS: Duration = Duration::from_secs(3);
 /// The last old member is a voter or a read replica. At first it is down, so that no running node has heard of it.
 #[test]
 fn the_level_rises_only_when_every_member_knows_it() {
-    const OLD: Version = Version { level: LEVEL - 1, ..Version::CURRENT };
+    const OLD: Version = Version { level: 2, ..Version::CURRENT };
     run(["n1", "n2", "n3", "r1"], |mut nodes| async move {
         for node in &mut nodes {
             node.version = OLD;

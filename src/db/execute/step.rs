@@ -81,7 +81,7 @@ pub(in crate::db) fn run_again(
             continue;
         }
         let ran = run(writer, number, &step.sql, &step.parameters, limits)?;
-        if writer.connection.is_autocommit() || !ran.outcome.is(&step.outcome, precision) {
+        if writer.connection.is_autocommit() || !ran.outcome.is(&step.outcome, &step.sql, precision) {
             return Ok(Err(number));
         }
         rows_deleted += ran.rows_deleted;

@@ -15,6 +15,9 @@ use crate::world::chaos::Observer;
 use crate::world::clock;
 use crate::world::trace::{HASH_START, fold};
 
+/// The format that nodes know before their upgrade. All later ones are gated, so a run passes each of those gates.
+const OLD_LEVEL: u32 = 2;
+
 impl Machine {
     /// Whether the node's data differs from that of the others, because the scenario wants it to. This is where it begins.
     fn is_spoilt(&self, look: &Look<'_>) -> bool {
@@ -31,7 +34,7 @@ impl Machine {
 
     /// Returns the highest level of format that the node's process knows.
     fn known_level(&self, life: &ProcessState) -> u32 {
-        if self.options.cluster.begins_old && !life.is_upgraded { LEVEL - 1 } else { LEVEL }
+        if self.options.cluster.begins_old && !life.is_upgraded { OLD_LEVEL } else { LEVEL }
     }
 }
 
