@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::{past, response};
+use super::{params, past, response};
 use crate::auto::history::restore::Moment;
 use crate::db::difference::{self, Change, Counts, Difference, Sample, TableDifference};
 use crate::db::value;
@@ -19,6 +19,9 @@ use crate::go::json_writer::Json;
 use crate::go::time::rfc3339;
 use crate::store::past::PastDatabase;
 use crate::store::past::step::Step;
+
+/// All parameters of `/db/compare` and `/db/restore`.
+pub const PARAMETERS: &str = "at write table pretty timeout redirect";
 
 pub const ROUTE: Route = Route {
     path: "/db/compare",
@@ -30,7 +33,7 @@ pub const ROUTE: Route = Route {
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
         summary: "Shows what a restore would change",
-        parameters: "at write table pretty timeout redirect",
+        parameters: PARAMETERS,
         body: Content::Nothing,
         answer: Content::Json,
     }),
@@ -58,6 +61,10 @@ async fn handle(call: Call) -> Result<Response, Failure> {
 /// Finds the states that the client names by `at` or `write`. This node leads.
 pub async fn wanted(call: &Call) -> Result<Wanted, Failure> {
     let refuse = |why: &str| Ok(Err(response::plain(StatusCode::BAD_REQUEST, why)));
+    // Without `table`, everything is restored. So a parameter that is misspelt or empty must not be ignored.
+    if let Some(why) = call.uri.query().and_then(|query| params::misuse(query, PARAMETERS)) {
+        return refuse(&why);
+    }
     let tables = call.params.named_tables.clone();
     let (before, after) = match (&call.params.at, &call.params.write) {
         (Some(at), None) => match past::moment(call, at) {

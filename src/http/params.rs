@@ -218,6 +218,20 @@ impl Params {
     }
 }
 
+/// Returns what is wrong with a query string for an endpoint that ignores nothing. `known` are its parameters, with spaces between them.
+pub fn misuse(query: &str, known: &str) -> Option<String> {
+    let Pairs(pairs) = Pairs::parse(query).ok()?;
+    pairs.iter().enumerate().find_map(|(at, (key, value))| {
+        if !known.split(' ').any(|name| name == key) {
+            Some(format!("unknown parameter {}; this endpoint has {}", go::quote(key), known.replace(' ', ", ")))
+        } else if key == "table" {
+            value.is_empty().then(|| "table is empty; leave it out to take back the whole database".into())
+        } else {
+            pairs[..at].iter().any(|(earlier, _)| earlier == key).then(|| format!("{key} is given twice"))
+        }
+    })
+}
+
 impl Level {
     /// Returns the level at which a node answers a read that another one has forwarded. The sender wants what the leader
     /// has, and a node that has just been elected, or replaced, may have less than its client has already seen.

@@ -5,7 +5,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::compare::{answer, counts, refused, wanted};
+use super::compare::{PARAMETERS, answer, counts, refused, wanted};
 use super::past;
 use crate::auto::history::archiver::has_begun;
 
@@ -25,7 +25,7 @@ pub const ROUTE: Route = Route {
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
         summary: "Takes back the database, some tables or one write",
-        parameters: "at write table pretty timeout redirect",
+        parameters: PARAMETERS,
         body: Content::Nothing,
         answer: Content::Json,
     }),

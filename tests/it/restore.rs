@@ -50,6 +50,24 @@ fn write(node: &Node, text: &str) -> u64 {
 }
 
 #[test]
+fn a_parameter_that_would_be_ignored_restores_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, before) = shop(&directory);
+    node.execute("DELETE FROM items");
+    for (parameter, why) in [
+        ("tables=orders", "unknown parameter \"tables\""),
+        ("dry_run=true", "unknown parameter \"dry_run\""),
+        ("table=", "table is empty"),
+        ("table=orders&table", "table is empty"),
+        ("at=x/1", "at is given twice"),
+    ] {
+        let answer = restore(&node, &format!("at={before}&{parameter}"));
+        assert!(answer.status == 400 && answer.text().starts_with(why), "{parameter}: {}", answer.text());
+    }
+    assert_eq!(node.query("SELECT count(*) FROM items"), [json!([0])]);
+}
+
+#[test]
 fn the_rows_of_a_wrong_write_come_back_and_nothing_later_is_lost() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = shop(&directory);
