@@ -535,10 +535,10 @@ async fn open(
         let begins_with = data_dir.begins_with().into();
         spawn(backups::make(world, store, metrics, settings, running, begins_with));
     }
-    let Some(Auto { http, .. }) = auto else { return Ok((store, None)) };
+    let Some(Auto { http, recovered, .. }) = auto else { return Ok((store, None)) };
     let restore = restore.filter(|_| awaits_backup).map(|settings| {
         let (world, store, metrics) = (world.clone(), store.clone(), api.metrics.clone());
-        Restore { world, store, http, settings, metrics, client, node_id: config.node_id.clone() }
+        Restore { world, store, http, settings, metrics, client, recovered, node_id: config.node_id.clone() }
     });
     Ok((store, restore))
 }

@@ -73,6 +73,23 @@ impl Catalogue {
         self.look_at(bucket, there).await
     }
 
+    /// Like [`Self::complete`], but passes over backups that the account may not look at. Returns the last name of those.
+    pub async fn complete_readable(&mut self, bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error> {
+        let there = self.list(bucket, name).await?;
+        match self.look_at(bucket, there.clone()).await {
+            Err(Error::Forbidden(_)) => {}
+            looked => return looked.map(|()| None),
+        }
+        let mut unreadable = None;
+        for name in there {
+            match self.look_at(bucket, vec![name.clone()]).await {
+                Err(Error::Forbidden(_)) => unreadable = Some(name),
+                looked => looked?,
+            }
+        }
+        Ok(unreadable)
+    }
+
     /// Returns the names of all backups of `name`, sorted, and forgets what is gone.
     async fn list(&mut self, bucket: &dyn Bucket, name: &str) -> Result<Vec<String>, Error> {
         let names = bucket.names(split(name).0).await?;

@@ -32,9 +32,25 @@ pub enum Error {
     /// This node's disk is full or has failed.
     #[error("{0}")]
     Disk(String),
-    /// The moment can't be restored from the history.
-    #[error("{0}")]
-    Moment(String),
+}
+
+impl Error {
+    /// Whether the failure concerns one object, which is missing, damaged or locked away in cold storage. Others may be readable.
+    pub fn is_of_object(&self) -> bool {
+        matches!(self, Self::Damaged(_) | Self::Store(objects::Error::Missing(_) | objects::Error::Forbidden(_)))
+    }
+
+    /// Adds the name of the object to an error of the store that lacks it.
+    pub fn naming(self, name: &str) -> Self {
+        use objects::Error::{Failed, Forbidden, Missing};
+        let named = |why: String| if why.contains(name) { why } else { format!("cannot read {name}: {why}") };
+        match self {
+            Self::Store(Forbidden(why)) => Self::Store(Forbidden(named(why))),
+            Self::Store(Missing(why)) => Self::Store(Missing(named(why))),
+            Self::Store(Failed(why)) => Self::Store(Failed(named(why))),
+            other => other,
+        }
+    }
 }
 
 impl From<objects::Error> for Error {
@@ -55,7 +71,8 @@ pub async fn fetch(
     target: Option<&Path>,
     received: &mut u64,
 ) -> Result<Labels, Error> {
-    let (found, mut content) = bucket.read(name).await?;
+    let unread = |error| Error::from(error).naming(name);
+    let (found, mut content) = bucket.read(name).await.map_err(unread)?;
     let seal = identity::seal(&found.labels);
     let most = seal.as_ref().map_or(u64::MAX, |seal| seal.size);
     let (disk, path) = (world.disk.clone(), target.map(Path::to_path_buf));
@@ -73,7 +90,7 @@ pub async fn fetch(
         _ => Error::Disk(error.to_string()),
     };
     while let Some(bytes) = content.next().await {
-        let bytes = bytes?;
+        let bytes = bytes.map_err(unread)?;
         *received += bytes.len() as u64;
         let written = lane.call(move |unpacker| unpacker.as_mut().expect("opened above").write(&bytes));
         written.await.map_err(failed)?;

@@ -41,6 +41,9 @@ const ALIVE: u32 = 3;
 /// Label of a sign: something that differs each time. It begins with the name of the process.
 const SIGN: &str = "rqlite-sign";
 
+/// Label of a sign: the timeline that the leader writes. If two copies of a disk have run side by side, a recovery takes this one.
+pub const LINE: &str = "rqlite-line";
+
 /// Returns how often the sign is rewritten if a backup is made in each `interval`.
 pub fn every(interval: Duration) -> Duration {
     interval.clamp(EVERY_MIN, EVERY_MAX)
@@ -63,7 +66,7 @@ pub struct Home {
 ///
 /// It is in a directory of its own. In a store that is a directory, one file has the labels of all objects beside each other. Not
 /// every file system has the locks that protect this file, and signs are written often.
-fn sign_of(name: &str) -> String {
+pub fn sign_of(name: &str) -> String {
     format!("{name}.owner/sign")
 }
 
@@ -181,6 +184,8 @@ pub struct Sign {
     pub cluster: String,
     /// Random name of this process.
     pub process: String,
+    /// See [`LINE`].
+    pub line: Option<String>,
 }
 
 impl Sign {
@@ -202,10 +207,10 @@ impl Sign {
     }
 
     async fn write(&self, bucket: &dyn Bucket, before: Option<Found>, abilities: Abilities) -> Result<(), Error> {
-        let Self { world, name, cluster, process } = self;
+        let Self { world, name, cluster, process, line } = self;
         let sign = format!("{process}{:016x}", world.entropy.next_u64());
-        let labels = [(CLUSTER, cluster.clone()), (SIGN, sign)];
-        let labels: Labels = labels.into_iter().map(|(name, value)| (name.into(), value)).collect();
+        let labels = [(CLUSTER, cluster.clone()), (SIGN, sign)].into_iter().chain(line.clone().map(|line| (LINE, line)));
+        let labels: Labels = labels.map(|(name, value)| (name.into(), value)).collect();
         let text = format!(
             "Cluster {cluster} makes backups to {name}. It rewrites this object all the time, so that no other cluster takes that \
              place while it lives.\n"
@@ -229,7 +234,7 @@ mod tests {
     use crate::world::os;
 
     fn sign(process: &str) -> Sign {
-        Sign { world: os::world(), name: "db".into(), cluster: "production".into(), process: process.into() }
+        Sign { world: os::world(), name: "db".into(), cluster: "production".into(), process: process.into(), line: None }
     }
 
     #[tokio::test(start_paused = true)]

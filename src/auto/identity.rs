@@ -1,5 +1,6 @@
 //! Labels of a backup: which state it holds, and of which cluster.
 
+use std::fmt;
 use std::time::Duration;
 
 use chrono::DateTime;
@@ -30,6 +31,30 @@ pub enum Owner {
     Rqlite,
     /// It is a backup of another cluster, or no backup at all.
     Foreign,
+}
+
+/// What a cluster's database was loaded from. Its text is a part of the replicated state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// SHA-256 of the file. After a recovery from the log archive, that of the whole backup beside it, which the cluster may replace.
+    pub sha256: String,
+    /// The timeline and the entry with which that log archive ended.
+    pub end: Option<(String, u64)>,
+}
+
+impl Origin {
+    pub fn parse(text: &str) -> Self {
+        let (sha256, end) = text.split_once(' ').unwrap_or((text, ""));
+        let end = end.split_once('/').and_then(|(line, index)| Some((line.into(), index.parse().ok()?)));
+        Self { sha256: sha256.into(), end }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.sha256)?;
+        self.end.iter().try_for_each(|(line, index)| write!(f, " {line}/{index}"))
+    }
 }
 
 /// Returns the labels for a backup that goes to `place`.
@@ -90,10 +115,11 @@ pub fn describe(place: &Place, labels: &Labels) -> String {
     }
 }
 
-/// Returns where an object with these labels comes from, as the cluster `cluster_id` sees it. `origin` is the SHA-256
-/// of the file that its database was loaded from, or empty.
+/// Returns where an object with these labels comes from, as the cluster `cluster_id` sees it. `origin` is the text of
+/// its [`Origin`], or empty.
 pub fn whose(place: &Place, labels: &Labels, cluster_id: &str, origin: &str) -> Owner {
-    let is_origin = !origin.is_empty() && labels.get(SHA256).is_some_and(|sha256| sha256 == origin);
+    let origin = Origin::parse(origin).sha256;
+    let is_origin = !origin.is_empty() && labels.get(SHA256) == Some(&origin);
     match state(labels) {
         Some(state) if state.cluster_id == cluster_id => Owner::Ours(state),
         _ if is_origin => Owner::Origin,
@@ -121,6 +147,9 @@ mod tests {
 
         assert_eq!(whose(&place, &labels, "c", ""), Owner::Ours(state));
         assert_eq!(whose(&place, &labels, "other", "ab"), Owner::Origin);
+        let recovered = Origin { sha256: "ab".into(), end: Some(("line".into(), 20)) };
+        assert_eq!(Origin::parse(&recovered.to_string()), recovered);
+        assert_eq!(whose(&place, &labels, "other", &recovered.to_string()), Owner::Origin);
         assert_eq!(whose(&place, &labels, "other", "cd"), Owner::Foreign);
         let rqlite = Labels::from([("id".into(), "17".into())]);
         assert_eq!(whose(&place, &rqlite, "c", ""), Owner::Rqlite);

@@ -212,10 +212,7 @@ impl Source {
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
         let tell = &mut |line: &str| drop(state.send_replace(State::Preparing(line.into())));
         let restored = restore(&self.world, &self.place, &moment, directory.path(), &mut 0, tell).await;
-        let Restored { path, index, time } = restored.map_err(Error::Failed)?;
-        let (Moment::Entry { line, .. } | Moment::Time { line: Some(line), .. }) = moment else {
-            unreachable!("the line of a moment was found")
-        };
+        let Restored { path, line, index, time } = restored.map_err(Error::Failed)?;
         self.store.open_copy(directory, &path, past::Moment { line, index, time: Some(time) }).map_err(failed)
     }
 

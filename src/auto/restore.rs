@@ -4,17 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::catalogue::Catalogue;
-use super::history::ranges::{ends, ranges};
-use super::history::restore::{Moment, restore};
-use super::{config, fetch, identity};
+use super::config;
+use super::recovery::{self, Recovered};
 use crate::cluster;
 use crate::db::temporary::{TemporaryDirectory, TemporaryFile};
 use crate::go;
 use crate::metrics::Metrics;
-use crate::objects::{self, Bucket, Error, Found, Http};
+use crate::objects::Http;
 use crate::store::members::Member;
 use crate::store::{self, Store};
 use crate::world::World;
@@ -28,12 +27,8 @@ const ANSWER: Duration = Duration::from_secs(10);
 /// Pause before a failed download is tried again. It doubles after each failure.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What there is to restore.
-enum Source {
-    /// The object with this name.
-    Backup(String),
-    Moment(Moment),
-}
+/// Begins the message if there is no database to begin with. The text is rqlite's.
+pub const DOWNLOAD_FAILED: &str = "failed to download auto-restore file: ";
 
 /// Everything that an automatic restore needs.
 pub struct Restore {
@@ -43,6 +38,7 @@ pub struct Restore {
     pub settings: config::Restore,
     pub metrics: Arc<Metrics>,
     pub client: cluster::Client,
+    pub recovered: watch::Sender<Option<Recovered>>,
     pub node_id: String,
 }
 
@@ -67,13 +63,16 @@ impl Restore {
                 continue;
             }
             tracing::info!("this node is now leader, auto-restoring from {place}");
-            let file = match self.download().await {
-                Ok(file) => file,
+            let (file, recovered) = match self.recover().await {
+                Ok(recovered) => recovered,
                 // Another node leads now, and restores the backup.
                 Err(_) if !self.store.is_leader() => continue,
-                Err(why) => return self.fail(&format!("failed to download auto-restore file: {why}")),
+                Err(why) => return self.fail(&format!("{DOWNLOAD_FAILED}{why}")),
             };
-            match self.store.begin_with(file).await {
+            recovered.doubts.iter().for_each(|doubt| tracing::warn!("auto-restore: {doubt}"));
+            let origin = recovered.origin.as_ref().map(ToString::to_string);
+            self.recovered.send_replace(Some(recovered));
+            match self.store.begin_with(file, origin).await {
                 Ok(()) => {
                     tracing::info!("node auto-restored successfully from {place}");
                     self.metrics.store.num_auto_restores.increment();
@@ -124,22 +123,41 @@ impl Restore {
         Ok(())
     }
 
+    /// Recovers the state that the settings ask for. If that fails, `continue_on_failure` prefers an older state to an empty database.
+    async fn recover(&self) -> Result<(TemporaryFile, Recovered), String> {
+        tracing::info!("auto-restore requested, initiating download");
+        let why = match self.download(&self.settings).await {
+            Err(why) if self.store.is_leader() => why,
+            downloaded => return downloaded,
+        };
+        let alternatives = recovery::alternatives(&self.world, &self.http, &self.settings).await;
+        for alternative in alternatives.iter().filter(|_| self.settings.continue_on_failure) {
+            tracing::error!(
+                "auto-restore: {why}; trying an older state, because continue_on_failure is set: {alternative}"
+            );
+            match self.download(&config::Restore { at: alternative.target.clone(), ..self.settings.clone() }).await {
+                Err(why) => tracing::warn!("auto-restore: {why}"),
+                downloaded => return downloaded,
+            }
+        }
+        Err(recovery::advise(why, &alternatives))
+    }
+
     /// Downloads and unpacks the backup. Tries again until, for the time that the settings allow, no attempt has
     /// received more bytes than all earlier ones.
-    async fn download(&self) -> Result<TemporaryFile, fetch::Error> {
+    async fn download(&self, settings: &config::Restore) -> Result<(TemporaryFile, Recovered), String> {
         let (started, mut pause) = (Instant::now(), PAUSE);
         let (mut advanced, mut furthest) = (started, 0);
-        tracing::info!("auto-restore requested, initiating download");
         loop {
             let file = TemporaryFile::new(self.world.disk.clone(), self.store.temporary("backup"));
             let mut bytes = 0;
-            let error = match self.fetch(&file, &mut bytes).await {
-                Ok(()) => {
+            let error = match self.fetch(settings, &file, &mut bytes).await {
+                Ok(recovered) => {
                     self.metrics.downloader.num_downloads_ok.increment();
                     self.metrics.downloader.download_bytes.add(bytes as usize);
                     let took = go::Duration::from_std(started.elapsed());
                     tracing::info!("auto-restore file downloaded in {took}");
-                    return Ok(file);
+                    return Ok((file, recovered));
                 }
                 Err(error) => error,
             };
@@ -156,75 +174,16 @@ impl Restore {
         }
     }
 
-    async fn fetch(&self, file: &TemporaryFile, received: &mut u64) -> Result<(), fetch::Error> {
-        let (world, place) = (&self.world, &self.settings.place);
-        let bucket = place.open(&self.http)?;
-        let source = match self.settings.at.clone() {
-            Some(moment) => Source::Moment(moment),
-            None => self.source(&*bucket).await?,
-        };
-        let moment = match source {
-            Source::Backup(name) => {
-                return fetch::fetch(world, &*bucket, &name, Some(file.path()), received).await.map(drop);
-            }
-            Source::Moment(moment) => moment,
-        };
-        let directory = TemporaryDirectory::new(world.disk.clone(), self.store.temporary("restore"));
+    async fn fetch(
+        &self,
+        settings: &config::Restore,
+        file: &TemporaryFile,
+        received: &mut u64,
+    ) -> Result<Recovered, String> {
+        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
         let tell = &mut |line: &str| tracing::info!("auto-restore: {line}");
-        let restored = restore(world, place, &moment, directory.path(), received, tell).await;
-        let restored = restored.map_err(fetch::Error::Moment)?;
-        world.disk.rename(&restored.path, file.path()).map_err(|error| fetch::Error::Disk(error.to_string()))
+        let recovered = recovery::recover(&self.world, &self.http, settings, directory.path(), received, tell).await?;
+        self.world.disk.rename(&recovered.path, file.path()).map_err(|error| error.to_string())?;
+        Ok(Recovered { path: file.path().into(), ..recovered })
     }
-
-    /// Returns what to restore: the newest backup, or else the end of the history.
-    async fn source(&self, bucket: &dyn Bucket) -> Result<Source, fetch::Error> {
-        let config::Restore { place, latest, .. } = &self.settings;
-        if let Some((name, found)) = newest_backup(bucket, &self.settings).await? {
-            if let Some(found) = found {
-                tracing::info!("auto-restore: {name} is {}", identity::describe(place, &found.labels));
-            }
-            return Ok(Source::Backup(name));
-        }
-        let (_, ranges, _) = ranges(&self.world, place).await?;
-        match &ends(&ranges)[..] {
-            [] if *latest => Err(objects::Error::Failed(format!("there is no {place} with a time in its name")).into()),
-            // The store's own error follows.
-            [] => Ok(Source::Backup(place.name().into())),
-            [end] => {
-                tracing::info!("auto-restore: there is no {place} yet, but a history: {}", end.moments());
-                Ok(Source::Moment(Moment::Entry { line: end.line.name.clone(), index: end.last.0 }))
-            }
-            ends => {
-                let ends = ends.iter().map(|end| format!("\n{}", end.moments())).collect::<String>();
-                Err(fetch::Error::Moment(format!(
-                    "there is no {place}, but several histories; choose a moment with \"at\":{ends}"
-                )))
-            }
-        }
-    }
-}
-
-/// Looks for the backup that the settings mean, or for the newest one of those with a time in their names. If the account may not look,
-/// nobody knows whether the backup is there.
-pub async fn newest_backup(
-    bucket: &dyn Bucket,
-    settings: &config::Restore,
-) -> Result<Option<(String, Option<Found>)>, fetch::Error> {
-    let config::Restore { place, latest, cluster, .. } = settings;
-    if !latest {
-        match bucket.look(place.name()).await {
-            Err(Error::Forbidden(_)) => return Ok(Some((place.name().into(), None))),
-            found => {
-                if let Some(found) = found? {
-                    return Ok(Some((place.name().into(), Some(found))));
-                }
-            }
-        }
-    }
-    let mut catalogue = Catalogue::default();
-    catalogue.complete(bucket, place.name()).await?;
-    let cluster = Some(cluster.as_str()).filter(|cluster| !cluster.is_empty());
-    let Some(newest) = catalogue.newest(cluster).map_err(fetch::Error::Moment)? else { return Ok(None) };
-    let found = bucket.look(newest).await?;
-    Ok(found.map(|found| (newest.into(), Some(found))))
 }

@@ -86,7 +86,7 @@ pub const FLAGS: &[Flag] = &[
     flag("history", Text(""), "Show which moments can be restored from the history beside the backups of the automatic backup configuration file at this path, and exit. Not in rqlite"),
     flag("prove", Bool(false), "With -history: also replay the history between the two newest copies of the database, and compare. Not in rqlite"),
     flag("restore-from", Text(""), "Restore the database from that history to the file that is given instead of a data directory, and exit. Not in rqlite"),
-    flag("at", Text(""), "The moment for -restore-from: a time such as 2026-12-21T14:03:00Z, or LINE/INDEX as -history shows it. Not in rqlite"),
+    flag("at", Text(""), "The state for -restore-from: latest, backup for the newest whole backup, a time such as 2026-12-21T14:03:00Z, or LINE/INDEX as -history shows it. Not in rqlite"),
     flag("drill", Text(""), "Recover the database from the store of the automatic backup configuration file at this path to nodes that are removed again, report how long that takes and how much would be lost, and exit. The report also goes to files that are given instead of a data directory, NAME.json or NAME.prom. Not in rqlite"),
     flag("hash-password", Bool(false), "Read a password, print its hash for the authentication file, and exit. Not in rqlite"),
     flag("log-level", Text("info"), "Log lines from this level on: error, warn, info, or debug, which shows each request. Not in rqlite"),

@@ -69,7 +69,7 @@ mod tests {
 
         Usage: rqlited [flags] <data directory>
           -at string
-            	The moment for -restore-from: a time such as 2026-12-21T14:03:00Z, or LINE/INDEX as -history shows it. Not in rqlite
+            	The state for -restore-from: latest, backup for the newest whole backup, a time such as 2026-12-21T14:03:00Z, or LINE/INDEX as -history shows it. Not in rqlite
           -attest-int duration
             	Period between comparisons of the whole content of all nodes, 0 to disable. Not in rqlite (default 24h0m0s)
           -auth string

@@ -2,12 +2,11 @@
 //! be lost.
 //!
 //! ```text
-//! the newest backup  ─► a node begins with it ─► ready? ─► stop ─► SQLite's checks ─┬─► report
-//! the newest moment  ─► another one does      ─► …                                 ─┘
+//! the recovery       ─► a node begins with -auto-restore ─► ready? ─► stop ─► SQLite's checks ─┬─► report
+//! the other source   ─► another one does, with the whole backup or the log archive alone  ─► … ─┘
 //! ```
 //!
-//! These are ordinary nodes that begin as with `-auto-restore`. They have a temporary directory, and nobody can reach them
-//! ([`enclosed`]). Nothing in the store changes.
+//! These are ordinary nodes. They have a temporary directory, and nobody can reach them ([`enclosed`]). Nothing in the store changes.
 
 pub mod report;
 
@@ -21,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper::header::HOST;
@@ -29,14 +29,13 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::auto::history::ranges::{ends, ranges};
-use crate::auto::history::restore::Moment;
-use crate::auto::restore::newest_backup;
-use crate::auto::{Auto, config, fetch, identity};
+use crate::auto::recovery::{self, Recovered, Source, Target};
+use crate::auto::restore::DOWNLOAD_FAILED;
+use crate::auto::{Auto, config};
 use crate::config::{Outcome, parse};
 use crate::db::check::{CheckError, check};
 use crate::db::database::Paths;
-use crate::objects::{Error, Http};
+use crate::objects::Http;
 use crate::world::disk::remove_all;
 use crate::world::{Lane, Net, World, spawn};
 use enclosed::Enclosed;
@@ -51,101 +50,84 @@ const LOOK: Duration = Duration::from_millis(20);
 
 /// Recovers the database as the configuration file of automatic backups at `path` says. Works in `directory`, which is empty. Calls
 /// `tell` after each check.
-pub async fn run(world: &World, path: &Path, directory: &Path, tell: &mut (dyn FnMut(&Check) + Send)) -> Report {
-    let mut report = Report { place: path.display().to_string(), at: world.clock.unix_now(), checks: Vec::new() };
-    let mut note = |check: Check| {
-        tell(&check);
-        report.checks.push(check);
-    };
+///
+/// The future is boxed, because an `async fn` is compiled in the crate that awaits it: the program would compile the whole node again.
+pub fn run<'a>(
+    world: &'a World,
+    path: &'a Path,
+    directory: &'a Path,
+    tell: &'a mut (dyn FnMut(&Check) + Send),
+) -> BoxFuture<'a, Report> {
+    Box::pin(drill(world, path, directory, tell))
+}
+
+async fn drill(world: &World, path: &Path, directory: &Path, tell: &mut (dyn FnMut(&Check) + Send)) -> Report {
+    let at = world.clock.unix_now();
     let settings = match config::recovery_of(world, path) {
         Ok(settings) => settings,
         Err(why) => {
-            note(Check::failed("settings", why));
-            return report;
+            let check = Check::failed("settings", why.clone());
+            tell(&check);
+            return Report { place: path.display().to_string(), at, recovery: Err(why), checks: vec![check] };
         }
     };
-    report.place = settings.place.to_string();
-    let wants_history = config::backup(world, path).is_ok_and(|backup| backup.history.is_some());
-    // A moment that a new cluster is to begin with isn't the newest one. The first failure is what the operator has to know.
-    let settings = config::Restore { at: None, continue_on_failure: false, timeout: Duration::ZERO, ..settings };
-    let drill = Drill { world, settings, wants_history, directory };
-    note(drill.backup().await.unwrap_or_else(|why| Check::failed("backup", why)));
-    match drill.history().await {
-        Ok(check) => check.into_iter().for_each(note),
-        Err(why) => note(Check::failed("history", why)),
+    // The first failure is what the operator has to know.
+    let settings = config::Restore { continue_on_failure: false, timeout: Duration::ZERO, ..settings };
+    let drill = Drill { world, settings, directory };
+    let real = drill.recover(drill.settings.at.clone()).await;
+    let mut checks = Vec::new();
+    for (name, source) in [("backup", Source::Backup), ("history", Source::Archive)] {
+        // A recovery uses one source. The operator relies on the other one too, so that gets a node of its own.
+        let check = match &real {
+            Ok((recovered, recovery)) if recovered.source == source => {
+                let problem = Some(recovered.doubts.join("; ")).filter(|doubts| !doubts.is_empty());
+                Check { name, recovery: Some(recovery.clone()), problem }
+            }
+            _ if source == Source::Archive && !drill.expects_archive().await => continue,
+            _ => match drill.recover(Target::Only(source)).await {
+                Ok((_, recovery)) => Check { name, recovery: Some(recovery), problem: None },
+                Err(why) => Check::failed(name, why),
+            },
+        };
+        tell(&check);
+        checks.push(check);
     }
-    report
+    Report { place: drill.settings.place.to_string(), at, recovery: real.map(|(_, recovery)| recovery), checks }
 }
 
 struct Drill<'a> {
     world: &'a World,
     settings: config::Restore,
-    /// Whether there has to be a history. A file for restores doesn't say it.
-    wants_history: bool,
     directory: &'a Path,
 }
 
 impl Drill<'_> {
-    async fn backup(&self) -> Result<Check, String> {
-        let place = &self.settings.place;
-        let bucket = place.open(&Http::new(self.world).map_err(text)?).map_err(text)?;
-        let newest = newest_backup(&*bucket, &self.settings).await.map_err(text)?;
-        let (name, found) = newest.ok_or_else(|| format!("there is no {place}"))?;
-        let labels = found.map(|found| found.labels).unwrap_or_default();
-        let state = format!("{name}, {}", identity::describe(place, &labels));
-        let (took, bytes) = self.recover("backup", None).await?;
-        let recovery = Recovery { state, until: identity::time(&labels), took, bytes };
-        Ok(Check { name: "backup", recovery: Some(recovery), problem: None })
+    /// Whether there has to be a log archive. A file for restores doesn't say it, but the store may have one.
+    async fn expects_archive(&self) -> bool {
+        let has_archive = async { recovery::has_archive(&Http::new(self.world).map_err(text)?, &self.settings).await };
+        self.settings.has_history || has_archive.await.unwrap_or(false)
     }
 
-    /// Returns `None` if there is no history, and needn't be one.
-    async fn history(&self) -> Result<Option<Check>, String> {
-        let (ranges, unreadable) = match ranges(self.world, &self.settings.place).await {
-            // The account needs the right to list objects only for a history.
-            Err(fetch::Error::Store(Error::Forbidden(_))) if !self.wants_history => return Ok(None),
-            found => found.map(|(_, ranges, unreadable)| (ranges, unreadable)).map_err(text)?,
-        };
-        let mut problems: Vec<String> = unreadable.into_iter().map(|line| line.why).collect();
-        let Some(newest) = ends(&ranges).into_iter().max_by_key(|end| end.last.1) else {
-            return match &problems[..] {
-                [] if self.wants_history => Err("there is none".into()),
-                [] => Ok(None),
-                problems => Err(problems.join("; ")),
-            };
-        };
-        let (index, until) = newest.last;
-        let moment = Moment::Entry { line: newest.line.name.clone(), index };
-        let state = format!("the state of line {} after log entry {index}", newest.line.name);
-        problems.extend(newest.damage.as_ref().map(|why| format!("what follows {state} is lost: {why}")));
-        let recovery = match self.recover("history", Some(moment)).await {
-            Ok((took, bytes)) => Some(Recovery { state, until: Some(until), took, bytes }),
-            Err(why) => {
-                problems.push(why);
-                None
-            }
-        };
-        let problem = Some(problems.join("; ")).filter(|why| !why.is_empty());
-        Ok(Some(Check { name: "history", recovery, problem }))
-    }
-
-    /// Starts a node from the newest backup or a moment, and checks its database. Returns how long it took until the node answered, and
-    /// the size of the database.
-    async fn recover(&self, name: &str, at: Option<Moment>) -> Result<(Duration, u64), String> {
-        let directory = self.directory.join(name);
+    /// Starts a node with the state `at`, and checks its database.
+    async fn recover(&self, at: Target) -> Result<(Recovered, Recovery), String> {
+        let directory = self.directory.join("node");
         let recovered = self.recover_in(&directory, at).await;
-        // The next node needs the space. What can't be removed now goes with the whole directory.
-        let _ = remove_all(&*self.world.disk, &directory);
-        recovered
+        // The next node must be a new one.
+        match remove_all(&*self.world.disk, &directory) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(text(error)),
+            _ => recovered.map_err(|why| why.rsplit(DOWNLOAD_FAILED).next().unwrap_or_default().into()),
+        }
     }
 
-    async fn recover_in(&self, directory: &Path, at: Option<Moment>) -> Result<(Duration, u64), String> {
+    async fn recover_in(&self, directory: &Path, at: Target) -> Result<(Recovered, Recovery), String> {
         let world = World { net: Arc::new(Enclosed::new(self.world.net.clone())), ..self.world.clone() };
         let arguments = ["-http-addr", HTTP, "-raft-addr", RAFT, &directory.to_string_lossy()].map(String::from);
         let Outcome::Run(config) = parse(&arguments, Path::new("/")) else {
             return Err(format!("a node can't use the directory {}", directory.display()));
         };
         let restore = config::Restore { at, ..self.settings.clone() };
-        let auto = Auto { http: Http::new(&world).map_err(text)?, backup: None, restore: Some(restore) };
+        let (recovered, told) = watch::channel(None);
+        let auto = Auto { http: Http::new(&world).map_err(text)?, backup: None, restore: Some(restore), recovered };
         let (stop, stopped) = watch::channel(false);
         let began = Instant::now();
         let mut node = pin!(super::live(world.clone(), *config, Some(auto), stopped, Box::new(|_| ())));
@@ -162,7 +144,10 @@ impl Drill<'_> {
         let took = began.elapsed();
         stop.send_replace(true);
         node.await.map_err(text)?;
-        Ok((took, inspect(&world, directory).await?))
+        let recovered = told.borrow().clone().ok_or("the node has begun without a backup")?;
+        let bytes = inspect(&world, directory).await?;
+        let recovery = Recovery { state: recovered.state.clone(), until: recovered.until, took, bytes };
+        Ok((recovered, recovery))
     }
 }
 

@@ -10,7 +10,7 @@ use futures::{Stream, StreamExt, stream};
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
-use super::backup::{Backup, Options};
+use super::backup::{self, Backup, Options, State};
 use super::{Error, Store};
 use crate::command::{Kind, Limits, Settings};
 use crate::db::backup::Format;
@@ -88,6 +88,16 @@ impl Base {
         let base = Self::new(applied, message.version)?;
         let latest = base.latest.max(Duration::from_millis(message.latest_ms));
         Ok(Self { previous: (message.previous, message.previous_end), latest, ..base })
+    }
+
+    /// Returns which state of which cluster the file holds.
+    pub fn state(&self) -> Option<State> {
+        backup::state(&self.applied)
+    }
+
+    /// Returns what the cluster's database was loaded from; empty if it began without a load.
+    pub fn origin(&self) -> &str {
+        &self.applied.loaded_sha256
     }
 
     /// Whether the entries behind this base still have the effect that they had when it was made.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Settings;
+use super::gaps::Gaps;
 use super::lines::{self, Line};
 use super::position::Position;
 use super::ranges::range;
@@ -27,7 +28,7 @@ pub const PACK: usize = 8 << 20;
 const LOOK: Duration = Duration::from_secs(3600);
 
 /// The store is asked after this many uploads whether it still has the newest objects.
-const SEEN: u32 = 3;
+pub(super) const SEEN: u32 = 3;
 
 /// The log is looked at this often while a pack fills.
 const SECOND: Duration = Duration::from_secs(1);
@@ -77,6 +78,15 @@ struct Shown {
     first: Option<Duration>,
     last: Option<Duration>,
     proved: Option<Duration>,
+    gaps: Gaps,
+}
+
+impl Shown {
+    /// Returns the first and the last time between which everything can be restored.
+    fn unbroken(&self) -> [Option<Duration>; 2] {
+        let first = self.first.max(self.gaps.unbroken_from);
+        [first, self.gaps.unhealed.map_or(self.last, |(_, last)| last.or(first))]
+    }
 }
 
 /// What a leader remembers from turn to turn.
@@ -105,16 +115,34 @@ impl Archiver {
     pub async fn watch(&self) {
         let (every, now) = (self.own.settings.every, Instant::now());
         let memory = Memory { position: None, base_after: now, line_after: now, has_tried: false };
-        tokio::join!(self.run(every, every * SEEN, memory), self.tidy());
+        tokio::join!(self.run(every, every * SEEN, memory), self.tidy(), self.watch_gaps());
     }
 
     fn shown(&self) -> MutexGuard<'_, Shown> {
         self.own.shown.lock()
     }
 
+    /// Returns the directory of the line, while this node writes it.
+    pub(super) fn directory(&self) -> Option<String> {
+        Some(self.shown().directory.clone()).filter(|directory| !directory.is_empty() && self.age().is_some())
+    }
+
+    pub(super) fn show_gaps(&self, gaps: Gaps) {
+        self.shown().gaps = gaps;
+    }
+
+    /// Returns the number of gaps in the line.
+    pub fn gaps(&self) -> usize {
+        self.shown().gaps.reasons.len()
+    }
+
     /// Notes that the archive has everything that was written until `time`.
     pub(super) fn show_complete(&self, at: &Position, time: Duration) {
         let mut shown = self.shown();
+        if shown.line != at.line {
+            shown.gaps = Gaps::default();
+        }
+        shown.gaps.unhealed.take_if(|(base, _)| *base < at.base.0);
         (shown.line, shown.directory) = (at.line.clone(), at.directory.clone());
         (shown.index, shown.last) = (at.next - 1, Some(at.time));
         let (base, pack) = (lines::base_name(&at.directory, at.base.0), at.pack);
@@ -159,6 +187,9 @@ impl Archiver {
     }
 
     fn needs_base(&self, at: &Position, progress: &Progress) -> bool {
+        if self.shown().gaps.unhealed.is_some() {
+            return true;
+        }
         // If the clock was wrong, a base too many does no harm.
         let age = self.world.clock.unix_now().abs_diff(at.base.1);
         let is_due = age >= BASE_AGE || self.applying() - at.applying >= APPLYING_MAX;
@@ -171,10 +202,10 @@ impl Archiver {
         let (pause, mut last) = (self.look_pause(), None);
         loop {
             sleep(self.own.settings.every).await;
-            let directory = self.shown().directory.clone();
+            let Some(directory) = self.directory() else { continue };
             let is_due =
                 last.as_ref().is_none_or(|(seen, at): &(_, Instant)| *seen != directory || at.elapsed() >= pause);
-            if directory.is_empty() || self.age().is_none() || !is_due {
+            if !is_due {
                 continue;
             }
             if let Err(failure) = self.look(&directory).await {
@@ -212,21 +243,25 @@ impl Archiver {
     /// Returns the first and the last moment that can be restored, and up to when the history was proved, since 1970. 0: not
     /// known.
     pub fn restorable(&self) -> [Duration; 3] {
-        let Shown { first, last, proved, .. } = *self.shown();
-        [first, last, proved].map(Option::unwrap_or_default)
+        let shown = self.shown();
+        let [first, last] = shown.unbroken();
+        [first, last, shown.proved].map(Option::unwrap_or_default)
     }
 
     /// Returns `history` in /status.
     pub fn status(&self) -> Value {
         let (shown, standing) = (self.shown().clone(), self.standing().clone());
+        let [first, last] = shown.unbroken();
+        let unhealed = shown.gaps.unhealed.and(shown.gaps.reasons.last()).cloned();
         json!({
             "line": shown.line,
             "index": shown.index,
             "complete_at": rfc3339(standing.complete_at),
-            "restorable_from": rfc3339(shown.first),
-            "restorable_to": rfc3339(shown.last),
+            "restorable_from": rfc3339(first),
+            "restorable_to": rfc3339(last),
             "proved_up_to": rfc3339(shown.proved),
-            "last_error": standing.error.unwrap_or_default(),
+            "gaps": shown.gaps.reasons,
+            "last_error": standing.error.or(unhealed).unwrap_or_default(),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The objects of the archive: their names, and how they are read.
 
+use std::fmt::Display;
 use std::io::Write;
 use std::mem;
 use std::pin::Pin;
@@ -30,6 +31,15 @@ pub type Numbered = (u64, Listed);
 /// Packs, oldest first.
 pub type Packs = Peekable<BoxStream<'static, Result<Numbered, objects::Error>>>;
 
+/// The last entry of a pack or a base.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Last {
+    pub term: u64,
+    pub index: u64,
+    /// When it, or the last entry before it with a command, was proposed, as time since 1970.
+    pub time: Duration,
+}
+
 /// One unbroken history. It may have millions of packs, so they aren't here.
 #[derive(Clone, Debug)]
 pub struct Line {
@@ -44,7 +54,12 @@ pub struct Line {
 
 /// Returns the directory of the archive that belongs to the backups at `place`.
 pub fn root(place: &Place) -> String {
-    format!("{}.history/", place.name())
+    root_of(place.name())
+}
+
+/// Returns the directory of the archive that belongs to the backups with this name.
+pub fn root_of(name: &str) -> String {
+    format!("{name}.history/")
 }
 
 /// Returns the directory of a line.
@@ -59,6 +74,16 @@ pub fn base_name(directory: &str, index: u64) -> String {
 
 pub fn pack_name(directory: &str, first: u64) -> String {
     format!("{directory}log/{first:020}.gz")
+}
+
+/// Says that the line in `directory` lacks the pack that begins at `first`.
+pub fn missing(directory: &str, first: u64) -> String {
+    format!("{}, with the log from entry {first} on, is missing", pack_name(directory, first))
+}
+
+/// Says that the line in `directory` has no base.
+pub fn no_base(directory: &str) -> String {
+    format!("the base backup in {directory}base/ is missing")
 }
 
 /// Returns the name of the object that says that the base at `index` was proved.
@@ -126,6 +151,25 @@ impl Line {
         Ok(self.packs(bucket, u64::MAX).try_collect().await?)
     }
 
+    /// Describes the oldest base that can be read. The leader may have removed some since the line was opened.
+    pub async fn beginning(&self, bucket: &dyn Bucket) -> Result<Base, Error> {
+        let mut found = Err(Error::Damaged(no_base(&self.directory)));
+        for (_, base) in &self.bases {
+            found = describe(bucket, &base.name).await;
+            if !found.as_ref().is_err_and(Error::is_of_object) {
+                break;
+            }
+        }
+        found
+    }
+
+    /// Returns up to when the line was proved.
+    pub async fn proved(&self, bucket: &dyn Bucket) -> Option<Duration> {
+        let (proved, _) = self.proofs.last()?;
+        let (_, base) = self.bases.iter().find(|(base, _)| base == proved)?;
+        Some(describe(bucket, &base.name).await.ok()?.time)
+    }
+
     /// Removes what isn't needed to restore any moment of the last `keep`.
     pub async fn clean_up(&mut self, bucket: &dyn Bucket, keep: Duration) -> Result<(), objects::Error> {
         let Some(kept) = first_kept(&self.bases, self.packs(bucket, 0), keep).await? else { return Ok(()) };
@@ -158,33 +202,51 @@ fn numbered(listing: Listing) -> BoxStream<'static, Result<Numbered, objects::Er
 /// Returns the first bytes of a base: an empty gzip file with the description in its header. The database follows as a
 /// second gzip file, and programs that unpack both see only the database.
 pub fn head(base: &Base) -> Vec<u8> {
-    let description = base.encode();
-    let mut field = FIELD.to_vec();
-    field.extend((description.len() as u16).to_le_bytes());
-    field.extend(description);
-    let encoder: GzEncoder<Vec<u8>> = GzBuilder::new().extra(field).write(Vec::new(), Compression::fast());
-    encoder.finish().expect("writing to memory can't fail")
+    encoder(&base.encode()).finish().expect("writing to memory can't fail")
+}
+
+/// Returns the encoder for a pack. `number` is one higher than that of the pack before (see [`super::spans`]).
+pub fn pack_encoder(number: u64) -> GzEncoder<Vec<u8>> {
+    encoder(&number.to_le_bytes())
+}
+
+fn encoder(description: &[u8]) -> GzEncoder<Vec<u8>> {
+    let field = [&FIELD[..], &(description.len() as u16).to_le_bytes(), description].concat();
+    GzBuilder::new().extra(field).write(Vec::new(), Compression::fast())
 }
 
 /// Reads the description of a base.
 pub async fn describe(bucket: &dyn Bucket, name: &str) -> Result<Base, Error> {
-    let damaged = |why: &str| Error::Damaged(format!("{name} is damaged: {why}"));
-    let (_, mut content) = bucket.read(name).await?;
+    let description = read_header(bucket, name).await?.ok_or_else(|| damaged(name, &"its header isn't ours"))?;
+    Base::decode(&description).map_err(|why| damaged(name, &why))
+}
+
+/// Reads the number of a pack. Older versions gave none.
+pub async fn number(bucket: &dyn Bucket, name: &str) -> Result<Option<u64>, Error> {
+    Ok(read_header(bucket, name).await?.and_then(|number| Some(u64::from_le_bytes(*number.first_chunk()?))))
+}
+
+/// Returns our data in the gzip header of an object, if it has any.
+async fn read_header(bucket: &dyn Bucket, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    let unread = |error| Error::from(error).naming(name);
+    let (_, mut content) = bucket.read(name).await.map_err(unread)?;
     let mut bytes = Vec::new();
     while bytes.len() < HEAD_MAX {
         let Some(more) = content.next().await else { break };
-        bytes.extend_from_slice(&more?);
+        bytes.extend_from_slice(&more.map_err(unread)?);
         if is_encrypted(&bytes) {
-            return Err(damaged(NO_KEY));
+            return Err(damaged(name, &NO_KEY));
         }
-        let Some(field) = GzDecoder::new(&bytes[..]).header().and_then(|header| header.extra().map(<[u8]>::to_vec))
-        else {
-            continue;
-        };
-        let description = field.strip_prefix(&FIELD[..]).and_then(|field| field.get(2..));
-        return Base::decode(description.ok_or_else(|| damaged("its header isn't ours"))?).map_err(|why| damaged(&why));
+        if let Some(header) = GzDecoder::new(&bytes[..]).header() {
+            let description = header.extra().and_then(|field| field.strip_prefix(&FIELD[..])?.get(2..));
+            return Ok(description.map(<[u8]>::to_vec));
+        }
     }
-    Err(damaged("it has no header"))
+    Err(damaged(name, &"it has no header"))
+}
+
+fn damaged(name: &str, why: &dyn Display) -> Error {
+    Error::Damaged(format!("{name} is damaged: {why}"))
 }
 
 /// Reads the entries of a pack.
@@ -198,15 +260,28 @@ pub struct Pack {
 
 impl Pack {
     pub async fn open(bucket: &dyn Bucket, name: &str) -> Result<Self, Error> {
-        let (_, content) = bucket.read(name).await?;
-        let gunzip = Some(MultiGzDecoder::new(Vec::new()));
-        Ok(Self { name: name.into(), content, gunzip, decoder: Decoder::default() })
+        let (_, content) = bucket.read(name).await.map_err(|error| Error::from(error).naming(name))?;
+        Ok(Self::new(name, content))
+    }
+
+    pub fn new(name: &str, content: Content) -> Self {
+        Self { name: name.into(), content, gunzip: Some(MultiGzDecoder::new(Vec::new())), decoder: Decoder::default() }
+    }
+
+    /// Reads the whole pack, and returns its last entry. `before` is that of an earlier pack.
+    pub async fn last(mut self, before: Option<Last>) -> Result<Last, Error> {
+        let mut last = None;
+        while let Some(entry) = self.next().await? {
+            let time = entry.time().or(last.or(before).map(|last: Last| last.time)).unwrap_or_default();
+            last = Some(Last { term: entry.term, index: entry.index, time });
+        }
+        last.ok_or_else(|| damaged(&self.name, &"it is empty"))
     }
 
     /// Returns the next entry, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Archived>, Error> {
         let name = &self.name;
-        let damaged = |why: &dyn std::fmt::Display| Error::Damaged(format!("{name} is damaged: {why}"));
+        let damaged = |why: &dyn Display| damaged(name, why);
         loop {
             if let Some(entry) = self.decoder.take().map_err(|why| damaged(&why))? {
                 return Ok(Some(entry));
@@ -216,7 +291,10 @@ impl Pack {
             };
             let unpacked = match self.content.next().await {
                 Some(bytes) => {
-                    gunzip.write_all(&bytes?).map_err(|why| damaged(&why))?;
+                    let bytes = bytes.map_err(|error| Error::from(error).naming(name))?;
+                    gunzip
+                        .write_all(&bytes)
+                        .map_err(|why| damaged(if is_encrypted(&bytes) { &NO_KEY } else { &why }))?;
                     let unpacked = mem::take(gunzip.get_mut());
                     self.gunzip = Some(gunzip);
                     unpacked

@@ -14,17 +14,22 @@
 //!
 //! - [`lines`] knows the names, and reads the objects.
 //! - [`archiver`] writes them, on the leader: [`position`] finds out where it goes on, and [`packs`] and [`bases`] upload.
-//! - [`ranges`] finds out which moments can be restored.
+//! - [`ranges`] finds out where each line begins and ends, and [`spans`] where it has gaps: for the leader ([`gaps`]), and for those who
+//!   ask what can be restored ([`restorable`]).
 //! - [`restore`] restores one, without any node, and proves that a replay has the same result.
 //! - [`writes`] reads the entries again, the newest first.
 
 pub mod archiver;
 mod bases;
+mod gaps;
 pub mod lines;
 mod packs;
 mod position;
+mod prefetch;
 pub mod ranges;
+pub mod restorable;
 pub mod restore;
+mod spans;
 pub mod writes;
 
 use std::time::Duration;

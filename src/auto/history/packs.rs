@@ -5,7 +5,6 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::StreamExt;
 
@@ -31,6 +30,7 @@ impl Archiver {
         while at.next <= upto {
             let (last, latest) = self.upload_pack(bucket, at, upto).await?;
             at.pack = Some(at.next);
+            at.number = at.number.wrapping_add(1);
             (at.next, at.time, at.latest) = (last.index + 1, last.time().unwrap_or(at.time), at.latest.max(latest));
             packs += 1;
             if packs % PACKS == 0 || at.next > upto {
@@ -50,7 +50,7 @@ impl Archiver {
         let name = lines::pack_name(&at.directory, at.next);
         let mut entries = self.store.archived(at.next, upto).await;
         let mut upload = self.create(bucket, &name, Labels::new(), PACK as u64).await?;
-        let lane = Lane::start(&*self.world.lanes, "archive", GzEncoder::new(Vec::new(), Compression::fast()));
+        let lane = Lane::start(&*self.world.lanes, "archive", lines::pack_encoder(at.number));
         let written = async {
             let (mut buffer, mut bytes, mut last, mut latest) = (Vec::new(), 0, None, Duration::ZERO);
             // Every command has a random seed. So if the last entry of a pack has one, no other history has the same entry.

@@ -31,6 +31,14 @@ pub struct Position {
     pub compared: Duration,
     /// First entry of the newest pack, if there is one.
     pub pack: Option<u64>,
+    /// Number of the next pack.
+    pub number: u64,
+}
+
+/// Returns a number for the pack that begins at `first`, if the one before it has none. It is far from the numbers of all others, so
+/// nobody counts from those to this one.
+fn first_number(first: u64) -> u64 {
+    first.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 impl Archiver {
@@ -76,6 +84,7 @@ impl Archiver {
             applying: self.applying(),
             compared: self.world.clock.unix_now(),
             pack: None,
+            number: first_number(base.index + 1),
         }
     }
 
@@ -89,6 +98,10 @@ impl Archiver {
             true => self.store.has_entry(base.term, base.index).await,
             false => self.move_behind(bucket, &packs, &mut at).await?,
         };
+        if let Some((_, pack)) = packs.last() {
+            let number = lines::number(bucket, &pack.name).await?;
+            at.number = number.map_or(first_number(at.next), |number| number.wrapping_add(1));
+        }
         Ok(if is_ours && !has_applied(bucket, found, &progress.skipped).await? { Some(at) } else { None })
     }
 

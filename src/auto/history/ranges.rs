@@ -1,16 +1,12 @@
-//! Which moments can be restored.
+//! Where the lines begin and end, and which one has a moment.
 
 use std::time::Duration;
 
-use futures::TryStreamExt;
-use futures::future::ready;
-
-use super::lines::{self, Line, Pack};
+use super::lines::{self, Last, Line, Pack};
 use super::restore::{CLOCKS, Moment};
 use crate::auto::fetch::Error;
-use crate::go::bytes::friendly;
 use crate::go::time::rfc3339;
-use crate::objects::{self, Bucket, Http, Place};
+use crate::objects::{Bucket, Http, Place};
 use crate::store::history::Base;
 use crate::world::World;
 
@@ -40,15 +36,21 @@ pub struct Unreadable {
     pub written: Duration,
 }
 
-/// Opens the store of the backups at `place`, and finds out which moments can be restored.
+/// Opens the store of the backups at `place`, and finds out where each line begins and ends. There may be gaps in between.
 pub async fn ranges(world: &World, place: &Place) -> Result<(Box<dyn Bucket>, Vec<Range>, Vec<Unreadable>), Error> {
     let bucket = place.open(&Http::new(world)?)?;
+    let (ranges, unreadable) = ranges_of(&*bucket, lines::lines(&*bucket, &lines::root(place)).await?).await?;
+    Ok((bucket, ranges, unreadable))
+}
+
+/// Finds out where each of `lines` begins and ends.
+pub async fn ranges_of(bucket: &dyn Bucket, lines: Vec<Line>) -> Result<(Vec<Range>, Vec<Unreadable>), Error> {
     let (mut ranges, mut unreadable) = (Vec::new(), Vec::new());
-    for line in lines::lines(&*bucket, &lines::root(place)).await? {
-        match range(&*bucket, line.clone()).await {
+    for line in lines {
+        match range(bucket, line.clone()).await {
             Ok(range) => ranges.extend(range),
-            Err(Error::Damaged(why)) => {
-                let packs = line.newest_packs(&*bucket).await?;
+            Err(why) if why.is_of_object() => {
+                let packs = line.newest_packs(bucket).await?;
                 let written =
                     line.bases.iter().chain(&packs).map(|(_, object)| object.written).max().unwrap_or_default();
                 unreadable.push(Unreadable { why: format!("line {} can't be read: {why}", line.name), written });
@@ -57,49 +59,41 @@ pub async fn ranges(world: &World, place: &Place) -> Result<(Box<dyn Bucket>, Ve
         }
     }
     ranges.sort_by_key(|range| range.first.1);
-    Ok((bucket, ranges, unreadable))
+    Ok((ranges, unreadable))
 }
 
-/// Returns what can be restored from a line, or `None` if it has no base. Damaged bases at the beginning, and damaged packs at
-/// the end, are left out. So are bases that the leader has removed since the line was opened. If no base is left,
-/// that is an error.
+/// Returns where a line begins and ends, or `None` if it has no base. Bases at the beginning, and packs at the end, that can't be read
+/// are left out. If no base is left, that is an error.
 pub async fn range(bucket: &dyn Bucket, line: Line) -> Result<Option<Range>, Error> {
-    let (mut first, mut damage) = (None, None);
-    for (_, base) in &line.bases {
-        match lines::describe(bucket, &base.name).await {
-            Err(error @ (Error::Damaged(_) | Error::Store(objects::Error::Missing(_)))) => {
-                damage.get_or_insert(error);
-            }
-            base => {
-                first = Some(base?);
+    if line.bases.is_empty() {
+        return Ok(None);
+    }
+    let base = line.beginning(bucket).await?;
+    let (mut last, mut damage) = ((base.index, base.time), None);
+    for (_, pack) in line.newest_packs(bucket).await?.iter().rev() {
+        let before = Last { term: base.term, index: base.index, time: base.time };
+        match async { Pack::open(bucket, &pack.name).await?.last(Some(before)).await }.await {
+            Err(error) if error.is_of_object() => drop(damage.get_or_insert(error.to_string())),
+            read => {
+                last = read.map(|end| (end.index, end.time))?.max(last);
                 break;
             }
         }
     }
-    let Some(base) = first else { return damage.map_or(Ok(None), Err) };
-    let first = (base.index, base.time);
-    let (mut last, mut damage) = (first, None);
-    for (_, pack) in line.newest_packs(bucket).await?.iter().rev() {
-        match read_end(bucket, &pack.name, last).await {
-            Err(Error::Damaged(why)) => drop(damage.get_or_insert(why)),
-            read => last = read?,
-        }
-        if last != first {
-            break;
+    if let Some((_, newest)) = line.bases.last().filter(|(index, _)| *index > last.0) {
+        match lines::describe(bucket, &newest.name).await {
+            Err(error) if error.is_of_object() => {}
+            newest => last = newest.map(|newest| (newest.index, newest.time))?,
         }
     }
-    let first = (first.0, first_time(&base, last.1));
-    let proved = line.proofs.last().and_then(|(index, _)| line.bases.iter().find(|(base, _)| base == index));
-    let proved = match proved {
-        Some((_, base)) => lines::describe(bucket, &base.name).await.ok().map(|base| base.time),
-        None => None,
-    };
+    let first = (base.index, first_time(&base, last.1));
+    let proved = line.proved(bucket).await;
     Ok(Some(Range { line, first, last, base, proved, damage }))
 }
 
 /// Returns the first time that can be restored from `base`, in a line that reaches to `end`. If the leader before had a clock that was
 /// further on, the base has entries from after its own time. A time after the end is certainly wrong.
-fn first_time(base: &Base, end: Duration) -> Duration {
+pub(super) fn first_time(base: &Base, end: Duration) -> Duration {
     if base.latest <= end { base.time.max(base.latest) } else { base.time }
 }
 
@@ -120,13 +114,16 @@ pub fn ends(ranges: &[Range]) -> Vec<&Range> {
     ranges.iter().filter(|range| !is_followed(range)).collect()
 }
 
-/// Returns the last entry of a pack. `last` is one before it.
-async fn read_end(bucket: &dyn Bucket, name: &str, mut last: (u64, Duration)) -> Result<(u64, Duration), Error> {
-    let mut pack = Pack::open(bucket, name).await?;
-    while let Some(entry) = pack.next().await? {
-        last = (entry.index, entry.time().unwrap_or(last.1));
-    }
-    Ok(last)
+/// Describes for people the moments of `line` from `first` to `last`. `damage` is why there are no more.
+pub(super) fn describe_moments(
+    line: &str,
+    first: (u64, Duration),
+    last: (u64, Duration),
+    damage: Option<&str>,
+) -> String {
+    let moment = |(index, time): (u64, Duration)| format!("{} (entry {index})", rfc3339(Some(time)));
+    let damage = damage.map_or_else(String::new, |why| format!("\n  what follows is lost: {why}"));
+    format!("line {line} from {} to {}{damage}", moment(first), moment(last))
 }
 
 impl Range {
@@ -151,20 +148,7 @@ impl Range {
 
     /// Describes for people which moments there are.
     pub fn moments(&self) -> String {
-        let moment = |(index, time): (u64, Duration)| format!("{} (entry {index})", rfc3339(Some(time)));
-        let damage = self.damage.as_ref().map_or_else(String::new, |why| format!("\n  what follows is lost: {why}"));
-        format!("line {} from {} to {}{damage}", self.line.name, moment(self.first), moment(self.last))
-    }
-
-    /// Describes for people what the store has of the line.
-    pub async fn content(&self, bucket: &dyn Bucket) -> Result<String, Error> {
-        let bases = &self.line.bases;
-        let size = friendly(bases.iter().map(|(_, base)| base.size).sum());
-        let log = self.line.packs(bucket, 0).try_fold(0, |sum, (_, pack)| ready(Ok(sum + pack.size))).await?;
-        let proved =
-            self.proved.map_or("not proved yet".into(), |time| format!("proved up to {}", rfc3339(Some(time))));
-        let (bases, log, directory) = (bases.len(), friendly(log), &self.line.directory);
-        Ok(format!("copies of the database: {bases} ({size}); log: {log}; {proved}; in {directory}"))
+        describe_moments(&self.line.name, self.first, self.last, self.damage.as_deref())
     }
 }
 

@@ -4,16 +4,19 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, NaiveDateTime};
-use futures::future::join_all;
+use futures::future::{join_all, ready};
+use futures::{StreamExt, TryStreamExt, stream};
 
-use super::lines::{self, Line, Numbered, Pack};
-use super::ranges::{self, Range, Unreadable, ranges};
+use super::lines::{self, Line, Numbered};
+use super::prefetch::Prefetch;
+use super::ranges::{self, Range, Unreadable, ranges, ranges_of};
 use crate::auto::fetch::{Error, fetch};
 use crate::go::time::rfc3339;
-use crate::objects::{self, Bucket, Condition, Labels, Place, put};
+use crate::objects::{self, Bucket, Condition, Http, Labels, Place, put};
 use crate::store::history::{Archived, Base};
 use crate::store::replay::{self, Replay};
 use crate::world::World;
@@ -90,6 +93,7 @@ fn choose<'a>(ranges: &'a [Range], unreadable: &[Unreadable], moment: &Moment) -
 #[derive(Debug)]
 pub struct Restored {
     pub path: PathBuf,
+    pub line: String,
     /// The last entry that it contains, and when that was proposed, as time since 1970.
     pub index: u64,
     pub time: Duration,
@@ -105,15 +109,51 @@ pub async fn restore(
     received: &mut u64,
     tell: Tell<'_>,
 ) -> Result<Restored, String> {
-    let (bucket, ranges, unreadable) = ranges(world, place).await.map_err(text)?;
+    let bucket = place.open(&Http::new(world).map_err(text)?).map_err(text)?.into();
+    restore_from(world, &bucket, place, moment, directory, received, tell).await
+}
+
+/// Like [`restore`], in a store that is open.
+pub async fn restore_from(
+    world: &World,
+    bucket: &Arc<dyn Bucket>,
+    place: &Place,
+    moment: &Moment,
+    directory: &Path,
+    received: &mut u64,
+    tell: Tell<'_>,
+) -> Result<Restored, String> {
+    let mut lines = lines::lines(&**bucket, &lines::root(place)).await.map_err(text)?;
+    // If the moment names its line, the objects of the others don't matter.
+    if let Moment::Entry { line: name, .. } | Moment::Time { line: Some(name), .. } = moment
+        && lines.iter().any(|line| line.name == *name)
+    {
+        lines.retain(|line| line.name == *name);
+    }
+    let (ranges, unreadable) = ranges_of(&**bucket, lines).await.map_err(text)?;
     let Range { line, last, .. } = choose(&ranges, &unreadable, moment)?;
-    Replaying { world, bucket: &*bucket, directory, received, tell }.run(line, &line.bases, *last, moment).await
+    Replaying { world, bucket, directory, received, tell }.run(line, &line.bases, *last, moment).await
+}
+
+/// Restores the state after the entry at `index` of `line`, and reads nothing that comes after it.
+pub async fn replay(
+    world: &World,
+    bucket: &Arc<dyn Bucket>,
+    line: &Line,
+    index: u64,
+    directory: &Path,
+    received: &mut u64,
+    tell: Tell<'_>,
+) -> Result<Restored, String> {
+    let moment = Moment::Entry { line: line.name.clone(), index };
+    Replaying { world, bucket, directory, received, tell }.run(line, &line.bases, (index, Duration::MAX), &moment).await
 }
 
 /// Replays each line from its last base but one to the newest, and compares the two. If they are equal, notes this in the
 /// archive. Works in `directory`, which is empty.
 pub async fn prove(world: &World, place: &Place, directory: &Path, tell: Tell<'_>) -> Result<(), String> {
     let (bucket, ranges, unreadable) = ranges(world, place).await.map_err(text)?;
+    let bucket: Arc<dyn Bucket> = bucket.into();
     let mut failed: Vec<String> = unreadable.into_iter().map(|line| line.why).collect();
     for Range { line, .. } in &ranges {
         let name = &line.name;
@@ -135,17 +175,17 @@ pub async fn prove(world: &World, place: &Place, directory: &Path, tell: Tell<'_
             // What follows the last change may not be archived yet.
             let end = lines::describe(&*bucket, &newest.name).await.map_err(text)?.changed;
             let moment = Moment::Entry { line: name.clone(), index: end };
-            let (bucket, mut received) = (&*bucket, 0);
+            let mut received = 0;
             let replaying =
-                Replaying { world, bucket, directory: &directory, received: &mut received, tell: &mut *tell };
+                Replaying { world, bucket: &bucket, directory: &directory, received: &mut received, tell: &mut *tell };
             let end = (end, Duration::MAX);
             let replayed = replaying.run(line, std::slice::from_ref(before), end, &moment).await?;
             let copy = directory.join("newest.sqlite");
-            fetch(world, bucket, &newest.name, Some(&copy), &mut received).await.map_err(text)?;
+            fetch(world, &*bucket, &newest.name, Some(&copy), &mut received).await.map_err(text)?;
             if !replay::are_equal(world, [replayed.path, copy]).await.map_err(text)? {
                 return Err(format!("the replay up to entry {index} differs from {}", newest.name));
             }
-            note_proof(bucket, &lines::proof_name(&line.directory, *index), &before.1.name).await.map_err(text)?;
+            note_proof(&*bucket, &lines::proof_name(&line.directory, *index), &before.1.name).await.map_err(text)?;
             tell(&format!("line {name} is proved up to entry {index}"));
             Ok(())
         };
@@ -165,63 +205,78 @@ async fn note_proof(bucket: &dyn Bucket, name: &str, from: &str) -> Result<(), E
 /// A replay of entries from the archive.
 struct Replaying<'a> {
     world: &'a World,
-    bucket: &'a dyn Bucket,
+    bucket: &'a Arc<dyn Bucket>,
     directory: &'a Path,
     received: &'a mut u64,
     tell: Tell<'a>,
 }
 
 impl Replaying<'_> {
-    /// Downloads the newest of `bases` that has nothing from after `moment`. Passes over damaged ones: the one before them and
-    /// more entries have the same result. Also returns the earliest time of what follows. `end`: see [`before`].
-    async fn fetch_base(
+    /// Returns those of `bases` that have nothing from after `moment`, and the earliest time of what follows. `end`: see [`before`].
+    async fn bases_before<'a>(
         &mut self,
-        bases: &[Numbered],
+        bases: &'a [Numbered],
         end: Duration,
         moment: &Moment,
-    ) -> Result<(Base, PathBuf, Duration), String> {
-        let mut damage = "the line has no database before this moment".to_string();
-        let is_after = |(index, _): &&Numbered| matches!(moment, Moment::Entry { index: wanted, .. } if index > wanted);
-        let mut names: Vec<&str> = bases.iter().filter(|base| !is_after(base)).map(|(_, base)| &*base.name).collect();
-        if matches!(moment, Moment::Entry { .. }) {
-            // The older ones would only be needed if all of these were damaged.
-            names.drain(..names.len().saturating_sub(AT_ONCE));
-        }
-        let mut found = Vec::new();
-        for names in names.chunks(AT_ONCE) {
-            let described = join_all(names.iter().map(|name| lines::describe(self.bucket, name))).await;
-            for (name, base) in names.iter().zip(described) {
+    ) -> Result<(Vec<&'a str>, Duration), String> {
+        let time = match moment {
+            Moment::Time { time, .. } => *time,
+            Moment::Entry { index, .. } => {
+                let before = bases.iter().filter(|(base, _)| base <= index);
+                return Ok((before.map(|(_, base)| &*base.name).collect(), end));
+            }
+        };
+        let (mut found, mut failure) = (Vec::new(), None);
+        for bases in bases.chunks(AT_ONCE) {
+            let described = join_all(bases.iter().map(|(_, base)| lines::describe(&**self.bucket, &base.name))).await;
+            for ((_, object), base) in bases.iter().zip(described) {
                 match base {
-                    Ok(base) => found.push((base, *name)),
-                    Err(Error::Damaged(why)) => damage = why,
-                    // The leader removes old bases at any time.
-                    Err(error @ Error::Store(objects::Error::Missing(_))) => damage = unread(error),
+                    Ok(base) => found.push((base, &*object.name)),
+                    Err(error) if error.is_of_object() => failure = Some(unread(error)),
                     Err(error) => return Err(text(error)),
                 }
             }
         }
-        let later = match moment {
-            Moment::Time { time, .. } => before(&mut found, (end, self.world.clock.unix_now()), *time),
-            Moment::Entry { .. } => end,
-        };
-        while let Some((base, name)) = found.pop() {
-            if let Some(difference) = replay::difference(self.world, &base)? {
-                (self.tell)(&difference);
-            }
-            (self.tell)(&format!("restoring from {name}"));
-            let file = self.directory.join(format!("base-{}.sqlite", base.index));
-            match fetch(self.world, self.bucket, name, Some(&file), self.received).await {
-                Ok(_) => return Ok((base, file, later)),
-                Err(Error::Damaged(why)) => {
-                    (self.tell)(&why);
-                    damage = why;
-                    // What can't be removed now goes with the whole directory.
-                    let _ = self.world.disk.remove(&file);
-                }
-                Err(error) => return Err(unread(error)),
-            }
+        let later = before(&mut found, (end, self.world.clock.unix_now()), time);
+        match failure {
+            Some(why) if found.is_empty() => Err(why),
+            _ => Ok((found.into_iter().map(|(_, name)| name).collect(), later)),
         }
-        Err(damage)
+    }
+
+    /// Downloads the newest of the bases with these `names`. Passes over those that are damaged, cold, or just removed by the leader: the
+    /// one before them and more entries have the same result. Also returns why the newest one was passed over, if it was.
+    async fn fetch_base(&mut self, line: &Line, names: &[&str]) -> Result<(Base, PathBuf, Option<String>), String> {
+        let mut failure = None;
+        for name in names.iter().rev() {
+            let file = self.directory.join("base.sqlite");
+            let error = match lines::describe(&**self.bucket, name).await {
+                Ok(base) => {
+                    if let Some(difference) = replay::difference(self.world, &base)? {
+                        (self.tell)(&difference);
+                    }
+                    (self.tell)(&format!("restoring from {name}"));
+                    match fetch(self.world, &**self.bucket, name, Some(&file), self.received).await {
+                        Ok(_) => return Ok((base, file, failure)),
+                        // It was there a moment ago. `keep` has removed the older ones first.
+                        Err(error @ Error::Store(objects::Error::Missing(_))) => return Err(unread(error)),
+                        Err(error) => error,
+                    }
+                }
+                Err(error) => error,
+            };
+            if !error.is_of_object() {
+                return Err(text(error));
+            }
+            (self.tell)(&error.to_string());
+            failure.get_or_insert(unread(error));
+            // It may not exist. Otherwise the next download fails, and says why.
+            let _ = self.world.disk.remove(&file);
+        }
+        Err(failure.unwrap_or_else(|| match line.bases.is_empty() {
+            true => lines::no_base(&line.directory),
+            false => "the line has no database before this moment".into(),
+        }))
     }
 
     /// Applies the entries of `line` that follow the last one of `bases` before `moment`, up to there. The last entry of the
@@ -234,66 +289,110 @@ impl Replaying<'_> {
         moment: &Moment,
     ) -> Result<Restored, String> {
         self.world.disk.create_dir(self.directory).map_err(text)?;
-        let (base, file, later) = self.fetch_base(bases, end.1, moment).await?;
-        let Self { world, bucket, directory, received, tell } = self;
-        let mut replay = Replay::begin(world, directory, file, &base).await.map_err(text)?;
-        let (mut last, mut next, mut packs) = ((base.index, base.time), None, line.packs(bucket, base.index + 1));
-        while next.is_none() && last.0 < end.0 {
-            let before = last.0;
-            // If everything is applied, the next pack only tells the time of the next entry. So it may be damaged.
-            let has_all = matches!(moment, Moment::Entry { index, .. } if *index == before);
-            let missing = || format!("the history is damaged: log entry {} is missing", before + 1);
-            let pack = match lines::pack_at(&mut packs, before + 1).await.map_err(text)? {
-                None if has_all => break,
-                pack => pack.ok_or_else(missing)?,
-            };
-            let mut pack = Pack::open(bucket, &pack.name).await.map_err(unread)?;
-            while let Some(entry) =
-                pack.next().await.or_else(|error| if has_all { Ok(None) } else { Err(text(error)) })?
-            {
-                // The rest of the pack is read too, because its checksum comes last.
-                if entry.index <= last.0 || next.is_some() {
-                    continue;
-                }
-                if entry.index != last.0 + 1 {
-                    return Err(missing());
-                }
-                let time = entry.time().unwrap_or(last.1);
-                if is_after(&entry, time, moment) {
-                    if matches!(moment, Moment::Time { .. }) && time.saturating_sub(later) > CLOCKS {
-                        return Err(format!(
-                            "the clock of a leader was wrong: log entry {} is of {}, and later ones are of {}. So a time isn't \
-                             enough here; choose an entry, from {}/{} on",
-                            entry.index,
-                            rfc3339(Some(time)),
-                            rfc3339(Some(later)),
-                            line.name,
-                            last.0
-                        ));
-                    }
-                    next = Some((entry.index, time));
-                    continue;
-                }
-                last = (entry.index, time);
-                *received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
-                replay.apply(entry).await.map_err(text)?;
-                if last.0.is_multiple_of(REPORT) {
-                    tell(&format!("applied log entry {} of {}", last.0, rfc3339(Some(last.1))));
-                }
-            }
-            if next.is_none() && last.0 == before {
-                if has_all {
-                    break;
-                }
-                return Err(missing());
-            }
+        let (names, later) = self.bases_before(bases, end.1, moment).await?;
+        let (base, file, passed_over) = self.fetch_base(line, &names).await?;
+        let replay = Replay::begin(self.world, self.directory, file, &base).await.map_err(text)?;
+        let mut state = Replayed { replay, line, moment, later, last: (base.index, base.time), next: None };
+        if let Err(why) = self.apply_log(&mut state, end.0).await {
+            return Err(
+                passed_over.map_or(why.clone(), |first| format!("{first}; and from an older base backup: {why}"))
+            );
         }
+        let Replayed { replay, last: (index, time), next, .. } = state;
         let path = replay.finish().await.map_err(text)?;
-        tell(&format!("restored the state after log entry {}, of {}", last.0, rfc3339(Some(last.1))));
+        (self.tell)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
         if let Some((index, time)) = next {
-            tell(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
+            (self.tell)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
         }
-        Ok(Restored { path, index: last.0, time: last.1 })
+        Ok(Restored { path, line: line.name.clone(), index, time })
+    }
+
+    /// Applies entries until the moment is reached, or the entry at `end`.
+    async fn apply_log(&mut self, state: &mut Replayed<'_>, end: u64) -> Result<(), String> {
+        let Replayed { line, moment, last: (base, _), .. } = *state;
+        if base >= end {
+            return Ok(());
+        }
+        let mut listing = line.packs(&**self.bucket, base + 1);
+        let first = lines::pack_at(&mut listing, base + 1).await.map_err(text)?;
+        // The entry after the moment is read too, to tell its time.
+        let upto = if let Moment::Entry { index, .. } = moment { end.min(index + 1) } else { end };
+        let listing = listing.try_take_while(move |(first, _)| ready(Ok(*first <= upto)));
+        let mut packs =
+            Prefetch::new(self.bucket, stream::iter(first.map(|first| Ok((0, first)))).chain(listing).boxed());
+        let mut expected = base + 1;
+        while state.next.is_none() && state.last.0 < end {
+            // Then the next pack would only tell the time of the next entry, so it may be missing or damaged.
+            let has_all = match moment {
+                Moment::Entry { index, .. } => *index == state.last.0,
+                Moment::Time { time, .. } => *time == state.last.1,
+            };
+            let mut pack = match packs.next().await.map_err(text)? {
+                Some(((first, _), Ok(pack))) if first <= expected => pack,
+                Some((_, Err(error))) if has_all && error.is_of_object() => break,
+                Some(((first, _), Err(error))) if first <= expected => return Err(unread(error)),
+                _ if has_all => break,
+                _ => return Err(format!("the history is damaged: {}", lines::missing(&line.directory, expected))),
+            };
+            let before = state.last;
+            // The whole pack is read, because its checksum comes last.
+            loop {
+                let entry = match pack.next().await {
+                    Ok(Some(entry)) => entry,
+                    Ok(None) => break,
+                    Err(error) if has_all && state.last == before && error.is_of_object() => return Ok(()),
+                    Err(error) => return Err(text(error)),
+                };
+                expected = entry.index + 1;
+                *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
+                if state.take(entry).await? && state.last.0.is_multiple_of(REPORT) {
+                    (self.tell)(&format!("applied log entry {} of {}", state.last.0, rfc3339(Some(state.last.1))));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A database on its way to a moment.
+struct Replayed<'a> {
+    replay: Replay,
+    line: &'a Line,
+    moment: &'a Moment,
+    /// See [`before`].
+    later: Duration,
+    /// Index and time of the last entry that was applied, and of the first one after the moment.
+    last: (u64, Duration),
+    next: Option<(u64, Duration)>,
+}
+
+impl Replayed<'_> {
+    /// Applies an entry, unless it is in the base or after the moment. Returns whether it did.
+    async fn take(&mut self, entry: Archived) -> Result<bool, String> {
+        if entry.index <= self.last.0 || self.next.is_some() {
+            return Ok(false);
+        }
+        if entry.index != self.last.0 + 1 {
+            return Err(format!("the history is damaged: log entry {} is missing", self.last.0 + 1));
+        }
+        let time = entry.time().unwrap_or(self.last.1);
+        if !is_after(&entry, time, self.moment) {
+            self.last = (entry.index, time);
+            return self.replay.apply(entry).await.map(|()| true).map_err(text);
+        }
+        if matches!(self.moment, Moment::Time { .. }) && time.saturating_sub(self.later) > CLOCKS {
+            return Err(format!(
+                "the clock of a leader was wrong: log entry {} is of {}, and later ones are of {}. So a time isn't enough here; \
+                 choose an entry, from {}/{} on",
+                entry.index,
+                rfc3339(Some(time)),
+                rfc3339(Some(self.later)),
+                self.line.name,
+                self.last.0
+            ));
+        }
+        self.next = Some((entry.index, time));
+        Ok(false)
     }
 }
 

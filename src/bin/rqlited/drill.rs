@@ -22,7 +22,7 @@ pub fn run(config: &Path, reports: &[PathBuf], extensions: &[PathBuf]) -> ExitCo
         let tell = &mut |check: &Check| println!("{}", escape::screen(&check.to_string()));
         let drilling = async { Ok(drill::run(world, config, directory.path(), tell).await) };
         let report = moments::work_in(&directory, drilling).await?;
-        println!("{}", report.summary());
+        println!("{}", escape::screen(&report.summary()));
         for file in reports {
             write(&report, file).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
         }

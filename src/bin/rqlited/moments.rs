@@ -1,16 +1,21 @@
 //! `-history` and `-restore-from`: show which moments of a database can be restored, and restore one to a file.
 
 use std::fmt::Display;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future;
 use rqlite::auto::config;
-use rqlite::auto::history::ranges::ranges;
-use rqlite::auto::history::restore::{self, Moment};
+use rqlite::auto::history::restorable::Restorable;
+use rqlite::auto::history::{lines, restore};
+use rqlite::auto::recovery::{self, Source};
+use rqlite::db::check::{CheckError, check};
 use rqlite::db::engine;
+use rqlite::objects::{Bucket, Http, Place};
 use rqlite::world::{World, os, runtime};
 use rqlite::{escape, extensions};
 use tempfile::TempDir;
@@ -89,34 +94,69 @@ pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
             }
             false => Ok(()),
         };
-        let (bucket, ranges, unreadable) = ranges(world, &place).await.map_err(text)?;
-        unreadable.iter().for_each(|line| eprintln!("{}", escape::screen(&line.why)));
-        if ranges.is_empty() && unreadable.is_empty() {
-            return Err("there is no history".into());
-        }
-        for range in ranges {
-            println!("{}\n  {}", range.moments(), range.content(&*bucket).await.map_err(text)?);
-        }
+        show_restorable(world, &place).await?;
         proved
     })
 }
 
+/// Prints the recovery points that can be restored, the oldest first.
+async fn show_restorable(world: &World, place: &Place) -> Result<(), String> {
+    let bucket: Arc<dyn Bucket> = place.open(&Http::new(world).map_err(text)?).map_err(text)?.into();
+    let lines = lines::lines(&*bucket, &lines::root(place)).await.map_err(text)?;
+    let mut found = Vec::new();
+    for line in &lines {
+        let restorable = Restorable::find(world, &bucket, line).await.map_err(text)?;
+        for why in &restorable.unreadable {
+            eprintln!("{}", escape::screen(&format!("line {} can't be read: {why}", line.name)));
+        }
+        found.extend(restorable.stretches.first().map(|first| first.began()).map(|began| (began, restorable)));
+    }
+    found.sort_by_key(|(began, _)| *began);
+    for (_, Restorable { stretches, content, is_read, .. }) in &found {
+        stretches.iter().for_each(|stretch| println!("{}", escape::screen(&stretch.to_string())));
+        println!("  {}", escape::screen(content));
+        if !is_read {
+            println!(
+                "  all objects for these moments are there, but too large or too many to be read now; -drill and -prove read them"
+            );
+        }
+    }
+    match (lines.is_empty(), found.is_empty()) {
+        (true, _) => Err("there is no history".into()),
+        (false, true) => Err("there is no history that can be read".into()),
+        (false, false) => Ok(()),
+    }
+}
+
 pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
-        let moment: Moment = at.parse()?;
+        let at = at.parse()?;
         if file.exists() {
             return Err(format!("{} exists already", file.display()));
         }
-        let place = config::place_of(world, path)?;
+        let settings = config::Restore { at, ..config::recovery_of(world, path)? };
+        let http = Http::new(world).map_err(text)?;
         // On the same disk, so that the result can be renamed.
         let directory = file.parent().ok_or("a file has a directory")?;
         let directory = tempfile::Builder::new().prefix(".restore-").tempdir_in(directory).map_err(text)?;
         begin(world, extensions, directory.path())?;
         let tell = &mut |line: &str| println!("{}", escape::screen(line));
-        let mut received = 0;
-        let restoring = restore::restore(world, &place, &moment, directory.path(), &mut received, tell);
-        let restored = work_in(&directory, restoring).await?;
-        std::fs::rename(restored.path, file).map_err(text)?;
+        let recovering = async {
+            match recovery::recover(world, &http, &settings, &directory.path().join("db"), &mut 0, tell).await {
+                Err(why) => Err(recovery::advise(why, &recovery::alternatives(world, &http, &settings).await)),
+                recovered => recovered,
+            }
+        };
+        let recovered = work_in(&directory, recovering).await?;
+        // Any file may have the name of a whole backup.
+        if recovered.source == Source::Backup
+            && let Err(CheckError::Invalid(why) | CheckError::Unreadable(why)) = check(&*world.disk, &recovered.path)
+        {
+            return Err(format!("{} is not a valid SQLite file: {why}", settings.place));
+        }
+        recovered.doubts.iter().for_each(|doubt| eprintln!("warning: {}", escape::screen(doubt)));
+        File::open(&recovered.path).and_then(|database| database.sync_all()).map_err(text)?;
+        std::fs::rename(recovered.path, file).map_err(text)?;
         println!("{} is the database", file.display());
         Ok(())
     })

@@ -19,6 +19,8 @@ pub struct Report {
     pub place: String,
     /// When the drill began.
     pub at: Duration,
+    /// What `-auto-restore` does with the same file, or why it fails.
+    pub recovery: Result<Recovery, String>,
     pub checks: Vec<Check>,
 }
 
@@ -68,12 +70,11 @@ impl fmt::Display for Check {
 
 impl Report {
     pub fn is_ok(&self) -> bool {
-        self.checks.iter().all(|check| check.problem.is_none())
+        self.recovery.is_ok() && self.checks.iter().all(|check| check.problem.is_none())
     }
 
-    /// Returns the recovery of the newest state.
     fn newest(&self) -> Option<&Recovery> {
-        self.checks.iter().filter_map(|check| check.recovery.as_ref()).max_by_key(|recovery| recovery.until)
+        self.recovery.as_ref().ok()
     }
 
     /// Returns how old the newest state was when the drill began.
@@ -83,7 +84,17 @@ impl Report {
 
     /// Returns what an operator wants to know, in a sentence.
     pub fn summary(&self) -> String {
-        let Some(newest) = self.newest() else { return "result  nothing can be recovered from the store".into() };
+        let newest = match &self.recovery {
+            Ok(newest) => newest,
+            Err(why) if self.checks.iter().any(|check| check.recovery.is_some()) => {
+                return format!("result  a recovery fails: {why}");
+            }
+            // A check has given the reason. Advice follows it in further lines.
+            Err(why) => {
+                let advice = why.split_once('\n').map(|(_, advice)| format!(" with these settings\n{advice}"));
+                return format!("result  nothing can be recovered from the store{}", advice.unwrap_or_default());
+            }
+        };
         let lost = match (newest.until, self.lost()) {
             (Some(until), Some(lost)) => {
                 format!(
@@ -115,6 +126,8 @@ impl Report {
             "time": rfc3339(Some(self.at)),
             "store": self.place,
             "ok": self.is_ok(),
+            "state": self.newest().map(|newest| &newest.state),
+            "problem": self.recovery.as_ref().err(),
             "recovery_seconds": self.newest().map(|newest| newest.took.as_secs_f64()),
             "loss_seconds": self.lost().map(|lost| lost.as_secs_f64()),
             "checks": self.checks.iter().map(check).collect::<Vec<_>>(),
@@ -164,7 +177,8 @@ mod tests {
         };
         let backup = Check { name: "backup", recovery: Some(recovery("db.gz", 600, 1500)), problem: None };
         let history = Check { name: "history", recovery: Some(recovery("line x", 892, 2250)), problem: None };
-        Report { place: "s3://b/db.gz".into(), at: Duration::from_secs(900), checks: vec![backup, history] }
+        let recovery = Ok(recovery("line x", 892, 2250));
+        Report { place: "s3://b/db.gz".into(), at: Duration::from_secs(900), recovery, checks: vec![backup, history] }
     }
 
     #[test]
@@ -192,6 +206,9 @@ mod tests {
         report.checks[1].problem = Some("a pack is damaged".into());
         assert!(!report.is_ok() && report.metrics().contains("rqlite_drill_success 0"), "{}", report.metrics());
         assert!(report.checks[1].to_string().ends_with("\nFAILED  history: a pack is damaged"), "{}", report.checks[1]);
+        // The whole backup is sound, but a recovery wouldn't take it.
+        report.recovery = Err("a pack is damaged".into());
+        assert_eq!(report.summary(), "result  a recovery fails: a pack is damaged");
         report.checks = vec![Check::failed("backup", "there is no db.gz".into())];
         assert_eq!(report.checks[0].to_string(), "FAILED  backup: there is no db.gz");
         assert_eq!(report.summary(), "result  nothing can be recovered from the store");
