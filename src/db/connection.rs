@@ -15,6 +15,7 @@ use super::budget::Budget;
 use super::cache::StatementCache;
 use super::statement::{Prepared, Statement};
 use super::{SqlError, determinism, entry, text_functions};
+use crate::intake::own_dump::TextEncoding;
 
 /// Version of our own rules; a part of the engine's fingerprint. To be raised with every change that lets an entry
 /// compute something else (functions, authorizer, the limits and pragmas below, and `depth.c` and `changes.rs` in
@@ -167,6 +168,13 @@ impl Connection {
             while rows.next()?.is_some() {}
             Ok(value)
         })
+    }
+
+    /// Returns the encoding in which the database stores its texts.
+    pub(super) fn encoding(&self) -> Result<TextEncoding, SqlError> {
+        // SQLite knows it only after it has read the schema.
+        self.run("SELECT 1 FROM sqlite_schema WHERE 0")?;
+        Ok(TextEncoding::named(&self.value::<String>("PRAGMA encoding")?).expect("SQLite has three encodings"))
     }
 
     /// Whether foreign keys are enforced.

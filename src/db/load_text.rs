@@ -16,6 +16,7 @@ use std::path::Path;
 
 use tokio::time::Instant;
 
+use super::SqlError;
 use super::authorizer::{Role, seen};
 use super::budget;
 use super::check::run_check;
@@ -28,6 +29,7 @@ use super::value::StatementResult;
 use super::writer::{OPTIMIZE, Writer};
 use crate::command::Limits;
 use crate::intake::foreign_keys::is_on;
+use crate::intake::own_dump::TextEncoding;
 use crate::split::Splitter;
 use crate::world::{Disk, File, Open};
 
@@ -59,6 +61,11 @@ struct Script<'a> {
 }
 
 impl Writer {
+    /// Returns the encoding in which the database stores its texts.
+    pub fn encoding(&self) -> Result<TextEncoding, Fault> {
+        self.connection.encoding().map_err(Fault::of)
+    }
+
     /// Runs the first `size` bytes of `text`. Returns the result of the last statement, or the error because of which
     /// everything was undone.
     pub fn load_text(&mut self, text: &dyn File, size: u64, limits: &Limits) -> Result<Executed, Fault> {
@@ -106,6 +113,14 @@ impl Writer {
         self.end()?;
         Ok(executed)
     }
+}
+
+/// Creates an empty database with this encoding at `target`, for [`build`] to fill.
+pub fn create(disk: &dyn Disk, target: &Path, encoding: TextEncoding) -> Result<(), SqlError> {
+    let connection = Connection::open(target, disk.sqlite_vfs(), Role::Writer)?;
+    connection.pragma("journal_mode=memory")?;
+    // SQLite writes the encoding to the file with the first table.
+    connection.run(&format!("{}CREATE TABLE t(a); DROP TABLE t", encoding.pragma()))
 }
 
 /// Creates a new database at `target` from the first `size` bytes of the text at `path`, with the time and seed that a

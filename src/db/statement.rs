@@ -292,6 +292,19 @@ impl Statement {
             }
         }
     }
+
+    /// Returns the bytes of column `n` in the encoding of the database, if the value is a text.
+    pub fn stored_text(&self, n: usize) -> Option<&[u8]> {
+        let (raw, n) = (self.raw(), n as c_int);
+        // SAFETY: as in `value`. SQLite doesn't convert a text that is read as a blob, and then gives the length of that blob.
+        unsafe {
+            (ffi::sqlite3_column_type(raw, n) == ffi::SQLITE_TEXT).then(|| {
+                let pointer = ffi::sqlite3_column_blob(raw, n).cast();
+                let length = ffi::sqlite3_column_bytes(raw, n) as usize;
+                if length == 0 { &[][..] } else { std::slice::from_raw_parts(pointer, length) }
+            })
+        }
+    }
 }
 
 impl Drop for Statement {

@@ -8,6 +8,7 @@ use std::io::{Read, Write};
 
 use super::foreign_keys::{self, Watch};
 use super::origin::Origin;
+use super::own_dump::{self, TextEncoding};
 use super::{Error, signs};
 use crate::split::{Splitter, tokens, words};
 
@@ -66,6 +67,10 @@ pub struct Content {
     pub has_only_returns: bool,
     /// Whether the pragma that switches off foreign keys has to come first (see [`super::foreign_keys`]).
     pub has_late_pragma: bool,
+    /// The encoding that the text asks for with a pragma. Only a new database can get it.
+    pub text_encoding: Option<TextEncoding>,
+    /// Whether a value would change in a database with another encoding.
+    pub depends_on_encoding: bool,
 }
 
 impl Content {
@@ -196,8 +201,10 @@ impl Cleaner<'_> {
                 Verdict::Run => {
                     self.watch.add(line, &text);
                     self.content.statements += 1;
+                    self.content.depends_on_encoding |= own_dump::depends_on_encoding(statement);
                 }
                 Verdict::LeaveOut => {
+                    self.content.text_encoding = self.content.text_encoding.or(TextEncoding::set_by(&text));
                     self.content.left_out += 1;
                     self.lines += memchr::memchr_iter(b'\n', statement).count();
                     return Ok(());

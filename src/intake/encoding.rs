@@ -2,6 +2,9 @@
 //!
 //! A byte-order mark decides, then whether the text is valid UTF-8. What is left is a code page of Windows, which can only
 //! be guessed from how often letters follow each other. So the caller has to say what was guessed.
+//!
+//! A dump may have any bytes that its database had. They stay as they are if the dump says so, or if it has the form that nodes
+//! write and can't be in a code page.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -9,8 +12,8 @@ use std::ops::Range;
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-use super::Error;
 use super::origin::Origin;
+use super::{Error, own_dump};
 
 /// Number of bytes that are read at once.
 const PIECE: usize = 64 << 10;
@@ -55,6 +58,7 @@ pub fn detect(mut text: impl Read) -> Result<Found, Error> {
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     let mut letters = Letters::default();
     let (mut piece, mut kept, mut is_start, mut is_marked) = (vec![0; PIECE], 0, true, false);
+    let mut is_own_dump = false;
     loop {
         let length = read_full(&mut text, &mut piece[kept..]).map_err(Error::Read)?;
         let (bytes, is_end) = (&piece[..kept + length], length < PIECE - kept);
@@ -62,6 +66,10 @@ pub fn detect(mut text: impl Read) -> Result<Found, Error> {
             if bytes.starts_with(PG_DUMP) {
                 return Err(Error::Foreign(Origin::PostgreSql.message().replacen("SQL", "a dump", 1)));
             }
+            if own_dump::names_encoding(bytes) {
+                return Ok(Found { encoding: UTF_8, is_marked, guessed_from: None });
+            }
+            is_own_dump = own_dump::is_of_a_node(bytes);
             is_marked = bytes.starts_with(MARK);
             if let Some(encoding) = utf16(bytes)? {
                 return Ok(Found { encoding, is_marked, guessed_from: None });
@@ -76,16 +84,18 @@ pub fn detect(mut text: impl Read) -> Result<Found, Error> {
         kept = left.len();
         piece.copy_within(left, 0);
     }
-    let Some(line) = letters.first_other else {
+    // By chance, few letters of a code page look like UTF-8.
+    let is_mixed = letters.valid > letters.other;
+    let is_binary = letters.control > 4 + letters.other / 16;
+    let Some(line) = letters.first_other.filter(|_| !(is_own_dump && (is_mixed || is_binary))) else {
         return Ok(Found { encoding: UTF_8, is_marked, guessed_from: None });
     };
-    // By chance, few letters of a code page look like UTF-8.
-    if letters.valid > letters.other {
+    if is_mixed {
         return Err(Error::unusable(format!(
             "line {line} has a letter that isn't UTF-8, but the other lines are UTF-8; write that letter anew"
         )));
     }
-    if letters.control > 4 + letters.other / 16 {
+    if is_binary {
         return Err(Error::unusable("the file isn't text, and its format isn't known"));
     }
     let encoding = detector.guess(None, Utf8Detection::Deny);

@@ -15,6 +15,7 @@ pub mod dump;
 pub mod encoding;
 pub mod foreign_keys;
 pub mod origin;
+pub mod own_dump;
 pub mod packing;
 pub mod signs;
 pub mod table;

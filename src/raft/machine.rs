@@ -40,6 +40,7 @@ use crate::db::lease::{Lease, Leases};
 use crate::db::readers::Current;
 use crate::db::vacuum::Vacuumed;
 use crate::db::value::StatementResult;
+use crate::intake::own_dump::TextEncoding;
 use crate::metrics::Metrics;
 use crate::peer::Cluster;
 use crate::world::{File, Look, Origin, World};
@@ -518,6 +519,11 @@ impl Machine {
     /// If the database is as empty as a new one, returns the index of the last entry that changed it, or 0 if none did.
     pub fn last_change_if_empty(&mut self) -> Result<Option<u64>, Fault> {
         self.without_fault(|machine| Ok(machine.database.writer().is_empty()?.then(|| machine.last_change())))
+    }
+
+    /// Returns the encoding in which the database stores its texts.
+    pub fn text_encoding(&mut self) -> Result<TextEncoding, Fault> {
+        self.without_fault(|machine| machine.database.writer().encoding())
     }
 
     /// Returns the result of a statement that has written no rows, as clients see it.

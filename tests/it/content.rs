@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rusqlite::types::Value;
 
-/// Schema and rows. The row ids of tables without INTEGER PRIMARY KEY aren't part of it, because no dump keeps them.
+/// Schema and rows. The row ids of tables without INTEGER PRIMARY KEY aren't part of it, because `sqlite3` doesn't dump them.
 #[derive(Debug, PartialEq)]
 pub struct Content {
     schema: Vec<String>,

@@ -7,6 +7,19 @@ use std::path::{Path, PathBuf};
 use crate::content::Content;
 use crate::node::Node;
 use crate::program::program;
+use crate::stock;
+
+/// The cases in which rqlite's dump can't be loaded, or loses rows or parts of texts.
+const BROKEN: &[&str] = &["02", "07", "12", "13", "16", "17", "21", "22", "28"];
+
+/// Returns what our dump of a case has to be, to the byte: rqlite's, with the sign of a zero and the rowids that it loses.
+fn expected(case: &Path) -> String {
+    let rqlite = fs::read_to_string(case.with_extension("rqlite-dump.sql")).unwrap();
+    rqlite
+        .replace(r#""r" VALUES(3,0.0,0.0)"#, r#""r" VALUES(3,0.0,-0.0)"#)
+        .replace(r#""t" VALUES('five')"#, r#""t"(rowid,"a") VALUES(5,'five')"#)
+        .replace(r#""t" VALUES('ten')"#, r#""t"(rowid,"a") VALUES(10,'ten')"#)
+}
 
 fn cases() -> Vec<PathBuf> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/dumps");
@@ -25,14 +38,6 @@ fn database(path: &Path, sql: &str) {
     if fs::metadata(path).unwrap().len() == 0 {
         connection.execute_batch("PRAGMA user_version=0; VACUUM").unwrap();
     }
-}
-
-/// Before version 3.43 the sqlite3 shell reads some numbers wrong in the last place.
-fn reads_numbers_exactly() -> bool {
-    let output = program("sqlite3").arg("--version").output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    let mut parts = text.split(['.', ' ']).map(|part| part.parse::<u32>().unwrap_or(0));
-    (parts.next(), parts.next()) >= (Some(3), Some(43))
 }
 
 #[test]
@@ -54,6 +59,9 @@ fn every_case_comes_back() {
         get(&node, "/db/backup?fmt=delete", "backup");
         assert_eq!(Content::of(&path("backup")), original, "{name}");
         get(&node, "/db/backup?fmt=sql", "dump.sql");
+        if !BROKEN.contains(&&name[..2]) {
+            assert_eq!(fs::read_to_string(path("dump.sql")).unwrap(), expected(&case), "{name}");
+        }
 
         assert_eq!(node.post("/db/load", fs::read(path("empty")).unwrap()).text(), r#"{"results":[]}"#);
         let loaded = node.post("/db/load", fs::read(path("dump.sql")).unwrap());
@@ -65,7 +73,7 @@ fn every_case_comes_back() {
         let dump = File::open(path("dump.sql")).unwrap();
         let output = program("sqlite3").arg("-bail").arg(path("stock")).stdin(dump).output().unwrap();
         assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
-        if name.starts_with("04") && !reads_numbers_exactly() {
+        if name.starts_with("04") && !stock::reads_numbers_exactly() {
             original.assert_almost(&Content::of(&path("stock")), name);
         } else {
             assert_eq!(Content::of(&path("stock")), original, "{name}, by sqlite3");

@@ -16,7 +16,7 @@ use crate::db::temporary::TemporaryFile;
 use crate::intake::dump::{self, Content, Options};
 use crate::intake::encoding::{self, Found, Utf8};
 use crate::intake::packing::{self, Packing};
-use crate::intake::{self, Error as Unfit};
+use crate::intake::{self, Error as Unfit, own_dump};
 use crate::store::execute::check_pragma;
 use crate::store::free_space::FreeSpace;
 use crate::store::{Error, Store};
@@ -53,6 +53,24 @@ impl Store {
             intake.take(file, received, found, options)
         });
         taken.await.map_err(|failure| self.refused(failure))
+    }
+
+    /// Refuses a SQL text whose values would change in this database, because it has another encoding.
+    pub(super) async fn check_encoding(&self, text: &Received) -> Result<(), Error> {
+        if !text.depends_on_encoding {
+            return Ok(());
+        }
+        let here = self.machine.call(|machine| machine.text_encoding()).await.map_err(|fault| self.stop(fault))?;
+        if here == text.text_encoding {
+            return Ok(());
+        }
+        Err(Error::InvalidData(format!(
+            "the SQL text has values that are meant for a {} database, and would change in this one, which is {}; load the text \
+             into a new database, or add {} if it was written for this one",
+            text.text_encoding.name(),
+            here.name(),
+            here.pragma().trim_end(),
+        )))
     }
 
     /// Returns what it takes to convert a file, with names for that many new ones.
@@ -104,6 +122,9 @@ impl Intake {
             return Ok((file, Received { content: LoadContent::Database, ..received }));
         }
         received.content = LoadContent::Sql;
+        if own_dump::is_cut_header(&head) {
+            return Err(Unfit::Unusable("the SQL text is only the beginning of a dump".into()).into());
+        }
         let text = self.open(file.path())?;
         let found = match found {
             Some(found) => found,
@@ -123,16 +144,17 @@ impl Intake {
             check_pragma(&String::from_utf8_lossy(&head)).map_err(Failure::Other)?;
             return Err(Unfit::Unusable("the SQL text has only pragmas, which have no effect here".into()).into());
         }
+        let Content { has_only_returns, has_late_pragma, text_encoding, depends_on_encoding, .. } = content;
+        let text_encoding = text_encoding.unwrap_or_default();
         if found.encoding == UTF_8 && !found.is_marked && content.is_clean() {
-            return Ok((file, received));
+            return Ok((file, Received { text_encoding, depends_on_encoding, ..received }));
         }
-        let Content { has_only_returns, has_late_pragma, .. } = content;
         let options = Options { has_only_returns, has_late_pragma, ..options };
         let (file, received) = self.write(|to| {
             let text = Utf8::new(Reading::new(&*text)?, found);
             dump::clean(text, options, Some(to)).map(drop)
         })?;
-        Ok((file, Received { content: LoadContent::Sql, ..received }))
+        Ok((file, Received { text_encoding, depends_on_encoding, ..received }))
     }
 
     /// Unpacks a file, unless `is_whole` says that it is meant to be compressed.
