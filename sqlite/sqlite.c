@@ -109,6 +109,7 @@ double rqlite_trunc(double);
 #include "sqlite3.c"
 #include "depth.c"
 #include "schema.c"
+#include "scans.c"
 
 /* Sets what changes() returns to 0. SQLite itself has such a function only for last_insert_rowid(). */
 void rqlite_forget_changes(sqlite3 *db){

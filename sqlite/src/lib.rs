@@ -6,6 +6,7 @@
 //! program gets the other copy.
 
 mod math;
+pub mod scans;
 
 use std::ffi::{CStr, c_char, c_int, c_uint};
 

@@ -1,20 +1,31 @@
 //! Checks whether a file is a database that this node can load. This happens before the load is proposed to the
 //! cluster.
 //!
-//! The file may be malicious: it is only read, with `trusted_schema=OFF` and in defensive mode.
+//! The check finds what SQLite's `integrity_check` finds. It tells damage from what another version of SQLite computes differently,
+//! which [`rebuild`] repairs.
+//!
+//! The file may be malicious: the check only reads it, with `trusted_schema=OFF` and in defensive mode.
 
-use std::cell::RefCell;
-use std::ffi::{CStr, c_char, c_int, c_void};
+mod derived;
+mod parts;
+mod rebuild;
+mod structure;
+
+use std::collections::BTreeSet;
+use std::ffi::CStr;
 use std::path::Path;
 
+pub use parts::check_on_lanes;
+pub use rebuild::rebuild;
 use rusqlite::config::DbConfig;
-use rusqlite::functions::FunctionFlags;
-use rusqlite::{Connection as Raw, OpenFlags, PrepFlags, ffi};
+use rusqlite::scans::Item;
+use rusqlite::{Connection as Raw, OpenFlags, ffi};
+pub(super) use structure::run_check;
 
 use super::authorizer::Role;
 use super::connection::Connection;
-use super::{SqlError, auto_vacuum, fault, main_file, text_functions};
-use crate::world::{Disk, File, Open};
+use super::{SqlError, fault, main_file, text_functions};
+use crate::world::{Disk, File};
 
 /// The beginning of every SQLite file. rqlite checks only these 13 bytes.
 pub const MAGIC: &[u8; 13] = b"SQLite format";
@@ -28,31 +39,75 @@ pub enum CheckError {
     Unreadable(String),
 }
 
-/// Checks the whole file at `path`.
+/// What a check has found in a file that isn't damaged.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// Sentences about constraints that don't hold in this SQLite.
+    pub warnings: Vec<String>,
+    /// Indexes and columns for which this SQLite computes other values.
+    stale: Vec<Item>,
+    /// What the schema uses, but this program doesn't have.
+    collations: BTreeSet<String>,
+    functions: BTreeSet<String>,
+    /// Virtual tables, each with the reason.
+    unusable: Vec<String>,
+}
+
+/// Checks the whole file at `path`, on this thread. The file is never changed, so it passes if a load would have to [`rebuild`]
+/// something.
 pub fn check(disk: &dyn Disk, path: &Path) -> Result<(), CheckError> {
-    let file = disk.open(path, Open::Read).map_err(unreadable)?;
-    check_header(&*file)?;
-    fault::clear();
-    let lacking = Lacking::default();
-    let opened = open_hostile(path, disk.sqlite_vfs());
-    let checked = match &opened {
-        Ok(connection) => {
-            let checked = check_content(connection, &lacking);
-            if checked.is_ok() && !auto_vacuum::is_sound(&*file, connection).map_err(unreadable)? {
-                Err("auto-vacuum data is damaged; load a copy that was made with VACUUM INTO".into())
-            } else {
-                checked
-            }
-        }
-        Err(error) => Err(one_line(&error.to_string())),
-    };
-    // If a page can't be read, SQLite reports the file as damaged.
-    match fault::take() {
-        Some(fault) => return Err(CheckError::Unreadable(fault)),
-        None => checked.map_err(CheckError::Invalid)?,
+    parts::check_here(disk, path).map(drop)
+}
+
+impl Findings {
+    /// Whether the file may be used only after [`rebuild`].
+    pub fn needs_rebuild(&self) -> bool {
+        !self.stale.is_empty()
     }
-    let warned = opened.and_then(|connection| Ok(warn_about_unusable_tables(&connection)?));
-    warned.map_err(|error| CheckError::Invalid(one_line(&error.to_string())))
+
+    /// Fails if something is still stale after a rebuild, such as an index on an extension's function that isn't deterministic.
+    pub fn refuse_stale(&self) -> Result<(), CheckError> {
+        let Some(Item { table, name, .. }) = self.stale.first() else { return Ok(()) };
+        let (table, name) = (shown(table), shown(name));
+        Err(CheckError::Invalid(format!(
+            "{name} doesn't match the rows of table {table}, even after a rebuild; drop it"
+        )))
+    }
+
+    /// Logs what the schema needs, but this program doesn't have.
+    pub fn log_missing(&self) {
+        let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
+        let (collations, functions) = (list(&self.collations), list(&self.functions));
+        if !collations.is_empty() {
+            tracing::warn!("the database uses collations that rqlited doesn't have; queries may fail: {collations}");
+        }
+        if !functions.is_empty() {
+            tracing::warn!(
+                "the database uses functions that rqlited doesn't have; writes to their tables will fail: {functions}"
+            );
+        }
+        for table in &self.unusable {
+            tracing::warn!("the database contains {table}");
+        }
+    }
+
+    /// Notes the function or collation that SQLite's message `why` says is missing. Returns false for any other message.
+    fn note_missing(&mut self, why: &str) -> bool {
+        let function = structure::missing_function(why);
+        let collation = why.strip_prefix("no such collation sequence: ");
+        self.functions.extend(function.map(String::from));
+        self.collations.extend(collation.map(String::from));
+        function.or(collation).is_some()
+    }
+
+    fn and(mut self, other: Self) -> Self {
+        self.warnings.extend(other.warnings);
+        self.stale.extend(other.stale);
+        self.collations.extend(other.collations);
+        self.functions.extend(other.functions);
+        self.unusable.extend(other.unusable);
+        self
+    }
 }
 
 /// Prepares a checked file to become the next generation of the database: it is in WAL mode, complete without its WAL,
@@ -77,7 +132,7 @@ pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), SqlError> {
 /// Runs `PRAGMA quick_check` on a database that isn't open.
 pub(super) fn quick_check(path: &Path, vfs: &str) -> Result<(), String> {
     let connection = Connection::open(path, vfs, Role::Internal).map_err(|error| error.to_string())?;
-    Lacking::default().run_check(&connection.raw, "quick_check")
+    structure::check(&connection.raw).map(drop)
 }
 
 fn unreadable(error: impl ToString) -> CheckError {
@@ -121,156 +176,47 @@ fn check_header(file: &dyn File) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// Names that the schema uses, but this program doesn't have.
-#[derive(Default)]
-struct Lacking {
-    collations: RefCell<Vec<String>>,
-    functions: RefCell<Vec<String>>,
-}
-
-impl Lacking {
-    /// Runs SQLite's `integrity_check` or `quick_check`. Applications and the `sqlite3` shell have functions of their own,
-    /// such as REGEXP. If a constraint, an index or a generated column uses one, everything else is checked.
-    fn run_check(&self, connection: &Raw, pragma: &str) -> Result<(), String> {
-        loop {
-            let is_complete = self.functions.borrow().is_empty();
-            let checked = if is_complete { run_check(connection, pragma) } else { check_structure(connection) };
-            let Err(why) = checked else { return Ok(()) };
-            let name = missing_function(&why).filter(|name| !self.functions.borrow().iter().any(|known| known == name));
-            let Some(name) = name else { return Err(why) };
-            add_placeholder_function(connection, name).map_err(|error| one_line(&error.to_string()))?;
-            self.functions.borrow_mut().push(name.into());
-        }
+/// Runs `work`, whose error says what is wrong with the file. If a page can't be read, SQLite also reports the file as damaged.
+fn watch_faults<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, CheckError> {
+    fault::clear();
+    let result = work();
+    match fault::take() {
+        Some(fault) => Err(CheckError::Unreadable(fault)),
+        None => result.map_err(CheckError::Invalid),
     }
 }
 
-/// Returns the name of the function that a statement lacks, from SQLite's message. There is no code for that.
-fn missing_function(why: &str) -> Option<&str> {
-    let name = why.strip_prefix("unknown function: ").or_else(|| why.strip_prefix("no such function: "))?;
-    Some(name.strip_suffix("()").unwrap_or(name))
+fn open_hostile(path: &Path, vfs: &str) -> Result<Raw, String> {
+    let open = || {
+        // A file in WAL mode needs a WAL index even for reads, so the file is opened as writable. Nothing writes to it.
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let connection = Raw::open_with_flags_and_vfs(path, flags, vfs)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
+        connection.execute_batch("PRAGMA query_only=ON")?;
+        text_functions::install(&connection)?;
+        Ok(connection)
+    };
+    open().map_err(|error: SqlError| one_line(&error.message))
 }
 
-/// Registers a replacement for a missing function. Without one, SQLite can't prepare the check of its table.
-fn add_placeholder_function(connection: &Raw, name: &str) -> rusqlite::Result<()> {
-    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC | FunctionFlags::SQLITE_INNOCUOUS;
-    connection.create_scalar_function(name, -1, flags, |_| Ok(None::<i64>))
+/// Whether an expression of the schema has failed, as opposed to reading the file.
+fn is_of_expression(error: &rusqlite::Error) -> bool {
+    error.sqlite_error().is_some_and(|error| error.extended_code & 0xff == ffi::SQLITE_ERROR)
 }
 
-/// Checks everything that needs no function of the schema: pages and rows, but neither constraints nor what indexes contain.
-fn check_structure(connection: &Raw) -> Result<(), String> {
-    let text = |error: rusqlite::Error| one_line(&SqlError::from(error).message);
-    connection.execute_batch("PRAGMA ignore_check_constraints=ON").map_err(text)?;
-    for scope in ["1000000", "sqlite_schema"] {
-        let sql = format!("PRAGMA quick_check({scope})");
-        let mut statement = connection.prepare_with_flags(&sql, PrepFlags::SQLITE_PREPARE_NO_VTAB).map_err(text)?;
-        let mut answers = statement.query([]).map_err(text)?;
-        while let Some(answer) = answers.next().map_err(text)? {
-            let answer: String = answer.get(0).map_err(text)?;
-            // A generated column is NULL with the replacement of its function.
-            if answer != "ok" && !answer.starts_with("NULL value in ") {
-                return Err(one_line(&answer));
-            }
-        }
-    }
-    Ok(())
+fn describe(error: rusqlite::Error) -> String {
+    one_line(&SqlError::from(error).message)
 }
 
-/// Checks the content with SQLite's own checks. A sound file is accepted even if its schema needs a module, a collation or
-/// a function that this program doesn't have. Only the tables that need it can't be used here, or can't be written.
-fn check_content(connection: &Raw, lacking: &Lacking) -> Result<(), String> {
-    // SAFETY: the connection is open, and `lacking` outlives it. SQLite calls back only on this thread.
-    unsafe {
-        let context = std::ptr::from_ref(lacking).cast_mut().cast();
-        ffi::sqlite3_collation_needed(connection.handle(), context, Some(add_placeholder_collation));
-    }
-    let checked = lacking.run_check(connection, "integrity_check");
-    let (collations, functions) = (lacking.collations.borrow().join(", "), lacking.functions.borrow().join(", "));
-    if !collations.is_empty() {
-        tracing::warn!("the database uses collations that rqlited doesn't have; queries may fail: {collations}");
-    }
-    if !functions.is_empty() {
-        tracing::warn!(
-            "the database uses functions that rqlited doesn't have; writes to their tables will fail: {functions}"
-        );
-    }
-    // Without its collation, the order of an index can't be checked. `quick_check` checks everything else.
-    if collations.is_empty() { checked } else { lacking.run_check(connection, "quick_check") }
+/// Returns a name for a message.
+fn shown(name: &CStr) -> String {
+    one_line(&name.to_string_lossy())
 }
 
-/// Registers a replacement for a missing collation. Without one, SQLite can't read an index at all.
-unsafe extern "C" fn add_placeholder_collation(
-    context: *mut c_void,
-    db: *mut ffi::sqlite3,
-    _encoding: c_int,
-    name: *const c_char,
-) {
-    unsafe extern "C" fn compare(
-        _: *mut c_void,
-        a: c_int,
-        left: *const c_void,
-        b: c_int,
-        right: *const c_void,
-    ) -> c_int {
-        // SAFETY: SQLite passes two texts with their lengths.
-        let (left, right) = unsafe {
-            let bytes = |text: *const c_void, length: c_int| match length {
-                0 => &[],
-                length => std::slice::from_raw_parts(text.cast::<u8>(), length as usize),
-            };
-            (bytes(left, a), bytes(right, b))
-        };
-        left.cmp(right) as c_int
-    }
-    // SAFETY: the context is the pointer that was registered with this function. The name ends with a zero byte.
-    unsafe {
-        let lacking = &*context.cast::<Lacking>();
-        lacking.collations.borrow_mut().push(CStr::from_ptr(name).to_string_lossy().into_owned());
-        ffi::sqlite3_create_collation_v2(db, name, ffi::SQLITE_UTF8, std::ptr::null_mut(), Some(compare), None);
-    }
-}
-
-/// Logs which virtual tables can't be used, usually because this program doesn't have their module.
-fn warn_about_unusable_tables(connection: &Raw) -> rusqlite::Result<()> {
-    let mut statement = connection.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage = 0")?;
-    let mut names = statement.query([])?;
-    while let Some(row) = names.next()? {
-        let name: String = row.get(0)?;
-        if let Err(error) = connection.prepare(&format!("SELECT 1 FROM \"{}\"", name.replace('"', "\"\""))) {
-            tracing::warn!("the database contains table {name}, which can't be used: {error}");
-        }
-    }
-    Ok(())
-}
-
-fn open_hostile(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
-    // A file in WAL mode needs a WAL index even for reads, so the file is opened as writable. Nothing writes to it.
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Raw::open_with_flags_and_vfs(path, flags, vfs)?;
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
-    connection.execute_batch("PRAGMA query_only=ON")?;
-    text_functions::install(&connection)?;
-    Ok(connection)
-}
-
-/// Runs SQLite's `integrity_check` or `quick_check`. Virtual tables aren't asked (`sqlite/changes.rs`), but the tables in
-/// which they keep their data are checked like others.
-pub(super) fn run_check(connection: &Raw, pragma: &str) -> Result<(), String> {
-    // This reads the schema first: if it can't be read, the error is SQLite's own text.
-    let text = |error: rusqlite::Error| one_line(&SqlError::from(error).message);
-    connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(())).map_err(text)?;
-    // SQLite 3.54 leaves out the list of free pages if a view happens to come first in its list of tables. It always
-    // checks that list together with the schema's own table.
-    for scope in ["1", "sqlite_schema"] {
-        let sql = format!("PRAGMA {pragma}({scope})");
-        let mut statement = connection.prepare_with_flags(&sql, PrepFlags::SQLITE_PREPARE_NO_VTAB).map_err(text)?;
-        let answer: String = statement.query_row([], |row| row.get(0)).map_err(text)?;
-        if answer != "ok" {
-            return Err(one_line(&answer));
-        }
-    }
-    Ok(())
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 fn one_line(text: &str) -> String {
@@ -280,6 +226,8 @@ fn one_line(text: &str) -> String {
 #[cfg(test)]
 #[allow(clippy::disallowed_methods)]
 mod tests {
+    use rusqlite::functions::FunctionFlags;
+
     use super::*;
     use crate::db::engine;
     use crate::world::os;
@@ -294,6 +242,20 @@ mod tests {
         assert_eq!(check(&*disk, &path), Ok(()));
         // A start after a crash checks the file like this.
         assert_eq!(quick_check(&path, disk.sqlite_vfs()), Ok(()));
+    }
+
+    /// A load accepts such a file, so a start after a crash must do so too.
+    #[test]
+    fn a_start_tolerates_the_constraints_that_a_load_does() {
+        engine::initialize(&std::env::temp_dir());
+        let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
+        for (name, constraint, is_accepted) in [("computed", "round(a, 2) > 2.67", true), ("plain", "a > 3", false)] {
+            let path = directory.path().join(name);
+            let sql = format!("CREATE TABLE t(a CHECK({constraint})); PRAGMA ignore_check_constraints=ON");
+            Raw::open(&path).unwrap().execute_batch(&format!("{sql}; INSERT INTO t VALUES(2.675)")).unwrap();
+            assert_eq!(check(&*disk, &path).is_ok(), is_accepted, "{name}");
+            assert_eq!(quick_check(&path, disk.sqlite_vfs()).is_ok(), is_accepted, "{name}");
+        }
     }
 
     /// Applications register functions of their own, and the `sqlite3` shell has REGEXP.

@@ -231,7 +231,7 @@ fn text(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Returns the name in double quotes.
-fn quoted(name: &[u8]) -> Vec<u8> {
+pub(super) fn quoted(name: &[u8]) -> Vec<u8> {
     let mut quoted = vec![b'"'];
     for &byte in name {
         quoted.extend(std::iter::repeat_n(byte, if byte == b'"' { 2 } else { 1 }));

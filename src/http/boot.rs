@@ -2,9 +2,10 @@
 
 use http_body_util::BodyExt;
 use hyper::StatusCode;
+use serde_json::json;
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::response;
+use super::{compare, response};
 
 pub const ROUTE: Route = Route {
     path: "/boot",
@@ -24,7 +25,10 @@ pub const ROUTE: Route = Route {
 
 pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let permit = call.transfer()?;
-    call.writer()?.boot(body.into_data_stream(), call.content_length(), permit).await?;
+    let warnings = call.writer()?.boot(body.into_data_stream(), call.content_length(), permit).await?;
     call.api.metrics.store.num_boots.increment();
-    Ok(response::bare(StatusCode::OK))
+    if warnings.is_empty() {
+        return Ok(response::bare(StatusCode::OK));
+    }
+    Ok(compare::answer(&call, &json!({"warnings": warnings})))
 }

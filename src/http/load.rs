@@ -31,13 +31,18 @@ pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let permit = call.transfer()?;
     let encoding = call.params.encoding.clone();
     let loaded = call.writer()?.load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
-    let executed = loaded.unwrap_or_default();
+    let executed = loaded.executed.unwrap_or_default();
     call.api.metrics.store.num_loads.increment();
     let mut render = Render::new(call.params.results);
     for result in &executed.results {
         render.result(result);
     }
-    let trailer = Trailer { error: executed.error.as_deref(), elapsed: call.began.elapsed(), ..Trailer::default() };
+    let trailer = Trailer {
+        error: executed.error.as_deref(),
+        warnings: &loaded.warnings,
+        elapsed: call.began.elapsed(),
+        ..Trailer::default()
+    };
     let mut response = response::finished(render.finish(trailer))?;
     // Quirk: this JSON is sent as text/plain. rqlite sets no Content-Type here, and Go's HTTP server guesses text/plain.
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(response::TEXT));

@@ -31,7 +31,7 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     }
     let refuse = |why: &str| Ok(response::plain(StatusCode::BAD_REQUEST, why));
     let (store, permit, mut shown) = (call.store()?, call.transfer()?, json!({}));
-    let copy = match (&call.params.backup, call.api.backups()) {
+    let (copy, warnings) = match (&call.params.backup, call.api.backups()) {
         (None, _) => {
             let encoding = call.params.encoding.clone();
             store.open_upload(body.into_data_stream(), call.content_length(), encoding, permit).await?
@@ -49,6 +49,9 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
         }
     };
     shown["at"] = copy.moment.name().into();
+    if !warnings.is_empty() {
+        shown["warnings"] = warnings.into();
+    }
     Ok(match call.api.moments.hold(store, copy) {
         Ok(()) => compare::answer(&call, &shown),
         Err(error) => past::missing(error)?,

@@ -13,7 +13,7 @@ use super::editor::confirm_by_word;
 use super::error::Error;
 use super::names;
 use super::past::{self, Past};
-use super::restore::Source;
+use super::restore::{Source, warn};
 use super::session::Session;
 use super::sql::escape;
 use crate::escape;
@@ -80,6 +80,8 @@ struct Opened {
     at: String,
     /// Describes an automatic backup.
     backup: Option<String>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 /// What to compare with, or to take back.
@@ -129,7 +131,8 @@ async fn opened(answer: Answer, name: String) -> Result<Past, Error> {
     if answer.status == StatusCode::NOT_FOUND {
         return Err(Error::Usage("this node is too old to compare with a file".into()));
     }
-    let Opened { at, backup } = parse(&accepted(answer).await?.collect().await?)?;
+    let Opened { at, backup, warnings } = parse(&accepted(answer).await?.collect().await?)?;
+    warn(&warnings);
     Ok(Past { moment: at, label: escape::line(&backup.unwrap_or(name)).into_owned() })
 }
 

@@ -48,7 +48,16 @@ pub async fn restore(session: &mut Session, argument: Option<&str>) -> Result<()
     let content_type = if source.is_database { "application/octet-stream" } else { "text/plain" };
     let parameter = encoding.map_or(String::new(), |encoding| format!("?encoding={}", escape(&encoding)));
     let answer = source.send(session, &format!("db/load{parameter}"), Some(content_type)).await?;
-    session.print(&describe(loaded(answer).await?)?)
+    let loaded = loaded(answer).await?;
+    warn(&loaded.warnings);
+    session.print(&describe(loaded)?)
+}
+
+/// Shows what the node has to say about a file, such as which indexes it has rebuilt.
+pub fn warn(warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("Warning: {}", crate::escape::line(warning));
+    }
 }
 
 /// Returns the results of a load, or the node's reason for refusing it.
@@ -80,7 +89,11 @@ pub async fn boot(session: &mut Session, argument: Option<&str>) -> Result<(), E
     ask_before_replacing(session)?;
     let answer = source.send(session, "boot", None).await?;
     match answer.status {
-        StatusCode::OK => session.print("Node booted successfully.\n"),
+        StatusCode::OK => {
+            // Without warnings, the answer is empty.
+            warn(&Writes::take(answer).await.map(|booted| booted.warnings).unwrap_or_default());
+            session.print("Node booted successfully.\n")
+        }
         StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
         status => {
             let status = status_line(status);

@@ -126,6 +126,8 @@ pub struct Written {
 pub struct Writes {
     #[serde(default)]
     pub results: Vec<Write>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
     pub error: Option<String>,
 }
 

@@ -29,7 +29,7 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Store {
     /// Replaces the database with the file in `body`. `announced` is the length of the body, if known. `permit` is held
-    /// until the work has ended, even if the client disconnects before that.
+    /// until the work has ended, even if the client disconnects before that. Returns the warnings of the check.
     ///
     /// Errors: [`Error::TooShort`], [`Error::NotSqlite`], [`Error::NotLeader`], [`Error::NotSingleNode`],
     ///         [`Error::InvalidData`], in this order; nothing was changed.
@@ -38,7 +38,7 @@ impl Store {
         mut body: S,
         announced: Option<u64>,
         permit: OwnedSemaphorePermit,
-    ) -> Result<(), Error>
+    ) -> Result<Vec<String>, Error>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
         E: Send,
@@ -70,13 +70,13 @@ impl Store {
         assert_eq!(received.content, LoadContent::Database, "other content was refused above");
         let sha256 = received.sha256;
         let permit = Arc::new(permit);
-        self.check(&path, permit.clone()).await?;
+        let warnings = self.check_and_rebuild(&path, permit.clone()).await?.warnings;
 
         let store = self.clone();
         // From here on the boot runs to its end, even if the client disconnects.
         let task = crate::world::spawn(async move {
             let _permit = permit;
-            store.swap(file, sha256).await
+            store.swap(file, sha256).await.map(|()| warnings)
         });
         task.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
     }

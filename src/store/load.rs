@@ -3,6 +3,7 @@
 //! Nothing is proposed before the file is known to be valid, and nothing is committed before a majority of the voters
 //! can take it. `docs/rqlite/backup-restore.md` lists the answers to a load that is refused.
 
+mod check;
 pub(super) mod intake;
 mod open;
 pub mod table;
@@ -23,11 +24,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::free_space::Allowance;
 use super::{Error, Proposed, Store, checkpoint};
 use crate::command::{Kind, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit, LoadContent};
-use crate::db::check::{self, CheckError};
+use crate::db::check::{MAGIC, prepare};
 use crate::db::execute::Executed;
 use crate::db::load_text::{self, Context};
 use crate::db::temporary::TemporaryFile;
 use crate::db::value::StatementResult;
+use crate::intake::own_dump::TextEncoding;
 use crate::raft::load::Spool;
 use crate::raft::log::CHUNK_BYTES;
 use crate::raft::machine::{Refusal, Response};
@@ -79,13 +81,27 @@ pub(super) enum BodyKind {
     Text,
 }
 
+/// The answer to a load.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    /// The results of SQL text.
+    pub executed: Option<Executed>,
+    /// What was rebuilt in a database file, and which of its constraints don't hold in this SQLite.
+    pub warnings: Vec<String>,
+}
+
 /// A body that is completely stored in `tmp/`.
+#[derive(Default)]
 pub(super) struct Received {
     length: u64,
     crc32c: u32,
     /// In hexadecimal digits.
     pub(super) sha256: String,
     pub(super) content: LoadContent,
+    /// The encoding of the database that a SQL text was made for.
+    text_encoding: TextEncoding,
+    /// Whether a SQL text has values that would change in a database with another encoding.
+    depends_on_encoding: bool,
 }
 
 /// A body that is being written to `tmp/`.
@@ -97,7 +113,7 @@ struct Receiver {
 }
 
 impl Store {
-    /// Does the same as [`Store::load_encoded`] with a text whose encoding the client doesn't name.
+    /// Does the same as [`Store::load_encoded`] with a text whose encoding the client doesn't name, and returns only its results.
     pub async fn load<S, E>(
         &self,
         body: S,
@@ -107,7 +123,7 @@ impl Store {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
-        self.load_encoded(body, announced, None, permit).await
+        Ok(self.load_encoded(body, announced, None, permit).await?.executed)
     }
 
     /// Replaces the database with the file in `body`, or runs the SQL text in it and returns the results. `announced`
@@ -119,7 +135,7 @@ impl Store {
         announced: Option<u64>,
         encoding: Option<String>,
         permit: OwnedSemaphorePermit,
-    ) -> Result<Option<Executed>, Error>
+    ) -> Result<Loaded, Error>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
@@ -130,12 +146,13 @@ impl Store {
         let path = self.temporary("upload");
         let file = TemporaryFile::new(self.world.disk.clone(), path.clone());
         let Some(received) = self.receive(body, announced, path).await? else {
-            return Ok(None);
+            return Ok(Loaded::default());
         };
-        let (file, received) = self.take_in(file, received, encoding, permit.clone()).await?;
-        if received.content == LoadContent::Database {
-            self.check(file.path(), permit.clone()).await?;
-        }
+        let (file, mut received) = self.take_in(file, received, encoding, permit.clone()).await?;
+        let warnings = match received.content {
+            LoadContent::Database => self.check_received(file.path(), &mut received, permit.clone()).await?,
+            LoadContent::Sql => Vec::new(),
+        };
 
         let store = self.clone();
         // From here on the load runs to its end, even if the client disconnects.
@@ -146,34 +163,19 @@ impl Store {
                 LoadContent::Sql => store.replicate_text(file, received).await.map(Some),
             }
         });
-        task.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
+        let executed = task.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??;
+        Ok(Loaded { executed, warnings })
     }
 
-    /// Makes `file` the database of a cluster to which nothing was written yet.
+    /// Makes `file` the database of a cluster to which nothing was written yet. The cluster remembers `origin`, if there is one, in place
+    /// of the SHA-256 of the file.
     ///
     /// Errors: [`Error::Changed`] if something was written.
-    pub async fn begin_with(&self, file: TemporaryFile) -> Result<(), Error> {
-        self.check(file.path(), ()).await?;
-        let (disk, path) = (self.world.disk.clone(), file.path().to_path_buf());
-        let lane = Lane::background(&*self.world.lanes, "load", ());
-        let received = lane.call(move |()| measure(&*disk, &path)).await;
-        let received = received.map_err(|error| Error::Raft(format!("reading the file to load: {error}")))?;
+    pub async fn begin_with(&self, file: TemporaryFile, origin: Option<String>) -> Result<(), Error> {
+        let mut received = self.measure(file.path()).await?;
+        self.check_received(file.path(), &mut received, ()).await?;
+        received.sha256 = origin.unwrap_or(received.sha256);
         self.replicate(file, received, Some(0)).await.map(drop)
-    }
-
-    /// Checks whether the file at `path` can become the database. `permit` is held until the check has ended, even if
-    /// the caller gives up before that.
-    pub async fn check(&self, path: &Path, permit: impl Send + 'static) -> Result<(), Error> {
-        let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
-        let lane = Lane::background(&*self.world.lanes, "check", ());
-        let checking = move |(): &mut ()| {
-            let _permit = permit;
-            check::check(&*disk, &path)
-        };
-        lane.call(checking).await.map_err(|unfit| match unfit {
-            CheckError::Invalid(why) => Error::InvalidData(why),
-            CheckError::Unreadable(why) => Error::Raft(format!("checking the file to load: {why}")),
-        })
     }
 
     /// Writes the body to `path`. Returns `None` if the body is empty.
@@ -242,14 +244,15 @@ impl Store {
     /// (`docs/design/hazards.md#h24`).
     async fn replicate_text(&self, text: TemporaryFile, received: Received) -> Result<Executed, Error> {
         let is_long = received.length >= BUILD_BYTES_MIN || self.world.chaos.should_inject("text load as a file");
-        let since = match is_long {
+        // Only a new file can get another encoding.
+        let since = match is_long || received.text_encoding != TextEncoding::Utf8 {
             true => {
                 self.machine.call(|machine| machine.last_change_if_empty()).await.map_err(|fault| self.stop(fault))?
             }
             false => None,
         };
         if let Some(since) = since {
-            let (file, built, executed) = self.build(text.path(), received.length).await?;
+            let (file, built, executed) = self.build(text.path(), &received).await?;
             if executed.results.iter().any(|result| matches!(result, StatementResult::Error(_))) {
                 return Ok(executed);
             }
@@ -259,11 +262,13 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
+        self.check_encoding(&received).await?;
         Ok(self.replicate(text, received, None).await?.0.unwrap_or_default())
     }
 
     /// Makes a database file of the SQL text at `path`.
-    async fn build(&self, path: &Path, length: u64) -> Result<(TemporaryFile, Received, Executed), Error> {
+    async fn build(&self, path: &Path, text: &Received) -> Result<(TemporaryFile, Received, Executed), Error> {
+        let Received { length, text_encoding, .. } = *text;
         let target = self.temporary("build");
         let file = TemporaryFile::new(self.world.disk.clone(), target.clone());
         let mut seed = [0; 16];
@@ -277,8 +282,11 @@ impl Store {
         let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
         let lane = Lane::background(&*self.world.lanes, "build", ());
         let built = lane.call(move |_| {
+            if text_encoding != TextEncoding::Utf8 {
+                load_text::create(&*disk, &target, text_encoding).map_err(|error| error.message)?;
+            }
             let executed = load_text::build(&*disk, &path, length, &target, &context).map_err(|fault| fault.0)?;
-            check::prepare(&*disk, &target).map_err(|error| error.message)?;
+            prepare(&*disk, &target).map_err(|error| error.message)?;
             let received = measure(&*disk, &target).map_err(|error| error.to_string())?;
             Ok::<_, String>((received, executed))
         });
@@ -429,7 +437,7 @@ impl Receiver {
 
     fn finish(self, content: LoadContent) -> Received {
         let Receiver { length, crc32c, sha256, .. } = self;
-        Received { length, crc32c, sha256: format!("{:x}", sha256.finalize()), content }
+        Received { length, crc32c, sha256: format!("{:x}", sha256.finalize()), content, ..Received::default() }
     }
 }
 
@@ -448,7 +456,7 @@ pub(super) fn measure(disk: &dyn Disk, path: &Path) -> io::Result<Received> {
         offset += count as u64;
     }
     let sha256 = format!("{:x}", sha256.finalize());
-    Ok(Received { length, crc32c, sha256, content: LoadContent::Database })
+    Ok(Received { length, crc32c, sha256, content: LoadContent::Database, ..Received::default() })
 }
 
 /// Reads `count` chunks of a file, or fewer at its end.
@@ -467,7 +475,7 @@ fn read_chunks(file: &dyn File, load_id: u64, bytes: Range<u64>, count: usize) -
 }
 
 pub(super) fn body_kind(head: &[u8]) -> BodyKind {
-    if head.starts_with(check::MAGIC) {
+    if head.starts_with(MAGIC) {
         BodyKind::Database
     } else if head.starts_with(&[0x1f, 0x8b]) {
         BodyKind::Gzip

@@ -34,6 +34,11 @@ pub trait Lanes: Send + Sync {
         self.start(name)
     }
 
+    /// Returns how many lanes can run at the same time.
+    fn cores(&self) -> usize {
+        2
+    }
+
     /// Starts a serial queue: a lane for short jobs, which may share its thread with other serial queues.
     fn serial_queue(&self, name: &str) -> Arc<dyn Jobs> {
         self.start(name)

@@ -10,6 +10,7 @@ mod program;
 mod random_sql;
 
 mod changes;
+mod damaged_files;
 mod execute;
 mod explain;
 mod growth;

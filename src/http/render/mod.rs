@@ -33,6 +33,8 @@ const END: usize = 4096;
 pub struct Trailer<'a> {
     /// Why the request failed as a whole. The results rendered before are removed.
     pub error: Option<&'a str>,
+    /// What a load has to say about its file. rqlite has no such field.
+    pub warnings: &'a [String],
     /// Shown if the client asked for timings.
     pub elapsed: Duration,
     pub sequence_number: i64,
@@ -196,6 +198,10 @@ impl Render {
         if !error.is_empty() {
             self.json.key("error");
             self.json.string(error.as_bytes());
+        }
+        if !trailer.warnings.is_empty() {
+            self.json.key("warnings");
+            self.json.value(&trailer.warnings.into());
         }
         self.write_time(trailer.elapsed);
         if trailer.sequence_number != 0 {

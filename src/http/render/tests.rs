@@ -264,8 +264,13 @@ fn a_panic_breaks_only_this_response() {
 fn a_failed_request_has_no_results() {
     let mut render = Render::new(Options { timings: true, ..plain() });
     render.result(&write(1, 1));
-    let trailer =
-        Trailer { error: Some("stale read"), elapsed: Duration::from_millis(20), sequence_number: 7, raft_index: 9 };
+    let trailer = Trailer {
+        error: Some("stale read"),
+        warnings: &[],
+        elapsed: Duration::from_millis(20),
+        sequence_number: 7,
+        raft_index: 9,
+    };
     assert_eq!(
         finished(render, trailer),
         r#"{"results":[],"error":"stale read","time":0.02,"sequence_number":7,"raft_index":9}"#,

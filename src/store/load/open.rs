@@ -32,7 +32,7 @@ impl Store {
         announced: Option<u64>,
         encoding: Option<String>,
         permit: OwnedSemaphorePermit,
-    ) -> Result<PastDatabase, Error>
+    ) -> Result<(PastDatabase, Vec<String>), Error>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
@@ -46,7 +46,7 @@ impl Store {
         let store = self.clone();
         // Nothing can interrupt the text, so the permit is held even if the client disconnects.
         let building = crate::world::spawn(async move {
-            let (built, _, executed) = store.build(file.path(), received.length).await?;
+            let (built, _, executed) = store.build(file.path(), &received).await?;
             match executed.results.into_iter().next() {
                 Some(StatementResult::Error(why)) => Err(Error::InvalidData(why)),
                 _ => store.open_file(built, None, permit).await,
@@ -70,20 +70,21 @@ impl Store {
     }
 
     /// Checks and opens a database file. It has the state of `time`, if that is known. `permit` is held until the work has ended.
+    /// Also returns the warnings of the check.
     pub async fn open_file(
         &self,
         file: TemporaryFile,
         time: Option<Duration>,
         permit: impl Clone + Send + 'static,
-    ) -> Result<PastDatabase, Error> {
-        self.check(file.path(), permit.clone()).await?;
+    ) -> Result<(PastDatabase, Vec<String>), Error> {
+        let warnings = self.check_and_rebuild(file.path(), permit.clone()).await?.warnings;
         let disk = self.world.disk.clone();
         let prepare = move |(): &mut ()| {
             let _permit = permit;
             check::prepare(&*disk, file.path()).map(|()| file)
         };
         let prepared = Lane::background(&*self.world.lanes, "check", ()).call(prepare).await;
-        self.keep_file(prepared.map_err(|error| Error::Backup(error.message))?, time)
+        Ok((self.keep_file(prepared.map_err(|error| Error::Backup(error.message))?, time)?, warnings))
     }
 
     fn keep_file(&self, file: TemporaryFile, time: Option<Duration>) -> Result<PastDatabase, Error> {

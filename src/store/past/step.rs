@@ -113,8 +113,8 @@ impl Store {
                 duplicate(&*disk, &copy.file, &path)?;
                 measure(&*disk, &path)
             });
-            let received = copied.await.map_err(|error| Error::Raft(format!("copying the file to load: {error}")))?;
-            store.check(file.path(), ()).await?;
+            let mut received = copied.await.map_err(|error| Error::Raft(format!("copying the file to load: {error}")))?;
+            store.check_received(file.path(), &mut received, ()).await?;
             store.replicate(file, received, None).await.map(|(_, index)| index)
         };
         crate::world::spawn(replacing).await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?

@@ -138,6 +138,10 @@ impl Lanes for Threads {
         })
     }
 
+    fn cores(&self) -> usize {
+        thread::available_parallelism().map_or(1, usize::from)
+    }
+
     fn serial_queue(&self, _name: &str) -> Arc<dyn Jobs> {
         self.serial_queues.serial_queue()
     }
