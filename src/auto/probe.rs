@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use super::config;
 use super::examine::{conditions, judge};
 use super::publish::probe_name;
-use crate::objects::{Bucket, Condition, Error, Http, Labels, put};
+use crate::objects::{Bucket, Condition, Error, Http, Labels, Place, put};
 use crate::world::World;
 use crate::world::net::BoxFuture;
 
@@ -78,7 +78,10 @@ async fn steps(world: &World, path: &Path, tell: &mut (dyn FnMut(&str) + Send)) 
     if report(tell, "list", list(&*bucket, &probe).await, NO_LIST)? && settings.history.is_some() {
         report(tell, "list after a name", list_after(&*bucket, place.name()).await, NO_LIST)?;
     }
-    report(tell, "list unfinished uploads", bucket.sweep(&probe, Duration::ZERO).await.map_err(optional), NO_SWEEP)?;
+    if matches!(place.unencrypted(), Place::S3(_)) {
+        let swept = bucket.sweep(&probe, Duration::ZERO).await;
+        report(tell, "list unfinished uploads", swept.map_err(optional), NO_SWEEP)?;
+    }
     report(tell, "delete", remove(&*bucket, &probe).await, NO_DELETE)?;
     // Without the right to read, backups have no conditions.
     if may_read {

@@ -225,6 +225,7 @@ where
                     let mut standing = self.standing();
                     (standing.begun, standing.sign) = (None, None);
                     standing.newest.clear();
+                    standing.error.take_if(|error| error.starts_with(UNAVAILABLE));
                     // A new leader takes its first turn at once. If it runs from an old disk, it has to find out before it has written so
                     // much that its state seems to be newer than what is in the store.
                     due = next.min(now + PAUSE);

@@ -42,7 +42,8 @@ pub struct Dialect(Mutex<BTreeMap<Kind, Known>>);
 #[derive(Clone, Copy, Default)]
 struct Known {
     form: Form,
-    /// Whether a write in this form has succeeded. From then on, the store's refusals are believed.
+    /// Whether a write in this form has succeeded. From then on, a refusal fails the write, and only a series of them
+    /// puts the form in doubt again.
     is_proven: bool,
     refusals: u32,
 }
@@ -62,7 +63,7 @@ impl Dialect {
     }
 
     pub(super) fn note_success(&self, kind: Kind, form: Form) {
-        self.update(kind, form, |known| known.is_proven = true);
+        self.update(kind, form, |known| *known = Known { form, is_proven: true, refusals: 0 });
     }
 
     /// Notes that the store has refused a condition that holds, or doesn't understand it.
@@ -70,7 +71,7 @@ impl Dialect {
         self.update(kind, form, |known| {
             known.refusals += 1;
             if known.refusals >= REFUSALS_MAX {
-                *known = next(kind, form);
+                *known = if known.is_proven { Known { form, ..Known::default() } } else { next(kind, form) };
             }
         });
     }

@@ -207,7 +207,7 @@ pub(super) fn reason(error: &(dyn StdError + 'static)) -> String {
         text.split_once(&format!("</{tag}>")).map(|(text, _)| text)
     };
     let parts = [Some(status.trim_end_matches(':')), between("Code"), between("Message")];
-    parts.into_iter().flatten().collect::<Vec<_>>().join(": ")
+    parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
 }
 
 /// Reads the whole body of a short answer.

@@ -145,15 +145,25 @@ impl Parts {
                 dialect.note_success(kind, form);
                 return Ok(());
             };
-            let is_doubtful = !dialect.is_proven(kind) && !wants_checksum(&failed) && !failed.is_transient();
+            let is_proven = dialect.is_proven(kind);
             match failed.status {
                 Some(400 | 412 | 501) if form == Form::Omitted => {
                     dialect.note_other_cause(kind);
                     return Err(failed);
                 }
                 Some(501) => dialect.note_unsupported(kind, form),
-                Some(400) if is_doubtful => dialect.note_refusal(kind, form),
-                Some(304 | 412) if is_doubtful && self.condition_holds().await => dialect.note_refusal(kind, form),
+                Some(400) if !wants_checksum(&failed) && !failed.is_transient() => {
+                    dialect.note_refusal(kind, form);
+                    if is_proven {
+                        return Err(failed);
+                    }
+                }
+                Some(304 | 412) if self.condition_holds().await => {
+                    dialect.note_refusal(kind, form);
+                    if is_proven {
+                        return Err(Failed::lasting(Error::Changed));
+                    }
+                }
                 Some(304 | 409 | 412) => return Err(Failed::lasting(Error::Changed)),
                 // S3 answers this to `If-Match` if the object is gone.
                 Some(404) if kind.replaces && !kind.is_multipart => return Err(Failed::lasting(Error::Changed)),

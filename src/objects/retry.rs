@@ -3,10 +3,11 @@
 //! A request is tried for a few seconds. After that it is cheaper for the caller to begin anew. But while a large transfer is under way,
 //! every request of that bucket waits for the end of an outage, for as long as the [`RetryPolicy`] says.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +33,7 @@ pub trait RetryPolicy: Send + Sync {
         true
     }
 
-    /// Reports an outage. It is called after each failed attempt, and `is_first` for the first one of a request.
+    /// Reports an outage. It is called after each failed attempt, and `is_first` unless the outage was reported before.
     fn waiting(&self, error: &Error, is_first: bool) {
         if is_first {
             let limit = go::Duration::from_std(self.limit());
@@ -91,6 +92,8 @@ pub(super) fn is_transient(status: u16) -> bool {
 pub(super) struct Retries {
     policy: Arc<dyn RetryPolicy>,
     transfers: Arc<AtomicUsize>,
+    /// Lives as long as a request waits for the end of an outage.
+    outage: Arc<Mutex<Weak<()>>>,
 }
 
 /// A transfer that would be lost if a request failed. It ends when this is dropped.
@@ -104,7 +107,7 @@ impl Drop for Transfer {
 
 impl Retries {
     pub fn new(policy: Arc<dyn RetryPolicy>) -> Self {
-        Self { policy, transfers: Arc::default() }
+        Self { policy, transfers: Arc::default(), outage: Arc::default() }
     }
 
     /// Returns retries with the same policy that know of no transfer.
@@ -118,7 +121,7 @@ impl Retries {
     }
 
     pub fn backoff(&self) -> Backoff {
-        Backoff { retries: self.clone(), tries: 0, since: None, is_reported: false }
+        Backoff { retries: self.clone(), tries: 0, since: None, outage: None }
     }
 
     /// Makes an `attempt` until it succeeds, fails for good, or has failed for too long.
@@ -145,7 +148,7 @@ pub(super) struct Backoff {
     tries: u32,
     /// When the first one failed.
     since: Option<Instant>,
-    is_reported: bool,
+    outage: Option<Arc<()>>,
 }
 
 impl Backoff {
@@ -160,8 +163,10 @@ impl Backoff {
         }
         let is_outage = has_transfer && (self.tries >= TRIES || failing >= OUTAGE);
         if is_outage {
-            policy.waiting(&failed.error, !self.is_reported);
-            self.is_reported = true;
+            let mut shared = self.retries.outage.lock();
+            let known = shared.upgrade();
+            policy.waiting(&failed.error, known.is_none());
+            *shared = Arc::downgrade(self.outage.insert(known.unwrap_or_default()));
         }
         sleep(PAUSE_MAX.min(PAUSE * (1 << self.tries.min(TRIES + 1)) / 2)).await;
         if is_outage && !policy.is_wanted() { Err(failed) } else { Ok(()) }
@@ -173,12 +178,12 @@ impl Backoff {
         self.wait(failed).await
     }
 
-    /// Notes that the store has answered.
+    /// Notes that the store has answered. The outage is over when it has answered all requests that waited.
     pub fn reset(&mut self) {
-        if self.is_reported {
+        if self.outage.take().and_then(Arc::into_inner).is_some() {
             self.retries.policy.recovered();
         }
-        (self.tries, self.since, self.is_reported) = (0, None, false);
+        (self.tries, self.since) = (0, None);
     }
 }
 

@@ -318,8 +318,12 @@ fn s33_a_cluster_without_its_backup_doesn_t_begin_unless_it_may() {
     let mut node = Node::new(directory.path(), &["-auto-restore", &config, "-auto-backup", &config]);
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
-    let why = "failed to download auto-restore file: 404 Not Found: NoSuchKey";
-    assert!(node.log().contains(why), "{}", node.log());
+    let says_why = |line: &str| {
+        line.contains("failed to download auto-restore file: ")
+            && line.contains(NAME)
+            && line.contains("404 Not Found: NoSuchKey")
+    };
+    assert!(node.log().lines().any(says_why), "{}", node.log());
 
     // The next start tries again.
     store.objects.put("backups", NAME, "SQLite format is what this text is about", Default::default());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bucket::{Fate, Trouble};
@@ -107,6 +108,23 @@ fn a_store_that_refuses_conditions_gets_none() {
     let quirky = Quirky { refusal: |_, _| Some(501), may_probe: true, taken: Mutex::default() };
     let said = report(&S3::start_with(Arc::new(quirky)));
     assert_eq!(said.matches("the store refuses the condition").count(), 4, "{said}");
+}
+
+#[test]
+fn backups_go_on_if_a_store_begins_to_refuse_what_it_took() {
+    static HAS_CHANGED: AtomicBool = AtomicBool::new(false);
+    let refusal: Refusal =
+        |what, condition| refuses_quotes(what, condition).filter(|_| HAS_CHANGED.load(Ordering::Relaxed));
+    let quirky = Quirky { refusal, may_probe: true, taken: Mutex::default() };
+    let (directory, store) = (tempdir().unwrap(), S3::start_with(Arc::new(quirky)));
+    let mut node = node(directory.path(), &store, json!({}));
+    node.start();
+    for table in ["one", "two"] {
+        node.execute(&format!("CREATE TABLE {table}(a)"));
+        wait_for_backup(&node, &store);
+        HAS_CHANGED.store(true, Ordering::Relaxed);
+    }
+    assert_eq!(status(&node)["conditional_writes"], true);
 }
 
 struct Careless;

@@ -64,6 +64,11 @@ async fn hand_over(scene: Scene) {
     call(&mut nodes[0], Method::POST, "/db/execute", json!(first)).await;
     assert!(change_leader(&scene, &mut nodes).await, "the history has no base");
 
+    // A base that has begun late must not end while the next one is watched.
+    nodes.iter().for_each(Cluster::speed_up);
+    sleep(Duration::from_secs(10)).await;
+    nodes.iter().for_each(|node| node.slow_down("backup", Duration::from_secs(3)));
+
     // With most seeds, each write is followed by another base.
     call(&mut nodes[0], Method::POST, "/db/execute", json!(["CREATE TABLE IF NOT EXISTS more(a)"])).await;
     change_leader(&scene, &mut nodes).await;
