@@ -27,6 +27,7 @@ mod older;
 mod promises;
 mod report;
 mod sbom;
+mod servers;
 mod sim;
 mod step;
 mod test;
@@ -42,6 +43,7 @@ type Verb = (&'static str, &'static str, fn(&[String]) -> anyhow::Result<()>);
 const VERBS: &[Verb] = &[
     ("check", "format, lints, tests, a short simulation sweep; writes nothing", check::run),
     ("test", "[ARGUMENTS]: installs what the tests need, then runs `cargo test --workspace ARGUMENTS`", test::run),
+    ("servers", "unpacks Ceph, SeaweedFS, nginx and HAProxy in target, for the tests that need them", servers::run),
     ("console", "[--test [--pictures]]: builds the console; with --test, also tries it in a browser", console::run),
     ("licenses", "updates the list that /licenses shows; run it after a change of dependencies", licenses::run),
     ("fix", "formats the code, and applies clippy's automatic fixes", fix::run),

@@ -46,7 +46,7 @@ const ENVIRONMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/python
 /// installed, because that would start services.
 const UNPACKED: [(&str, &str); 3] =
     [("prometheus", "usr/bin/prometheus"), ("etcd-server", "usr/bin/etcd"), ("age", "usr/bin/age")];
-const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
+pub const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
 
 /// Clients in Go, which are built from `fixtures/clients`, and the folder in which the tests expect their programs.
 const GO_CLIENTS: [&str; 2] = ["gorqlite", "libsql"];
@@ -164,7 +164,7 @@ pub fn install(programs: &[&str]) -> anyhow::Result<()> {
     apt_get(&[&["install", "-q", "-y"], programs].concat())
 }
 
-fn apt_get(arguments: &[&str]) -> anyhow::Result<()> {
+pub fn apt_get(arguments: &[&str]) -> anyhow::Result<()> {
     let mut command = match is_root() {
         true => Command::new("apt-get"),
         false => Command::new("sudo"),

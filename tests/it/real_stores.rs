@@ -1,0 +1,294 @@
+//! Backups, the log archive, drills and restores on object stores that people run: Ceph's gateway and SeaweedFS. A test is skipped if its
+//! store isn't installed; `cargo xtask servers` installs both.
+
+use std::env::consts::ARCH;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Child, Command, Output};
+
+use serde_json::{Value, json};
+use tempfile::{TempDir, tempdir};
+
+use crate::auto_backups::{NAME, counter, status, wait_until_backed_up};
+use crate::cluster::eventually;
+use crate::history::wait_for_archive;
+use crate::node::{Node, free_address};
+use crate::store_quirks::tested;
+use crate::stores::write_config;
+
+const CEPH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ceph");
+const WEED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/seaweedfs/bin/weed");
+
+/// The keys of the only account.
+const KEYS: [&str; 2] = ["id", "secret"];
+
+#[test]
+#[ignore = "starts a Ceph cluster: .ci/full runs it"]
+fn a_database_is_recovered_from_ceph() {
+    let Some(store) = Store::ceph() else { return };
+    let said = store.recover();
+    assert!(said.contains("ok      conditional write (replace), with the ETag of If-Match unquoted"), "{said}");
+    assert_eq!(said.matches("multipart): the store ignores the condition").count(), 2, "{said}");
+    store.warns_of_its_settings();
+}
+
+#[test]
+#[ignore = "starts SeaweedFS: .ci/full runs it"]
+fn a_database_is_recovered_from_seaweedfs() {
+    let Some(store) = Store::seaweedfs() else { return };
+    let said = store.recover();
+    assert!(said.lines().all(|line| line.starts_with("ok ")), "{said}");
+    store.warns_of_its_settings();
+}
+
+/// A store on loopback with the bucket `backups`. Its processes end when it goes out of scope.
+struct Store {
+    processes: Vec<Child>,
+    address: String,
+    directory: TempDir,
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // It may have ended by itself.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+fn is_installed(program: &str) -> bool {
+    let is_there = Path::new(program).exists();
+    if !is_there {
+        eprintln!("skipped: {program} is missing; `cargo xtask servers` installs it");
+    }
+    is_there
+}
+
+#[track_caller]
+fn succeed(command: &mut Command) -> String {
+    let Output { status, stdout, stderr } = command.output().unwrap();
+    let said = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
+    assert!(status.success(), "{command:?}: {said}");
+    said
+}
+
+fn port(address: &str) -> &str {
+    address.rsplit_once(':').unwrap().1
+}
+
+impl Store {
+    fn new() -> Self {
+        Self { processes: Vec::new(), address: free_address(), directory: tempdir().unwrap() }
+    }
+
+    /// Starts a monitor, one OSD that keeps its data in memory, and the gateway.
+    fn ceph() -> Option<Self> {
+        const CLUSTER: &str = "7a1f6c1e-0000-4000-8000-000000000001";
+        const OSD: &str = "7a1f6c1e-0000-4000-8000-000000000002";
+        let mut store = is_installed(&format!("{CEPH}/usr/bin/radosgw")).then(Self::new)?;
+        let (home, monitor) = (store.directory.path().display().to_string(), free_address());
+        let libraries = format!("{CEPH}/usr/lib/{ARCH}-linux-gnu");
+        let settings = format!(
+            "[global]
+            fsid = {CLUSTER}
+            mon host = v2:{monitor}
+            public addr = 127.0.0.1
+            cluster addr = 127.0.0.1
+            auth cluster required = none
+            auth service required = none
+            auth client required = none
+            ms mon client mode = crc
+            admin socket =
+            run dir = {home}
+            crash dir = {home}
+            log file = {home}/$name.log
+            mon cluster log file = {home}/cluster.log
+            mon data = {home}/mon
+            osd data = {home}/osd
+            rgw data = {home}/rgw
+            plugin dir = {libraries}/ceph
+            erasure code dir = {libraries}/ceph/erasure-code
+            osd class dir = {libraries}/rados-classes
+            osd objectstore = memstore
+            osd pool default size = 1
+            osd pool default pg num = 1
+            osd pool default pgp num = 1
+            osd pool default pg autoscale mode = off
+            osd crush chooseleaf type = 0
+            mon data avail crit = 0
+            paxos propose interval = 0.05
+            rgw thread pool size = 16
+            rgw frontends = beast endpoint={}
+            ",
+            store.address
+        );
+        fs::write(format!("{home}/ceph.conf"), settings.replace("\n            ", "\n")).unwrap();
+        ["mon", "osd", "rgw"].into_iter().for_each(|name| fs::create_dir(format!("{home}/{name}")).unwrap());
+        let ceph = |line: &str| {
+            let mut words = line.split(' ');
+            let mut command = Command::new(format!("{CEPH}/usr/bin/{}", words.next().unwrap()));
+            command.args(words).current_dir(&home).env("CEPH_CONF", format!("{home}/ceph.conf"));
+            command.env("LD_LIBRARY_PATH", format!("{libraries}:{libraries}/ceph:{CEPH}/lib/{ARCH}-linux-gnu"));
+            command.env("PYTHONPATH", format!("{CEPH}/usr/lib/python3/dist-packages"));
+            command
+        };
+        succeed(&mut ceph(&format!("monmaptool --create --fsid {CLUSTER} --addv a [v2:{monitor}] monmap")));
+        succeed(&mut ceph("ceph-mon -i a --mkfs --monmap monmap"));
+        store.spawn(&mut ceph(&format!("ceph-mon -i a -f --public-addr v2:{monitor}")));
+        succeed(&mut ceph(&format!("ceph osd new {OSD}")));
+        succeed(&mut ceph(&format!("ceph-osd -i 0 --mkfs --osd-uuid {OSD}")));
+        store.spawn(&mut ceph("ceph-osd -i 0 -f"));
+        let [id, secret] = KEYS;
+        succeed(&mut ceph(&format!(
+            "radosgw-admin user create --uid t --display-name t --access-key {id} --secret {secret}"
+        )));
+        store.spawn(&mut ceph("radosgw -f -n client.admin"));
+        Some(store.with_bucket())
+    }
+
+    fn seaweedfs() -> Option<Self> {
+        let mut store = is_installed(WEED).then(Self::new)?;
+        let home = store.directory.path().to_path_buf();
+        let credentials = [json!({"accessKey": KEYS[0], "secretKey": KEYS[1]})];
+        let accounts = json!({"identities": [{"name": "t", "credentials": credentials, "actions": ["Admin"]}]});
+        let mut weed = Command::new(WEED);
+        weed.current_dir(&home).args([
+            "server",
+            "-dir=.",
+            "-ip=127.0.0.1",
+            "-ip.bind=127.0.0.1",
+            "-master.telemetry=false",
+        ]);
+        weed.args([
+            "-master.volumeSizeLimitMB=100",
+            "-volume.max=50",
+            "-volume.minFreeSpace=0",
+            "-s3",
+            "-s3.port.iceberg=0",
+        ]);
+        weed.arg(format!("-s3.config={}", write_config(&home, "accounts.json", &accounts)));
+        weed.arg(format!("-s3.port={}", port(&store.address)));
+        for name in [
+            "master.port",
+            "master.port.grpc",
+            "volume.port",
+            "volume.port.grpc",
+            "filer.port",
+            "filer.port.grpc",
+            "s3.port.grpc",
+        ] {
+            weed.arg(format!("-{name}={}", port(&free_address())));
+        }
+        for name in ["filer", "s3"] {
+            weed.arg(format!("-{name}.localSocket={}/{name}.sock", home.display()));
+        }
+        store.spawn(&mut weed);
+        Some(store.with_bucket())
+    }
+
+    fn spawn(&mut self, command: &mut Command) {
+        let log = File::create(self.directory.path().join(format!("{}.out", self.processes.len()))).unwrap();
+        self.processes.push(command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
+    }
+
+    fn with_bucket(self) -> Self {
+        eventually("the store has made the bucket", || self.put("", "").output().unwrap().status.success());
+        eventually("the store takes objects", || self.put("/first", "?").output().unwrap().status.success());
+        self
+    }
+
+    /// Returns a command that sends a PUT request to `rest` behind the URL of the bucket.
+    fn put(&self, rest: &str, body: &str) -> Command {
+        let digest = "printf %s \"$0\" | openssl md5 -binary | openssl base64";
+        let digest = succeed(Command::new("sh").args(["-c", digest, body]));
+        let mut curl = Command::new("curl");
+        curl.args(["-sS", "--fail-with-body", "--noproxy", "*", "-X", "PUT", "--data-binary", body]);
+        curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "-u", &KEYS.join(":")]);
+        curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "-H", "Content-Type: application/xml"]);
+        curl.args(["-H", &format!("Content-MD5: {}", digest.trim())]);
+        curl.arg(format!("http://{}/backups{rest}", self.address));
+        curl
+    }
+
+    /// Writes the settings for backups to this store, with this `interval`. Returns the path of the file.
+    fn config(&self, interval: Value) -> String {
+        let sub = json!({
+            "endpoint": format!("http://{}", self.address), "region": "us-east-1", "bucket": "backups", "path": NAME,
+            "access_key_id": KEYS[0], "secret_access_key": KEYS[1],
+        });
+        let config = json!({"type": "s3", "interval": interval, "history": {"every": "200ms"}, "sub": sub});
+        write_config(self.directory.path(), "backup.json", &config)
+    }
+
+    /// Tests the store, makes backups, loses the node, and recovers its database in each way. Returns the report of the test.
+    fn recover(&self) -> String {
+        let config = self.config(json!("1s"));
+        let said = tested(&config);
+        let directory = tempdir().unwrap();
+        let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
+        node.start();
+        node.execute("CREATE TABLE t(a)");
+        // Small and multipart backups replace each other. The large ones are read in ranges.
+        let large = "INSERT INTO t VALUES(randomblob(20000000))";
+        for sql in ["INSERT INTO t VALUES(1)", "INSERT INTO t VALUES(2)", large, "INSERT INTO t VALUES(3)"] {
+            wait_until_backed_up(&node);
+            node.execute(sql);
+        }
+        wait_until_backed_up(&node);
+        for sql in ["DELETE FROM t WHERE length(a) > 1; VACUUM", large] {
+            sql.split("; ").for_each(|sql| node.execute(sql));
+            wait_until_backed_up(&node);
+        }
+        assert_eq!(
+            (counter(&node, "num_uploads_fail"), &status(&node)["last_error"]),
+            (0, &json!("")),
+            "{}",
+            node.log()
+        );
+        wait_for_archive(&node);
+        let (sum, backed_up) = ("SELECT count(*), sum(length(a)) FROM t", [json!([4, 20_000_003])]);
+        assert_eq!(node.query(sum), backed_up);
+
+        // With the recommended settings, only the log archive gets the next write.
+        node.kill();
+        self.config(Value::Null);
+        node.start();
+        node.execute("INSERT INTO t VALUES(4)");
+        wait_for_archive(&node);
+        node.kill();
+
+        let rqlited = || Command::new(env!("CARGO_BIN_EXE_rqlited"));
+        succeed(rqlited().args(["-history", &config]));
+        succeed(rqlited().args(["-drill", &config]));
+        let file = directory.path().join("restored.db");
+        succeed(rqlited().args(["-restore-from", &config, "-at", "latest"]).arg(&file));
+        assert_eq!(succeed(Command::new("sqlite3").arg(&file).arg(sum)), "5|20000004\n");
+        let elsewhere = tempdir().unwrap();
+        let mut restored = Node::new(elsewhere.path(), &["-auto-restore", &config]);
+        restored.start();
+        assert_eq!(restored.query(sum), [json!([5, 20_000_004])]);
+        said
+    }
+
+    /// Turns versioning and a harmful lifecycle rule on. The test of the store and a node have to warn of both.
+    fn warns_of_its_settings(&self) {
+        let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+        succeed(&mut self.put("?versioning=", versioning));
+        let rule = "<ID>tidy</ID><Filter><Prefix>dir/</Prefix></Filter><Status>Enabled</Status><Expiration><Days>7</Days></Expiration>";
+        succeed(
+            &mut self
+                .put("?lifecycle=", &format!("<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>")),
+        );
+        let warns = |said: &str| said.contains("versioning is on: ") && said.contains("deletes objects by their age");
+        let config = self.config(json!("1s"));
+        let said = tested(&config);
+        assert!(warns(&said), "{said}");
+        let directory = tempdir().unwrap();
+        let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
+        node.start();
+        node.execute("CREATE TABLE t(a)");
+        node.wait_until(|node| warns(&node.log()));
+    }
+}
