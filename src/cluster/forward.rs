@@ -20,8 +20,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http_body_util::BodyExt;
-use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
+use hyper::{StatusCode, Version};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -97,7 +97,14 @@ impl Client {
         let (head, body) = request.into_parts();
         let path_and_query = head.uri.path_and_query().map_or_else(String::new, ToString::to_string);
         let client = head.extensions.get().map_or_else(String::new, |ClientAddress(address)| address.to_string());
-        let forward = Forward { method: head.method.to_string(), path_and_query, headers: pick(&head.headers), client };
+        let is_http_10 = head.version == Version::HTTP_10;
+        let forward = Forward {
+            method: head.method.to_string(),
+            path_and_query,
+            headers: pick(&head.headers),
+            client,
+            is_http_10,
+        };
         let request = proto::Request { credentials: None, kind: Some(Kind::Forward(forward)) }.encode_to_vec();
         let mut connection = self.connect(address, limit.connecting, moved).await?;
         connection.begin(request.into()).await?;
@@ -361,6 +368,9 @@ fn request(forward: Forward, body: Body) -> Option<Request> {
     let mut request =
         hyper::Request::builder().method(forward.method.as_str()).uri(forward.path_and_query).body(body).ok()?;
     *request.headers_mut() = headers(&forward.headers);
+    if forward.is_http_10 {
+        *request.version_mut() = Version::HTTP_10;
+    }
     if let Ok(address) = forward.client.parse() {
         request.extensions_mut().insert(ClientAddress(address));
     }

@@ -5,12 +5,10 @@
 //! VACUUM, SQLite works on a copy in `tmp/`, which is made at the disk's speed. So neither a dump nor a slow client keeps a
 //! checkpoint waiting (`docs/design/hazards.md#h15`).
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use sha2::{Digest, Sha256};
 
 use super::SqlError;
@@ -23,7 +21,7 @@ use super::query::Progress;
 use super::temporary::TemporaryFile;
 use crate::world::{Disk, File, Open};
 
-/// Size of a piece in bytes. A backup holds one piece in memory.
+/// Size of a piece in bytes.
 const PIECE: usize = 256 << 10;
 
 /// Position in a database's header of the two bytes for the journal mode. 1: rollback journal, 2: WAL.
@@ -44,16 +42,21 @@ pub enum Format {
     Sql { tables: Vec<String> },
 }
 
-/// A backup in progress. It has its own lane.
-pub struct Producer {
-    source: Source,
-    gzip: Option<GzEncoder<Vec<u8>>>,
-}
+/// A backup in progress, before compression. It has its own lane.
+pub struct Producer(Source);
 
 enum Source {
     Lease { lease: Arc<Lease>, sent: u64, is_delete: bool },
-    File { file: Box<dyn File>, size: u64, sent: u64, _copy: TemporaryFile },
-    Dump { dump: Box<Dump>, lease: Arc<Lease> },
+    File { spool: Spool, sent: u64 },
+    Dump { dump: Box<Dump>, lease: Arc<Lease>, tables: Vec<String> },
+}
+
+/// A backup in a temporary file, which is removed on drop.
+pub struct Spool {
+    file: Box<dyn File>,
+    size: u64,
+    disk: Arc<dyn Disk>,
+    temporary: TemporaryFile,
 }
 
 /// Checksum and size of a backup before compression.
@@ -73,77 +76,63 @@ pub struct Piece {
 
 impl Producer {
     /// Starts a backup of the leased file. If the format needs a copy of the file, it is created at the path `copy`.
-    pub fn start(
-        lease: Arc<Lease>,
-        format: &Format,
-        compress: bool,
-        disk: &Arc<dyn Disk>,
-        copy: PathBuf,
-    ) -> io::Result<Self> {
-        let source = match format {
+    pub fn start(lease: Arc<Lease>, format: &Format, disk: &Arc<dyn Disk>, copy: PathBuf) -> io::Result<Self> {
+        Ok(Self(match format {
             Format::Binary => Source::Lease { lease, sent: 0, is_delete: false },
             Format::Delete => Source::Lease { lease, sent: 0, is_delete: true },
-            Format::Vacuumed => {
-                let copy = copied(&lease, disk, copy)?;
-                vacuum(&**disk, copy.path())?;
-                let file = disk.open(copy.path(), Open::Read)?;
-                Source::File { size: file.len()?, file, sent: 0, _copy: copy }
-            }
-            Format::Sql { tables } => {
-                let connection = leased_file::open(&lease).map_err(sql)?;
-                Source::Dump { dump: Box::new(Dump::new(connection, tables).map_err(sql)?), lease }
-            }
-        };
-        Ok(Self { source, gzip: compress.then(|| GzEncoder::new(Vec::new(), Compression::fast())) })
+            Format::Vacuumed => Source::File { spool: vacuumed(&lease, disk, copy)?, sent: 0 },
+            Format::Sql { tables } => Source::Dump { dump: dump(&lease, tables)?, lease, tables: tables.clone() },
+        }))
+    }
+
+    /// Returns the size of the backup in bytes, if it is known without reading the backup.
+    pub fn size(&self) -> Option<u64> {
+        match &self.0 {
+            Source::Lease { lease, .. } => Some(lease.size),
+            Source::File { spool, .. } => Some(spool.size),
+            Source::Dump { .. } => None,
+        }
     }
 
     /// Reads the whole backup once, before the first piece is sent, and returns its checksum and size.
     pub fn seal(&mut self) -> io::Result<BackupDigest> {
         let (mut sha256, mut size) = (Sha256::new(), 0);
-        if let Source::Lease { lease, .. } = &self.source {
-            lease.read_twice();
-        }
+        self.read_twice();
         loop {
-            let piece = self.source.next_piece()?;
+            let piece = self.next_piece()?;
             sha256.update(&piece.bytes);
             size += piece.bytes.len() as u64;
             if piece.is_last {
                 break;
             }
         }
-        match &mut self.source {
+        self.rewind()?;
+        Ok(BackupDigest { sha256: format!("{:x}", sha256.finalize()), size })
+    }
+
+    /// Announces a call of [`Producer::rewind`]. To be called before the first piece.
+    pub fn read_twice(&self) {
+        if let Source::Lease { lease, .. } = &self.0 {
+            lease.read_twice();
+        }
+    }
+
+    /// Goes back to the beginning. The same pieces come again.
+    pub fn rewind(&mut self) -> io::Result<()> {
+        match &mut self.0 {
             Source::Lease { lease, sent, .. } => {
                 lease.rewind();
                 *sent = 0;
             }
             Source::File { sent, .. } => *sent = 0,
-            Source::Dump { .. } => return Err(io::Error::other("a SQL dump can be read only once")),
+            Source::Dump { dump: finished, lease, tables } => *finished = dump(lease, tables)?,
         }
-        Ok(BackupDigest { sha256: format!("{:x}", sha256.finalize()), size })
+        Ok(())
     }
 
     /// Returns the next bytes. After an error, what was already sent is not a valid backup.
     pub fn next_piece(&mut self) -> io::Result<Piece> {
-        loop {
-            let piece = self.source.next_piece()?;
-            let Some(gzip) = &mut self.gzip else {
-                return Ok(piece);
-            };
-            gzip.write_all(&piece.bytes)?;
-            if piece.is_last {
-                gzip.try_finish()?;
-            }
-            let bytes = std::mem::take(gzip.get_mut());
-            if !bytes.is_empty() || piece.is_last {
-                return Ok(Piece { bytes, is_last: piece.is_last });
-            }
-        }
-    }
-}
-
-impl Source {
-    fn next_piece(&mut self) -> io::Result<Piece> {
-        match self {
+        match &mut self.0 {
             Source::Lease { lease, sent, is_delete } => {
                 let mut bytes = lease.read(PIECE)?;
                 if *is_delete && *sent == 0 {
@@ -152,7 +141,7 @@ impl Source {
                 *sent += bytes.len() as u64;
                 Ok(Piece { bytes, is_last: *sent == lease.size })
             }
-            Source::File { file, size, sent, .. } => {
+            Source::File { spool: Spool { file, size, .. }, sent } => {
                 let mut bytes = vec![0; PIECE.min((*size - *sent) as usize)];
                 if file.read_at(&mut bytes, *sent)? < bytes.len() {
                     return Err(io::ErrorKind::UnexpectedEof.into());
@@ -160,7 +149,7 @@ impl Source {
                 *sent += bytes.len() as u64;
                 Ok(Piece { bytes, is_last: sent == size })
             }
-            Source::Dump { dump, lease } => {
+            Source::Dump { dump, lease, .. } => {
                 let mut bytes = Vec::with_capacity(PIECE);
                 let advanced = dump.advance(&mut bytes, PIECE);
                 // SQLite only knows that a page can't be read.
@@ -169,6 +158,50 @@ impl Source {
             }
         }
     }
+}
+
+impl From<Spool> for Producer {
+    fn from(spool: Spool) -> Self {
+        Self(Source::File { spool, sent: 0 })
+    }
+}
+
+impl Spool {
+    /// Creates an empty file at `path`.
+    pub fn create(disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Self> {
+        let temporary = TemporaryFile::new(disk.clone(), path);
+        let file = disk.open(temporary.path(), Open::CreateNew)?;
+        Ok(Self { file, size: 0, disk: disk.clone(), temporary })
+    }
+
+    /// Appends `bytes`. Fails before writes to the database would run out of disk space.
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.disk.free_space(self.temporary.path())? < COPY_FREE_MIN {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.file.write_at(bytes, self.size)?;
+        self.file.begin_write(self.size, bytes.len() as u64);
+        self.size += bytes.len() as u64;
+        Ok(())
+    }
+}
+
+fn dump(lease: &Arc<Lease>, tables: &[String]) -> io::Result<Box<Dump>> {
+    let connection = leased_file::open(lease).map_err(sql)?;
+    Ok(Box::new(Dump::new(connection, tables).map_err(sql)?))
+}
+
+/// Copies the leased file to `path`, and vacuums the copy. Once it is copied, the lease doesn't keep checkpoints waiting.
+fn vacuumed(lease: &Lease, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
+    let mut copy = Spool::create(disk, path)?;
+    while copy.size < lease.size {
+        copy.append(&lease.read(PIECE)?)?;
+    }
+    let Spool { file, disk, temporary, .. } = copy;
+    drop(file);
+    vacuum(&*disk, temporary.path())?;
+    let file = disk.open(temporary.path(), Open::Read)?;
+    Ok(Spool { size: file.len()?, file, disk, temporary })
 }
 
 /// Vacuums a database that isn't in use. Afterwards it isn't in WAL mode any more.
@@ -191,23 +224,6 @@ fn leave_wal_mode(connection: &Connection) -> io::Result<()> {
         "delete" => Ok(()),
         mode => Err(io::Error::other(format!("the copy can't leave WAL mode: its journal mode is {mode}"))),
     }
-}
-
-/// Copies the leased file to `path`. After that the lease doesn't keep checkpoints waiting any more.
-fn copied(lease: &Lease, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<TemporaryFile> {
-    let copy = TemporaryFile::new(disk.clone(), path);
-    let file = disk.open(copy.path(), Open::CreateNew)?;
-    let mut offset = 0;
-    while offset < lease.size {
-        if disk.free_space(copy.path())? < COPY_FREE_MIN {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let bytes = lease.read(PIECE)?;
-        file.write_at(&bytes, offset)?;
-        file.begin_write(offset, bytes.len() as u64);
-        offset += bytes.len() as u64;
-    }
-    Ok(copy)
 }
 
 fn sql(error: SqlError) -> io::Error {

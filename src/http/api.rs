@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 pub use hyper::Method;
 use hyper::header::CONTENT_LENGTH;
-use hyper::{HeaderMap, Uri};
+use hyper::{HeaderMap, Uri, Version};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
@@ -81,6 +81,8 @@ pub struct Call {
     /// The table that has the route.
     pub routes: &'static [&'static Route],
     pub method: Method,
+    /// The client's version of HTTP. In a forwarded request, it only tells HTTP/1.0 from the later ones.
+    pub version: Version,
     /// Path and query string, as the client sent them.
     pub uri: Uri,
     pub headers: HeaderMap,

@@ -1,10 +1,16 @@
 //! GET /db/backup: sends a copy of the database.
+//!
+//! A backup that is cut short must never look whole. So it has a Content-Length wherever that is known. Without one, HTTP/1.1
+//! and HTTP/2 still mark the end of a body. HTTP/1.0, which nginx speaks by default, doesn't: a node that dies looks like the end.
+//! So with HTTP/1.0, the length is found before the first byte is sent.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream;
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
+use hyper::{StatusCode, Version};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
@@ -16,6 +22,9 @@ use crate::store::backup::{Backup, Options};
 
 /// The response header with the log index of the backup: it holds exactly the state after that entry.
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-rqlite-raft-index");
+
+/// After this long without a response, proxies and clients begin to give up.
+const SLOW_START: Duration = Duration::from_secs(25);
 
 pub const ROUTE: Route = Route {
     path: "/db/backup",
@@ -39,11 +48,14 @@ pub async fn handle(call: Call) -> Result<Response, Failure> {
     if !params.noleader
         && let Some(response) = proxy::forward(&call, Bytes::new()).await?
     {
-        return Ok(response);
+        return pass_on(&call, response).await;
     }
     let transfer = call.transfer()?;
     let (compress, noleader, timeout) = (params.compress, params.noleader, params.timeout.to_std());
-    let backup = call.store()?.backup(Options { format, compress, noleader, timeout }).await?;
+    let mut backup = call.store()?.backup(Options { format, compress, noleader, timeout }).await?;
+    if call.version == Version::HTTP_10 {
+        warn_if_slow(backup.measure()).await?;
+    }
     call.api.metrics.store.num_backups.increment();
     *call.api.last_backup.lock() = Some(call.api.world.clock.unix_now());
     let index = HeaderValue::from(backup.index);
@@ -51,9 +63,10 @@ pub async fn handle(call: Call) -> Result<Response, Failure> {
         params::Format::Sql => "application/sql",
         params::Format::Binary | params::Format::Delete => "application/octet-stream",
     };
+    let size = backup.size;
     let mut response = response::ok(content_type, Body::from_stream(chunks(backup, transfer)));
     response.headers_mut().insert(RAFT_INDEX, index);
-    Ok(response)
+    Ok(with_length(response, size))
 }
 
 /// Returns the format that the client asks for.
@@ -67,6 +80,42 @@ fn format(params: &Params) -> Result<Format, Failure> {
         params::Format::Delete => Ok(Format::Delete),
         params::Format::Sql => Ok(Format::Sql { tables: params.tables.clone() }),
     }
+}
+
+/// Passes the leader's response on. A leader of an older version never sends a length, so for HTTP/1.0 its backup is
+/// stored here first.
+async fn pass_on(call: &Call, response: Response) -> Result<Response, Failure> {
+    let length = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    if length.is_some() || call.version != Version::HTTP_10 || response.status() != StatusCode::OK {
+        return Ok(with_length(response, length));
+    }
+    let transfer = call.transfer()?;
+    let (head, body) = response.into_parts();
+    let backup = warn_if_slow(call.store()?.spool_backup(body.into_pieces())).await.map_err(|error| {
+        Failure::Internal(format!("cannot store the leader's backup to find its length for HTTP/1.0: {error}"))
+    })?;
+    let size = backup.size;
+    Ok(with_length(Response::from_parts(head, Body::from_stream(chunks(backup, transfer))), size))
+}
+
+/// Waits for `measuring`. If that takes long, the log explains the timeout that the client may get.
+async fn warn_if_slow<T>(measuring: impl Future<Output = T>) -> T {
+    let mut measuring = std::pin::pin!(measuring);
+    if let Ok(measured) = tokio::time::timeout(SLOW_START, measuring.as_mut()).await {
+        return measured;
+    }
+    tracing::warn!(
+        "/db/backup has sent nothing for {SLOW_START:?}, because with HTTP/1.0 it has to find its length first; let the \
+         proxy use HTTP/1.1 (nginx: proxy_http_version 1.1)"
+    );
+    measuring.await
+}
+
+/// Announces the length of the body, if it is known.
+fn with_length(mut response: Response, length: Option<u64>) -> Response {
+    let Some(length) = length else { return response };
+    response.headers_mut().insert(CONTENT_LENGTH, length.into());
+    response.map(|body| body.of_length(length))
 }
 
 /// Sends the backup in chunks. After an error the connection is closed, so that the client doesn't take a part of a

@@ -188,6 +188,7 @@ async fn check(
         route,
         routes,
         method: method.clone(),
+        version: request.version(),
         // Some clients send a whole URL here, and all do with HTTP/2.
         uri: request.uri().path_and_query().map_or_else(Uri::default, |path| Uri::from(path.clone())),
         headers: mem::take(request.headers_mut()),

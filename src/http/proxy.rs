@@ -54,7 +54,7 @@ pub async fn ask(call: &Call, node: &str) -> Result<Response, Failure> {
     let timeout = call.params.timeout.to_std();
     let limit = Patience { connecting: timeout, working: Some(timeout) };
     let response = client.forward(&address, request(call, Body::default()), limit, std::future::pending()).await;
-    Ok(answered(response.map_err(|error| Failure::Transport(error.to_string()))?, &address))
+    Ok(answered(call, response.map_err(|error| Failure::Transport(error.to_string()))?, &address))
 }
 
 /// Returns the leader to forward the request to, or `None` if this node leads.
@@ -136,7 +136,7 @@ async fn try_send(
         };
         let moved = call.store()?.wait_for_other_leader(&address, &refused);
         match (client.forward(&address, request(call, sent), limit, moved).await, again) {
-            (Ok(response), _) => return Ok(answered(response, &address)),
+            (Ok(response), _) => return Ok(answered(call, response, &address)),
             (Err(Error::Moved(to)), Some(bytes)) if !to.is_empty() => {
                 reached("writes: forwarded again");
                 refused = std::mem::replace(&mut address, to);
@@ -158,6 +158,7 @@ async fn try_send(
 fn request(call: &Call, body: Body) -> Request {
     let mut request = Request::new(body);
     *request.method_mut() = call.method.clone();
+    *request.version_mut() = call.version;
     *request.uri_mut() = call.uri.clone();
     *request.headers_mut() = call.headers.clone();
     if let Some(address) = call.from {
@@ -167,9 +168,12 @@ fn request(call: &Call, body: Body) -> Request {
 }
 
 /// Quirk: the header that names the node that answered holds its Raft address if the request was forwarded.
-fn answered(mut response: Response, leader: &str) -> Response {
+fn answered(call: &Call, mut response: Response, leader: &str) -> Response {
     let headers = response.headers_mut();
-    headers.remove(CONTENT_LENGTH);
+    // `backup` holds the body to its length.
+    if call.route.endpoint != Endpoint::Backup {
+        headers.remove(CONTENT_LENGTH);
+    }
     if let (Some(_), Ok(address)) = (headers.get(SERVED_BY), HeaderValue::try_from(leader)) {
         headers.insert(SERVED_BY, address);
     }

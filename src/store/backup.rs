@@ -1,15 +1,20 @@
 //! Backups: copies of the database at one index of the log. They read the main file under a lease, while writes go on.
 
+mod gzip;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt};
 use tokio::time::Instant;
 
+use self::gzip::Gzip;
 use super::checkpoint::BlockingReaders;
 use super::{Error, Store, checkpoint};
-use crate::db::backup::{BackupDigest, Format, Piece, Producer};
+use crate::db::backup::{BackupDigest, Format, Piece, Producer, Spool};
 use crate::db::lease::{Lease, RunningBackup};
 use crate::db::temporary::is_temporary;
 use crate::raft::applied::Applied;
@@ -42,7 +47,7 @@ pub async fn watch(store: Store) {
 #[derive(Clone, Debug)]
 pub struct Options {
     pub format: Format,
-    /// Compress the backup with gzip, at its fastest level.
+    /// Compress the backup with gzip.
     pub compress: bool,
     /// Back up this node's own state, even if the node doesn't lead.
     pub noleader: bool,
@@ -70,7 +75,10 @@ pub struct Sealed {
 pub struct Backup {
     /// Index of the last log entry that the backup contains.
     pub index: u64,
+    /// Number of bytes that [`Backup::next`] returns in all, if that is known. See [`Backup::measure`].
+    pub size: Option<u64>,
     lane: Lane<Producer>,
+    gzip: Option<Gzip>,
     store: Store,
     /// The term in which this node confirmed that it leads; `None` if the backup doesn't need a leader.
     term: Option<u64>,
@@ -101,8 +109,9 @@ impl Store {
             Some(self.term())
         };
         let (Leased { lease, index }, applied, running) = self.lease(deadline).await?;
-        let lane = self.producer(lease, options.format, options.compress).await?;
-        Ok((Backup { index: index.unwrap_or(0), lane, store: self.clone(), term, is_done: false, running }, applied))
+        let producer = self.producer(lease, options.format).await?;
+        let backup = Backup::new(self, producer, options.compress, running);
+        Ok((Backup { index: index.unwrap_or(0), term, ..backup }, applied))
     }
 
     /// Starts a backup of the leader's database whose checksum and size are known before it is sent. Returns `None` if
@@ -113,10 +122,24 @@ impl Store {
         let term = Some(self.term());
         let (Leased { lease, index }, applied, running) = self.lease(deadline).await?;
         let Some(state) = state(&applied) else { return Ok(None) };
-        let lane = self.producer(lease, options.format, options.compress).await?;
-        let seal = lane.call(|producer| producer.seal()).await.map_err(|error| Error::Backup(error.to_string()))?;
-        let backup = Backup { index: index.unwrap_or(0), lane, store: self.clone(), term, is_done: false, running };
-        Ok(Some(Sealed { state, seal, backup }))
+        let producer = self.producer(lease, options.format).await?;
+        let backup = Backup::new(self, producer, options.compress, running);
+        let seal = backup.lane.call(Producer::seal).await.map_err(failed)?;
+        Ok(Some(Sealed { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
+    }
+
+    /// Receives a backup of another node into a temporary file, so that its size is known before it is passed on.
+    pub async fn spool_backup(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
+        let running = self.leases.begin_backup();
+        let (disk, path) = (self.world.disk.clone(), self.temporary("backup"));
+        let lane = Lane::background(&*self.world.lanes, "backup", ());
+        let mut spool = lane.call(move |()| Spool::create(&disk, path)).await?;
+        let mut pieces = std::pin::pin!(pieces);
+        while let Some(piece) = pieces.try_next().await? {
+            running.may_go_on()?;
+            spool = lane.call(move |()| spool.append(&piece).map(|()| spool)).await?;
+        }
+        Ok(Backup::new(self, spool.into(), false, running))
     }
 
     /// Returns the state of the leader's database, and the SHA-256 of the file that was loaded last. Returns `None` if
@@ -167,12 +190,14 @@ impl Store {
         self.free_space.admit(size.saturating_mul(2)).is_ok().then(|| self.temporary("backup"))
     }
 
-    async fn producer(&self, lease: Arc<Lease>, format: Format, compress: bool) -> Result<Lane<Producer>, Error> {
+    async fn producer(&self, lease: Arc<Lease>, format: Format) -> Result<Producer, Error> {
         let (disk, copy) = (self.world.disk.clone(), self.temporary("backup"));
         let opener = Lane::background(&*self.world.lanes, "backup", ());
-        let started = opener.call(move |_| Producer::start(lease, &format, compress, &disk, copy)).await;
-        let producer = started.map_err(|error| Error::Backup(error.to_string()))?;
-        Ok(Lane::background(&*self.world.lanes, "backup", producer))
+        opener.call(move |_| Producer::start(lease, &format, &disk, copy)).await.map_err(failed)
+    }
+
+    fn gzip(&self) -> Gzip {
+        Gzip::new(self.world.lanes.clone(), self.world.lanes.cores())
     }
 
     /// Takes a lease on the main file, and returns it with the replicated state that the file holds.
@@ -225,13 +250,48 @@ impl Store {
 }
 
 /// Returns `None` if nothing was ever written, or if the cluster has no id yet.
-fn state(applied: &Applied) -> Option<State> {
+pub(super) fn state(applied: &Applied) -> Option<State> {
     let changed = applied.last_change.as_ref().filter(|_| !applied.cluster_id.is_empty())?;
     let changed = (changed.leader_id.term, changed.index);
     Some(State { cluster_id: applied.cluster_id.clone(), incarnation: applied.incarnation.clone(), changed })
 }
 
+fn failed(error: io::Error) -> Error {
+    Error::Backup(error.to_string())
+}
+
 impl Backup {
+    fn new(store: &Store, producer: Producer, compress: bool, running: RunningBackup) -> Self {
+        Self {
+            index: 0,
+            size: producer.size().filter(|_| !compress),
+            lane: Lane::background(&*store.world.lanes, "backup", producer),
+            gzip: compress.then(|| store.gzip()),
+            store: store.clone(),
+            term: None,
+            is_done: false,
+            running,
+        }
+    }
+
+    /// Finds the size if it isn't known, by making the whole backup once and counting its bytes. Unlike a temporary file, this also
+    /// works on a full disk. To be called before [`Backup::next`].
+    pub async fn measure(&mut self) -> Result<(), Error> {
+        if self.size.is_some() {
+            return Ok(());
+        }
+        self.lane.call(|producer| producer.read_twice()).await;
+        let mut size = 0;
+        while let Some(bytes) = self.next().await.map_err(failed)? {
+            size += bytes.len() as u64;
+        }
+        self.lane.call(Producer::rewind).await.map_err(failed)?;
+        self.gzip = self.gzip.take().map(|_| self.store.gzip());
+        self.is_done = false;
+        self.size = Some(size);
+        Ok(())
+    }
+
     /// Whether this node has led without interruption since the backup began, so that no other node has acknowledged a
     /// write.
     pub async fn is_current(&self, timeout: Duration) -> bool {
@@ -244,7 +304,15 @@ impl Backup {
             return Ok(None);
         }
         self.running.may_go_on()?;
-        let Piece { bytes, is_last } = self.lane.call(|producer| producer.next_piece()).await?;
+        let Piece { bytes, is_last } = match &mut self.gzip {
+            None => self.lane.call(Producer::next_piece).await?,
+            Some(gzip) => {
+                while gzip.wants_input() {
+                    gzip.push(self.lane.call(Producer::next_piece).await?);
+                }
+                gzip.next_piece().await?
+            }
+        };
         self.is_done = is_last;
         Ok(Some(bytes))
     }

@@ -1,4 +1,4 @@
-//! Compares backups and loads with cp, sync and the sqlite3 shell.
+//! Compares backups and loads with cp, sync, pigz and the sqlite3 shell.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -39,10 +39,12 @@ fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
     println!("  database of {} MiB", fs::metadata(&source)?.len() >> 20);
 
     let mut backup = Comparison::new("binary backup", "cp", 1.5);
+    let mut compressed = Comparison::new("compressed backup", "pigz -1", 1.0);
     let mut load = Comparison::new("load", "cp, sync", 6.0);
     let mut sql_dump = Comparison::new("SQL dump", "sqlite3 .dump", 2.0);
     let mut sql_load = Comparison::new("SQL load", "sqlite3 < dump", 2.0);
     let mut memory = Memory::default();
+    let has_pigz = Command::new("pigz").arg("--version").output().is_ok();
     for _ in 0..options.rounds {
         let data = path("node");
         let node = Node::start(&data, &[])?;
@@ -65,6 +67,17 @@ fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
         backup.pairs.push((ours, theirs));
         memory.note("binary backup", &node)?;
         drop(node);
+
+        if has_pigz {
+            let node = Node::start(&data, &[])?;
+            let theirs = timed(|| {
+                let out = File::create(path("theirs.gz"))?;
+                run_quietly(Command::new("pigz").args(["-1", "-c"]).arg(path("backup")).stdout(out))
+            })?;
+            let ours = timed(|| node.get("/db/backup?compress", &mut File::create(path("ours.gz"))?))?;
+            compressed.pairs.push((ours, theirs));
+            memory.note("compressed backup", &node)?;
+        }
 
         let node = Node::start(&data, &[])?;
         let theirs = timed(|| {
@@ -98,7 +111,25 @@ fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
     for comparison in [backup, load, sql_dump, sql_load] {
         comparison.print();
     }
+    if has_pigz {
+        compressed.print();
+        print_sizes(&path("ours.gz"), &path("theirs.gz"))?;
+    } else {
+        println!("  compressed backup: skipped, because pigz isn't installed");
+    }
     memory.print();
+    Ok(())
+}
+
+/// Prints the sizes of our compressed backup and of pigz's.
+fn print_sizes(ours: &Path, theirs: &Path) -> anyhow::Result<()> {
+    let megabytes = |path| fs::metadata(path).map(|file| file.len() as f64 / 1e6);
+    let (ours, theirs) = (megabytes(ours)?, megabytes(theirs)?);
+    let (ratio, mark) = (ours / theirs, if ours <= theirs { "ok" } else { "OVER" });
+    println!(
+        "  {:<24} {ours:>6.1} MB  {:<22} {theirs:>6.1} MB  ratio {ratio:>5.2}, at most 1.00  {mark}",
+        "its size", "pigz -1"
+    );
     Ok(())
 }
 

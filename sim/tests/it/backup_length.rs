@@ -1,0 +1,51 @@
+//! Finding the length of a backup before its first byte is sent, as a client with HTTP/1.0 needs it.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream;
+use rqlite::db::backup::Format;
+use rqlite::store::backup::Options;
+
+use crate::served::{all, serve};
+
+const PLENTY: u64 = 1 << 30;
+
+#[test]
+fn a_backup_is_measured_on_a_full_disk_and_stays_the_same_after_a_checkpoint() {
+    let dump = Format::Sql { tables: Vec::new() };
+    for (format, compress) in [(Format::Binary, true), (dump.clone(), false), (dump, true)] {
+        let options = Options { format, compress, noleader: false, timeout: Duration::from_secs(30) };
+        serve(PLENTY, move |served| async move {
+            served.insert(300).await;
+            let want = all(served.store.backup(options.clone()).await.unwrap()).await.unwrap();
+            let mut backup = served.store.backup(options.clone()).await.unwrap();
+            served.disk.set_capacity(Some(served.disk.used()));
+            backup.measure().await.unwrap();
+            served.disk.set_capacity(None);
+            assert_eq!(backup.size, Some(want.len() as u64), "{options:?}");
+
+            let written = served.execute("DELETE FROM t").await;
+            assert!(served.checkpoint().await >= written);
+            assert!(all(backup).await.unwrap() == want, "{options:?}");
+        });
+    }
+}
+
+#[test]
+fn the_backup_of_an_older_leader_is_stored_whole_or_not_at_all() {
+    serve(PLENTY, |served| async move {
+        let piece = || Ok(Bytes::from(vec![7; 200_000]));
+        let spool = |last| served.store.spool_backup(stream::iter([piece(), last]));
+        let backup = spool(piece()).await.unwrap();
+        assert_eq!(backup.size, Some(400_000));
+        assert!(all(backup).await.unwrap() == [7; 400_000]);
+
+        assert!(spool(Err(io::Error::other("the leader has died"))).await.is_err());
+        served.disk.set_capacity(Some(served.disk.used() + (8 << 20)));
+        assert_eq!(spool(piece()).await.err().map(|error| error.kind()), Some(io::ErrorKind::StorageFull));
+        served.disk.set_capacity(None);
+        served.wait_for("the files to be removed", || served.temporary_files().is_empty()).await;
+    });
+}
