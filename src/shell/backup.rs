@@ -1,12 +1,14 @@
 //! The commands `.backup` and `.dump`, which write a backup from the node to a file.
 
-use std::io::{self, IsTerminal, Seek, Write};
+mod received;
+
+use std::io::{self, Seek, Write};
 use std::path::Path;
 
 use hyper::StatusCode;
-use serde_json::Value;
 use tempfile::TempPath;
 
+use self::received::{Kind, Received, Verdict};
 use super::client::{Answer, Request, status_line};
 use super::error::Error;
 use super::names;
@@ -34,14 +36,16 @@ pub async fn backup(session: &mut Session, argument: Option<&str>) -> Result<(),
     let why = "belongs to the older file, and would damage the new one; open the older one with sqlite3, or choose another name";
     refuse_unfinished(Path::new(&name), why)?;
     session.refuse_in_past(".backup")?;
-    let file = TargetFile::create(Path::new(&name))?;
+    let mut file = TargetFile::create(Path::new(&name))?;
     session.warn_in_transaction();
-    let guess = if io::stderr().is_terminal() { database_size(session).await } else { None };
-    let file = save(session, "db/backup", file, guess).await?;
-    if to_verify.is_some() {
+    let verdict = download(session, "db/backup", Kind::Database, |chunk| file.append(chunk)).await?;
+    if to_verify.is_some() || verdict == Verdict::Unknown {
         verify(&file).await?;
     }
     file.finish()?;
+    if is_standard_output(Path::new(&name)) {
+        return Ok(());
+    }
     session.print("backup file written successfully\n")
 }
 
@@ -68,8 +72,9 @@ pub async fn dump(session: &mut Session, argument: Option<&str>) -> Result<(), E
     let Some(argument) = argument else { return show_dump(session).await };
     let (name, tables) = names::first(argument);
     let tables = existing(session, names::list(tables)).await?;
-    let file = TargetFile::create(Path::new(&name))?;
-    save(session, &dump_path(&tables), file, None).await?.finish()?;
+    let mut file = TargetFile::create(Path::new(&name))?;
+    download(session, &dump_path(&tables), Kind::Dump, |chunk| file.append(chunk)).await?;
+    file.finish()?;
     if is_standard_output(Path::new(&name)) {
         return Ok(());
     }
@@ -84,12 +89,12 @@ pub async fn dump(session: &mut Session, argument: Option<&str>) -> Result<(), E
 
 /// Prints a dump to where results go, as sqlite3 does.
 async fn show_dump(session: &mut Session) -> Result<(), Error> {
-    let mut answer = refused(session.client.send(Request::get(dump_path(&[]))).await?).await?;
     let (mut file, mut lines) = (tempfile::tempfile()?, 0);
-    while let Some(chunk) = answer.chunk().await? {
-        file.write_all(&chunk)?;
+    let keep = |chunk: &[u8]| {
         lines += chunk.iter().filter(|byte| **byte == b'\n').count();
-    }
+        Ok(file.write_all(chunk)?)
+    };
+    download(session, &dump_path(&[]), Kind::Dump, keep).await?;
     file.rewind()?;
     session.write(lines, |out| Ok(io::copy(&mut file, out).map(drop)?))
 }
@@ -116,22 +121,25 @@ async fn existing(session: &mut Session, tables: Vec<String>) -> Result<Vec<Stri
     tables.iter().map(|table| same(table).ok_or_else(|| Error::Sql(format!("no such table: {table}")))).collect()
 }
 
-/// Writes what the node answers to `file`, which the caller finishes. `guess`: the size that is expected.
-async fn save(
+/// Passes the backup at `path` to `keep`, chunk by chunk. Fails if it is cut short, or is something else.
+async fn download(
     session: &mut Session,
     path: &str,
-    mut file: TargetFile,
-    guess: Option<u64>,
-) -> Result<TargetFile, Error> {
+    kind: Kind,
+    mut keep: impl FnMut(&[u8]) -> Result<(), Error>,
+) -> Result<Verdict, Error> {
     let mut answer = refused(session.client.send(Request::get(path)).await?).await?;
-    let progress = Progress::new(answer.length.or(guess));
+    let progress = Progress::new(answer.length);
+    let mut received = Received::new(kind);
     let mut done = 0;
     while let Some(chunk) = answer.chunk().await? {
-        file.append(&chunk)?;
+        received.add(&chunk)?;
+        keep(&chunk)?;
         done += chunk.len() as u64;
         progress.at(done);
     }
-    Ok(file)
+    // Where the content can't show its end, the length of the response has.
+    received.finish().map(|verdict| if answer.length.is_some() { Verdict::Whole } else { verdict })
 }
 
 /// Returns the answer, or an error if the server refused the request. The error has rqlite's words, followed by the
@@ -153,15 +161,6 @@ fn dump_path(tables: &[String]) -> String {
         [] => "db/backup?fmt=sql".to_string(),
         tables => format!("db/backup?fmt=sql&tables={}", escape(&tables.join(","))),
     }
-}
-
-/// Returns the size of the database from /status, to estimate how long the backup takes. The response with the backup
-/// doesn't contain its length.
-async fn database_size(session: &mut Session) -> Option<u64> {
-    let body = session.client.fetch(Request::get("status?key=store")).await.ok()?.ok()?;
-    let status: Value = serde_json::from_slice(&body).ok()?;
-    let of_store = |status: &Value| status.pointer("/sqlite3/db_size")?.as_u64();
-    of_store(&status).or_else(|| of_store(status.get("store")?))
 }
 
 #[cfg(test)]

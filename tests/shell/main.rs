@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod data;
+mod downloads;
 mod habits;
 mod past;
 mod picture;
@@ -204,7 +205,7 @@ fn what_only_recorded_answers_show() {
     let stub = Stub::start(move |request| match request.target.as_str() {
         "/nodes" | "/nodes?nonvoters" => Reply::ok(format!(r#"{{"n5":{}}}"#, node.replace("ADDRESS", "127.0.0.1:1"))),
         "/db/backup?fmt=sql" => Reply::ok("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCOMMIT;\n"),
-        "/db/backup?fmt=sql&tables=a%2Cb+c%2Cd" => Reply::ok("some tables"),
+        "/db/backup?fmt=sql&tables=a%2Cb+c%2Cd" => Reply::ok("PRAGMA some_tables;\nCOMMIT;\n"),
         "/db/load" if request.body.starts_with(b"BAD") => {
             Reply::ok(r#"{"results":[{"error":"near \"BAD\": syntax error"}]}"#)
         }
@@ -269,7 +270,7 @@ fn what_only_recorded_answers_show() {
     ];
     let ran = run(path, stub.address, &["-u", "a:b"], &lines.join("\n"));
     insta::assert_snapshot!(format!("{}\n{}", show(&ran), stub.requests()));
-    assert_eq!(fs::read_to_string(path.join("tbl.sql")).unwrap(), "some tables");
+    assert_eq!(fs::read_to_string(path.join("tbl.sql")).unwrap(), "PRAGMA some_tables;\nCOMMIT;\n");
     assert!(!path.join("bak.sqlite").exists(), "a refused backup leaves no file");
     let sysdump = fs::read_to_string(path.join("sys.txt")).unwrap();
     assert!(sysdump.starts_with("Error sysdumping http://127.0.0.1:1: Unable to connect"), "{sysdump}");
@@ -307,7 +308,10 @@ fn unauthorized() {
 
 #[test]
 fn a_backup_that_breaks_off_changes_nothing() {
-    let stub = Stub::start(|request| Reply { missing: usize::from(request.target != "/status"), ..Reply::ok("SQLi") });
+    let stub = Stub::start(|request| {
+        let start = if request.target.ends_with("sql") { "PRAG" } else { "SQLi" };
+        Reply { missing: usize::from(request.target != "/status"), ..Reply::ok(start) }
+    });
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("old"), "old").unwrap();
     let ran = run(directory.path(), stub.address, &[], ".backup old\n.backup new\n.dump new\nSELECT 1\n");
