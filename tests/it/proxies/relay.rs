@@ -1,0 +1,88 @@
+//! The network between a proxy and a node. It passes bytes on unchanged, but a test can hold up long responses, or lose one.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::thread;
+
+use crate::cluster::eventually;
+use crate::node::{Node, free_address};
+
+/// Number of bytes after which a connection stalls.
+const STALL_AFTER: usize = 300_000;
+
+pub struct Relay {
+    pub address: String,
+    state: Arc<State>,
+}
+
+#[derive(Default)]
+struct State {
+    is_stalling: AtomicBool,
+    stalled: AtomicUsize,
+    loses_answer: AtomicBool,
+}
+
+impl Relay {
+    pub fn start(node: &Node) -> Self {
+        let relay = Self { address: free_address(), state: Arc::default() };
+        let listener = TcpListener::bind(&relay.address).unwrap();
+        let (node, state) = (format!("127.0.0.1:{}", node.port()), relay.state.clone());
+        thread::spawn(move || {
+            for proxy in listener.incoming().flatten() {
+                let Ok(node) = TcpStream::connect(&node) else { continue };
+                let (from_proxy, to_node) = (proxy.try_clone().unwrap(), node.try_clone().unwrap());
+                thread::spawn(move || {
+                    let _ = io::copy(&mut &from_proxy, &mut &to_node);
+                    let _ = to_node.shutdown(Shutdown::Write);
+                });
+                let state = state.clone();
+                thread::spawn(move || {
+                    let _ = state.pass_responses(&node, &proxy);
+                    let _ = proxy.shutdown(Shutdown::Write);
+                });
+            }
+        });
+        relay
+    }
+
+    /// Makes long responses wait in their middle, until [`Relay::resume`].
+    pub fn stall(&self) {
+        self.state.is_stalling.store(true, SeqCst);
+    }
+
+    /// Returns the number of responses that have had to wait.
+    pub fn stalled(&self) -> usize {
+        self.state.stalled.load(SeqCst)
+    }
+
+    pub fn resume(&self) {
+        self.state.is_stalling.store(false, SeqCst);
+    }
+
+    /// Closes the connection on which the node answers the next write, instead of passing the answer on.
+    pub fn lose_next_write_answer(&self) {
+        self.state.loses_answer.store(true, SeqCst);
+    }
+}
+
+impl State {
+    fn pass_responses(&self, mut node: &TcpStream, mut proxy: &TcpStream) -> io::Result<()> {
+        let (mut buffer, mut passed) = (vec![0; 64 << 10], 0);
+        loop {
+            let length = node.read(&mut buffer)?;
+            let bytes = &buffer[..length];
+            let is_write = memchr::memmem::find(bytes, b"rows_affected").is_some();
+            if bytes.is_empty() || (is_write && self.loses_answer.swap(false, SeqCst)) {
+                return Ok(());
+            }
+            proxy.write_all(bytes)?;
+            passed += length;
+            if passed > STALL_AFTER && self.is_stalling.load(SeqCst) {
+                self.stalled.fetch_add(1, SeqCst);
+                eventually("the relay is resumed", || !self.is_stalling.load(SeqCst));
+            }
+        }
+    }
+}
