@@ -111,6 +111,21 @@ fn backup_and_restore() {
 }
 
 #[test]
+fn automatic_backups() {
+    check("docs/guide/automatic-backups.md");
+}
+
+#[test]
+fn point_in_time_recovery() {
+    check("docs/guide/point-in-time-recovery.md");
+}
+
+#[test]
+fn disaster_recovery() {
+    check("docs/guide/disaster-recovery.md");
+}
+
+#[test]
 fn past() {
     check("docs/guide/past.md");
 }

@@ -30,6 +30,11 @@ groups:
         annotations:
           summary: "The last {{ $value | humanizeDuration }} can't be restored moment by moment"
           description: "/status?key=auto_backups.history on {{ $labels.instance }} says why."
+      - alert: RqliteHistoryHasGap
+        expr: delta(rqlite_history_gaps[1h]) > 0
+        annotations:
+          summary: "Objects of the log archive were removed or damaged"
+          description: "/status?key=auto_backups.history.gaps on {{ $labels.instance }} names them. Check the lifecycle rules of the bucket."
       - alert: RqliteNodeUnreachable
         expr: rqlite_node_silence_seconds > 60
         annotations:

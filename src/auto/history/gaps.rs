@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::archiver::{Archiver, SEEN};
 use super::lines::{self, Line, Numbered};
+use super::ranges::first_time;
 use super::spans::{Reach, Span, Spans};
 use crate::auto::fetch::{Error, fetch};
 use crate::objects::{self, Bucket};
@@ -136,7 +137,7 @@ impl Archiver {
             let checked = Checked { base: base.clone(), end, packs: packs.len(), listing: fingerprint(&packs), reach };
             watch.spans.insert(base.0, checked);
         }
-        self.show_gaps(watch.gaps(&**bucket, line).await?);
+        self.show_gaps(watch.gaps(&**bucket, line, self.world.clock.unix_now()).await?);
         Ok(())
     }
 
@@ -169,7 +170,7 @@ impl Archiver {
 }
 
 impl Watch {
-    async fn gaps(&mut self, bucket: &dyn Bucket, line: &Line) -> Result<Gaps, Error> {
+    async fn gaps(&mut self, bucket: &dyn Bucket, line: &Line, now: Duration) -> Result<Gaps, Error> {
         let broken = || self.spans.iter().filter(|(_, span)| span.reach.gap.is_some());
         let reasons = broken().filter_map(|(_, span)| Some(span.reach.gap.as_ref()?.to_string())).collect();
         let newest = line.bases.last().map(|(index, _)| index);
@@ -181,7 +182,7 @@ impl Watch {
         {
             self.unbroken_from = match lines::describe(bucket, &base.name).await {
                 Err(error) if error.is_of_object() => None,
-                base => Some((*index, base?.time)),
+                base => Some((*index, first_time(&base?, now))),
             };
         }
         Ok(Gaps { reasons, unhealed, unbroken_from: self.unbroken_from.map(|(_, time)| time) })
