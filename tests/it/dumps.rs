@@ -113,7 +113,8 @@ fn odd_schemas_come_back() {
                   CREATE VIEW v AS SELECT rowid, hex(\"\xe4\") FROM \"gr\xfc\xdfe\";";
     setup.comes_back(latin, "", "SELECT * FROM v; SELECT hex(sql) FROM sqlite_schema;");
     setup.comes_back(
-        "CREATE TABLE t(a); INSERT INTO t VALUES(1); CREATE VIEW v AS SELECT 2; PRAGMA writable_schema=ON;
+        ".dbconfig defensive off
+         CREATE TABLE t(a); INSERT INTO t VALUES(1); CREATE VIEW v AS SELECT 2; PRAGMA writable_schema=ON;
          CREATE TABLE sqlite_mine(a); INSERT INTO sqlite_mine VALUES(3);
          UPDATE sqlite_schema SET sql = sql || ' /* never closed' WHERE name = 'v';",
         "",

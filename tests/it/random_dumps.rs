@@ -19,6 +19,10 @@ use crate::stock::{self, exactly};
 /// The errors with which a generated write may fail.
 const CONSTRAINTS: [&str; 2] = ["constraint failed", "datatype mismatch"];
 
+/// Makes scripts with many transactions fast. A dump runs without it: `sqlite3` only allows `writable_schema` if it recognises a
+/// dump by the first two statements.
+const NO_SYNC: &str = "PRAGMA synchronous=OFF;\n";
+
 fn seeds() -> Range<u64> {
     let Ok(seeds) = env::var("SEEDS") else { return 0..6 };
     let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..100");
@@ -151,7 +155,7 @@ impl Case {
         let mut generator = Generator::new(seed, stock::version());
         let schema = generator.schema();
         let original = directory.join("original.sqlite");
-        stock::create(&original, schema.statements.join("\n;\n") + "\n;\n");
+        stock::create(&original, format!("{NO_SYNC}{}\n;\n", schema.statements.join("\n;\n")));
         let mut case = Case { generator, schema, original };
         // Without foreign keys, rows can lose their parents. A dump has to restore that, too.
         let (is_enforced, end) = (seed % 4 != 3, ["", "ANALYZE;", "VACUUM;"][seed as usize % 3]);
@@ -183,7 +187,7 @@ impl Case {
 }
 
 fn write(file: &Path, writes: &str) {
-    let (_, errors) = stock::try_run(file, writes);
+    let (_, errors) = stock::try_run(file, format!("{NO_SYNC}{writes}"));
     // A name in a message can have a line break.
     let unexpected =
         errors.split("error near line ").skip(1).find(|error| !CONSTRAINTS.iter().any(|text| error.contains(text)));

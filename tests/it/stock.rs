@@ -23,8 +23,7 @@ pub fn try_run(database: &Path, script: impl AsRef<[u8]>) -> (String, String) {
     let mut input = tempfile::tempfile().unwrap();
     input.write_all(script.as_ref()).unwrap();
     input.rewind().unwrap();
-    let output =
-        program("sqlite3").args(["-cmd", "PRAGMA synchronous=OFF"]).arg(database).stdin(input).output().unwrap();
+    let output = program("sqlite3").arg(database).stdin(input).output().unwrap();
     assert!(output.status.code().is_some(), "sqlite3 ended with {}", output.status);
     (String::from_utf8_lossy(&output.stdout).into(), String::from_utf8_lossy(&output.stderr).into())
 }
