@@ -10,6 +10,7 @@ use hyper::Method;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sim::clients::http::Manner;
+use sim::cluster::object_store::BUCKET;
 use tokio::time::{Instant, sleep};
 
 use crate::shared_store::play_seeds;
@@ -31,6 +32,11 @@ fn a_transfer_goes_on_after_each_outage() {
 #[test]
 fn an_upload_that_waits_ends_with_the_leadership() {
     play_seeds("store_outage::an_upload_that_waits_ends_with_the_leadership", "0..1", hand_over_meanwhile);
+}
+
+#[test]
+fn a_base_backup_outlives_lost_answers_to_segments() {
+    play_seeds("store_outage::a_base_backup_outlives_lost_answers_to_segments", "0..1", lose_answers_beside_a_base);
 }
 
 /// The requests for the backup.
@@ -129,4 +135,38 @@ async fn hand_over_meanwhile(scene: Scene) {
     let began = Instant::now();
     new.wait_for("the end of the upload", async |_| aborted.lock().then_some(())).await;
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+}
+
+async fn lose_answers_beside_a_base(scene: Scene) {
+    scene.decide(|_, _| Some(Fate::Done));
+    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s"}}));
+    let mut node = scene.start("first", settings, BACKUP, 0).await;
+    post(&mut node, "/db/execute", json!(["CREATE TABLE IF NOT EXISTS large AS SELECT randomblob(1900000)"])).await;
+    node.wait_for_history().await;
+    // The database has eight pieces, so a base backup takes long enough for several segments beside it.
+    node.slow_down("backup", Duration::from_secs(3));
+    let mut segments = 0;
+    scene.decide(move |what, key| {
+        let is_segment = what == "PutObject" && key.contains("/log/");
+        segments += u32::from(is_segment);
+        Some(if is_segment && segments % 4 == 0 { Fate::ReplyLost } else { Fate::Done })
+    });
+    for _ in 0..3 {
+        node.write().await;
+        node.wait_for_history().await;
+    }
+    // A gap makes a base backup due.
+    let keys = scene.objects.names().into_iter().map(|(_, key)| key);
+    scene.objects.remove(BUCKET, &keys.filter(|key| key.contains("/log/")).nth_back(1).unwrap());
+    let (bases, began) = (scene.bases().len(), Instant::now());
+    while scene.bases().len() == bases {
+        assert!(began.elapsed() < Duration::from_secs(120), "no base backup is completed");
+        node.write().await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    node.speed_up();
+    scene.decide(|_, _| Some(Fate::Done));
+    // The base backup that was under way may be from before the gap.
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(scene.restored(NAME, &json!({})).await, node.rows);
 }

@@ -165,6 +165,11 @@ impl Archiver {
                     match self.upload_log_beside(bucket, at).await {
                         // That is up to the next leader.
                         Err(Failure::Node(Error::LeaderNotFound | Error::QuorumLost | Error::LeadershipLost)) => {}
+                        // The base may have taken hours so far, and doesn't depend on this pack.
+                        Err(Failure::Store(error)) => {
+                            self.report(&error.to_string());
+                            self.pass_arrived(bucket, at).await?;
+                        }
                         uploaded => uploaded?,
                     }
                     logged = Instant::now();
@@ -187,6 +192,7 @@ impl Archiver {
         if progress.line == at.line && progress.engine_since <= at.base.0 {
             self.upload_log(bucket, at, progress.changed).await?;
             self.show_complete(at, now);
+            self.standing().error = None;
         }
         Ok(())
     }

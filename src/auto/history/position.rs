@@ -9,7 +9,7 @@ use super::archiver::{Archiver, Memory, follows};
 use super::lines::{self, Line, Numbered, Pack};
 use crate::auto::fetch;
 use crate::auto::publisher::Failure;
-use crate::objects::Bucket;
+use crate::objects::{Bucket, Error, Listed};
 use crate::store::history::{Base, Progress};
 
 /// Where this leader goes on.
@@ -103,6 +103,15 @@ impl Archiver {
             at.number = number.map_or(first_number(at.next), |number| number.wrapping_add(1));
         }
         Ok(if is_ours && !has_applied(bucket, found, &progress.skipped).await? { Some(at) } else { None })
+    }
+
+    /// Moves `at` behind the pack whose upload has just failed, if only the answer was lost. Fails if that pack has another history.
+    pub(super) async fn pass_arrived(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
+        let name = lines::pack_name(&at.directory, at.next);
+        let Some(found) = bucket.look(&name).await? else { return Ok(()) };
+        let pack = (at.next, Listed { name, size: found.size, written: Duration::ZERO });
+        at.number = at.number.wrapping_add(1);
+        if self.move_behind(bucket, &[pack], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
     }
 
     /// Moves `at` from the newest base behind the last one of `packs`. Returns whether the log has the last entry there.

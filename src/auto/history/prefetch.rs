@@ -6,11 +6,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, Peekable};
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinHandle;
 
-use super::lines::{Numbered, Pack};
+use super::lines::{Numbered, Pack, Packs};
 use crate::auto::fetch::Error;
 use crate::objects::{self, Bucket};
 use crate::world::spawn;
@@ -19,12 +19,14 @@ use crate::world::spawn;
 const SEGMENTS_MAX: usize = 32;
 const BYTES_MAX: u64 = 8 << 20;
 
+type Download = JoinHandle<Result<Vec<Bytes>, objects::Error>>;
+
 /// Segments in the order of a listing. A segment that can't be read fails only in its turn, so the reader doesn't depend on those that
 /// it never asks for.
 pub struct Prefetch {
     bucket: Arc<dyn Bucket>,
-    listing: Peekable<BoxStream<'static, Result<Numbered, objects::Error>>>,
-    downloads: VecDeque<(Numbered, JoinHandle<Result<Vec<Bytes>, objects::Error>>)>,
+    listing: Packs,
+    downloads: VecDeque<(Numbered, Download)>,
     /// Size of `downloads`.
     bytes: u64,
 }
