@@ -8,6 +8,7 @@ export function ProgressView({ progress }: { progress?: Progress }) {
       {isRunning && <progress value={progress.sent < 1 ? progress.sent : undefined} aria-label="Upload" />}
       {isRunning && (progress.sent < 1 ? ` ${Math.floor(progress.sent * 100)} % sent` : ' The nodes check the file')}
       {progress && 'done' in progress && <p class="good">{progress.done}</p>}
+      {progress && 'done' in progress && warnings(progress.answer).map((warning) => <p key={warning} class="warning">{warning}</p>)}
       {progress && 'error' in progress && <p class="bad">{progress.error}</p>}
     </div>
   );
@@ -36,4 +37,9 @@ function failure(answer: string): string | undefined {
   if (!answer.startsWith('{')) return undefined;
   const { error, results = [] } = JSON.parse(answer) as { error?: string; results?: { error?: string }[] };
   return error ?? results.find((result) => result.error)?.error;
+}
+
+/** Returns what the node has rebuilt in a file of another SQLite version, and the constraints that don't hold here. */
+function warnings(answer = ''): string[] {
+  return answer.startsWith('{') ? ((JSON.parse(answer) as { warnings?: string[] }).warnings ?? []) : [];
 }
