@@ -47,7 +47,7 @@ impl Dump {
     /// Plans a dump of the database that `connection` has open. If `tables` isn't empty, the dump contains only these
     /// tables and views, and what belongs to them.
     ///
-    /// Errors: one of `tables` doesn't exist, or a table can't be read.
+    /// Errors: a table can't be read.
     pub fn new(connection: Connection, tables: &[String]) -> Result<Self, SqlError> {
         let encoding = connection.encoding()?;
         let steps = connection.authorizer.internally(|| plan(&connection, tables, encoding))?;
@@ -82,6 +82,8 @@ impl Step {
 fn plan(connection: &Connection, named: &[String], encoding: TextEncoding) -> Result<Vec<Step>, SqlError> {
     let mut objects = schema::objects(connection)?;
     let counters = Counters::read(connection, &objects)?;
+    // Other tables, views and search indexes may refer to rowids. A lone table gets rqlite's text, which numbers its rows anew.
+    let keeps_rowids = objects.len() > 1;
     let mut steps = vec![Step::text(HEADER)];
     // The pragma also tells a load that bytes which aren't UTF-8 are meant as they are.
     if encoding != TextEncoding::Utf8 || objects.iter().any(|object| str::from_utf8(&object.sql).is_err()) {
@@ -106,9 +108,9 @@ fn plan(connection: &Connection, named: &[String], encoding: TextEncoding) -> Re
     tables.sort_by(|one, other| one.name.cmp(&other.name));
     let (place, counters) = counters.plan(connection, &tables)?;
     let (before, after) = tables.split_at(place);
-    plan_tables(connection, before, encoding, &mut steps)?;
+    plan_tables(connection, before, encoding, keeps_rowids, &mut steps)?;
     steps.extend(counters);
-    plan_tables(connection, after, encoding, &mut steps)?;
+    plan_tables(connection, after, encoding, keeps_rowids, &mut steps)?;
     // The order of creation decides in which order triggers fire.
     steps.extend(others.iter().map(|object| Step::Text(object.statement())));
     if writes_schema {
@@ -122,12 +124,14 @@ fn plan_tables(
     connection: &Connection,
     tables: &[Object],
     encoding: TextEncoding,
+    keeps_rowids: bool,
     steps: &mut Vec<Step>,
 ) -> Result<(), SqlError> {
     for object in tables {
         match object.kind {
             Kind::Table | Kind::Reserved => {
                 let table = Table::read(connection, &object.name)?;
+                let table = if keeps_rowids { table } else { table.without_rowids() };
                 // If the table can't be read, the dump fails before its first byte, when the client still gets the reason.
                 table.rows(connection, encoding)?;
                 steps.extend([Step::Text(object.statement()), Step::Rows(table)]);

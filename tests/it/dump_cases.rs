@@ -12,13 +12,10 @@ use crate::stock;
 /// The cases in which rqlite's dump can't be loaded, or loses rows or parts of texts.
 const BROKEN: &[&str] = &["02", "07", "12", "13", "16", "17", "21", "22", "28"];
 
-/// Returns what our dump of a case has to be, to the byte: rqlite's, with the sign of a zero and the rowids that it loses.
+/// Returns what our dump of a case has to be, to the byte: rqlite's, with the sign of a zero that it loses.
 fn expected(case: &Path) -> String {
     let rqlite = fs::read_to_string(case.with_extension("rqlite-dump.sql")).unwrap();
-    rqlite
-        .replace(r#""r" VALUES(3,0.0,0.0)"#, r#""r" VALUES(3,0.0,-0.0)"#)
-        .replace(r#""t" VALUES('five')"#, r#""t"(rowid,"a") VALUES(5,'five')"#)
-        .replace(r#""t" VALUES('ten')"#, r#""t"(rowid,"a") VALUES(10,'ten')"#)
+    rqlite.replace(r#""r" VALUES(3,0.0,0.0)"#, r#""r" VALUES(3,0.0,-0.0)"#)
 }
 
 fn cases() -> Vec<PathBuf> {

@@ -101,7 +101,10 @@ fn rowids_come_back_at_the_limits() {
     assert!(dump.contains("INSERT INTO \"t\"(rowid,\"a\") VALUES(-2,2);\nINSERT INTO \"t\" VALUES(3);\n"), "{dump}");
 
     let columns: Vec<_> = (0..2000).map(|n| format!("c{n}")).collect();
-    let wide = format!("CREATE TABLE t({}); INSERT INTO t(rowid, c1999) VALUES(7, 'last');", columns.join(","));
+    let wide = format!(
+        "CREATE TABLE t({}); INSERT INTO t(rowid, c1999) VALUES(7, 'last'); CREATE TABLE u(a);",
+        columns.join(",")
+    );
     setup.comes_back(wide, "", "SELECT rowid, c1999 FROM t;");
 }
 
@@ -177,9 +180,8 @@ fn some_tables_come_with_what_belongs_to_them_only() {
     // The table is still there, so nothing of its dump may be added to it.
     let answer = setup.node.post("/db/load", dump(&setup.node, "&tables=f")).text();
     assert!(answer.contains("already exists"), "{answer}");
-    let answer = setup.node.request("GET", "/db/backup?fmt=sql&tables=a,nosuch", &[], Vec::new());
-    let text = String::from_utf8_lossy(answer.body());
-    assert!(!answer.status().is_success() && text.contains("no such table: nosuch"), "{text}");
+    assert_eq!(dump(&setup.node, "&tables=a,nosuch"), dump(&setup.node, "&tables=a"));
+    assert!(setup.node.log().contains("table \"nosuch\", which doesn't exist"), "{}", setup.node.log());
 }
 
 #[test]

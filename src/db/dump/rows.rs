@@ -56,7 +56,7 @@ impl Table {
         Ok(Table { name: identifier(name), columns: stored.join(&b','), rowid })
     }
 
-    /// Leaves out the rowids, which mean nothing in SQLite's own tables.
+    /// Leaves out the rowids, where nothing refers to them.
     pub fn without_rowids(self) -> Table {
         Table { rowid: None, ..self }
     }

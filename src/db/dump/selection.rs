@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::refusal;
 use super::schema::{Kind, Object, bytes, query};
 use crate::db::SqlError;
 use crate::db::connection::Connection;
@@ -22,7 +21,8 @@ pub fn select(connection: &Connection, objects: Vec<Object>, named: &[String]) -
     for name in named {
         let key = key(name.as_bytes());
         match tables.get(&key).map(|object| object.kind) {
-            None => return Err(refusal(format!("no such table: {name}"))),
+            // Quirk: as in rqlite, the dump succeeds. Scripts may name a table that was dropped.
+            None => tracing::warn!("a dump was asked for table {name:?}, which doesn't exist; it is left out"),
             Some(Kind::Virtual) => needed.push(key),
             Some(_) => drop(selected.insert(key)),
         }
