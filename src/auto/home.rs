@@ -9,7 +9,7 @@
 //!            └─ nothing new for some time ─► that cluster is lost, and this one may go on with its backups
 //! ```
 //!
-//! Times are never compared with those of other machines, because clocks may be wrong. A cluster that was only down for longer comes
+//! Times are never compared with those of other machines here, because clocks may be wrong. A cluster that was only down for longer comes
 //! back and finds its place taken. So whoever replaces its last backup keeps a copy (`upload`).
 //!
 //! A node that runs from a copied disk has the same cluster id as its original, and would need another one to get a place of its own.
@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::stream;
 use tokio::time::Instant;
 
-use super::identity::CLUSTER;
+use super::identity::{CLUSTER, TIME};
 use super::publish::{Abilities, publish, sweep};
 use super::publisher::Failure;
 use crate::go;
@@ -33,7 +33,7 @@ const EVERY_MAX: Duration = Duration::from_secs(60);
 
 /// A cluster is lost if its sign stays the same for this long. That is several times [`EVERY_MAX`], and longer than a restart or a short
 /// outage takes, whatever the interval is.
-const LOST: Duration = Duration::from_secs(5 * 60);
+pub const LOST: Duration = Duration::from_secs(5 * 60);
 
 /// A sign that has changed this often is rewritten by somebody who lives. Requests of a dead process may change it once or twice.
 const ALIVE: u32 = 3;
@@ -209,7 +209,10 @@ impl Sign {
     async fn write(&self, bucket: &dyn Bucket, before: Option<Found>, abilities: Abilities) -> Result<(), Error> {
         let Self { world, name, cluster, process, line } = self;
         let sign = format!("{process}{:016x}", world.entropy.next_u64());
-        let labels = [(CLUSTER, cluster.clone()), (SIGN, sign)].into_iter().chain(line.clone().map(|line| (LINE, line)));
+        let labels =
+            [(CLUSTER, cluster.clone()), (SIGN, sign), (TIME, go::time::rfc3339(Some(world.clock.unix_now())))]
+                .into_iter()
+                .chain(line.clone().map(|line| (LINE, line)));
         let labels: Labels = labels.map(|(name, value)| (name.into(), value)).collect();
         let text = format!(
             "Cluster {cluster} makes backups to {name}. It rewrites this object all the time, so that no other cluster takes that \
@@ -234,7 +237,13 @@ mod tests {
     use crate::world::os;
 
     fn sign(process: &str) -> Sign {
-        Sign { world: os::world(), name: "db".into(), cluster: "production".into(), process: process.into(), line: None }
+        Sign {
+            world: os::world(),
+            name: "db".into(),
+            cluster: "production".into(),
+            process: process.into(),
+            line: None,
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ const INCARNATION: &str = "rqlite-incarnation";
 const CHANGED: &str = "rqlite-changed";
 const SHA256: &str = "rqlite-sha256";
 const SIZE: &str = "rqlite-size";
-const TIME: &str = "rqlite-time";
+pub const TIME: &str = "rqlite-time";
 /// Each backup has a higher number than those that were there before, also than those of a cluster that it goes on with.
 const NUMBER: &str = "rqlite-number";
 
@@ -36,7 +36,7 @@ pub enum Owner {
 /// What a cluster's database was loaded from. Its text is a part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// SHA-256 of the file. After a recovery from the log archive, that of the whole backup beside it, which the cluster may replace.
+    /// SHA-256 of the file. After a recovery with a log archive, that of the whole backup beside it, which the cluster may replace.
     pub sha256: String,
     /// The timeline and the entry with which that log archive ended.
     pub end: Option<(String, u64)>,

@@ -15,6 +15,9 @@ use crate::world::net::BoxFuture;
 /// Content of the test object.
 const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will work, and removes it\n";
 
+/// Size of a test object that has a whole part of a multipart upload, and a little more.
+const LARGE: usize = (8 << 20) + 1024;
+
 /// What is missing without a right that many accounts lack.
 const NO_READ: &str = "the account may not read. Backups are made, but not checked, each start uploads one, and a backup of another \
                        cluster would be replaced. The history and -auto-restore need this right";
@@ -82,7 +85,11 @@ async fn steps(world: &World, path: &Path, tell: &mut (dyn FnMut(&str) + Send)) 
         let swept = bucket.sweep(&probe, Duration::ZERO).await;
         report(tell, "list unfinished uploads", swept.map_err(optional), NO_SWEEP)?;
     }
-    report(tell, "delete", remove(&*bucket, &probe).await, NO_DELETE)?;
+    // A proxy in front of the store may limit the size of a request.
+    let large = put(&*bucket, &probe, &labels, Condition::None, vec![0; LARGE].into()).await;
+    let removed = remove(&*bucket, &probe).await;
+    report(tell, "write a large object", large, NO_REPLACE)?;
+    report(tell, "delete", removed, NO_DELETE)?;
     // Without the right to read, backups have no conditions.
     if may_read {
         match conditions(&*bucket, &http, place).await {

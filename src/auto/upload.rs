@@ -71,7 +71,14 @@ impl<'a> Upload<'a> {
             (backups.world.clone(), backups.place.name(), backups.store.identity().hello().run);
         let name = memory.home.find(bucket, name, &cluster).await.map_err(Failure::Look)?.ok_or(Failure::Early)?;
         let now = world.clock.unix_now();
-        Ok(Self { backups, bucket, memory, sign: Sign { world, name, cluster, process, line: backups.line() }, has_read: false, now })
+        Ok(Self {
+            backups,
+            bucket,
+            memory,
+            sign: Sign { world, name, cluster, process, line: backups.line() },
+            has_read: false,
+            now,
+        })
     }
 
     /// Makes the backup, unless the newest one holds the same state. Returns `None` if nothing was ever written to the database.

@@ -252,6 +252,45 @@ fn what_other_clusters_have_written_is_not_recovered() {
 }
 
 #[test]
+fn a_successor_is_never_passed_over() {
+    let site = Site::new();
+    let mut first = site.production(&[2]);
+    first.kill();
+    let mut successor = site.start(&["-auto-restore", "-auto-backup"]);
+    insert(&successor, &[3, 4]);
+    let id = cluster_id(&successor);
+    successor.kill();
+    // A copy of the store has the heartbeat of the first cluster as its newest object.
+    let sign = site.store.objects.get(BUCKET, "db.gz.owner/sign").unwrap();
+    site.store.objects.put(BUCKET, "db.gz.owner/sign", sign.body, sign.metadata);
+    assert_eq!(site.latest(), Ok(vec![1, 2, 3, 4]));
+
+    let base = site.keys(&id).into_iter().find(|key| key.contains("/base/")).unwrap();
+    site.store.objects.remove(BUCKET, &base);
+    let why = site.latest().unwrap_err();
+    assert!(why.contains(&format!("cluster {id} has later writes")) && why.contains("/base/ is missing"), "{why}");
+}
+
+#[test]
+fn a_cluster_that_outlives_its_successor_is_not_passed_over() {
+    let site = Site::new();
+    let mut production = site.production(&[2]);
+    production.kill();
+    site.store.objects.remove(BUCKET, "db.gz.owner/sign");
+    let mut copy = site.node(&["-auto-restore", "-auto-backup"], json!({"interval": "100ms"}));
+    copy.start();
+    insert(&copy, &[-1]);
+    wait_until_backed_up(&copy);
+    copy.kill();
+
+    production.start();
+    insert(&production, &[3]);
+    let why = site.latest().unwrap_err();
+    assert!(why.contains("several clusters may have the newest state"), "{why}");
+    assert_eq!(site.restore("latest", json!({"cluster": cluster_id(&production)})), Ok(vec![1, 2, 3]));
+}
+
+#[test]
 fn a_recovery_needs_only_the_objects_that_it_uses() {
     let site = Site::new();
     let mut node = site.production(&[2]);
@@ -289,6 +328,9 @@ fn either_source_will_do_if_both_have_the_newest_state() {
 fn a_copy_of_the_store_without_metadata_has_the_newest_state_too() {
     let site = Site::new();
     site.production(&[2]).kill();
+    site.store.objects.put(BUCKET, NAME, site.store.objects.get(BUCKET, NAME).unwrap().body, Default::default());
+    // Somebody may as well have put this file there.
+    assert!(site.latest().unwrap_err().contains("has lost its metadata"));
     for key in site.keys("") {
         site.store.objects.put(BUCKET, &key, site.store.objects.get(BUCKET, &key).unwrap().body, Default::default());
     }

@@ -142,6 +142,7 @@ fn the_test_tells_whether_conditions_are_enforced() {
     let said = report(&S3::start());
     assert_eq!(said.matches("ok      conditional write").count(), 4, "{said}");
     assert!(said.contains("ok      read a range") && said.contains("ok      list after a name"), "{said}");
+    assert!(said.contains("ok      write a large object"), "{said}");
 }
 
 /// A store that takes one write a second to each name.

@@ -145,12 +145,6 @@ async fn lose_answers_beside_a_base(scene: Scene) {
     node.wait_for_history().await;
     // The database has eight pieces, so a base backup takes long enough for several segments beside it.
     node.slow_down("backup", Duration::from_secs(3));
-    let mut segments = 0;
-    scene.decide(move |what, key| {
-        let is_segment = what == "PutObject" && key.contains("/log/");
-        segments += u32::from(is_segment);
-        Some(if is_segment && segments % 4 == 0 { Fate::ReplyLost } else { Fate::Done })
-    });
     for _ in 0..3 {
         node.write().await;
         node.wait_for_history().await;
@@ -158,15 +152,22 @@ async fn lose_answers_beside_a_base(scene: Scene) {
     // A gap makes a base backup due.
     let keys = scene.objects.names().into_iter().map(|(_, key)| key);
     scene.objects.remove(BUCKET, &keys.filter(|key| key.contains("/log/")).nth_back(1).unwrap());
+    node.wait_for("the gap", async |client| {
+        let gaps = get(client, "/status?key=auto_backups.history.gaps").await?;
+        (!gaps.as_array()?.is_empty()).then_some(())
+    })
+    .await;
+    sleep(Duration::from_secs(10)).await;
+    scene.decide(|what, key| {
+        Some(if what == "PutObject" && key.contains("/log/") { Fate::ReplyLost } else { Fate::Done })
+    });
     let (bases, began) = (scene.bases().len(), Instant::now());
     while scene.bases().len() == bases {
-        assert!(began.elapsed() < Duration::from_secs(120), "no base backup is completed");
+        assert!(began.elapsed() < Duration::from_secs(60), "no base backup is completed");
         node.write().await;
         sleep(Duration::from_secs(1)).await;
     }
-    node.speed_up();
     scene.decide(|_, _| Some(Fate::Done));
-    // The base backup that was under way may be from before the gap.
-    sleep(Duration::from_secs(60)).await;
+    node.wait_for_history().await;
     assert_eq!(scene.restored(NAME, &json!({})).await, node.rows);
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::archiver::{Archiver, SEEN};
 use super::lines::{self, Line, Numbered};
 use super::ranges::first_time;
+use super::restorable::BYTES_READ_MAX;
 use super::spans::{Reach, Span, Spans};
 use crate::auto::fetch::{Error, fetch};
 use crate::objects::{self, Bucket};
@@ -148,24 +149,28 @@ impl Archiver {
         span: &Span<'_>,
         before: Option<&Checked>,
     ) -> Result<Reach, Error> {
-        let Some(before) = before else { return span.count(bucket, 0).await };
-        if before.base != *span.base {
-            match fetch(&self.world, &**bucket, &span.base.1.name, None, &mut 0).await {
+        let (_, base) = span.base;
+        let is_newest = span.end.is_none();
+        let reads_base = before.map_or(is_newest && base.size <= BYTES_READ_MAX, |before| before.base != *span.base);
+        if reads_base {
+            match fetch(&self.world, &**bucket, &base.name, None, &mut 0).await {
                 Err(error) if error.is_of_object() => return Ok(Reach { last: None, gap: Some(error) }),
                 read => drop(read?),
             }
-        } else if span.packs.get(..before.packs).map(fingerprint) == Some(before.listing) {
-            let is_same = (before.packs, before.end) == (span.packs.len(), span.end);
+        } else if let Some(before) = before
+            && span.packs.get(..before.packs).map(fingerprint) == Some(before.listing)
+        {
             // A segment that was put back at the end of the listing may close a gap there.
-            let is_at_end = before.end.is_some() && span.packs.len() > before.packs;
-            return match before.reach.gap {
-                None if !is_same => span.count(bucket, before.packs).await,
-                Some(_) if is_at_end => span.count(bucket, 0).await,
-                _ => Ok(before.reach.clone()),
-            };
+            let has_grown = span.packs.len() > before.packs;
+            match before.reach.gap {
+                None if has_grown || before.end != span.end => return span.read(bucket, before.packs).await,
+                Some(_) if has_grown && before.end.is_some() => {}
+                _ => return Ok(before.reach.clone()),
+            }
         }
-        let counted = span.count(bucket, 0).await?;
-        if counted.gap.is_some() { Ok(counted) } else { span.read(bucket).await }
+        // Counting is quicker, and all that a new leader does with the older spans.
+        let counted = span.count(bucket).await?;
+        if counted.gap.is_some() || before.is_none() && !is_newest { Ok(counted) } else { span.read(bucket, 0).await }
     }
 }
 

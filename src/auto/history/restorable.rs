@@ -19,7 +19,7 @@ use crate::world::World;
 
 /// Up to these sizes, a timeline's segments and a base backup are read completely. More would take minutes, while an operator waits.
 const SEGMENTS_READ_MAX: usize = 10_000;
-const BYTES_READ_MAX: u64 = 256 << 20;
+pub(super) const BYTES_READ_MAX: u64 = 256 << 20;
 
 /// What can be restored from a timeline.
 pub struct Restorable {
@@ -78,7 +78,7 @@ impl Restorable {
                     Err(error) => return Err(error),
                 }
             }
-            let Reach { last, gap } = if reads_log { span.read(bucket).await? } else { span.count(bucket, 0).await? };
+            let Reach { last, gap } = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
             let stretch = found.stretches.last_mut().expect("it was there, or has just begun");
             stretch.last = last.map_or(stretch.last, |last| (last.index, last.time));
             stretch.gap = gap;

@@ -67,21 +67,19 @@ impl<'a> Spans<'a> {
 
 impl Span<'_> {
     /// Finds a segment that is missing, with a few requests. Only segments without numbers, which older versions wrote, are all read.
-    /// The first `sound` segments are known to follow on each other.
-    pub async fn count(&self, bucket: &Arc<dyn Bucket>, sound: usize) -> Result<Reach, Error> {
+    pub async fn count(&self, bucket: &Arc<dyn Bucket>) -> Result<Reach, Error> {
         let number = async |at: usize| match lines::number(&**bucket, &self.packs[at].1.name).await {
             Err(error) if error.is_of_object() => Ok(None),
             number => number,
         };
         // No segment is missing up to `good`. Most spans have no gap, so the search tries the last segment first.
-        let start = sound.saturating_sub(1);
-        let (mut good, mut bad) = (start, self.packs.len());
-        if bad > start + 2
-            && let Some(first) = number(start).await?
+        let (mut good, mut bad) = (0, self.packs.len());
+        if bad > 2
+            && let Some(first) = number(0).await?
         {
             let mut at = bad - 1;
             while at > good {
-                if number(at).await? == Some(first.wrapping_add((at - start) as u64)) {
+                if number(at).await? == Some(first.wrapping_add(at as u64)) {
                     good = at;
                 } else {
                     bad = at;
@@ -90,15 +88,13 @@ impl Span<'_> {
             }
         }
         // If that segment turns out to be damaged, the one before it is the end.
-        self.read_from(bucket, good.saturating_sub(1)).await
+        self.read(bucket, good).await
     }
 
-    /// Finds a segment that is missing or damaged, by reading all of them.
-    pub async fn read(&self, bucket: &Arc<dyn Bucket>) -> Result<Reach, Error> {
-        self.read_from(bucket, 0).await
-    }
-
-    async fn read_from(&self, bucket: &Arc<dyn Bucket>, from: usize) -> Result<Reach, Error> {
+    /// Finds a segment that is missing or damaged, by reading all but the first `sound` ones, which are known to follow on each other.
+    pub async fn read(&self, bucket: &Arc<dyn Bucket>, sound: usize) -> Result<Reach, Error> {
+        // The last of those tells where the next one has to begin.
+        let from = sound.saturating_sub(1);
         let missing = |first: u64| Some(Error::Damaged(lines::missing(self.directory, first)));
         let mut next = self.base.0 + 1;
         if self.packs.first().is_some_and(|(first, _)| *first > next) {

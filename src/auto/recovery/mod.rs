@@ -8,6 +8,7 @@
 //! A recovery never settles for an older state by itself: a cluster that has taken writes on top of it can't get the newer one back.
 //! It fails, names the object that it needs, and says what else there is ([`alternatives`]).
 
+mod clusters;
 mod newest;
 mod timeline;
 mod whole;
@@ -98,17 +99,20 @@ pub async fn recover(
     let Newest { backup, timeline, .. } = &newest;
     let recovered = match (only.unwrap_or(newest.source), timeline) {
         (Source::Archive, None) => return Err("there is none".into()),
-        (Source::Archive, Some(timeline)) => recovery.archive(timeline, backup.as_ref()).await?,
+        (Source::Archive, Some(timeline)) => recovery.archive(timeline).await?,
         (Source::Backup, _) => match (recovery.backup(backup.as_ref()).await, timeline) {
             (Err(why), Some(timeline)) if newest.are_equal => {
                 (recovery.tell)(&format!("{why}; the log archive has the same state"));
                 remove_all(&*world.disk, directory).map_err(text)?;
-                recovery.archive(timeline, backup.as_ref()).await.map_err(|also| format!("{why}; {also}"))?
+                recovery.archive(timeline).await.map_err(|also| format!("{why}; {also}"))?
             }
             (recovered, _) => recovered?,
         },
     };
-    Ok(Recovered { doubts: newest.doubts, ..recovered })
+    let sha256 = backup.as_ref().and_then(WholeBackup::sha256).unwrap_or_default();
+    let origin =
+        timeline.as_ref().map(|timeline| Origin { sha256, end: Some((timeline.line.name.clone(), timeline.end())) });
+    Ok(Recovered { origin, doubts: newest.doubts, ..recovered })
 }
 
 /// Whether the store has a log archive that a recovery would consider.
@@ -201,14 +205,12 @@ impl Recovery<'_> {
         Ok(Recovered { path, source: Source::Backup, state, until, origin: None, doubts: Vec::new() })
     }
 
-    /// Recovers the end of a timeline. `backup` is the whole backup that the new cluster may replace.
-    async fn archive(&mut self, timeline: &Timeline, backup: Option<&WholeBackup>) -> Result<Recovered, String> {
+    /// Recovers the end of a timeline.
+    async fn archive(&mut self, timeline: &Timeline) -> Result<Recovered, String> {
         let (line, index) = (&timeline.line, timeline.last.clone()?.index);
         (self.tell)(&format!("the log archive of cluster {} reaches to {}/{index}", timeline.cluster, line.name));
         let restored = restore::replay(self.world, self.bucket, line, index, self.directory, self.received, self.tell);
-        let recovered = from_archive(restored.await?);
-        let sha256 = backup.and_then(WholeBackup::sha256).unwrap_or_default();
-        Ok(Recovered { origin: Some(Origin { sha256, end: Some((line.name.clone(), index)) }), ..recovered })
+        restored.await.map(from_archive)
     }
 
     async fn moment(&mut self, moment: &Moment) -> Result<Recovered, String> {

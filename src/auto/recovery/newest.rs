@@ -4,22 +4,20 @@
 //! cluster, which makes its first whole backup only after five minutes. So the newest whole backup says whose database it is, and another
 //! cluster counts only if it was recovered from the very end of that one.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::TryStreamExt;
-
+use super::clusters::{Archives, Heartbeat, Other, archives, first_base};
 use super::timeline::{self, Timeline};
 use super::whole::{self, WholeBackup};
 use super::{Source, text};
 use crate::auto::config::Restore;
 use crate::auto::fetch::Error;
-use crate::auto::history::lines::{self, Line};
+use crate::auto::history::lines;
 use crate::auto::history::restore::Tell;
-use crate::auto::home::{LINE, sign_of};
-use crate::auto::identity::{self, CLUSTER, Origin};
-use crate::objects::{self, Bucket, split};
-use crate::store::history::Base;
+use crate::auto::home::LOST;
+use crate::auto::identity::{self, Origin};
+use crate::go::time::rfc3339;
+use crate::objects::{self, Bucket};
 
 pub struct Newest {
     pub backup: Option<WholeBackup>,
@@ -31,26 +29,6 @@ pub struct Newest {
     /// See [`super::Recovered::doubts`].
     pub doubts: Vec<String>,
 }
-
-/// What the heartbeat beside the backups says.
-#[derive(Default)]
-struct Heartbeat {
-    cluster: Option<String>,
-    line: Option<String>,
-    /// By the store's clock.
-    written: Duration,
-}
-
-/// A cluster with a log archive that may go on from the newest state so far.
-struct Candidate {
-    id: String,
-    /// When its oldest base backup was written, by the store's clock.
-    began: Duration,
-    base: Result<Base, Error>,
-}
-
-/// The timelines in a store, by their clusters.
-type Archives = BTreeMap<String, Vec<Line>>;
 
 impl Newest {
     pub async fn find(bucket: &dyn Bucket, settings: &Restore, tell: Tell<'_>) -> Result<Self, String> {
@@ -89,30 +67,41 @@ impl Newest {
             return Ok(newest);
         }
         let owner = maker.or(heartbeat.cluster.clone().filter(|id| is_foreign || archives.contains_key(id)));
-        let mut others = candidates(bucket, name, &archives, owner.as_deref()).await?;
+        let mut others = Other::all(bucket, name, &archives, owner.as_deref()).await?;
         let is_known = owner.is_some();
-        let Some(mut cluster) = owner.or_else(|| (!others.is_empty()).then(|| others.remove(0).id)) else {
-            return Ok(newest);
-        };
-        if is_foreign && is_known {
-            newest.doubts.extend(archives.contains_key(&cluster).then(|| {
-                format!(
-                    "another program has replaced {name}, so the log archive isn't used; to recover from that, set \"cluster\": \
-                     \"{cluster}\""
-                )
-            }));
-        } else {
+        let oldest = || others.extract_if(.., |other| !other.has_moved).next().map(|other| other.id);
+        let Some(mut cluster) = owner.or_else(oldest) else { return Ok(newest) };
+        if !is_foreign || !is_known {
             newest.take(bucket, &archives, &cluster, &heartbeat).await?;
+        } else if archives.contains_key(&cluster) {
+            let advice = format!("to recover from the log archive, set \"cluster\": \"{cluster}\"");
+            let labels = newest.backup.as_ref().and_then(|backup| backup.labels.as_ref());
+            if !labels.is_some_and(|labels| labels.contains_key(settings.place.index_label())) {
+                return Err(format!("{name} has lost its metadata, or somebody has replaced it; {advice}"));
+            }
+            newest.doubts.push(format!("rqlite has replaced {name}, so the log archive isn't used; {advice}"));
         }
         while let Some(successor) = newest.successor(&cluster, &mut others, &heartbeat)? {
             tell(&format!("cluster {successor} has gone on from the end of cluster {cluster}"));
             cluster = successor;
             newest.take(bucket, &archives, &cluster, &heartbeat).await?;
         }
-        if !is_known && !others.is_empty() {
-            return Err(unclear(&cluster, others.iter()));
+        if !is_known && others.iter().any(|other| !other.has_moved) {
+            return Err(unclear(&cluster, others.iter().filter(|other| !other.has_moved)));
         }
-        newest.check_others(&cluster, &others, &heartbeat, tell)?;
+        let alive = newest.alive(&cluster, &heartbeat);
+        let origin = match archives.get(&cluster) {
+            Some(lines) if others.iter().any(|other| other.ended() > alive) => first_base(bucket, lines).await.ok(),
+            _ => None,
+        };
+        let origin = origin.and_then(|base| Origin::parse(base.origin()).end);
+        for other in &others {
+            let fork = origin.as_ref().filter(|(line, _)| archives[&other.id].iter().any(|its| its.name == *line));
+            match newest.judge(&cluster, alive, other, fork)? {
+                Some(doubt) => newest.doubts.push(format!("{doubt}; {}", choose(other))),
+                None => tell(&format!("cluster {} has a log archive here too; {}", other.id, choose(other))),
+            }
+        }
         Ok(newest)
     }
 
@@ -155,14 +144,15 @@ impl Newest {
     fn successor(
         &self,
         cluster: &str,
-        others: &mut Vec<Candidate>,
+        others: &mut Vec<Other>,
         heartbeat: &Heartbeat,
     ) -> Result<Option<String>, String> {
         // A cluster that began while the first one still lived is a copy for tests.
-        let succeeds = |other: &mut Candidate| {
-            other.began >= heartbeat.of(cluster) && other.base.as_ref().is_ok_and(|base| self.is_origin(base.origin()))
+        let succeeds = |other: &mut Other| {
+            let base = other.first_base.as_ref().ok().filter(|_| !other.has_moved);
+            base.is_some_and(|base| base.time >= heartbeat.of(cluster) && self.is_origin(base.origin()))
         };
-        let mut found: Vec<Candidate> = others.extract_if(.., succeeds).collect();
+        let mut found: Vec<Other> = others.extract_if(.., succeeds).collect();
         if found.len() > 1 {
             return Err(unclear(cluster, found.iter()));
         }
@@ -180,34 +170,53 @@ impl Newest {
         }
     }
 
-    /// Fails if another cluster may have taken the place of `cluster`, although it didn't begin with its newest state.
-    fn check_others(
-        &mut self,
+    /// Returns when `cluster`, whose state this is, was last known to live.
+    fn alive(&self, cluster: &str, heartbeat: &Heartbeat) -> Duration {
+        heartbeat.of(cluster).max(self.time()).max(self.timeline.as_ref().map_or(Duration::ZERO, Timeline::ended))
+    }
+
+    /// Fails if `other` has probably taken the place of `cluster`, which lived until `alive`. Returns a doubt if it may have. `fork` is the
+    /// entry of `other` that `cluster` was recovered from, if it was.
+    fn judge(
+        &self,
         cluster: &str,
-        others: &[Candidate],
-        heartbeat: &Heartbeat,
-        tell: Tell<'_>,
-    ) -> Result<(), String> {
-        let ended =
-            self.timeline.as_ref().map_or(Duration::ZERO, |timeline| timeline.written).max(heartbeat.of(cluster));
-        let last = self.timeline.as_ref().and_then(|timeline| timeline.last.as_ref().ok());
-        let time = self.time().max(last.map_or(Duration::ZERO, |last| last.time));
-        for other @ Candidate { id, began, base } in others {
-            let advice = format!("to recover that one, set \"cluster\": \"{id}\"");
-            match base {
-                // In a copy of the store, the times of the objects may be in any order. So the clocks of the nodes have to agree.
-                Ok(base) if *began >= ended && base.time > time && base.origin().is_empty() => {
-                    self.doubts.push(format!("cluster {id} began later with the same settings, but empty; {advice}"));
-                }
-                Ok(base) if *began >= ended && base.time > time => return Err(unclear(cluster, [other].into_iter())),
-                Err(error) if *began >= ended && !error.is_of_object() => return Err(text(error)),
-                Err(error) if *began >= ended => {
-                    self.doubts.push(format!("cluster {id} began later, but its log archive can't be read: {error}"));
-                }
-                _ => tell(&format!("cluster {id} has a log archive here too; {advice}")),
-            }
+        alive: Duration,
+        other: &Other,
+        fork: Option<&(String, u64)>,
+    ) -> Result<Option<String>, String> {
+        let (id, ended) = (&other.id, other.ended());
+        if let Some((fork, timeline)) = fork.zip(other.newest.as_ref()) {
+            // The predecessor was only down, and has outlived what was recovered from it.
+            let has_gone_on = timeline.line.name != fork.0 || timeline.highest > fork.1;
+            return if has_gone_on && ended > alive { Err(unclear(cluster, [other])) } else { Ok(None) };
         }
-        Ok(())
+        let is_written_later = other.written() >= self.timeline.as_ref().map_or(alive, |timeline| timeline.written);
+        match &other.first_base {
+            _ if other.has_moved => {}
+            Ok(base) if base.time <= alive => {}
+            Ok(base) if base.origin().is_empty() => {
+                return Ok(Some(format!("cluster {id} began later with the same settings, but empty")));
+            }
+            Ok(_) => return Err(unclear(cluster, [other])),
+            Err(error) if ended > alive => {
+                return Err(format!(
+                    "cluster {id} has later writes than cluster {cluster}, but {error}. To recover without them, set \"cluster\": \
+                     \"{cluster}\""
+                ));
+            }
+            Err(error) if is_written_later && !error.is_of_object() => return Err(text(error)),
+            Err(error) if is_written_later && ended.is_zero() => {
+                return Ok(Some(format!(
+                    "cluster {id} may have later writes, but its log archive can't be read: {error}"
+                )));
+            }
+            Err(_) => {}
+        }
+        // Either this is a copy for tests that has outlived production, or it is production, and was taken for such a copy.
+        Ok((ended > alive + LOST).then(|| {
+            let (alive, ended) = (rfc3339(Some(alive)), rfc3339(Some(ended)));
+            format!("cluster {cluster} was last alive at {alive}, but cluster {id} has written until {ended}")
+        }))
     }
 
     /// Returns when the whole backup was made, or 0.
@@ -216,67 +225,14 @@ impl Newest {
     }
 }
 
-fn unclear<'a>(cluster: &str, others: impl Iterator<Item = &'a Candidate>) -> String {
-    let others = others.map(|other| other.id.as_str()).collect::<Vec<_>>().join(", ");
+fn choose(other: &Other) -> String {
+    format!("to recover that one, set \"cluster\": \"{}\"", other.id)
+}
+
+fn unclear<'a>(cluster: &str, others: impl IntoIterator<Item = &'a Other>) -> String {
+    let others = others.into_iter().map(|other| other.id.as_str()).collect::<Vec<_>>().join(", ");
     format!(
         "several clusters may have the newest state: {cluster} and, later, {others}. Choose one with \"cluster\" in the configuration \
          file; -history shows what each has"
     )
-}
-
-async fn archives(bucket: &dyn Bucket, root: &str) -> Result<Archives, Error> {
-    let mut archives = Archives::new();
-    for line in lines::lines(bucket, root).await? {
-        let cluster = line.directory[root.len()..].split('/').next().unwrap_or_default().to_string();
-        archives.entry(cluster).or_default().push(line);
-    }
-    Ok(archives)
-}
-
-/// Returns all clusters but `owner` and those whose whole backups have a name of their own, the oldest first.
-async fn candidates(
-    bucket: &dyn Bucket,
-    name: &str,
-    archives: &Archives,
-    owner: Option<&str>,
-) -> Result<Vec<Candidate>, String> {
-    let mut found = Vec::new();
-    for (id, lines) in archives.iter().filter(|(id, _)| Some(id.as_str()) != owner) {
-        if Heartbeat::find(bucket, &format!("{name}.{id}")).await?.is_some() {
-            continue;
-        }
-        let oldest = lines.iter().min_by_key(|line| line.bases.first().map_or(u64::MAX, |(index, _)| *index));
-        let oldest = oldest.expect("a cluster is known by its timelines");
-        let began = oldest.bases.first().map_or(Duration::ZERO, |(_, base)| base.written);
-        found.push(Candidate { id: id.clone(), began, base: oldest.beginning(bucket).await });
-    }
-    found.sort_by_key(|candidate| candidate.base.as_ref().map_or(candidate.began, |base| base.time));
-    Ok(found)
-}
-
-impl Heartbeat {
-    /// Returns when the heartbeat beside the backups of `name` was written, if there is one.
-    async fn find(bucket: &dyn Bucket, name: &str) -> Result<Option<Duration>, String> {
-        let sign = sign_of(name);
-        let listed: Vec<_> = bucket.below(split(&sign).0, "").try_collect().await.map_err(text)?;
-        Ok(listed.into_iter().find(|object| object.name == sign).map(|object| object.written))
-    }
-
-    async fn look(bucket: &dyn Bucket, name: &str) -> Result<Self, String> {
-        let mut labels = match bucket.look(&sign_of(name)).await {
-            Err(objects::Error::Forbidden(_)) => return Ok(Self::default()),
-            found => found.map_err(text)?.map(|found| found.labels).unwrap_or_default(),
-        };
-        Ok(Self { cluster: labels.remove(CLUSTER), line: labels.remove(LINE), written: Duration::ZERO })
-    }
-
-    async fn read(bucket: &dyn Bucket, name: &str) -> Result<Self, String> {
-        let Some(written) = Self::find(bucket, name).await? else { return Ok(Self::default()) };
-        Ok(Self { written, ..Self::look(bucket, name).await? })
-    }
-
-    /// Returns when `cluster` was last known to live, or 0.
-    fn of(&self, cluster: &str) -> Duration {
-        if self.cluster.as_deref() == Some(cluster) { self.written } else { Duration::ZERO }
-    }
 }

@@ -101,13 +101,19 @@ impl Timeline {
         self.line.bases.first().map(|(index, _)| *index)
     }
 
-    fn end(&self) -> u64 {
+    /// Returns the time of its last entry, or 0 if that can't be read.
+    pub fn ended(&self) -> Duration {
+        self.last.as_ref().map_or(Duration::ZERO, |last| last.time)
+    }
+
+    /// Returns the index of its last entry, as far as that is known.
+    pub fn end(&self) -> u64 {
         self.last.as_ref().map_or(self.highest, |last| last.index)
     }
 
     /// Whether the cluster has gone on with this timeline after `old`. `base` is the oldest base backup of this timeline.
     fn supersedes(&self, base: Option<&Base>, old: &Self) -> bool {
-        let ended = old.last.as_ref().map_or(Duration::ZERO, |last| last.time);
+        let ended = old.ended();
         match base {
             // If `old` goes on beyond the fork, either a node was set back, or two copies of it have run side by side.
             Some(Base { previous: (line, fork), time, .. }) if *line == old.line.name => {

@@ -49,9 +49,6 @@ fn a_gap_is_reported_and_healed() {
     assert!(node.log().contains(&format!("the log archive has a gap: {first}")), "{}", node.log());
 
     insert(&node, &[8, 9, 10, 11, 12]);
-    // The leader reads the newest segment whenever it checks.
-    let newest = segment(&site, 0);
-    eventually("the leader has checked these segments", || site.reads.keys.lock().contains(&newest));
     cut(&site, &segment(&site, 3));
     eventually("the second gap is healed", || is_healed(2) && site.keys("/base/").len() == 3);
     assert!(get(&node, "/metrics").text().contains("\nrqlite_history_gaps 2\n"));
