@@ -106,7 +106,7 @@ async fn existing(session: &mut Session, tables: Vec<String>) -> Result<Vec<Stri
     }
     let wanted: Vec<String> = tables.iter().map(|table| literal(table)).collect();
     let sql = format!(
-        "SELECT name FROM sqlite_schema WHERE type IN ('table', 'view') AND name COLLATE NOCASE IN ({})",
+        "SELECT name FROM sqlite_schema WHERE type = 'table' AND name COLLATE NOCASE IN ({})",
         wanted.join(", ")
     );
     if let Some(table) = tables.iter().find(|table| table.contains(',')) {
