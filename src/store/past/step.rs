@@ -113,7 +113,8 @@ impl Store {
                 duplicate(&*disk, &copy.file, &path)?;
                 measure(&*disk, &path)
             });
-            let mut received = copied.await.map_err(|error| Error::Raft(format!("copying the file to load: {error}")))?;
+            let mut received =
+                copied.await.map_err(|error| Error::Raft(format!("copying the file to load: {error}")))?;
             store.check_received(file.path(), &mut received, ()).await?;
             store.replicate(file, received, None).await.map(|(_, index)| index)
         };
