@@ -8,7 +8,7 @@ use futures::stream;
 use rqlite::db::backup::Format;
 use rqlite::store::backup::Options;
 
-use crate::served::{all, serve};
+use crate::single_store::{all, serve};
 
 const PLENTY: u64 = 1 << 30;
 

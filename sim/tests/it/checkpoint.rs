@@ -4,7 +4,7 @@
 //! checkpoint, nor after the last applied entry. `docs/design/hazards.md#h1` and `docs/design/hazards.md#h2` describe
 //! simpler checkpoints that fail these tests; `sim/mutants/` holds some of them.
 
-mod in_the_way;
+mod blocked;
 mod interrupted;
 pub mod workload;
 

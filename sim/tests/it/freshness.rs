@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::{Client, Manner};
 
-use super::pair::{self, NON_VOTER, Pair, WAY, begin_with_table, insert_large_row, rows_at_once, until};
+use super::small_cluster::{self, NON_VOTER, Pair, WAY, begin_with_table, insert_large_row, rows_at_once, until};
 
 /// How much longer each job takes on the follower's slow disk.
 const SLOW: Duration = Duration::from_secs(2);
@@ -15,7 +15,7 @@ const SLOW: Duration = Duration::from_secs(2);
 /// message, as rqlite does, it would serve rows that are [`SLOW`] older than the client allows.
 #[test]
 fn a_slow_disk_does_not_make_old_rows_fresh() {
-    pair::play(NON_VOTER, async |Pair { mut leader, mut follower, disk }| {
+    small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, disk }| {
         until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
         until(&mut follower, Method::GET, "/db/query?level=none&q=SELECT%20*%20FROM%20t", "").await;
         disk.set_slowness(SLOW);
@@ -35,7 +35,7 @@ fn a_slow_disk_does_not_make_old_rows_fresh() {
 #[test]
 fn a_follower_that_lacks_committed_entries_refuses_strict_reads() {
     const STRICT: &str = "level=none&freshness=300ms&freshness_strict";
-    pair::run(1, &["n1", NON_VOTER], &[], async |mut nodes, mut disks| {
+    small_cluster::run(1, &["n1", NON_VOTER], &[], async |mut nodes, mut disks| {
         begin_with_table(&mut nodes, &mut disks).await;
         let [mut leader, mut follower] = nodes;
         // The first comparison of the databases is over by then.
@@ -59,7 +59,7 @@ fn a_follower_that_lacks_committed_entries_refuses_strict_reads() {
 /// Two followers are cut off from the majority, and ask each other for votes again and again.
 #[test]
 fn followers_without_a_leader_do_not_keep_each_other_fresh() {
-    pair::run(1, &["n1", "n2", "n3", "n4", "n5"], &[], async |mut nodes, mut disks| {
+    small_cluster::run(1, &["n1", "n2", "n3", "n4", "n5"], &[], async |mut nodes, mut disks| {
         let names = begin_with_table(&mut nodes, &mut disks).await;
         let (majority, minority) = names.split_at(3);
         for name in minority {

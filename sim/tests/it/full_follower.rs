@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use super::pair::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
+use super::small_cluster::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
 
 /// The follower has a little more than its reserve of 32 MiB at first, and then less.
 #[test]
 fn a_statement_may_take_only_what_each_voter_has_room_for() {
-    pair::play(VOTER, async |Pair { mut leader, disk, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, disk, .. }| {
         until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
         hand_over(&mut leader, "n1").await;
         for free in [40 << 20, 20 << 20] {

@@ -6,13 +6,13 @@ use hyper::Method;
 use sim::clients::http::Manner;
 use sim::world::disk::{Counted, Error, Failure};
 
-use super::pair::{self, PATIENCE, begin_with_table, rows_at_once, until, wait_for_successor};
+use super::small_cluster::{self, PATIENCE, begin_with_table, rows_at_once, until, wait_for_successor};
 
 const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
 
 #[test]
 fn a_leader_with_a_full_disk_shows_nothing_old() {
-    pair::run(1, &["n1", "n2", "n3"], &[], async |mut nodes, mut disks| {
+    small_cluster::run(1, &["n1", "n2", "n3"], &[], async |mut nodes, mut disks| {
         let [leader, ..] = begin_with_table(&mut nodes, &mut disks).await;
         let ([mut old, mut other, _], [disk, ..]) = (nodes, disks);
         // The disk gets full after the leader has accepted a write, and before the write is in its log.
@@ -35,7 +35,7 @@ fn a_leader_with_a_full_disk_shows_nothing_old() {
 /// The entry is in the log, and the disk fills up while it is applied. A 507 would say that it never will be.
 #[test]
 fn a_write_that_a_full_disk_interrupts_is_not_called_refused() {
-    pair::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
         until(&mut node, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
         disk.set_capacity(Some(disk.used() + 100_000));
         let insert = r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#;

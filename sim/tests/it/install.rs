@@ -22,7 +22,7 @@ use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 
 use crate::checkpoint::workload;
 use crate::node_state::{Fate, Host, Known, Model, Node, Script, at_every_operation, entry, rest};
-use crate::pair::{self, NON_VOTER, PATIENCE, get, until};
+use crate::small_cluster::{self, NON_VOTER, PATIENCE, get, until};
 
 /// A snapshot as the leader sends it.
 struct Snapshot {
@@ -233,7 +233,7 @@ fn a_large_snapshot_is_sent_again_after_a_failed_sync() {
     const FLAGS: &[&str] = &["-raft-snap=10000", "-raft-snap-wal-size=0", "-attest-int=0s"];
     const INSERT: &str = r#"["INSERT INTO t VALUES(zeroblob(18000000)), (zeroblob(18000000))"]"#;
     const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
-    pair::run(1, &["n1", NON_VOTER], FLAGS, async |[mut leader, mut follower], [_, disk]| {
+    small_cluster::run(1, &["n1", NON_VOTER], FLAGS, async |[mut leader, mut follower], [_, disk]| {
         // The log is purged before the follower can join.
         turmoil::partition("n1", NON_VOTER);
         for write in [CREATE, INSERT, CREATE, CREATE] {

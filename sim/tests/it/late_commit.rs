@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sim::clients::http::Client;
 use tokio::time::sleep;
 
-use super::pair::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
+use super::small_cluster::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
 
 /// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
 async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {
@@ -45,7 +45,7 @@ async fn insert(leader: &mut Client, follower: &mut Client) -> Value {
 /// The first request is held up in the network until its node leads once more.
 #[test]
 fn what_another_leader_has_refused_is_never_committed() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let baton = insert(&mut leader, &mut follower).await;
         hand_over(&mut follower, VOTER).await;
         assert_eq!(send(&mut follower, &baton, "COMMIT").await.1.as_deref(), Some("SQLITE_BUSY"));
@@ -58,7 +58,7 @@ fn what_another_leader_has_refused_is_never_committed() {
 /// The client doesn't look at the first error, as if it had sent all statements together.
 #[test]
 fn nothing_of_a_lost_transaction_runs_by_itself() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let mut baton = insert(&mut leader, &mut follower).await;
         hand_over(&mut follower, VOTER).await;
         for sql in ["INSERT INTO t VALUES(2)", "INSERT INTO t VALUES(3)", "COMMIT"] {
@@ -73,7 +73,7 @@ fn nothing_of_a_lost_transaction_runs_by_itself() {
 /// The leader has a quorum again before its entry is committed.
 #[test]
 fn an_entry_that_is_still_on_its_way_counts() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
         let baton = insert(&mut leader, &mut follower).await;
         disk.set_slowness(Duration::from_secs(8));
         let cut_off = async {
@@ -92,7 +92,7 @@ fn an_entry_that_is_still_on_its_way_counts() {
 /// The old leader hears of the election, but is cut off before it has applied its entry.
 #[test]
 fn an_entry_that_is_in_the_log_during_an_election_counts() {
-    pair::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+    small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
         let baton = insert(&mut leader, &mut follower).await;
         disk.hold_up("writer", Duration::from_secs(8));
         let election = async {
@@ -111,7 +111,7 @@ fn an_entry_that_is_in_the_log_during_an_election_counts() {
 /// The COMMIT is a stored text, which the next leader doesn't have when the request arrives.
 #[test]
 fn a_commit_by_a_stored_text_is_not_denied() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let store = json!({"type": "store_sql", "sql_id": 1, "sql": "COMMIT"});
         let execute = json!({"type": "execute", "stmt": {"sql_id": 1}});
         let sequence = json!({"type": "sequence", "sql_id": 1});
@@ -138,7 +138,7 @@ fn a_commit_by_a_stored_text_is_not_denied() {
 /// The second request has other bytes, and comes through another node while the first one still checks its transaction.
 #[test]
 fn another_request_waits_for_the_first_one() {
-    pair::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+    small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
         let baton = insert(&mut leader, &mut follower).await;
         disk.hold_up("reader", Duration::from_secs(1));
         let again = async {
@@ -154,7 +154,7 @@ fn another_request_waits_for_the_first_one() {
 /// The answer is lost, and the client asks again only when the entry has left the log.
 #[test]
 fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let baton = insert(&mut leader, &mut follower).await;
         assert_eq!(send(&mut leader, &baton, "COMMIT").await.1, None);
         hand_over(&mut follower, VOTER).await;
@@ -171,7 +171,7 @@ fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
 /// The entry is in the log, and the disk fills up while it is applied. The node will apply it when there is space again.
 #[test]
 fn a_commit_that_waits_for_disk_space_is_not_denied() {
-    pair::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
         until(&mut node, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
         let (baton, _) = send(&mut node, &Value::Null, "BEGIN").await;
         let (baton, error) = send(&mut node, &baton, "INSERT INTO t VALUES(zeroblob(500000))").await;

@@ -8,9 +8,9 @@ use serde_json::json;
 use sim::random::Random;
 use tokio::time::sleep;
 
-use super::pair::{self, WAY, begin_with_table, rows_at_once, until, wait_for_successor};
 use super::shared_store::play;
 use super::shared_store::scene::{Cluster, Scene};
+use super::small_cluster::{self, WAY, begin_with_table, rows_at_once, until, wait_for_successor};
 
 /// Long enough for an election and a write.
 const FLAGS: &[&str] = &["-raft-heartbeat-timeout=2s", "-raft-election-timeout=2s", "-raft-leader-lease-timeout=2s"];
@@ -87,7 +87,7 @@ fn a_late_answer_does_not_renew_the_lease() {
         "-raft-leader-lease-timeout=4s",
         "-raft-commit-timeout=100ms",
     ];
-    pair::run(1, &["n1", "n2", "n3"], LONG, async |mut nodes, mut disks| {
+    small_cluster::run(1, &["n1", "n2", "n3"], LONG, async |mut nodes, mut disks| {
         let [leader, followers @ ..] = begin_with_table(&mut nodes, &mut disks).await;
         // The first comparison of the databases is over by then, and only heartbeats are sent.
         sleep(Duration::from_secs(3)).await;

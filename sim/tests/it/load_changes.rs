@@ -7,14 +7,14 @@ use rqlite::world::Disk;
 use sim::database::scratch::Scratch;
 use sim::world::disk::PowerFailure;
 
-use super::pair::{self, get, hand_over, until};
+use super::small_cluster::{self, get, hand_over, until};
 
 /// Nobody listens at the endpoint, and no checkpoint is due.
 const FLAGS: &[&str] = &["-cdc-config=http://n1:9/changes", "-raft-snap=10000", "-raft-snap-wal-size=0"];
 
 #[test]
 fn changes_from_before_a_load_outlive_the_power() {
-    pair::run(1, &["n1", "n2"], FLAGS, async |[mut node, mut follower], [_, disk]| {
+    small_cluster::run(1, &["n1", "n2"], FLAGS, async |[mut node, mut follower], [_, disk]| {
         hand_over(&mut node, "n1").await;
         while get(&mut node, "/status?key=store.cdc.enabled").await != true {}
         until(
@@ -27,7 +27,7 @@ fn changes_from_before_a_load_outlive_the_power() {
         let scratch = Scratch::new();
         let database = scratch.open(b"").unwrap();
         database.connection.execute_batch("CREATE TABLE loaded(b)").unwrap();
-        let loaded = node.call(Method::POST, "/db/load", database.into_bytes().into(), pair::PATIENCE).await;
+        let loaded = node.call(Method::POST, "/db/load", database.into_bytes().into(), small_cluster::PATIENCE).await;
         assert_eq!(loaded.unwrap().status, 200);
 
         // The leader makes a checkpoint right after a load, but a follower doesn't.

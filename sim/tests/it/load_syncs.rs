@@ -7,7 +7,7 @@ use sim::clients::http::Manner;
 use sim::database::scratch::Scratch;
 use sim::world::disk::SimDisk;
 
-use super::pair::{self, until};
+use super::small_cluster::{self, until};
 
 /// With this seed, the files of the log have their usual size.
 const SEED: u64 = 1;
@@ -20,7 +20,7 @@ const SYNCS_MAX: u64 = 32;
 
 #[test]
 fn a_load_waits_for_few_syncs() {
-    pair::run(SEED, &["n1", "n2"], &[], async |[mut leader, mut follower], disks| {
+    small_cluster::run(SEED, &["n1", "n2"], &[], async |[mut leader, mut follower], disks| {
         until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS old(id)"]"#).await;
         until(&mut follower, Method::GET, "/readyz?sync", "").await;
         let file = file();

@@ -6,7 +6,7 @@ use hyper::Method;
 use sim::clients::http::Manner;
 use tokio::time::{Instant, sleep};
 
-use super::pair::{self, VOTER, until};
+use super::small_cluster::{self, VOTER, until};
 
 const STATEMENT: Duration = Duration::from_secs(120);
 
@@ -29,7 +29,7 @@ const FLAGS: &[&str] = &["-skip-entry=1000000", "-raft-heartbeat-timeout=4s", "-
 
 #[test]
 fn a_long_statement_holds_up_nothing_but_writes() {
-    pair::run(1, &["n1", VOTER], FLAGS, async |mut clients, disks| {
+    small_cluster::run(1, &["n1", VOTER], FLAGS, async |mut clients, disks| {
         for client in &mut clients {
             until(client, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
             until(client, Method::GET, REQUESTS[6], "").await;

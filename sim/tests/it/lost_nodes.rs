@@ -7,7 +7,7 @@ use hyper::Method;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 use tokio::time::sleep;
 
-use crate::operated::{form, give_peers, run};
+use crate::restartable_cluster::{form, give_peers, run};
 
 /// Long enough for several elections.
 const ELECTIONS: Duration = Duration::from_secs(8);

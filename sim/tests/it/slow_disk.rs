@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::Manner;
 
-use super::pair::{self, Pair, VOTER, until};
+use super::small_cluster::{self, Pair, VOTER, until};
 
 const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 
@@ -14,7 +14,7 @@ const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 /// reads and writes.
 #[test]
 fn a_slow_disk_costs_no_leadership() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
         until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
         until(&mut follower, Method::GET, READ, "").await;
         let patience = Manner::quick(Duration::from_secs(5));

@@ -8,14 +8,14 @@ use rqlite::world::Disk;
 use sim::world::disk::SimDisk;
 use tokio::time::{Instant, sleep};
 
-use super::pair::{self, PATIENCE, WAY, begin_with_table, hand_over, rows_at_once, until};
+use super::small_cluster::{self, PATIENCE, WAY, begin_with_table, hand_over, rows_at_once, until};
 
 /// The nodes make checkpoints only when the test asks for them.
 const FLAGS: &[&str] = &["-raft-snap-int=1h", "-raft-snap=100000", "-raft-snap-wal-size=100000000"];
 
 #[test]
 fn a_snapshot_that_stalls_makes_way_for_the_next_one() {
-    pair::run(1, &["n1", "n2", "n3"], FLAGS, async |mut nodes, mut disks| {
+    small_cluster::run(1, &["n1", "n2", "n3"], FLAGS, async |mut nodes, mut disks| {
         let [first, second, behind] = begin_with_table(&mut nodes, &mut disks).await;
         let ([mut next, mut sender, mut receiver], [.., disk]) = (nodes, disks);
         turmoil::partition(behind, first);

@@ -19,7 +19,7 @@ use sim::random::Random;
 use sim::world::clock;
 use tokio::time::sleep;
 
-use super::pair::{self, until};
+use super::small_cluster::{self, until};
 use order::Transaction;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -54,42 +54,47 @@ fn transactions_are_strictly_serializable() {
 fn run(seed: u64) {
     let ended = Rc::new(Cell::new(false));
     let has_ended = ended.clone();
-    pair::run_here(seed, &NODES, &["-raft-snap", "20", "-raft-snap-int", "200ms"], async move |mut nodes, _| {
-        let create = r#"["CREATE TABLE IF NOT EXISTS register(id INTEGER PRIMARY KEY, v INTEGER)"]"#;
-        until(&mut nodes[0], Method::POST, "/db/execute", create).await;
-        for node in &mut nodes {
-            until(node, Method::GET, "/readyz", "").await;
-        }
-        let (done, next, is_over) = (RefCell::new(Vec::new()), Cell::new(0), Cell::new(false));
-        let clients = nodes.into_iter().zip(1..).map(|(node, number)| Runner {
-            client: node,
-            random: Random::new(seed * 10 + number),
-            next: &next,
-            done: &done,
-        });
-        let mut clients: Vec<_> = clients.collect();
-        let committed = || done.borrow().iter().filter(|one: &&Transaction| !one.writes.is_empty()).count();
-        let clients = async {
-            // While nobody leads, clients use up their transactions in no time.
-            for _ in 0..3 {
-                join_all(clients.iter_mut().map(|client| client.run())).await;
-                if committed() > COUNT / 4 {
-                    break;
-                }
+    small_cluster::run_here(
+        seed,
+        &NODES,
+        &["-raft-snap", "20", "-raft-snap-int", "200ms"],
+        async move |mut nodes, _| {
+            let create = r#"["CREATE TABLE IF NOT EXISTS register(id INTEGER PRIMARY KEY, v INTEGER)"]"#;
+            until(&mut nodes[0], Method::POST, "/db/execute", create).await;
+            for node in &mut nodes {
+                until(node, Method::GET, "/readyz", "").await;
             }
-            is_over.set(true);
-        };
-        tokio::join!(clients, disturb(Random::new(seed), &is_over));
-        let committed = committed();
-        let done = done.take();
-        println!("{committed} of {} transactions have written", done.len());
-        assert!(committed > COUNT / 4, "hardly any transaction was committed");
-        match order::check(&done) {
-            Ok(is_complete) => println!("checked{}", if is_complete { "" } else { " in part" }),
-            Err(violation) => panic!("{violation}"),
-        }
-        ended.set(true);
-    });
+            let (done, next, is_over) = (RefCell::new(Vec::new()), Cell::new(0), Cell::new(false));
+            let clients = nodes.into_iter().zip(1..).map(|(node, number)| Runner {
+                client: node,
+                random: Random::new(seed * 10 + number),
+                next: &next,
+                done: &done,
+            });
+            let mut clients: Vec<_> = clients.collect();
+            let committed = || done.borrow().iter().filter(|one: &&Transaction| !one.writes.is_empty()).count();
+            let clients = async {
+                // While nobody leads, clients use up their transactions in no time.
+                for _ in 0..3 {
+                    join_all(clients.iter_mut().map(|client| client.run())).await;
+                    if committed() > COUNT / 4 {
+                        break;
+                    }
+                }
+                is_over.set(true);
+            };
+            tokio::join!(clients, disturb(Random::new(seed), &is_over));
+            let committed = committed();
+            let done = done.take();
+            println!("{committed} of {} transactions have written", done.len());
+            assert!(committed > COUNT / 4, "hardly any transaction was committed");
+            match order::check(&done) {
+                Ok(is_complete) => println!("checked{}", if is_complete { "" } else { " in part" }),
+                Err(violation) => panic!("{violation}"),
+            }
+            ended.set(true);
+        },
+    );
     assert!(has_ended.get(), "the run took too long");
 }
 

@@ -7,7 +7,7 @@ use hyper::Method;
 use rqlite::level::LEVEL;
 use tokio::time::sleep;
 
-use crate::operated::{Version, form, run};
+use crate::restartable_cluster::{Version, form, run};
 
 /// The leader looks at the versions of the members several times within this time.
 const LOOKS: Duration = Duration::from_secs(3);

@@ -8,8 +8,8 @@ use rqlite::world::Disk;
 use sim::world::disk::{Counted, Error, Failure};
 use tokio::time::sleep;
 
-use crate::operated::{form, run};
-use crate::pair::{PATIENCE, get, hand_over, rows, until};
+use crate::restartable_cluster::{form, run};
+use crate::small_cluster::{PATIENCE, get, hand_over, rows, until};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const INSERT: &str = r#"["INSERT INTO t VALUES(NULL)"]"#;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
-use sim::clients::http::{Client, Manner};
-use sim::cluster::machine::{HTTP_PORT, Machine};
+use sim::clients::http::{Client, HTTP_PORT, Manner};
+use sim::cluster::machine::Machine;
 use sim::cluster::shared::Shared;
 use sim::plan::cluster::{Cluster, Node};
 use sim::plan::options::Options;

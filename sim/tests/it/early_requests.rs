@@ -7,12 +7,12 @@ use serde_json::json;
 use sim::clients::http::Manner;
 use tokio::time::Instant;
 
-use super::pair::{self, until};
+use super::small_cluster::{self, until};
 
 /// Some clients look only at the status, and would take `store not open` for a success.
 #[test]
 fn no_statement_fails_with_status_200_while_a_node_starts() {
-    pair::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
         disk.set_slowness(Duration::from_millis(500));
         let patience = Manner::quick(Duration::from_secs(60));
         loop {
@@ -33,11 +33,11 @@ fn no_statement_fails_with_status_200_while_a_node_starts() {
 /// A new cluster is ready before its level of format is in the log. BEGIN must wait for that, and not say that a member is too old.
 #[test]
 fn a_new_cluster_has_transactions_as_soon_as_it_is_ready() {
-    pair::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
         disk.set_slowness(Duration::from_millis(500));
         until(&mut node, Method::GET, "/readyz", "").await;
         let begin = json!({"baton": null, "requests": [{"type": "execute", "stmt": {"sql": "BEGIN"}}]}).to_string();
-        let answer = node.call(Method::POST, "/v3/pipeline", begin.into(), pair::PATIENCE).await;
+        let answer = node.call(Method::POST, "/v3/pipeline", begin.into(), small_cluster::PATIENCE).await;
         let result = answer.unwrap().json().unwrap()["results"][0].take();
         assert_eq!(result["type"], "ok", "{result}");
     });

@@ -10,7 +10,7 @@ use crate::shared_store::in_processes;
 
 #[test]
 fn a_cluster_that_is_always_down_gets_time_for_writes() {
-    in_processes("too_little::a_cluster_that_is_always_down_gets_time_for_writes", "0..1", |seed| {
+    in_processes("minimum_progress::a_cluster_that_is_always_down_gets_time_for_writes", "0..1", |seed| {
         let mut options = Options {
             clients: 3,
             workload: WRITES,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::{Client, Manner};
 
-use super::pair::{self, Pair, VOTER, until};
+use super::small_cluster::{self, Pair, VOTER, until};
 
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(5));
 
@@ -18,7 +18,7 @@ async fn list(client: &mut Client) -> String {
 /// Without its quorum, a leader has a write in its log that may never happen.
 #[test]
 fn a_write_is_listed_once_it_is_committed() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
         until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
         until(&mut follower, Method::GET, "/readyz", "").await;
         // Either node may have become the leader.

@@ -13,7 +13,7 @@ use sim::database::scratch::Scratch;
 use sim::world::disk::{Counted, Error, Failure};
 use tokio::time::Instant;
 
-use crate::served::{Rows, Served, all, rest, serve, take};
+use crate::single_store::{Rows, SingleStore, all, rest, serve, take};
 
 const PLENTY: u64 = 1 << 30;
 
@@ -22,7 +22,7 @@ const ROWS: &str = "SELECT id, b FROM t ORDER BY id";
 
 /// Reads again and again without a pause. Each result is read to its end only when the next read has begun, so that
 /// there is always an open read.
-async fn read_without_a_gap(served: Arc<Served>, is_over: Arc<AtomicBool>, reads: Arc<AtomicU64>) {
+async fn read_without_a_gap(served: Arc<SingleStore>, is_over: Arc<AtomicBool>, reads: Arc<AtomicU64>) {
     let mut last = None;
     while !is_over.load(Ordering::Relaxed) {
         let reading = served.query(&[ROWS]).await.expect("a reader is free");
@@ -196,7 +196,7 @@ fn a_disk_that_fills_up_ends_the_slow_first() {
 }
 
 /// Starts a backup and reads only its first piece. Returns both.
-async fn stalled_backup(served: &Served, format: Format) -> (rqlite::store::backup::Backup, Vec<u8>) {
+async fn stalled_backup(served: &SingleStore, format: Format) -> (rqlite::store::backup::Backup, Vec<u8>) {
     let mut backup = served.backup(format).await;
     let first = backup.next().await.unwrap().unwrap();
     (backup, first)
@@ -227,7 +227,7 @@ fn a_client_that_stops_reading_a_backup_stops_nobody() {
     }
 }
 
-fn copies(served: &Served) -> usize {
+fn copies(served: &SingleStore) -> usize {
     served.temporary_files().iter().filter(|name| name.starts_with("lease-")).count()
 }
 

@@ -8,13 +8,13 @@ use hyper::Method;
 use sim::clients::http::{Client, Manner};
 use tokio::time::Instant;
 
-use super::pair::{self, NON_VOTER, Pair, WAY, until};
+use super::small_cluster::{self, NON_VOTER, Pair, WAY, until};
 
 const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 
 #[test]
 fn a_forwarded_request_takes_one_round_trip_more_and_connections_stay() {
-    pair::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
         until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
         until(&mut follower, Method::GET, READ, "").await;
         for (method, path, body) in [

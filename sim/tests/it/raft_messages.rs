@@ -21,7 +21,7 @@ use tokio::io::duplex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep};
 
-use crate::served::{Served, process};
+use crate::single_store::{SingleStore, process};
 
 const SPOOL: u64 = 1 << 20;
 const LEASE: Duration = Duration::from_millis(500);
@@ -68,13 +68,13 @@ impl Listener for Calls {
 
 /// Node `1`, which is being called.
 struct Called {
-    served: Served,
+    served: SingleStore,
     port: Arc<Port>,
 }
 
 impl Called {
     async fn start(disk: SimDisk) -> Self {
-        let served = Served::start(disk, SPOOL).await;
+        let served = SingleStore::start(disk, SPOOL).await;
         let (port, calls) = unbounded_channel();
         let service = Arc::new(served.store.raft_service());
         let client = served.store.peers().0.clone();

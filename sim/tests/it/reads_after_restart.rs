@@ -7,7 +7,7 @@ use std::time::Duration;
 use rqlite::store::Error;
 use sim::world::disk::PowerFailure;
 
-use crate::served::{Served, process};
+use crate::single_store::{SingleStore, process};
 
 const SPOOL: u64 = 1 << 20;
 
@@ -15,7 +15,7 @@ const SPOOL: u64 = 1 << 20;
 fn nothing_older_is_shown_than_before_the_restart() {
     const COUNT: &str = "SELECT count(*) FROM t";
     let disk = process(async {
-        let served = Served::new(SPOOL).await;
+        let served = SingleStore::new(SPOOL).await;
         served.insert(1).await;
         served.insert(1).await;
         assert_eq!(served.read(COUNT).await.first, Some(2));
@@ -24,7 +24,7 @@ fn nothing_older_is_shown_than_before_the_restart() {
     // The commit index that includes the last write isn't on the disk yet: it is synced with the next write.
     disk.power_fail(PowerFailure::DropAll);
     process(async {
-        let served = Served::start(disk, SPOOL).await;
+        let served = SingleStore::start(disk, SPOOL).await;
         assert!(matches!(served.query_within(&[COUNT], Duration::ZERO).await, Err(Error::NotReady)));
         served.store.campaign_if_alone().await.unwrap();
         served.wait_for("what was committed", || served.store.is_ready()).await;

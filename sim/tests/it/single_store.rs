@@ -31,7 +31,7 @@ use tokio::sync::Semaphore;
 const DATA: &str = "/data";
 
 /// The store of one running node, with its disk.
-pub struct Served {
+pub struct SingleStore {
     pub disk: SimDisk,
     pub store: Store,
     _directory: DataDir,
@@ -39,9 +39,9 @@ pub struct Served {
 }
 
 /// Runs `story` with a new store, and checks that nothing is left in `tmp/` afterwards.
-pub fn serve<F: Future<Output = ()>>(spool_bytes: u64, story: impl FnOnce(Arc<Served>) -> F) {
+pub fn serve<F: Future<Output = ()>>(spool_bytes: u64, story: impl FnOnce(Arc<SingleStore>) -> F) {
     process(async {
-        let served = Arc::new(Served::new(spool_bytes).await);
+        let served = Arc::new(SingleStore::new(spool_bytes).await);
         story(served.clone()).await;
         served.wait_for("tmp/ to be empty", || served.temporary_files().is_empty()).await;
         served.store.close().await;
@@ -54,7 +54,7 @@ pub fn process<T>(life: impl Future<Output = T>) -> T {
     runtime.block_on(runtime::scope(1, life))
 }
 
-impl Served {
+impl SingleStore {
     /// Starts a new node, which leads itself, and creates the table `t`.
     pub async fn new(spool_bytes: u64) -> Self {
         let disk = SimDisk::new(1);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::Manner;
 
-use super::pair::{self, Pair, VOTER, hand_over, rows, until};
+use super::small_cluster::{self, Pair, VOTER, hand_over, rows, until};
 
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(5));
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
@@ -16,7 +16,7 @@ const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
 /// possible until the leader changes.
 #[test]
 fn a_load_that_begins_late_is_ended() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
         until(&mut leader, Method::POST, "/db/load", TEXT).await;
         until(&mut follower, Method::GET, "/readyz", "").await;
         // Either node may have become the leader.
@@ -52,12 +52,13 @@ fn a_load_that_begins_late_is_ended() {
 /// again, so the text must not have run.
 #[test]
 fn a_load_that_may_still_happen_is_not_called_refused() {
-    pair::play(VOTER, async |Pair { mut leader, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, .. }| {
         let mut was_unknown = false;
         for delay in (0..).step_by(15).map(Duration::from_millis) {
             hand_over(&mut leader, "n1").await;
             until(&mut leader, Method::POST, "/db/load", "DROP TABLE IF EXISTS t; CREATE TABLE t(id);").await;
-            let load = leader.call(Method::POST, "/db/load", "INSERT INTO t VALUES(1);".into(), pair::PATIENCE);
+            let load =
+                leader.call(Method::POST, "/db/load", "INSERT INTO t VALUES(1);".into(), small_cluster::PATIENCE);
             let (answer, ()) = tokio::join!(load, async {
                 tokio::time::sleep(delay).await;
                 turmoil::hold("n1", VOTER);
@@ -81,7 +82,7 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
 /// The client has sent the whole load, and is gone while its data go through the log.
 #[test]
 fn a_load_whose_client_is_gone_runs_to_its_end() {
-    pair::play(VOTER, async |Pair { mut leader, disk, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, disk, .. }| {
         until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS other(id)"]"#).await;
         hand_over(&mut leader, "n1").await;
         let comments = format!("-- {}\n", "x".repeat(1000)).repeat(3_000);

@@ -6,7 +6,7 @@ use hyper::Method;
 use sim::clients::http::{Client, Manner};
 use tokio::time::{Instant, sleep};
 
-use super::pair::{self, Pair, VOTER, until};
+use super::small_cluster::{self, Pair, VOTER, until};
 
 const EXECUTE: &str = "/db/execute";
 const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
@@ -15,7 +15,7 @@ const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
 /// client's `timeout` has by default. Without a `timeout`, the client still gets the answer that the leader would give it.
 #[test]
 fn a_follower_waits_as_long_as_its_leader_works() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
         until(&mut leader, Method::POST, EXECUTE, r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
         until(&mut follower, Method::GET, "/readyz", "").await;
         let patience = Manner::quick(Duration::from_secs(5));

@@ -7,7 +7,7 @@ use hyper::Method;
 use sim::clients::http::{Client, Manner};
 use tokio::time::{Instant, sleep};
 
-use super::pair::{self, NON_VOTER, WAY, until};
+use super::small_cluster::{self, NON_VOTER, WAY, until};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
@@ -16,7 +16,7 @@ const TABLE: &str = r#"["CREATE TABLE IF NOT EXISTS t(v)"]"#;
 #[test]
 fn followers_wait_for_the_heartbeat_timeout() {
     let flags = &["-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s"];
-    pair::run(1, &NODES, flags, async |mut nodes, _| {
+    small_cluster::run(1, &NODES, flags, async |mut nodes, _| {
         let old = led(&mut nodes).await;
         let began = Instant::now();
         isolate(&[old]);
@@ -29,7 +29,7 @@ fn followers_wait_for_the_heartbeat_timeout() {
 /// the election timeout.
 #[test]
 fn candidates_wait_for_the_election_timeout() {
-    pair::run(1, &NODES, &["-raft-election-timeout=8s"], async |mut nodes, _| {
+    small_cluster::run(1, &NODES, &["-raft-election-timeout=8s"], async |mut nodes, _| {
         let old = led(&mut nodes).await;
         let began = Instant::now();
         isolate(&[0, 1, 2]);
@@ -43,7 +43,7 @@ fn candidates_wait_for_the_election_timeout() {
 
 #[test]
 fn idle_followers_are_called_once_in_the_commit_timeout() {
-    pair::run(1, &["n1", NON_VOTER], &["-raft-commit-timeout=20ms"], async |[mut leader, mut follower], _| {
+    small_cluster::run(1, &["n1", NON_VOTER], &["-raft-commit-timeout=20ms"], async |[mut leader, mut follower], _| {
         until(&mut leader, Method::POST, "/db/execute", TABLE).await;
         until(&mut follower, Method::GET, "/readyz", "").await;
         for _ in 0..50 {
@@ -62,7 +62,7 @@ const SMALL_LOGS: u64 = 8;
 /// A write waits while more data waits for the leader's disk than the log may hold in memory.
 #[test]
 fn writes_wait_for_the_log_for_the_apply_timeout() {
-    pair::run(SMALL_LOGS, &["n1"], &["-raft-apply-timeout=3s"], async |[mut leader], [disk]| {
+    small_cluster::run(SMALL_LOGS, &["n1"], &["-raft-apply-timeout=3s"], async |[mut leader], [disk]| {
         until(&mut leader, Method::POST, "/db/execute", TABLE).await;
         disk.set_slowness(Duration::from_secs(20));
         let large = format!(r#"["INSERT INTO t VALUES('{}')"]"#, "x".repeat(41 << 10));

@@ -18,17 +18,17 @@ use crate::shared_store::{play, play_seeds};
 
 #[test]
 fn a_base_outlives_its_leader() {
-    play("handed_over::a_base_outlives_its_leader", hand_over);
+    play("leader_transfer::a_base_outlives_its_leader", hand_over);
 }
 
 #[test]
 fn a_node_that_leads_again_replaces_a_removed_backup() {
-    play_seeds("handed_over::a_node_that_leads_again_replaces_a_removed_backup", "0..1", lead_again);
+    play_seeds("leader_transfer::a_node_that_leads_again_replaces_a_removed_backup", "0..1", lead_again);
 }
 
 #[test]
 fn a_late_download_replaces_no_writes() {
-    play_seeds("handed_over::a_late_download_replaces_no_writes", "0..1", download_slowly);
+    play_seeds("leader_transfer::a_late_download_replaces_no_writes", "0..1", download_slowly);
 }
 
 async fn call(node: &mut Cluster, method: Method, path: &str, body: Value) -> Value {

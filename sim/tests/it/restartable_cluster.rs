@@ -14,8 +14,8 @@ use rqlite::level::LEVEL;
 use rqlite::world::runtime::scope;
 use rqlite::world::{Chaos, Disk, World};
 use serde_json::{Value, json};
-use sim::clients::http::{Client, Manner};
-use sim::cluster::machine::{HTTP_PORT, Machine};
+use sim::clients::http::{Client, HTTP_PORT, Manner};
+use sim::cluster::machine::Machine;
 use sim::cluster::shared::Shared;
 use sim::plan::cluster::Cluster;
 use sim::plan::options::Options;
@@ -26,7 +26,7 @@ use sim::world::trace::Trace;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::pair::{WAY, alone};
+use crate::small_cluster::{WAY, alone};
 
 const DATA: &str = "/data";
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 use sim::clients::http::Manner;
 use tokio::time::sleep;
 
-use super::pair::{self, NON_VOTER, Pair, begin_with_table, insert_large_row, rows_at_once, until};
+use super::small_cluster::{self, NON_VOTER, Pair, begin_with_table, insert_large_row, rows_at_once, until};
 
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
 const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
@@ -16,7 +16,7 @@ const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
 /// The entry is lost on its way, and the leader takes a while to notice that.
 #[test]
 fn a_node_that_has_missed_an_entry_is_not_in_sync() {
-    pair::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
         until(&mut leader, Method::POST, "/db/execute", CREATE).await;
         until(&mut follower, Method::GET, "/readyz?sync", "").await;
         turmoil::partition("n1", NON_VOTER);
@@ -33,7 +33,7 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
     const FLAGS: &[&str] =
         &["-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s", "-raft-leader-lease-timeout=4s"];
-    pair::run(1, &NODES, FLAGS, async |mut nodes, disks| {
+    small_cluster::run(1, &NODES, FLAGS, async |mut nodes, disks| {
         until(&mut nodes[0], Method::POST, "/db/execute", CREATE).await;
         for node in &mut nodes {
             until(node, Method::GET, "/readyz?sync", "").await;
@@ -65,7 +65,7 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
 /// the write only after the third node has caught up, but that node answers heartbeats at once.
 #[test]
 fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
-    pair::run(1, &["n1", "n2", "n3"], &[], async |mut nodes, mut disks| {
+    small_cluster::run(1, &["n1", "n2", "n3"], &[], async |mut nodes, mut disks| {
         let [leader, successor, third] = begin_with_table(&mut nodes, &mut disks).await;
         let [mut old, mut new, _] = nodes;
         turmoil::partition(leader, third);

@@ -5,14 +5,14 @@ use std::time::Duration;
 use hyper::Method;
 use sim::clients::http::Vanishes;
 
-use super::pair::{self, NON_VOTER, PATIENCE, Pair, VOTER, hand_over, rows, until};
+use super::small_cluster::{self, NON_VOTER, PATIENCE, Pair, VOTER, hand_over, rows, until};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// The follower hears nothing any more. When it gives up, it knows no leader. But it doesn't say that the write was refused.
 #[test]
 fn a_write_whose_answer_is_lost_is_not_called_refused() {
-    pair::run(1, &NODES, &[], async |mut nodes, _| {
+    small_cluster::run(1, &NODES, &[], async |mut nodes, _| {
         const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
         until(&mut nodes[0], Method::POST, "/db/execute", CREATE).await;
         let leader = nodes[0].call(Method::GET, "/status?key=store.leader.node_id", "".into(), PATIENCE).await;
@@ -36,7 +36,7 @@ fn a_write_whose_answer_is_lost_is_not_called_refused() {
 /// but not that of a load.
 #[test]
 fn a_request_goes_on_to_a_new_leader_only_with_its_body() {
-    pair::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
+    small_cluster::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
         for (path, body, status) in
             [("/db/execute", r#"["INSERT INTO t VALUES(1)"]"#, 200), ("/db/load", "INSERT INTO t VALUES(2);", 503)]
         {
@@ -57,7 +57,7 @@ fn a_request_goes_on_to_a_new_leader_only_with_its_body() {
 /// What has arrived is a valid text by itself.
 #[test]
 fn a_text_that_breaks_off_between_two_statements_is_not_loaded() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
         until(&mut follower, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
         hand_over(&mut leader, "n1").await;
         until(&mut follower, Method::GET, "/readyz?sync", "").await;

@@ -4,7 +4,7 @@
 use rqlite::command::{Execute, Statement};
 use sim::world::disk::{Counted, Error, Failure};
 
-use crate::served::{rest, serve, take};
+use crate::single_store::{rest, serve, take};
 
 #[test]
 fn no_read_shows_half_a_request() {

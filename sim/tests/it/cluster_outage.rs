@@ -6,7 +6,7 @@ use hyper::Method;
 use sim::clients::http::{Client, Manner};
 use tokio::time::sleep;
 
-use super::pair::{self, NON_VOTER, PATIENCE, Pair, VOTER, get, hand_over, rows, until};
+use super::small_cluster::{self, NON_VOTER, PATIENCE, Pair, VOTER, get, hand_over, rows, until};
 
 const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
 const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
@@ -14,7 +14,7 @@ const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
 /// The outage lasts several times as long as any timeout of the queue.
 #[test]
 fn a_queued_write_waits_for_a_leader_however_long() {
-    pair::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
         until(&mut leader, Method::POST, "/db/execute", CREATE).await;
         turmoil::partition("n1", VOTER);
         sleep(Duration::from_secs(10)).await;
@@ -35,7 +35,7 @@ fn a_queued_write_waits_for_a_leader_however_long() {
 /// The leader refuses all writes for a while, those from its own queue and those from the queue of its follower.
 #[test]
 fn a_queued_write_waits_until_the_leader_has_disk_space() {
-    pair::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+    small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
         until(&mut follower, Method::POST, "/db/execute", CREATE).await;
         hand_over(&mut leader, "n1").await;
         // This is less than the reserve.
@@ -56,7 +56,7 @@ fn a_queued_write_waits_until_the_leader_has_disk_space() {
 /// The first write holds up the queue, so the second one is still in it when its client gives up.
 #[test]
 fn a_queued_write_happens_although_nobody_waits_any_more() {
-    pair::play(VOTER, async |Pair { mut leader, .. }| {
+    small_cluster::play(VOTER, async |Pair { mut leader, .. }| {
         until(&mut leader, Method::POST, "/db/execute", CREATE).await;
         turmoil::partition("n1", VOTER);
         sleep(Duration::from_secs(10)).await;
@@ -74,7 +74,7 @@ fn a_queued_write_happens_although_nobody_waits_any_more() {
 /// The leader loses its quorum, but can still answer the node whose queue has sent the write. The entry is committed later.
 #[test]
 fn a_forwarded_queued_write_is_not_sent_again_if_it_may_still_happen() {
-    pair::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut leader, _, mut replica], _| {
+    small_cluster::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut leader, _, mut replica], _| {
         until(&mut replica, Method::POST, "/db/execute", CREATE).await;
         hand_over(&mut leader, "n1").await;
         until(&mut replica, Method::POST, "/db/execute?queue&wait", CREATE).await;
@@ -93,7 +93,7 @@ fn a_node_that_leads_again_waits_before_it_reaps() {
     async fn members(node: &mut Client) -> usize {
         get(node, "/status?key=store.nodes").await.as_array().expect("it is a list").len()
     }
-    pair::run(
+    small_cluster::run(
         1,
         &["n1", "n2", NON_VOTER],
         &["-raft-reap-read-only-node-timeout=10s"],

@@ -6,7 +6,7 @@ use hyper::Method;
 use sim::clients::http::{Client, Manner};
 use tokio::time::sleep;
 
-use super::pair::{self, VOTER, until};
+use super::small_cluster::{self, VOTER, until};
 
 const PATIENCE: Manner = Manner::quick(Duration::from_secs(120));
 
@@ -20,7 +20,7 @@ async fn call(node: &mut Client, method: Method, path: &str, body: &'static str)
 fn a_write_outlasts_a_moment_without_a_quorum() {
     const FLAGS: &[&str] =
         &["-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s", "-raft-leader-lease-timeout=500ms"];
-    pair::run(1, &["n1", VOTER], FLAGS, async |[mut leader, mut follower], _| {
+    small_cluster::run(1, &["n1", VOTER], FLAGS, async |[mut leader, mut follower], _| {
         until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
         if call(&mut leader, Method::GET, "/status?key=store.leader.node_id", "").await.1.contains(VOTER) {
             std::mem::swap(&mut leader, &mut follower);
@@ -38,7 +38,7 @@ fn a_write_outlasts_a_moment_without_a_quorum() {
 /// The checkpoint ends by itself, so the time for which a backup waits for other clients doesn't count.
 #[test]
 fn a_backup_waits_for_a_long_checkpoint() {
-    pair::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
         until(&mut node, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
         disk.slow_down("checkpoint", Duration::from_secs(4));
         // The checkpoint first syncs the WAL, and then copies it.
