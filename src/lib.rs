@@ -1,67 +1,33 @@
-//! A distributed SQLite: rqlite's HTTP API on Raft, built so that it can be simulated. See ARCHITECTURE.md.
+//! A distributed SQLite: rqlite's HTTP API on Raft, built so that it can be simulated. ARCHITECTURE.md is the map of
+//! the crates that this one puts together.
+//!
+//! A program that runs or simulates a node needs three modules, and **these stay as they are** from one version to the
+//! next: [`config`] reads the command line, [`world`] is everything outside the node, and [`node`] runs it. The other
+//! modules are here for the programs and tests of this repository, and may change at any time.
 
 pub mod node;
 
-pub mod http;
+pub use rqlite_config as config;
 
-pub mod auto;
-
-pub mod objects;
-
-pub mod cdc;
+/// Everything that a node uses outside its own memory: the traits, and the operating system behind them ([`world::os`]).
+pub mod world {
+    pub use rqlite_base::world::*;
+    pub use rqlite_os as os;
+}
 
 pub mod data_dir;
-
+pub mod descriptors;
 pub mod extensions;
 
-pub mod descriptors;
-
-pub mod config;
-
-pub mod queue;
-
-pub mod cluster;
-
-pub mod store;
-
-pub mod raft;
-
-pub mod shell;
-
-pub mod db;
-
-pub mod changes;
-
-pub mod peer;
-
-pub mod command;
-
-pub mod auth;
-
-pub mod otlp;
-
-pub mod metrics;
-
-pub mod panics;
-
-pub mod tls;
-
-pub mod reload;
-
-pub mod web;
-
-pub mod world;
-
-pub mod trust;
-
-pub mod intake;
-
-pub mod split;
-
-pub mod escape;
-
-pub mod secret;
-
-pub mod go;
-pub mod level;
-pub mod version;
+pub use rqlite_backup as auto;
+pub use rqlite_base::{escape, go, level, metrics, panics, reload, secret, split, trust, version};
+pub use rqlite_cluster as cluster;
+pub use rqlite_cluster::{cdc, queue};
+pub use rqlite_http as http;
+pub use rqlite_import as intake;
+pub use rqlite_net::{auth, objects, otlp, tls, web};
+pub use rqlite_peer as peer;
+pub use rqlite_raft as raft;
+pub use rqlite_shell as shell;
+pub use rqlite_storage::{changes, command, db};
+pub use rqlite_store as store;

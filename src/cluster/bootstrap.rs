@@ -21,9 +21,9 @@ use super::discovery::Discovery;
 use super::join::{self, Joining};
 use super::promise::Promise;
 use super::proto::Notify;
-use crate::peer;
-use crate::store::{Node, Store, members};
-use crate::world::{Lane, World};
+use rqlite_base::world::{Lane, World};
+use rqlite_peer as peer;
+use rqlite_store::{Node, Store, members};
 
 /// The first round begins after `FIRST`. The pause before each later one is `INTERVAL` plus a random time of up to
 /// `INTERVAL`.
@@ -187,7 +187,7 @@ fn notify(id: &str, node: &Node) -> Notify {
 }
 
 /// Runs until this node is part of a new or an existing cluster. Fails after `limit`.
-pub async fn run(
+pub(crate) async fn run(
     world: &World,
     store: &Store,
     client: &Client,

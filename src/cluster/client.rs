@@ -8,8 +8,8 @@ use prost::Message;
 use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
 use super::proto::{self, Describe, Description, Join, Notify, Remove, StepDown};
-use crate::auth::Credentials;
-use crate::peer;
+use rqlite_net::auth::Credentials;
+use rqlite_peer as peer;
 
 /// Number of nodes that a join tries while each one names another leader.
 ///
@@ -60,7 +60,7 @@ impl Client {
     }
 
     /// Whether this node has credentials to show.
-    pub fn has_credentials(&self) -> bool {
+    pub(crate) fn has_credentials(&self) -> bool {
         self.credentials.is_some()
     }
 
@@ -82,7 +82,7 @@ impl Client {
         }
     }
 
-    /// Asks the leader at `address` for [`Store::confirmed_index`](crate::store::Store::confirmed_index).
+    /// Asks the leader at `address` for [`Store::confirmed_index`](rqlite_store::Store::confirmed_index).
     pub async fn confirmed_index(&self, address: &str, timeout: Duration) -> Result<u64, Error> {
         match self.ask(address, Kind::Describe(Describe { as_leader: true }), timeout).await? {
             Answer::Description(description) => Ok(description.commit_index),
@@ -106,7 +106,7 @@ impl Client {
     }
 
     /// Tells the node at `address` that this node waits for a cluster to be formed.
-    pub async fn notify(&self, address: &str, notify: Notify, timeout: Duration) -> Result<(), Error> {
+    pub(crate) async fn notify(&self, address: &str, notify: Notify, timeout: Duration) -> Result<(), Error> {
         done(self.ask(address, Kind::Notify(notify), timeout).await?)
     }
 

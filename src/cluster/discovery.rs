@@ -12,11 +12,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::registry::Registry;
-use crate::go;
-use crate::go::json::parse;
-use crate::secret::Secret;
-use crate::world::World;
-use crate::world::disk::read_small;
+use rqlite_base::go;
+use rqlite_base::go::json::parse;
+use rqlite_base::secret::Secret;
+use rqlite_base::world::World;
+use rqlite_base::world::disk::read_small;
 
 /// Environment variable with a list of `host:port`, separated by commas. It replaces the DNS look-up.
 const HOSTS: &str = "RQLITE_DISCO_DNS_HOSTS";
@@ -84,7 +84,7 @@ struct Config {
 
 impl Discovery {
     /// Creates a discovery that always finds `addresses`.
-    pub fn fixed(addresses: Vec<String>) -> Self {
+    pub(crate) fn fixed(addresses: Vec<String>) -> Self {
         Self { source: Source::Fixed(addresses), seen: Mutex::default() }
     }
 
@@ -113,7 +113,7 @@ impl Discovery {
     }
 
     /// Returns the key that names the leader, if there is one.
-    pub fn registry(&self) -> Option<&Arc<Registry>> {
+    pub(crate) fn registry(&self) -> Option<&Arc<Registry>> {
         if let Source::Key(registry) = &self.source { Some(registry) } else { None }
     }
 

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::Client;
 use super::join::Told;
-use crate::store::Store;
+use rqlite_store::Store;
 
 /// Pause between two searches. Normally an election is over before the first one begins.
 const PAUSE: Duration = Duration::from_secs(3);

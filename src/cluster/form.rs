@@ -15,8 +15,8 @@ use super::client::Client;
 use super::discovery::{self, Discovery};
 use super::join::{self, Joining};
 use super::proto::Join;
-use crate::store::{Node, Store, members};
-use crate::world::{World, spawn};
+use rqlite_base::world::{World, spawn};
+use rqlite_store::{Node, Store, members};
 
 /// How long to wait for an HTTP answer from a join address. The Raft port of a node gives none.
 const PROBE: Duration = Duration::from_secs(2);

@@ -31,13 +31,13 @@ use super::client::{Client, Error, unexpected};
 use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
 use super::proto::{self, Forward, Forwarded, Header};
-use crate::auth::Credentials;
-use crate::command::{BODY_MAX, Execute};
-use crate::peer::client::SILENCE;
-use crate::peer::connection::{KEEP_ALIVE_INTERVAL, Received};
-use crate::peer::{self, Connection};
-use crate::store::{self, Store};
-use crate::world::net::BoxFuture;
+use rqlite_base::world::net::BoxFuture;
+use rqlite_net::auth::Credentials;
+use rqlite_peer::client::SILENCE;
+use rqlite_peer::connection::{KEEP_ALIVE_INTERVAL, Received};
+use rqlite_peer::{self as peer, Connection};
+use rqlite_storage::command::{BODY_MAX, Execute};
+use rqlite_store::{self as store, Store};
 
 /// Longest wait for the next piece of a body.
 const IDLE: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ const CHUNK: usize = 256 << 10;
 
 /// Maximum size of a batch of queued writes in bytes. `queue` refuses requests that wouldn't fit, since encoded statements
 /// can be larger than their body.
-pub const BATCH_MAX: usize = BODY_MAX + (64 << 20);
+pub(crate) const BATCH_MAX: usize = BODY_MAX + (64 << 20);
 
 /// The headers that are forwarded, with a request or with its answer.
 const HEADERS: [&str; 9] = [

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::client::{Client, Error};
 use super::proto::Join;
-use crate::peer;
+use rqlite_peer as peer;
 
 /// How long one attempt may take. A node that joins as a voter first receives all data, which takes long.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -21,7 +21,7 @@ pub struct Told(Mutex<BTreeMap<String, String>>);
 
 impl Told {
     /// Whether the last text about `what` was another one. Notes `text` as the last one.
-    pub fn is_new(&self, what: &str, text: &str) -> bool {
+    pub(crate) fn is_new(&self, what: &str, text: &str) -> bool {
         let last = self.0.lock().insert(what.into(), text.into());
         last.as_deref() != Some(text)
     }
@@ -31,7 +31,7 @@ impl Told {
 #[derive(Debug)]
 pub struct Joining {
     pub join: Join,
-    pub attempts: u64,
+    pub(crate) attempts: u64,
     pub interval: Duration,
     pub told: Told,
 }
@@ -75,7 +75,7 @@ impl Joining {
                 Round::Unreachable => Failed::Unreachable,
             };
             if attempt < self.attempts {
-                let interval = crate::go::Duration::from_millis(self.interval.as_millis() as i64);
+                let interval = rqlite_base::go::Duration::from_millis(self.interval.as_millis() as i64);
                 tracing::warn!(
                     "could not join a cluster (attempt {attempt} of {}); trying again in {interval}",
                     self.attempts
@@ -90,7 +90,7 @@ impl Joining {
     /// Tries to join through each of `addresses` once, until one attempt succeeds. Returns whether one did.
     ///
     /// Errors: [`Failed::InUse`].
-    pub async fn round(&self, client: &Client, addresses: &[String]) -> Result<bool, Failed> {
+    pub(crate) async fn round(&self, client: &Client, addresses: &[String]) -> Result<bool, Failed> {
         Ok(self.ask_all(client, addresses).await? == Round::Joined)
     }
 

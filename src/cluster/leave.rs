@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::client::Client;
-use crate::store::Store;
+use rqlite_store::Store;
 
 /// How long to wait until the cluster has a leader, and then until this node knows that it was removed.
 const PATIENCE: Duration = Duration::from_secs(5);

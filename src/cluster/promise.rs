@@ -10,18 +10,18 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::world::Disk;
-use crate::world::disk::{read_small, replace_small};
+use rqlite_base::world::Disk;
+use rqlite_base::world::disk::{read_small, replace_small};
 
 /// How long a node that has agreed to form a cluster with some nodes agrees to no others. The cluster is formed long before
 /// that, or not at all.
 const LASTS: Duration = Duration::from_secs(15);
 
 /// The instance of each node, by its id.
-pub type Nodes = BTreeMap<String, String>;
+pub(crate) type Nodes = BTreeMap<String, String>;
 
 /// What this node has promised; see the module documentation.
-pub struct Promise {
+pub(crate) struct Promise {
     disk: Arc<dyn Disk>,
     file: PathBuf,
     started: Instant,
@@ -31,13 +31,13 @@ pub struct Promise {
 
 impl Promise {
     /// Begins with what the last process has noted in `data_dir`.
-    pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         Self { disk, file: data_dir.join("forming.json"), started: Instant::now(), made: None }
     }
 
     /// Agrees to form a cluster of `nodes`. Returns false if this node has agreed to another one a moment ago: otherwise both
     /// could come into being, each with a majority that includes this node.
-    pub fn make(&mut self, nodes: Nodes) -> io::Result<bool> {
+    pub(crate) fn make(&mut self, nodes: Nodes) -> io::Result<bool> {
         let made = match self.made.take() {
             // How long ago the last process has promised this isn't known. The clock may have been set meanwhile.
             None => self.read()?.map(|nodes| (self.started, nodes)),
@@ -67,7 +67,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::world::os;
+    use rqlite_os as os;
 
     #[tokio::test(start_paused = true)]
     #[allow(clippy::disallowed_methods)]

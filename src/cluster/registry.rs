@@ -23,19 +23,19 @@ use self::etcd::Etcd;
 use super::client::Client;
 use super::form::Error;
 use super::join::{Failed, Joining};
-use crate::go;
-use crate::store::Store;
-use crate::web::refusal::Reasons;
-use crate::world::World;
+use rqlite_base::go;
+use rqlite_base::world::World;
+use rqlite_net::web::refusal::Reasons;
+use rqlite_store::Store;
 
 /// Shortest pause between two looks at the key. The longest is twice as long.
-pub const LOOK: Duration = Duration::from_secs(3);
+pub(crate) const LOOK: Duration = Duration::from_secs(3);
 
 /// The pauses double with each failure, up to this one.
 const LOOK_RARELY: Duration = Duration::from_secs(24);
 
 /// How often a leader writes its name.
-pub const REPORT: Duration = Duration::from_secs(10);
+pub(crate) const REPORT: Duration = Duration::from_secs(10);
 
 /// The key in Consul or etcd.
 pub struct Registry {
@@ -52,8 +52,8 @@ enum Service {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leader {
     pub id: String,
-    pub api_addr: String,
-    pub addr: String,
+    pub(crate) api_addr: String,
+    pub(crate) addr: String,
     /// Name of the node's data directory. Not in rqlite.
     #[serde(default)]
     pub instance: String,
@@ -67,13 +67,13 @@ struct Trouble {
 
 impl Registry {
     /// Reads the settings for Consul. `key` is `-disco-key`.
-    pub fn consul(world: &World, config: &str, key: &str) -> Result<Self, String> {
+    pub(crate) fn consul(world: &World, config: &str, key: &str) -> Result<Self, String> {
         let key = format!("{key}/leader");
         Ok(Self { service: Service::Consul(Box::new(Consul::new(world, config, &key)?)), key })
     }
 
     /// Reads the settings for etcd.
-    pub fn etcd(world: &World, config: &str, key: &str) -> Result<Self, String> {
+    pub(crate) fn etcd(world: &World, config: &str, key: &str) -> Result<Self, String> {
         let key = format!("/{key}/leader");
         Ok(Self { service: Service::Etcd(Box::new(Etcd::new(world, config, &key)?)), key })
     }
@@ -147,7 +147,7 @@ impl Registry {
     }
 
     /// Lets a node that has data join again if it has no leader: it may have left its cluster when it was stopped.
-    pub async fn join_again(&self, store: &Store, client: &Client, joining: &Joining) {
+    pub(crate) async fn join_again(&self, store: &Store, client: &Client, joining: &Joining) {
         let (ours, mut trouble, mut pause) = (leader(store), Trouble::default(), LOOK);
         loop {
             sleep(pause).await;
@@ -166,7 +166,7 @@ impl Registry {
     }
 
     /// Writes the name of this node while it leads. Never returns.
-    pub async fn report_leader(&self, store: &Store) {
+    pub(crate) async fn report_leader(&self, store: &Store) {
         let (mut due, mut trouble, mut stranger) = (None::<Instant>, Trouble::default(), None);
         loop {
             if !store.is_leader() {

@@ -13,21 +13,21 @@ use super::forward;
 use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
 use super::proto::{self, Description, Done, Failed, NotLeader, Unauthorized};
-use crate::auth::{Auth, Permission};
-use crate::command::Author;
-use crate::metrics::{self, Counter, Metrics};
-use crate::peer::server::{IDLE, Service};
-use crate::peer::weight::structure;
-use crate::peer::{Connection, Error};
-use crate::store::Store;
-use crate::store::members;
-use crate::store::members::join::{Joined, Joiner};
-use crate::world::net::BoxFuture;
+use rqlite_base::metrics::{self, Counter, Metrics};
+use rqlite_base::world::net::BoxFuture;
+use rqlite_net::auth::{Auth, Permission};
+use rqlite_peer::server::{IDLE, Service};
+use rqlite_peer::weight::structure;
+use rqlite_peer::{Connection, Error};
+use rqlite_storage::command::Author;
+use rqlite_store::Store;
+use rqlite_store::members;
+use rqlite_store::members::join::{Joined, Joiner};
 
 /// How long a membership change may take. Meanwhile the caller gets keep-alives.
 const CHANGE: Duration = Duration::from_secs(600);
 
-/// Serves the connections for [`crate::peer::Purpose::Cluster`].
+/// Serves the connections for [`rqlite_peer::Purpose::Cluster`].
 pub struct ClusterService {
     pub store: Store,
     pub waiting: Arc<Waiting>,

@@ -5,13 +5,13 @@
 use std::net::IpAddr;
 
 use super::{Error, Given, Timing, non_empty};
-use crate::go::{Duration, split_host_port};
+use rqlite_base::go::{Duration, split_host_port};
 
 /// The least memory in bytes with which a node can work.
 const MEMORY_MIN: u64 = 64 << 20;
 
 /// The addresses on which the node listens (`addr`), and those under which others reach it (`adv`).
-pub struct Addresses {
+pub(crate) struct Addresses {
     pub http_addr: String,
     pub http_adv: String,
     pub raft_addr: String,
@@ -19,7 +19,7 @@ pub struct Addresses {
 }
 
 /// Checks the timeouts after which dead nodes are removed. An explicit zero is an error, although zero is the default.
-pub fn reaping(given: &Given) -> Result<(), Error> {
+pub(crate) fn reaping(given: &Given) -> Result<(), Error> {
     for name in ["raft-reap-node-timeout", "raft-reap-read-only-node-timeout"] {
         let is_bad = given.0.given(name).is_some() && given.duration(name) <= Duration::ZERO;
         refuse(is_bad, || format!("-{name} must be greater than 0"))?;
@@ -27,7 +27,7 @@ pub fn reaping(given: &Given) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn certificates(given: &Given) -> Result<(), Error> {
+pub(crate) fn certificates(given: &Given) -> Result<(), Error> {
     both_or_neither(given, "http-cert", "http-key")?;
     both_or_neither(given, "node-cert", "node-key")?;
     for (name, verify) in
@@ -43,7 +43,7 @@ pub fn certificates(given: &Given) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn addresses(given: &Given) -> Result<Addresses, Error> {
+pub(crate) fn addresses(given: &Given) -> Result<Addresses, Error> {
     let (http_addr, raft_addr) = (given.text("http-addr"), given.text("raft-addr"));
     refuse(http_addr == raft_addr, || "HTTP and Raft addresses must differ".to_string())?;
     let http_adv = non_empty(given.text("http-adv-addr")).unwrap_or(http_addr);
@@ -73,7 +73,7 @@ pub fn addresses(given: &Given) -> Result<Addresses, Error> {
     Ok(Addresses { http_addr, http_adv, raft_addr, raft_adv })
 }
 
-pub fn skipped_entries(given: &Given) -> Result<Vec<u64>, Error> {
+pub(crate) fn skipped_entries(given: &Given) -> Result<Vec<u64>, Error> {
     let index = |text: &str| match text.parse() {
         Ok(0) | Err(_) => Err(Error::Fatal(format!("-skip-entry: {text} is not the index of a log entry"))),
         Ok(index) => Ok(index),
@@ -81,7 +81,7 @@ pub fn skipped_entries(given: &Given) -> Result<Vec<u64>, Error> {
     non_empty(given.text("skip-entry")).into_iter().flat_map(|list| list.split(',')).map(index).collect()
 }
 
-pub fn clustering(given: &Given, addresses: &Addresses) -> Result<(), Error> {
+pub(crate) fn clustering(given: &Given, addresses: &Addresses) -> Result<(), Error> {
     let expects_nodes = given.int("bootstrap-expect") > 0;
     let is_non_voter = given.flag("raft-non-voter");
     refuse(expects_nodes && is_non_voter, || "bootstrapping only applicable to voting nodes".to_string())?;
@@ -104,7 +104,7 @@ pub fn clustering(given: &Given, addresses: &Addresses) -> Result<(), Error> {
     refuse(captures && is_non_voter, || "CDC cannot be enabled on non-voting nodes".to_string())
 }
 
-pub fn telemetry(given: &Given) -> Result<(), Error> {
+pub(crate) fn telemetry(given: &Given) -> Result<(), Error> {
     both_or_neither(given, "otlp-cert", "otlp-key")?;
 
     let (endpoint, insecure) = (given.text("otlp-endpoint"), given.flag("otlp-insecure"));
@@ -119,7 +119,7 @@ pub fn telemetry(given: &Given) -> Result<(), Error> {
     refuse(insecure && uses_tls, || "-otlp-insecure cannot be used with other OTLP TLS options".to_string())
 }
 
-pub fn discovery(given: &Given) -> Result<(), Error> {
+pub(crate) fn discovery(given: &Given) -> Result<(), Error> {
     let expects_nodes = given.int("bootstrap-expect") > 0;
     match given.text("disco-mode") {
         "" => Ok(()),
@@ -135,7 +135,7 @@ pub fn discovery(given: &Given) -> Result<(), Error> {
 
 /// Returns the limit on the node's memory, if there is one. A number that was meant as megabytes would leave the whole cluster without
 /// memory for its statements.
-pub fn memory(given: &Given) -> Result<Option<u64>, Error> {
+pub(crate) fn memory(given: &Given) -> Result<Option<u64>, Error> {
     let limit = Some(given.uint("mem-limit")).filter(|limit| *limit > 0);
     let is_low = limit.is_some_and(|limit| limit < MEMORY_MIN);
     refuse(is_low, || format!("-mem-limit is a number of bytes, and must be at least {MEMORY_MIN}"))?;
@@ -143,7 +143,7 @@ pub fn memory(given: &Given) -> Result<Option<u64>, Error> {
 }
 
 /// Checks what is said about the log, and returns its level.
-pub fn log_level(given: &Given) -> Result<tracing::Level, Error> {
+pub(crate) fn log_level(given: &Given) -> Result<tracing::Level, Error> {
     let (level, format) = (given.text("log-level"), given.text("log-format"));
     refuse(!matches!(format, "text" | "json"), || format!("-log-format {format} is unknown; use text or json"))?;
     match level {
@@ -155,7 +155,7 @@ pub fn log_level(given: &Given) -> Result<tracing::Level, Error> {
 /// Checks Raft's timeouts by the same rules as hashicorp/raft.
 ///
 /// Source: hashicorp/raft `ValidateConfig`.
-pub fn raft_timing(given: &Given) -> Result<Timing, Error> {
+pub(crate) fn raft_timing(given: &Given) -> Result<Timing, Error> {
     let heartbeat = given.duration("raft-heartbeat-timeout");
     let election = given.duration("raft-election-timeout");
     let commit = given.duration("raft-commit-timeout");

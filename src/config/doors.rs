@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::Config;
-use crate::go::split_host_port;
+use rqlite_base::go::split_host_port;
 
 /// Returns a sentence for each way in which somebody may get in who shouldn't. A node that only this machine can reach, and that has
 /// no users, is meant to be open.
@@ -57,7 +57,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::config::{Outcome, parse};
+    use crate::{Outcome, parse};
 
     #[test]
     fn a_start_names_each_open_door() {

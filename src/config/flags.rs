@@ -1,7 +1,7 @@
 //! The table of all flags of `rqlited`: name, default and help text.
 
 use super::go_flag::Default::{self, Bool, Duration, Int, Text, Uint64};
-use crate::go;
+use rqlite_base::go;
 
 pub struct Flag {
     pub name: &'static str,

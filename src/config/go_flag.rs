@@ -5,7 +5,7 @@
 //! - The first argument that is no flag ends the flags.
 //! - If a flag is repeated, the last one counts.
 
-use crate::go::{self, quote};
+use rqlite_base::go::{self, quote};
 
 /// The type of a flag's value, with the default.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -168,7 +168,7 @@ fn uint(text: &str) -> Result<u64, Why> {
 #[cfg(test)]
 mod tests {
     use super::{Default, Parsed, parse};
-    use crate::go::Duration;
+    use rqlite_base::go::Duration;
 
     const DEFINED: [(&str, Default); 5] = [
         ("fk", Default::Bool(false)),

@@ -7,8 +7,8 @@ use super::{
         Default::{self, Bool, Duration, Int, Text, Uint64},
     },
 };
-use crate::go;
-use crate::go::json::nearest;
+use rqlite_base::go;
+use rqlite_base::go::json::nearest;
 
 const BANNER: &str = "\
 rqlite is a lightweight, distributed relational database, which uses SQLite as its

@@ -7,7 +7,7 @@ use hyper::header::HeaderName;
 
 /// A form of the answer that the client understands.
 #[derive(Debug, PartialEq)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     /// In lower case, such as `text/plain` or `gzip`.
     pub name: String,
     pub version: Option<String>,
@@ -16,7 +16,7 @@ pub struct Wanted {
 }
 
 /// Returns what the client understands, beginning with what it likes best.
-pub fn wanted(headers: &HeaderMap, name: &HeaderName) -> Vec<Wanted> {
+pub(crate) fn wanted(headers: &HeaderMap, name: &HeaderName) -> Vec<Wanted> {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     let mut all: Vec<_> = values.flat_map(|value| value.split(',')).map(parse).filter(|one| one.weight > 0.0).collect();
     all.sort_by(|a, b| b.weight.total_cmp(&a.weight));

@@ -4,45 +4,45 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub use hyper::Method;
+pub(crate) use hyper::Method;
 use hyper::header::CONTENT_LENGTH;
 use hyper::{HeaderMap, Uri, Version};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
-pub use super::error::{Endpoint, Failure};
+pub(crate) use super::error::{Endpoint, Failure};
 use super::params::Params;
 use super::state::{Api, Open};
-pub use crate::auth::Permission;
-use crate::auth::{Credentials, Denied};
-pub use crate::cluster::body::{Body, Response};
-use crate::command::Author;
-use crate::metrics::{Counter, Metrics};
-use crate::store::Store;
-use crate::world::net::BoxFuture;
+use rqlite_base::metrics::{Counter, Metrics};
+use rqlite_base::world::net::BoxFuture;
+pub(crate) use rqlite_cluster::body::{Body, Response};
+pub(crate) use rqlite_net::auth::Permission;
+use rqlite_net::auth::{Credentials, Denied};
+use rqlite_storage::command::Author;
+use rqlite_store::Store;
 
 /// A row in the table of endpoints.
 pub struct Route {
     /// The name of the endpoint in metrics, in the log and in `/openapi.json`.
     pub path: &'static str,
     /// Whether a request with this path and these parameters belongs here. The first route that matches is used.
-    pub matches: fn(&str, &Params) -> bool,
+    pub(crate) matches: fn(&str, &Params) -> bool,
     /// The kind of endpoint. Most new ones are of the kind [`Endpoint::Status`].
-    pub endpoint: Endpoint,
+    pub(crate) endpoint: Endpoint,
     /// Allowed methods; empty means any.
-    pub methods: &'static [Method],
+    pub(crate) methods: &'static [Method],
     /// A client needs all of these permissions.
-    pub permissions: &'static [Permission],
+    pub(crate) permissions: &'static [Permission],
     /// Counts the requests that pass all checks.
-    pub counter: Option<fn(&Metrics) -> &Counter>,
+    pub(crate) counter: Option<fn(&Metrics) -> &Counter>,
     /// The endpoint itself.
-    pub run: fn(Call, Body) -> BoxFuture<'static, Result<Response, Failure>>,
+    pub(crate) run: fn(Call, Body) -> BoxFuture<'static, Result<Response, Failure>>,
     /// The description for `/openapi.json`, if there is one.
-    pub about: Option<About>,
+    pub(crate) about: Option<About>,
 }
 
 /// What `/openapi.json` says about an endpoint, beside its path, methods and permissions.
-pub struct About {
+pub(crate) struct About {
     pub summary: &'static str,
     /// Names from the list in `openapi`, with spaces between them.
     pub parameters: &'static str,
@@ -54,7 +54,7 @@ pub struct About {
 
 /// What a body contains.
 #[derive(Clone, Copy)]
-pub enum Content {
+pub(crate) enum Content {
     Nothing,
     /// SQL statements with their parameters.
     Statements,
@@ -108,17 +108,17 @@ impl Call {
     }
 
     /// Returns the store, which names the client in what it writes.
-    pub fn writer(&self) -> Result<Store, Failure> {
+    pub(crate) fn writer(&self) -> Result<Store, Failure> {
         Ok(self.store()?.on_behalf_of(self.author(self.route.permissions)))
     }
 
     /// Describes the client, which has passed the check of `permissions`.
-    pub fn author(&self, permissions: &[Permission]) -> Author {
+    pub(crate) fn author(&self, permissions: &[Permission]) -> Author {
         Author::new(self.api.auth.user(self.credentials.as_ref(), permissions), self.from)
     }
 
     /// Whether the client also has this permission.
-    pub async fn may(&self, permission: Permission) -> Result<bool, Failure> {
+    pub(crate) async fn may(&self, permission: Permission) -> Result<bool, Failure> {
         // The node that forwards a request counts wrong passwords itself.
         let from = self.from.filter(|_| !self.is_forwarded);
         match self.api.auth.check_from(from, self.credentials.as_ref(), &[permission]).await {
@@ -133,12 +133,12 @@ impl Call {
     }
 
     /// Takes a permit for a backup or a load, or returns [`Failure::TooBusy`].
-    pub fn transfer(&self) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(crate) fn transfer(&self) -> Result<OwnedSemaphorePermit, Failure> {
         self.api.transfers.clone().try_acquire_owned().map_err(|_| Failure::TooBusy)
     }
 
     /// Returns the length of the body, if the client has announced it.
-    pub fn content_length(&self) -> Option<u64> {
+    pub(crate) fn content_length(&self) -> Option<u64> {
         self.headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
     }
 }

@@ -10,7 +10,7 @@ use super::{proxy, response};
 /// How long a comparison may take if the client sets no `timeout`.
 const LONGEST: Duration = Duration::from_secs(3600);
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/attest",
     matches: |path, _| path == "/attest",
     endpoint: Endpoint::Snapshot,
@@ -27,7 +27,7 @@ pub const ROUTE: Route = Route {
 };
 
 /// Answers once it is known whether all nodes have the same content, or when the time is over.
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     if let Some(response) = proxy::forward(&call, Bytes::new()).await? {
         return Ok(response);
     }

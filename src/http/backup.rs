@@ -17,8 +17,8 @@ use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permissi
 use super::params::{self, Params};
 use super::proxy;
 use super::response;
-use crate::db::backup::Format;
-use crate::store::backup::{Backup, Options};
+use rqlite_storage::db::backup::Format;
+use rqlite_store::backup::{Backup, Options};
 
 /// The response header with the log index of the backup: it holds exactly the state after that entry.
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-rqlite-raft-index");
@@ -26,7 +26,7 @@ const RAFT_INDEX: HeaderName = HeaderName::from_static("x-rqlite-raft-index");
 /// After this long without a response, proxies and clients begin to give up.
 const SLOW_START: Duration = Duration::from_secs(25);
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/backup",
     matches: |path, _| path.starts_with("/db/backup"),
     endpoint: Endpoint::Backup,
@@ -42,7 +42,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let params = &call.params;
     let format = format(params)?;
     if !params.noleader

@@ -13,7 +13,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 use jiter::{Jiter, JiterError, Peek};
 use memchr::memmem;
 
-use crate::command::{Parameter, Statement, Statements, Value};
+use rqlite_storage::command::{Parameter, Statement, Statements, Value};
 
 /// Why a body is refused. The client gets a plain 400 with this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,7 @@ const PARAMETERS_MAX: usize = 32_766;
 /// Whether a body with this Content-Type is SQL text, which is one statement. Case matters.
 ///
 /// Only `/db/execute` (without `queue`) and `/db/query` accept SQL text; all other endpoints take every body for JSON.
-pub fn is_text(content_type: &[u8]) -> bool {
+pub(crate) fn is_text(content_type: &[u8]) -> bool {
     content_type.starts_with(b"text/plain")
 }
 
@@ -292,7 +292,7 @@ impl From<jiter::JsonError> for Error {
 #[cfg(test)]
 mod tests {
     use super::{Error, PARAMETERS_MAX, parse_text};
-    use crate::command::{Parameter, Statement, Statements, Value};
+    use rqlite_storage::command::{Parameter, Statement, Statements, Value};
 
     fn parse_json(body: &[u8]) -> Result<Vec<Statement>, Error> {
         super::parse_json(body, |_| Ok(())).map(|statements| all(&statements))

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::{compare, response};
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/boot",
     matches: |path, _| path == "/boot",
     endpoint: Endpoint::Boot,
@@ -23,7 +23,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let permit = call.transfer()?;
     let warnings = call.writer()?.boot(body.into_data_stream(), call.content_length(), permit).await?;
     call.api.metrics.store.num_boots.increment();

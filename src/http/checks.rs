@@ -34,11 +34,11 @@ use super::origin::Guard;
 use super::params::{self, Options, Params};
 use super::state::Api;
 use super::{pace, proxy, response, trace};
-use crate::auth::{Credentials, Denied};
-use crate::cluster::body::Request;
-use crate::cluster::forward::{self, ClientAddress, NotLeader};
-use crate::panics;
-use crate::version::RQLITE_VERSION;
+use rqlite_base::panics;
+use rqlite_base::version::RQLITE_VERSION;
+use rqlite_cluster::body::Request;
+use rqlite_cluster::forward::{self, ClientAddress, NotLeader};
+use rqlite_net::auth::{Credentials, Denied};
 
 /// Maximum number of header fields in a request. hyper has the same limit for HTTP/1.1, but none for HTTP/2. There, a
 /// repeated field is sent as a single byte, but takes a hundred bytes of memory.
@@ -67,7 +67,7 @@ pub struct Clients {
 pub struct Sender {
     pub address: IpAddr,
     /// Marks the client's connection as idle.
-    pub idle: Idle,
+    pub(crate) idle: Idle,
 }
 
 impl Clients {

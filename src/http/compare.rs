@@ -12,18 +12,18 @@ use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::{params, past, response};
-use crate::auto::history::restore::Moment;
-use crate::db::difference::{self, Change, Counts, Difference, Sample, TableDifference};
-use crate::db::value;
-use crate::go::json_writer::Json;
-use crate::go::time::rfc3339;
-use crate::store::past::PastDatabase;
-use crate::store::past::step::Step;
+use rqlite_backup::history::restore::Moment;
+use rqlite_base::go::json_writer::Json;
+use rqlite_base::go::time::rfc3339;
+use rqlite_storage::db::difference::{self, Change, Counts, Difference, Sample, TableDifference};
+use rqlite_storage::db::value;
+use rqlite_store::past::PastDatabase;
+use rqlite_store::past::step::Step;
 
 /// All parameters of `/db/compare` and `/db/restore`.
-pub const PARAMETERS: &str = "at write table pretty timeout redirect";
+pub(crate) const PARAMETERS: &str = "at write table pretty timeout redirect";
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/compare",
     matches: |path, _| path == "/db/compare",
     endpoint: Endpoint::Status,
@@ -40,7 +40,7 @@ pub const ROUTE: Route = Route {
 };
 
 /// What the client wants to take back, or the answer if that isn't possible now.
-pub type Wanted = Result<Step, Response>;
+pub(crate) type Wanted = Result<Step, Response>;
 
 async fn handle(call: Call) -> Result<Response, Failure> {
     if let Some(response) = past::forward(&call, Bytes::new()).await? {
@@ -59,7 +59,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
 }
 
 /// Finds the states that the client names by `at` or `write`. This node leads.
-pub async fn wanted(call: &Call) -> Result<Wanted, Failure> {
+pub(crate) async fn wanted(call: &Call) -> Result<Wanted, Failure> {
     let refuse = |why: &str| Ok(Err(response::plain(StatusCode::BAD_REQUEST, why)));
     // Without `table`, everything is restored. So a parameter that is misspelt or empty must not be ignored.
     if let Some(why) = call.uri.query().and_then(|query| params::misuse(query, PARAMETERS)) {
@@ -100,20 +100,20 @@ pub async fn wanted(call: &Call) -> Result<Wanted, Failure> {
 }
 
 /// Answers that there is nothing to show, or that nothing was done.
-pub fn refused(error: difference::Error) -> Result<Response, Failure> {
+pub(crate) fn refused(error: difference::Error) -> Result<Response, Failure> {
     match error {
         difference::Error::Refused(why) => Ok(response::plain(StatusCode::BAD_REQUEST, &why)),
         error => Err(Failure::Internal(error.to_string())),
     }
 }
 
-pub fn answer(call: &Call, value: &Value) -> Response {
+pub(crate) fn answer(call: &Call, value: &Value) -> Response {
     let mut json = Json::new(call.params.results.pretty);
     json.value(value);
     response::ok(response::JSON, json.take())
 }
 
-pub fn counts(name: &str, Counts { added, removed, changed, kept }: &Counts) -> Value {
+pub(crate) fn counts(name: &str, Counts { added, removed, changed, kept }: &Counts) -> Value {
     json!({"name": name, "added": added, "removed": removed, "changed": changed, "kept": kept})
 }
 

@@ -22,8 +22,8 @@ use tokio::time::{Sleep, sleep, timeout};
 use super::api::{Body, Response};
 use super::memory::{Memory, Reservation};
 use super::streams::{self, STALLED};
-use crate::cluster::body::BodyError;
-use crate::world::Stream;
+use rqlite_base::world::Stream;
+use rqlite_cluster::body::BodyError;
 
 /// Maximum size of all incomplete request heads together, in bytes. Heads of up to [`SMALL_HEAD`] bytes don't count.
 const HEADS_BYTES_MAX: usize = 64 << 20;
@@ -40,7 +40,7 @@ const BUSY_MAX: u64 = 1 << 32;
 const CLOSED: u64 = u64::MAX;
 
 /// All connections of clients.
-pub struct Connections {
+pub(crate) struct Connections {
     most: usize,
     open: Mutex<BTreeMap<u64, Arc<State>>>,
     /// The next number for a new connection, and for a connection that becomes idle.
@@ -56,7 +56,7 @@ struct State {
 }
 
 /// A client connection. It counts towards the limit until this value is dropped.
-pub struct Connection {
+pub(crate) struct Connection {
     all: Arc<Connections>,
     number: u64,
     state: Arc<State>,
@@ -64,7 +64,7 @@ pub struct Connection {
 
 /// Marks the connection of a running request as idle, while the request only waits for its client.
 #[derive(Clone)]
-pub struct Idle {
+pub(crate) struct Idle {
     all: Arc<Connections>,
     state: Arc<State>,
 }
@@ -77,7 +77,7 @@ struct Busy {
 
 impl Connections {
     /// Allows `most` connections at the same time.
-    pub fn new(most: usize) -> Arc<Self> {
+    pub(crate) fn new(most: usize) -> Arc<Self> {
         Arc::new(Self {
             most,
             open: Mutex::default(),
@@ -88,7 +88,7 @@ impl Connections {
     }
 
     /// Waits until there is room for one more connection, then counts it.
-    pub async fn enter(self: &Arc<Self>) -> Connection {
+    pub(crate) async fn enter(self: &Arc<Self>) -> Connection {
         loop {
             {
                 let mut open = self.open();
@@ -154,7 +154,7 @@ impl State {
 impl Connection {
     /// Returns a function that takes the task which serves this connection. To close the connection, the task is
     /// aborted.
-    pub fn served_by(&self) -> impl FnOnce(AbortHandle) + use<> {
+    pub(crate) fn served_by(&self) -> impl FnOnce(AbortHandle) + use<> {
         let state = self.state.clone();
         move |task| {
             let _ = state.task.set(task);
@@ -163,7 +163,7 @@ impl Connection {
 
     /// Wraps the connection's stream. The wrapper fails if incomplete request heads take too much memory, or if the
     /// client stops reading a response.
-    pub fn watch(&self, stream: Box<dyn Stream>) -> Watched {
+    pub(crate) fn watch(&self, stream: Box<dyn Stream>) -> Watched {
         let (all, state) = (self.all.clone(), self.state.clone());
         Watched {
             stream,
@@ -178,12 +178,15 @@ impl Connection {
     }
 
     /// Returns what a request needs to mark its connection as idle.
-    pub fn idle(&self) -> Idle {
+    pub(crate) fn idle(&self) -> Idle {
         Idle { all: self.all.clone(), state: self.state.clone() }
     }
 
     /// Runs `answer`, which answers one request. The connection is busy until the response's body is dropped.
-    pub fn answer<F>(&self, answer: F) -> impl Future<Output = Result<hyper::Response<Answer>, Infallible>> + use<F>
+    pub(crate) fn answer<F>(
+        &self,
+        answer: F,
+    ) -> impl Future<Output = Result<hyper::Response<Answer>, Infallible>> + use<F>
     where
         F: Future<Output = Response>,
     {
@@ -212,7 +215,7 @@ impl Drop for Connection {
 
 impl Idle {
     /// Runs `waiting`. Meanwhile the connection counts as idle, and may be closed to make room.
-    pub async fn during(&self, waiting: impl Future<Output = ()>) {
+    pub(crate) async fn during(&self, waiting: impl Future<Output = ()>) {
         self.state.end(self.all.tick());
         waiting.await;
         if !self.state.begin() {
@@ -229,14 +232,14 @@ impl Drop for Busy {
 }
 
 /// The body of a response. Its connection is busy until this value is dropped.
-pub struct Answer {
+pub(crate) struct Answer {
     body: Body,
     _busy: Busy,
 }
 
 impl Answer {
     /// Returns the body if it isn't sent in pieces.
-    pub fn whole(&self) -> Option<&Bytes> {
+    pub(crate) fn whole(&self) -> Option<&Bytes> {
         match &self.body {
             Body::Whole(bytes) => Some(bytes),
             Body::Streamed(_) => None,
@@ -263,7 +266,7 @@ impl HttpBody for Answer {
 }
 
 /// See [`Connection::watch`].
-pub struct Watched {
+pub(crate) struct Watched {
     stream: Box<dyn Stream>,
     all: Arc<Connections>,
     state: Arc<State>,
@@ -280,7 +283,7 @@ pub struct Watched {
 
 impl Watched {
     /// Makes the next reads return `bytes`, which were read before.
-    pub fn unread(&mut self, bytes: BytesMut) {
+    pub(crate) fn unread(&mut self, bytes: BytesMut) {
         self.unread = bytes;
     }
 
@@ -358,7 +361,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::world::{runtime, spawn};
+    use rqlite_base::world::{runtime, spawn};
 
     impl State {
         fn is_busy(&self) -> bool {

@@ -18,17 +18,17 @@ use super::response;
 
 /// Path below `/console/`, Content-Type and content of each file.
 const FILES: [(&str, &str, &[u8]); 4] = [
-    ("", "text/html; charset=utf-8", include_bytes!("../../console/dist/index.html")),
-    ("console.js", "text/javascript; charset=utf-8", include_bytes!("../../console/dist/console.js")),
-    ("console.css", "text/css; charset=utf-8", include_bytes!("../../console/dist/console.css")),
-    ("favicon.svg", "image/svg+xml", include_bytes!("../../console/dist/favicon.svg")),
+    ("", "text/html; charset=utf-8", include_bytes!("../console/dist/index.html")),
+    ("console.js", "text/javascript; charset=utf-8", include_bytes!("../console/dist/console.js")),
+    ("console.css", "text/css; charset=utf-8", include_bytes!("../console/dist/console.css")),
+    ("favicon.svg", "image/svg+xml", include_bytes!("../console/dist/favicon.svg")),
 ];
 
 /// What the page may load. If a bug let data of the database become part of the page, it could run no script.
 const POLICY: &str =
     "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'";
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/console/",
     matches: |path, _| path.starts_with("/console"),
     endpoint: Endpoint::Status,
@@ -40,7 +40,7 @@ pub const ROUTE: Route = Route {
 };
 
 /// Answers a request for a file.
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let path = call.uri.path().trim_start_matches("/console/");
     if path == "lacks" {
         return lacks(&call).await;
@@ -85,7 +85,7 @@ async fn lacks(call: &Call) -> Result<Response, Failure> {
     Ok(response::ok(response::JSON, json!(lacks).to_string()))
 }
 
-pub const WITHOUT_SLASH: Route = Route {
+pub(crate) const WITHOUT_SLASH: Route = Route {
     path: "/console",
     matches: |path, _| path == "/console",
     endpoint: Endpoint::Status,
@@ -97,7 +97,7 @@ pub const WITHOUT_SLASH: Route = Route {
 };
 
 /// Redirects from `/console`, where relative links would lead elsewhere.
-pub async fn add_slash(_: Call) -> Result<Response, Failure> {
+pub(crate) async fn add_slash(_: Call) -> Result<Response, Failure> {
     let mut response = response::bare(StatusCode::MOVED_PERMANENTLY);
     response.headers_mut().insert(LOCATION, HeaderValue::from_static("/console/"));
     Ok(response)
@@ -108,7 +108,7 @@ fn holds(headers: &HeaderMap, name: hyper::header::HeaderName, value: &str) -> b
 }
 
 /// Compresses a small content with gzip.
-pub fn compress(content: &[u8]) -> Vec<u8> {
+pub(crate) fn compress(content: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(content).and_then(|()| encoder.finish()).expect("writing to memory can't fail")
 }

@@ -26,7 +26,7 @@ pub fn of_text(text: &[u8]) -> Result<String, String> {
 /// Converts an integer of a date column: seconds since 1970, or milliseconds if the number is too large for seconds.
 ///
 /// Errors: a message for the client, if RFC 3339 can't express the year.
-pub fn of_integer(unix: i64) -> Result<String, String> {
+pub(crate) fn of_integer(unix: i64) -> Result<String, String> {
     const SECONDS_MAX: i64 = 1_000_000_000_000;
     let time = if (-SECONDS_MAX..=SECONDS_MAX).contains(&unix) {
         DateTime::from_timestamp_secs(unix)

@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Permission, Response, Route};
 use super::response;
-use crate::secret::command_line;
+use rqlite_base::secret::command_line;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/debug/vars",
     matches: |path, _| path == "/debug/vars",
     endpoint: Endpoint::Status,
@@ -24,7 +24,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     if let Some(open) = call.api.open.get() {
         call.api.metrics.cluster.num_client_force_new_conn.set(open.cluster.forced() as i64);
     }

@@ -2,8 +2,8 @@
 //!
 //! rqlite answers the same error differently at different endpoints, so the response depends on both.
 
-use crate::http::{body, params};
-use crate::panics::Panicked;
+use crate::{body, params};
+use rqlite_base::panics::Panicked;
 
 /// The kind of an endpoint. It decides how failures are answered, whether requests wait for a node that starts, and how
 /// forwarded ones are counted.
@@ -29,7 +29,7 @@ pub enum Endpoint {
 
 impl Endpoint {
     /// Whether its requests contain SQL or data.
-    pub fn needs_store(self) -> bool {
+    pub(crate) fn needs_store(self) -> bool {
         use Endpoint as E;
         matches!(self, E::Execute | E::Queue | E::Query | E::Request | E::Stream | E::Sql | E::Load)
     }
@@ -230,7 +230,7 @@ fn plain(status: u16, text: String) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::{Answer, Endpoint, Failure, answer};
-    use crate::http::{body, params};
+    use crate::{body, params};
 
     const ENDPOINTS: [Endpoint; 13] = [
         Endpoint::Execute,

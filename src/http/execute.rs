@@ -4,10 +4,10 @@ use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permissi
 use super::receive::Received;
 use super::slow::Slow;
 use super::{proxy, receive, results};
-use crate::command::{Execute, Statements};
-use crate::split;
+use rqlite_base::split;
+use rqlite_storage::command::{Execute, Statements};
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/execute",
     matches: |path, _| path.starts_with("/db/execute"),
     endpoint: Endpoint::Execute,
@@ -24,7 +24,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let Received { statements, bytes, held } = receive::text_or_json(&call, body).await?;
     if let Some(response) = proxy::forward(&call, bytes).await? {
         return Ok(response);
@@ -40,7 +40,7 @@ pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
 
 /// Whether the statements run in a transaction. SQLite ignores some pragmas there, and some clients always ask for
 /// one. So a pragma that comes alone runs without.
-pub fn is_transaction(call: &Call, statements: &Statements) -> bool {
+pub(crate) fn is_transaction(call: &Call, statements: &Statements) -> bool {
     call.params.transaction && !is_pragma(statements)
 }
 

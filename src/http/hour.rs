@@ -9,7 +9,7 @@ use tokio::time::interval;
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
 use super::state::Api;
-use crate::metrics::Metrics;
+use rqlite_base::metrics::Metrics;
 
 /// How often the values are noted.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -62,7 +62,7 @@ fn requests(metrics: &Metrics, endpoints: &[&'static str]) -> (f64, f64) {
     })
 }
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/metrics/hour",
     matches: |path, _| path == "/metrics/hour",
     endpoint: Endpoint::Status,
@@ -78,7 +78,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let noted = call.api.hour.lock();
     let column = |(at, name): (usize, &&str)| {
         let values: Vec<Value> = noted.iter().map(|values| values[at].into()).collect();

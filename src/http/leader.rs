@@ -8,9 +8,9 @@ use serde::Deserialize;
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::nodes::Node;
 use super::{proxy, receive, response};
-use crate::go::json_writer::Json;
-use crate::store::members;
-use crate::world::spawn;
+use rqlite_base::go::json_writer::Json;
+use rqlite_base::world::spawn;
+use rqlite_store::members;
 
 #[derive(Default, Deserialize)]
 struct Stepdown {
@@ -18,7 +18,7 @@ struct Stepdown {
     id: Option<String>,
 }
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/leader",
     matches: |path, _| path == "/leader",
     endpoint: Endpoint::Leader,
@@ -34,7 +34,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     match call.method {
         Method::POST => step_down(&call, body).await,
         _ => show(&call).await,

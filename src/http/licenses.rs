@@ -3,7 +3,7 @@
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/licenses",
     matches: |path, _| path == "/licenses",
     endpoint: Endpoint::Status,
@@ -19,8 +19,8 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(_: Call) -> Result<Response, Failure> {
-    const OF_CONSOLE: &str = include_str!("../../console/dist/licenses.txt");
+pub(crate) async fn handle(_: Call) -> Result<Response, Failure> {
+    const OF_CONSOLE: &str = include_str!("../console/dist/licenses.txt");
     let text = [include_str!("licenses.txt"), "\n──── In the console\n\n", OF_CONSOLE].concat();
     Ok(response::ok(response::TEXT, text))
 }

@@ -8,7 +8,7 @@ use super::render::{Render, Trailer};
 use super::results::served_by;
 use super::{proxy, response};
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/load",
     matches: |path, _| path.starts_with("/db/load"),
     endpoint: Endpoint::Load,
@@ -24,7 +24,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     if let Some(leader) = proxy::elsewhere(&call)? {
         return proxy::forward_stream(&call, leader, body).await;
     }

@@ -20,12 +20,12 @@ use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
-use crate::auto::history::archiver::{Archiver, has_begun};
-use crate::auto::history::writes::Past;
-use crate::go::json_writer::Json;
-use crate::store::history::Archived;
-use crate::store::writes::End;
 use page::{Page, Wish};
+use rqlite_backup::history::archiver::{Archiver, has_begun};
+use rqlite_backup::history::writes::Past;
+use rqlite_base::go::json_writer::Json;
+use rqlite_store::history::Archived;
+use rqlite_store::writes::End;
 
 /// How long a request looks for writes. What it has found then is the answer, and the next request can go on.
 const LONGEST: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ const HELD: usize = 8 << 20;
 /// Bytes of a command that are kept to be shown.
 const SHOWN: usize = 64 << 10;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/log",
     matches: |path, _| path == "/db/log",
     endpoint: Endpoint::Status,

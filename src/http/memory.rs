@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::error::Failure;
-use crate::command::BODY_MAX;
+use rqlite_storage::command::BODY_MAX;
 
 /// Maximum memory for requests, and for the results of those that go through the log, in bytes. It is enough for a
 /// request with the largest body, which takes three times its size, and some small ones.
@@ -35,7 +35,7 @@ impl Memory {
     }
 
     /// Reserves a quarter of all memory for requests, for work whose need isn't known before. Returns the number of bytes too.
-    pub fn quarter(&self) -> Result<(Reservation, usize), Failure> {
+    pub(crate) fn quarter(&self) -> Result<(Reservation, usize), Failure> {
         let (mut held, bytes) = (self.enter(), self.most / 4);
         self.add(&mut held, bytes)?;
         Ok((held, bytes))
@@ -57,13 +57,13 @@ impl Memory {
     }
 
     /// Makes a reservation at least `bytes` large.
-    pub fn grow(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn grow(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
         self.add(held, bytes.saturating_sub(held.bytes))
     }
 
     /// Reserves `bytes` that are in memory already, so it can't fail. If less is free, it takes all that is free, and
     /// other requests are refused until the memory is released.
-    pub fn reserve_allocated(&self, bytes: usize) -> Reservation {
+    pub(crate) fn reserve_allocated(&self, bytes: usize) -> Reservation {
         let mut held = self.enter();
         let free =
             self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| Some(free.saturating_sub(bytes)));

@@ -21,15 +21,15 @@ use super::accept::wanted;
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::state::Api;
 use super::{console, response};
-use crate::metrics::is_gauge;
-use crate::store::members::Lag;
-use crate::version;
+use rqlite_base::metrics::is_gauge;
+use rqlite_base::version;
+use rqlite_store::members::Lag;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// The same under the version that older clients know.
 const OPEN_METRICS_OLD: &str = "application/openmetrics-text; version=0.0.1; charset=utf-8";
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/metrics",
     matches: |path, _| path == "/metrics",
     endpoint: Endpoint::Status,
@@ -45,7 +45,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let mut registry = Registry::with_prefix("rqlite");
     describe(&call.api, &mut registry);
     let (mut page, content_type) = (String::new(), content_type(&call.headers));

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::auto::history::restore::Moment;
-use crate::go;
+use rqlite_backup::history::restore::Moment;
+use rqlite_base::go;
 
 /// Reads a time, or how long ago it was, such as `10m`. `now` and the result are times since 1970.
-pub fn time(name: &str, text: &str, now: Duration) -> Result<Duration, String> {
+pub(crate) fn time(name: &str, text: &str, now: Duration) -> Result<Duration, String> {
     if let Ok(ago) = go::Duration::parse(text)
         && let Some(ago) = ago.positive()
     {

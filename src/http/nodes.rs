@@ -5,14 +5,15 @@ use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
-use crate::cluster::client::Error;
-use crate::go::json_writer::Json;
-use crate::store::members::Member;
-use crate::version::RQLITE_VERSION;
-use crate::{go, peer};
+use rqlite_base::go;
+use rqlite_base::go::json_writer::Json;
+use rqlite_base::version::RQLITE_VERSION;
+use rqlite_cluster::client::Error;
+use rqlite_peer as peer;
+use rqlite_store::members::Member;
 
 /// A member of the cluster, and whether it answers.
-pub struct Node {
+pub(crate) struct Node {
     member: Member,
     /// How long the member took to answer, or why it didn't.
     asked: Result<std::time::Duration, String>,
@@ -22,7 +23,7 @@ pub struct Node {
 
 impl Node {
     /// Asks a member whether it is there.
-    pub async fn ask(call: &Call, member: Member) -> Self {
+    pub(crate) async fn ask(call: &Call, member: Member) -> Self {
         let began = Instant::now();
         let is_self = member.id == call.api.config.node_id;
         let timeout = call.params.timeout.to_std();
@@ -53,7 +54,7 @@ impl Node {
     /// Writes the member as JSON.
     ///
     /// Source: `docs/rqlite/server.md`; rqlite `http/nodes.go` `Node`.
-    pub fn write(&self, json: &mut Json) {
+    pub(crate) fn write(&self, json: &mut Json) {
         let Node { member, asked, api_url, version } = self;
         json.open(b'{');
         let is_reachable = asked.is_ok();
@@ -90,7 +91,7 @@ impl Node {
     }
 }
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/nodes",
     matches: |path, _| path.starts_with("/nodes"),
     endpoint: Endpoint::Status,
@@ -106,7 +107,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let members = call.store()?.members().into_iter().filter(|member| member.is_voter || call.params.nonvoters);
     let nodes = join_all(members.map(|member| Node::ask(&call, member))).await;
     let mut json = Json::new(call.params.results.pretty);

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::{compare, past, proxy, response};
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/open",
     matches: |path, _| path == "/db/open",
     endpoint: Endpoint::Load,

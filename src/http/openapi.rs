@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Response, Route};
 use super::response;
-use crate::version::RQLITE_VERSION;
+use rqlite_base::version::RQLITE_VERSION;
 
 const DURATION: &str = "A duration such as 300ms or 1m2.5s. ";
 
@@ -53,7 +53,7 @@ const PARAMETERS: &[(&str, &str, &str)] = &[
     ("write", "text", "The index of the write to take back, as in /db/log"),
 ];
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/openapi.json",
     matches: |path, _| path == "/openapi.json",
     endpoint: Endpoint::Status,
@@ -64,7 +64,7 @@ pub const ROUTE: Route = Route {
     about: Some(About { summary: "Describes this API", parameters: "", body: Content::Nothing, answer: Content::Json }),
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     Ok(response::ok(response::JSON, document(call.routes).to_string()))
 }
 

@@ -20,7 +20,7 @@ use hyper::{Method, Uri};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::config::Config;
+use rqlite_config::Config;
 
 /// The types that a form can have. A page may send them to any site without asking it.
 const FORMS: [&str; 3] = ["application/x-www-form-urlencoded", "multipart/form-data", "text/plain"];
@@ -33,7 +33,7 @@ const PRIVATE: [&str; 7] = [".consul", ".default", ".home.arpa", ".internal", ".
 const QUIET: Duration = Duration::from_secs(60);
 
 /// Decides which requests of browsers are served.
-pub struct Guard {
+pub(crate) struct Guard {
     /// The origin whose pages may write.
     origin: Option<String>,
     /// The names under which this node is served, in lower case; `None`: all.
@@ -44,7 +44,7 @@ pub struct Guard {
 
 impl Guard {
     /// `machine` is the name of the machine, and `discovery` the one under which DNS knows all nodes, if there is one.
-    pub fn new(config: &Config, machine: &str, discovery: Option<&str>) -> Self {
+    pub(crate) fn new(config: &Config, machine: &str, discovery: Option<&str>) -> Self {
         let own = [&config.http_addr, &config.http_adv, &config.raft_addr, &config.raft_adv];
         let own = own.into_iter().chain(&config.cluster.join).filter_map(|address| host(address));
         let own = own.chain([machine].into_iter().chain(discovery).map(str::to_lowercase));
@@ -58,7 +58,7 @@ impl Guard {
     }
 
     /// Returns why the request is refused; `None` if it may be served.
-    pub fn refuse(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
+    pub(crate) fn refuse(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
         let why = self.judge(method, uri, headers)?;
         let mut told = self.told.lock();
         if told.is_none_or(|told| told.elapsed() >= QUIET) {
@@ -170,7 +170,7 @@ mod tests {
     use hyper::header::HeaderName;
 
     use super::*;
-    use crate::config::{Outcome, parse};
+    use rqlite_config::{Outcome, parse};
 
     /// Returns the guard of a node with these flags.
     fn guard(flags: &str) -> Guard {

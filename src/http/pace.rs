@@ -9,7 +9,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::api::Body;
-use crate::cluster::body::BodyError;
+use rqlite_cluster::body::BodyError;
 
 /// How long a client may send nothing.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ const BYTES_PER_SECOND: usize = 500;
 /// The client has sent too little for too long.
 #[derive(Debug, thiserror::Error)]
 #[error("timeout reading request body")]
-pub struct TooSlow;
+pub(crate) struct TooSlow;
 
 /// A body that fails with [`TooSlow`] if it doesn't arrive in time.
 struct Paced<B> {
@@ -33,7 +33,7 @@ struct Paced<B> {
 }
 
 /// Makes `body` fail with [`TooSlow`] if it arrives too slowly.
-pub fn limit<B>(body: B) -> Body
+pub(crate) fn limit<B>(body: B) -> Body
 where
     B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Unpin + Send + 'static,
 {

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use crate::go;
+use rqlite_base::go;
 
 /// The parameters in a query string. Each endpoint ignores those that it doesn't use.
 ///
@@ -10,66 +10,66 @@ use crate::go;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Params {
     /// The SQL of a GET request. Never empty.
-    pub q: Option<String>,
+    pub(crate) q: Option<String>,
     pub results: Options,
     pub transaction: bool,
-    pub raft_index: bool,
+    pub(crate) raft_index: bool,
 
     pub level: Level,
     /// How old the data may be that a node returns at level `none`. Zero means any age.
-    pub freshness: go::Duration,
-    pub freshness_strict: bool,
-    pub linearizable_timeout: go::Duration,
+    pub(crate) freshness: go::Duration,
+    pub(crate) freshness_strict: bool,
+    pub(crate) linearizable_timeout: go::Duration,
 
     /// How long SQL may run. Zero or less means no limit.
-    pub db_timeout: go::Duration,
+    pub(crate) db_timeout: go::Duration,
     /// How long to wait for other nodes, or for the write queue. Doesn't limit how long SQL runs on this node, or how
     /// long a write takes to be committed.
     pub timeout: go::Duration,
     /// Whether the client has set `timeout`. Otherwise this node waits for a leader as long as that works on the request.
-    pub has_timeout: bool,
+    pub(crate) has_timeout: bool,
     /// Accepted and ignored: a request is sent to another node again only if it certainly was not executed.
-    pub retries: i64,
-    pub redirect: bool,
+    pub(crate) retries: i64,
+    pub(crate) redirect: bool,
 
-    pub queue: bool,
-    pub wait: bool,
-    pub noleader: bool,
+    pub(crate) queue: bool,
+    pub(crate) wait: bool,
+    pub(crate) noleader: bool,
 
     // These three are accepted and ignored: they turn off rqlite's rewriting of SQL, which this server doesn't do.
-    pub norwrandom: bool,
-    pub norwtime: bool,
-    pub noparse: bool,
+    pub(crate) norwrandom: bool,
+    pub(crate) norwtime: bool,
+    pub(crate) noparse: bool,
 
-    pub fmt: Format,
-    pub vacuum: bool,
-    pub compress: bool,
+    pub(crate) fmt: Format,
+    pub(crate) vacuum: bool,
+    pub(crate) compress: bool,
     /// `/console/table`: the table that gets the rows. `/db/log`: the table whose writes are wanted.
-    pub table: Option<String>,
+    pub(crate) table: Option<String>,
     /// `/db/compare` and `/db/restore`: each `table`.
-    pub named_tables: Vec<String>,
+    pub(crate) named_tables: Vec<String>,
     /// `/console/table`: the table's columns for texts as a JSON array, and how to read the file.
     pub texts: Option<String>,
     pub options: Option<String>,
     /// The tables in an SQL backup. Empty means all.
     pub tables: Vec<String>,
     /// The encoding of an SQL text that is loaded. rqlite doesn't have this parameter.
-    pub encoding: Option<String>,
+    pub(crate) encoding: Option<String>,
 
     /// `/db/query`: the moment that the client wants to read. `/db/compare` and `/db/restore`: the moment to go back to. rqlite
     /// doesn't have this parameter.
     pub at: Option<String>,
     /// `/db/compare` and `/db/restore`: the index of the write to take back.
-    pub write: Option<String>,
+    pub(crate) write: Option<String>,
     /// `/db/open`: the name of an automatic backup.
     pub backup: Option<String>,
     /// `/db/log`: which writes the client wants to see, and where another answer goes on.
-    pub from: Option<String>,
+    pub(crate) from: Option<String>,
     pub until: Option<String>,
     pub text: Option<String>,
     pub changed: Option<String>,
-    pub deleted: Option<String>,
-    pub limit: Option<String>,
+    pub(crate) deleted: Option<String>,
+    pub(crate) limit: Option<String>,
     pub next: Option<String>,
 
     /// `/status` and `/debug/vars`: the part of the response that the client wants.
@@ -77,14 +77,14 @@ pub struct Params {
     /// The node whose state the client wants to see, by its id.
     pub node: Option<String>,
     /// `/nodes`: the version of the response's format.
-    pub ver: Option<String>,
-    pub nonvoters: bool,
-    pub sync: bool,
-    pub trailing_logs: Option<i64>,
+    pub(crate) ver: Option<String>,
+    pub(crate) nonvoters: bool,
+    pub(crate) sync: bool,
+    pub(crate) trailing_logs: Option<i64>,
     /// How long a profile is recorded.
     pub seconds: Option<u64>,
     /// Accepted and ignored.
-    pub bypass: bool,
+    pub(crate) bypass: bool,
 }
 
 /// How the client wants its results to be written.
@@ -114,7 +114,7 @@ pub enum Level {
 
 /// Format of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     Binary,
     Sql,
     /// A database file whose header says that it uses a rollback journal, not WAL mode.
@@ -219,7 +219,7 @@ impl Params {
 }
 
 /// Returns what is wrong with a query string for an endpoint that ignores nothing. `known` are its parameters, with spaces between them.
-pub fn misuse(query: &str, known: &str) -> Option<String> {
+pub(crate) fn misuse(query: &str, known: &str) -> Option<String> {
     let Pairs(pairs) = Pairs::parse(query).ok()?;
     pairs.iter().enumerate().find_map(|(at, (key, value))| {
         if !known.split(' ').any(|name| name == key) {
@@ -235,7 +235,7 @@ pub fn misuse(query: &str, known: &str) -> Option<String> {
 impl Level {
     /// Returns the level at which a node answers a read that another one has forwarded. The sender wants what the leader
     /// has, and a node that has just been elected, or replaced, may have less than its client has already seen.
-    pub fn forwarded(self) -> Level {
+    pub(crate) fn forwarded(self) -> Level {
         match self {
             Level::None | Level::Auto => Level::Weak,
             Level::Weak | Level::Strong | Level::Linearizable => self,
@@ -346,7 +346,7 @@ fn hex(digit: u8) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::{Format, Level, Params};
-    use crate::go::Duration;
+    use rqlite_base::go::Duration;
 
     #[test]
     fn faults_are_told_in_the_order_of_the_specification() {

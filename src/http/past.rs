@@ -9,14 +9,14 @@ use hyper::header::{HeaderValue, RETRY_AFTER};
 use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
 use super::receive::Received;
 use super::{proxy, query, readyz, receive, response, results};
-use crate::auto::history::restore::Moment;
-use crate::auto::moments::Error;
-use crate::store::past::{FILE, PastDatabase};
+use rqlite_backup::history::restore::Moment;
+use rqlite_backup::moments::Error;
+use rqlite_store::past::{FILE, PastDatabase};
 
 /// After how many seconds clients may ask again.
 const AGAIN: u32 = 5;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/query/past",
     matches: |path, params| path.starts_with("/db/query") && params.at.is_some(),
     endpoint: Endpoint::Query,
@@ -55,20 +55,20 @@ fn is_file(moment: &Moment) -> bool {
     matches!(moment, Moment::Entry { line, .. } if line == FILE)
 }
 
-pub fn knows_history(call: &Call) -> bool {
+pub(crate) fn knows_history(call: &Call) -> bool {
     call.api.backups().is_some_and(|backups| backups.history().is_some())
 }
 
 /// Sends a request to the leader, or returns `None` if this node leads. The leader itself ends its wait after the client's `timeout`, and
 /// says how far it is then. So this node must not give up at the same time.
-pub async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response>, Failure> {
+pub(crate) async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response>, Failure> {
     let mut call = call.clone();
     call.params.has_timeout = false;
     proxy::forward(&call, bytes).await
 }
 
 /// Reads the moment that a client names by `at`.
-pub fn moment(call: &Call, at: &str) -> Result<Moment, String> {
+pub(crate) fn moment(call: &Call, at: &str) -> Result<Moment, String> {
     let moment = at.parse::<Moment>().map_err(|why| format!("at: {why}"))?;
     match &moment {
         Moment::Time { time, .. } if *time > call.api.world.clock.unix_now() => {
@@ -79,7 +79,7 @@ pub fn moment(call: &Call, at: &str) -> Result<Moment, String> {
 }
 
 /// Returns the database as it was at `moment`, or the answer if there is no copy, or none yet.
-pub async fn copy(call: &Call, moment: Moment) -> Result<Result<Arc<PastDatabase>, Response>, Failure> {
+pub(crate) async fn copy(call: &Call, moment: Moment) -> Result<Result<Arc<PastDatabase>, Response>, Failure> {
     let (backups, moments) = (call.api.backups(), &call.api.moments);
     let copy = match backups.as_ref().and_then(|backups| backups.history()) {
         _ if is_file(&moment) => moments.held(&moment),
@@ -96,7 +96,7 @@ pub async fn copy(call: &Call, moment: Moment) -> Result<Result<Arc<PastDatabase
 }
 
 /// Answers that there is no copy.
-pub fn missing(error: Error) -> Result<Response, Failure> {
+pub(crate) fn missing(error: Error) -> Result<Response, Failure> {
     match error {
         Error::Unknown(why) => Ok(response::plain(StatusCode::BAD_REQUEST, &why)),
         Error::Preparing(_) | Error::Busy => Ok(later(&error.to_string())),

@@ -7,9 +7,9 @@ use tokio::time::sleep;
 
 use super::api::{Call, Endpoint, Failure, Permission, Response, Route};
 use super::response;
-use crate::secret::command_line;
-use crate::world::Lane;
-use crate::world::host::Profile;
+use rqlite_base::secret::command_line;
+use rqlite_base::world::Lane;
+use rqlite_base::world::host::Profile;
 
 const SECONDS: u64 = 30;
 
@@ -25,7 +25,7 @@ const INDEX: &str = "\
 <p>Open them with <code>go tool pprof</code>, or another program that knows its format.
 ";
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/debug/pprof",
     matches: |path, _| path.starts_with("/debug/pprof"),
     endpoint: Endpoint::Status,
@@ -36,7 +36,7 @@ pub const ROUTE: Route = Route {
     about: None,
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let host = call.api.world.host.clone();
     let profile = match call.uri.path().trim_start_matches("/debug/pprof").trim_matches('/') {
         "" => return Ok(response::ok("text/html; charset=utf-8", INDEX)),

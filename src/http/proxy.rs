@@ -13,12 +13,12 @@ use hyper::header::{CONTENT_LENGTH, HeaderValue};
 use super::api::{Body, Call, Response};
 use super::error::{Endpoint, Failure};
 use super::results::SERVED_BY;
-use crate::cluster;
-use crate::cluster::body::Request;
-use crate::cluster::client::Error;
-use crate::cluster::forward::{ClientAddress, Patience};
-use crate::metrics::{Counter, Metrics};
-use crate::store::members::Member;
+use rqlite_base::metrics::{Counter, Metrics};
+use rqlite_cluster as cluster;
+use rqlite_cluster::body::Request;
+use rqlite_cluster::client::Error;
+use rqlite_cluster::forward::{ClientAddress, Patience};
+use rqlite_store::members::Member;
 
 /// Maximum number of nodes that a request is sent to, one after the other, as long as each names another leader.
 const TRIES: usize = 3;
@@ -32,7 +32,7 @@ enum ForwardBody {
 
 /// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads, and
 /// has to answer the request itself.
-pub async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response>, Failure> {
+pub(crate) async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response>, Failure> {
     match elsewhere(call)? {
         // Boxed, because every request is copied with the space for this.
         Some(leader) => Box::pin(send(call, leader, ForwardBody::Whole(bytes))).await.map(Some),
@@ -41,12 +41,12 @@ pub async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response>, Fail
 }
 
 /// Sends a request to `leader` while its body is still arriving, and returns the response.
-pub async fn forward_stream(call: &Call, leader: Member, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn forward_stream(call: &Call, leader: Member, body: Body) -> Result<Response, Failure> {
     send(call, leader, ForwardBody::Stream(body)).await
 }
 
 /// Sends a question about the state of a node to that node, and returns its response.
-pub async fn ask(call: &Call, node: &str) -> Result<Response, Failure> {
+pub(crate) async fn ask(call: &Call, node: &str) -> Result<Response, Failure> {
     let members = call.store()?.members();
     let unknown = || Failure::NoSuchNode(node.into());
     let address = members.into_iter().find(|member| member.id == node).ok_or_else(unknown)?.node.raft_addr;
@@ -58,7 +58,7 @@ pub async fn ask(call: &Call, node: &str) -> Result<Response, Failure> {
 }
 
 /// Returns the leader to forward the request to, or `None` if this node leads.
-pub fn elsewhere(call: &Call) -> Result<Option<Member>, Failure> {
+pub(crate) fn elsewhere(call: &Call) -> Result<Option<Member>, Failure> {
     let store = call.store()?;
     if store.is_leader() {
         return Ok(None);
@@ -91,7 +91,7 @@ async fn send(call: &Call, leader: Member, body: ForwardBody) -> Result<Response
 }
 
 /// Counts a request that another node has forwarded to this one.
-pub fn count_received(metrics: &Metrics, endpoint: Endpoint) {
+pub(crate) fn count_received(metrics: &Metrics, endpoint: Endpoint) {
     let [_, _, received] = counters(metrics, endpoint);
     received.into_iter().for_each(Counter::increment);
 }

@@ -9,14 +9,14 @@ use super::memory::Reservation;
 use super::receive::Received;
 use super::slow::Slow;
 use super::{execute, params, proxy, receive, results};
-use crate::command::{Statement, Statements};
-use crate::store::freshness::Freshness;
-use crate::store::query::{Level, Query, Reads};
+use rqlite_storage::command::{Statement, Statements};
+use rqlite_store::freshness::Freshness;
+use rqlite_store::query::{Level, Query, Reads};
 
 /// Timeout of a linearizable read in /db/request, and in /db/query if the client's timeout is zero.
-pub const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/query",
     matches: |path, _| path.starts_with("/db/query"),
     endpoint: Endpoint::Query,
@@ -33,7 +33,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let Received { statements, bytes, held } = match call.method == Method::GET {
         true => of_url(&call),
         false => receive::text_or_json(&call, body).await?,
@@ -54,7 +54,7 @@ pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
 
 /// Sends the results of `reads`. If this node has lost its leadership, the new leader answers instead; it gets `bytes`,
 /// the body of the request.
-pub async fn read(
+pub(crate) async fn read(
     call: &Call,
     reads: Reads,
     held: Reservation,
@@ -81,20 +81,20 @@ fn is_local(call: &Call) -> bool {
 }
 
 /// Whether this node's database may be older than the client allows (`freshness`).
-pub fn is_stale(call: &Call) -> bool {
+pub(crate) fn is_stale(call: &Call) -> bool {
     let freshness = Freshness { most: call.params.freshness.to_std(), is_strict: call.params.freshness_strict };
     call.store().is_ok_and(|store| store.is_stale(freshness))
 }
 
 /// Returns the statement in the URL. A missing `q` is an empty statement.
-pub fn of_url(call: &Call) -> Received {
+pub(crate) fn of_url(call: &Call) -> Received {
     let sql = call.params.q.clone().unwrap_or_default();
     let statements = vec![Statement { sql, parameters: Vec::new() }].into();
     Received { statements, bytes: Bytes::new(), held: call.api.memory.enter() }
 }
 
 /// Builds the query for the store from the request's parameters.
-pub fn query(call: &Call, statements: Statements, linearizable_timeout: Duration) -> Query {
+pub(crate) fn query(call: &Call, statements: Statements, linearizable_timeout: Duration) -> Query {
     let transaction = execute::is_transaction(call, &statements);
     Query {
         statements,

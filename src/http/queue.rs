@@ -8,12 +8,12 @@ use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Ro
 use super::receive::Received;
 use super::render::{Render, Trailer};
 use super::{body, receive, response};
-use crate::cluster::client;
-use crate::command::Statements;
-use crate::queue::{Error, REQUEST_BYTES_MAX, Request};
-use crate::store::execute::check_pragmas;
+use rqlite_cluster::client;
+use rqlite_cluster::queue::{Error, REQUEST_BYTES_MAX, Request};
+use rqlite_storage::command::Statements;
+use rqlite_store::execute::check_pragmas;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/execute/queued",
     matches: |path, params| path.starts_with("/db/execute") && params.queue,
     endpoint: Endpoint::Queue,
@@ -24,7 +24,7 @@ pub const ROUTE: Route = Route {
     about: None,
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let sequence_number = push(&call, body).await?;
     let trailer = Trailer { sequence_number, elapsed: call.began.elapsed(), ..Trailer::default() };
     response::finished(Render::new(call.params.results).finish(trailer))

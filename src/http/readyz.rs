@@ -7,13 +7,13 @@ use tokio::time::{sleep, timeout};
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
-use crate::cluster::proto::Description;
-use crate::store::Store;
+use rqlite_cluster::proto::Description;
+use rqlite_store::Store;
 
 /// Pause before the leader is asked again what it has acknowledged.
 const PAUSE: Duration = Duration::from_millis(50);
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/readyz",
     matches: |path, _| path.starts_with("/readyz"),
     endpoint: Endpoint::Status,
@@ -33,7 +33,7 @@ pub const ROUTE: Route = Route {
 /// `[+]` too.
 ///
 /// Source: `docs/rqlite/server.md`.
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let mut lines = vec!["[+]node ok"];
     if call.params.noleader {
         return text(StatusCode::OK, &lines);
@@ -107,7 +107,7 @@ async fn confirmed_index(call: &Call, store: &Store) -> u64 {
 }
 
 /// Asks the leader about its state.
-pub async fn describe(call: &Call, store: &Store) -> Result<Description, String> {
+pub(crate) async fn describe(call: &Call, store: &Store) -> Result<Description, String> {
     let leader = store.leader().filter(|leader| leader.id != call.api.config.node_id);
     let (Some(leader), Some(open)) = (leader, call.api.open.get()) else {
         return Ok(Description { commit_index: store.acknowledged_index(), ..Description::default() });

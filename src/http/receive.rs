@@ -10,15 +10,15 @@ use super::body;
 use super::error::Failure;
 use super::memory::Reservation;
 use super::pace::TooSlow;
-use crate::command::{BODY_MAX, Statements};
-use crate::db::value::StatementResult;
-use crate::panics::contain;
+use rqlite_base::panics::contain;
+use rqlite_storage::command::{BODY_MAX, Statements};
+use rqlite_storage::db::value::StatementResult;
 
 /// Memory that the result of one statement takes without its rows, in bytes. Includes a short error text.
-pub const RESULT_BYTES: usize = size_of::<StatementResult>() + 64;
+pub(crate) const RESULT_BYTES: usize = size_of::<StatementResult>() + 64;
 
 /// The statements of a request, and the memory that it takes.
-pub struct Received {
+pub(crate) struct Received {
     pub statements: Statements,
     /// The body, as the client sent it.
     pub bytes: Bytes,
@@ -26,7 +26,7 @@ pub struct Received {
 }
 
 /// Receives the statements of a body: SQL text if the Content-Type says so, else JSON.
-pub async fn text_or_json(call: &Call, body: Body) -> Result<Received, Failure> {
+pub(crate) async fn text_or_json(call: &Call, body: Body) -> Result<Received, Failure> {
     let content_type = call.headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     if !body::is_text(content_type) {
         return json(call, body).await;
@@ -40,7 +40,7 @@ pub async fn text_or_json(call: &Call, body: Body) -> Result<Received, Failure> 
 }
 
 /// Receives the statements of a JSON body, whatever its Content-Type says.
-pub async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
+pub(crate) async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
     let (bytes, mut held) = collect(call, body).await?;
     let copied = bytes.len() + body::copies(&bytes);
     call.api.memory.grow(&mut held, copied)?;
@@ -57,7 +57,7 @@ fn admit(call: &Call, held: &mut Reservation, body: usize, statements: &Statemen
 }
 
 /// Receives a whole body, and reserves memory for it.
-pub async fn collect(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
+pub(crate) async fn collect(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
     // If the client sent a Content-Length, a body that is too large is refused before it is read.
     if body.size_hint().lower() > BODY_MAX as u64 {
         return Err(Failure::TooLarge);

@@ -7,9 +7,9 @@ use hyper::StatusCode;
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::results::served_by;
 use super::{proxy, receive, response};
-use crate::store::members;
+use rqlite_store::members;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/remove",
     matches: |path, _| path.starts_with("/remove"),
     endpoint: Endpoint::Remove,
@@ -26,7 +26,7 @@ pub const ROUTE: Route = Route {
 };
 
 /// Source: `docs/rqlite/server.md`.
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let (bytes, _held) = receive::collect(&call, body).await?;
     let fields: BTreeMap<String, String> = serde_json::from_slice(&bytes).unwrap_or_default();
     let (Some(id), 1) = (fields.get("id"), fields.len()) else {

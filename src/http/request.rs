@@ -7,9 +7,9 @@ use super::query::{LINEARIZABLE_TIMEOUT, is_stale, query, read};
 use super::receive::Received;
 use super::slow::Slow;
 use super::{proxy, receive, results};
-use crate::store::request::{Classified, Requested};
+use rqlite_store::request::{Classified, Requested};
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/request",
     matches: |path, _| path.starts_with("/db/request"),
     endpoint: Endpoint::Request,
@@ -26,7 +26,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let Received { statements, bytes, held } = receive::json(&call, body).await?;
     // At these levels, this node answers even if it doesn't lead, provided that all statements are reads.
     let may_read_here = matches!(call.params.level, Level::None | Level::Auto) && !call.store()?.is_waiting();

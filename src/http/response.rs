@@ -8,31 +8,31 @@ use super::api::{Body, Response};
 use super::error::{Answer, Endpoint, Failure, answer};
 use super::params::Options;
 use super::render::{Broken, Render, Trailer};
-use crate::store;
+use rqlite_store as store;
 
 /// Content-Type of JSON.
-pub const JSON: &str = "application/json; charset=utf-8";
+pub(crate) const JSON: &str = "application/json; charset=utf-8";
 /// Content-Type of errors, and of /db/load.
-pub const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
 const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 
 /// Builds a 200 with a body.
-pub fn ok(content_type: &'static str, body: impl Into<Body>) -> Response {
+pub(crate) fn ok(content_type: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
 /// Builds a response without a body.
-pub fn bare(status: StatusCode) -> Response {
+pub(crate) fn bare(status: StatusCode) -> Response {
     let mut response = Response::new(Body::default());
     *response.status_mut() = status;
     response
 }
 
 /// Builds a response whose body is a line of text.
-pub fn plain(status: StatusCode, text: &str) -> Response {
+pub(crate) fn plain(status: StatusCode, text: &str) -> Response {
     let mut response = ok(TEXT, format!("{text}\n"));
     *response.status_mut() = status;
     response.headers_mut().insert(NOSNIFF, HeaderValue::from_static("nosniff"));
@@ -40,7 +40,7 @@ pub fn plain(status: StatusCode, text: &str) -> Response {
 }
 
 /// Builds the response to a request that failed at `endpoint`.
-pub fn failed(endpoint: Endpoint, failure: &Failure, options: Options) -> Response {
+pub(crate) fn failed(endpoint: Endpoint, failure: &Failure, options: Options) -> Response {
     let status = |code: u16| StatusCode::from_u16(code).expect("error::answer returns valid status codes");
     match answer(endpoint, failure) {
         Answer::Plain { status: code, text, retry_after_secs } => {
@@ -79,7 +79,7 @@ pub fn failed(endpoint: Endpoint, failure: &Failure, options: Options) -> Respon
 }
 
 /// Builds the response from a complete body, of which nothing was sent yet.
-pub fn finished(body: Result<Bytes, Broken>) -> Result<Response, Failure> {
+pub(crate) fn finished(body: Result<Bytes, Broken>) -> Result<Response, Failure> {
     match body {
         Ok(body) => Ok(ok(JSON, body)),
         Err(Broken::Unsent(text)) => Ok(plain(StatusCode::INTERNAL_SERVER_ERROR, &text)),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::compare::{PARAMETERS, answer, counts, refused, wanted};
 use super::past;
-use crate::auto::history::archiver::has_begun;
+use rqlite_backup::history::archiver::has_begun;
 
 /// Statements with more bytes than this aren't one request, but are loaded as a text.
 const ENTRY_BYTES: usize = 4 << 20;
@@ -15,7 +15,7 @@ const ENTRY_BYTES: usize = 4 << 20;
 /// How many times as much memory they take until they are applied.
 const COPIES: usize = 3;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/restore",
     matches: |path, _| path == "/db/restore",
     endpoint: Endpoint::Load,

@@ -15,15 +15,15 @@ use super::render::{Broken, Render, Trailer};
 use super::response;
 use super::slow::Slow;
 use super::state::Api;
-use crate::db::execute::Executed;
-use crate::db::query::Progress;
-use crate::db::read_memory::Refusal;
-use crate::db::readers::Reading;
-use crate::db::value::{RowSink, StatementResult, Value};
-use crate::store::query::Reads;
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::query::Progress;
+use rqlite_storage::db::read_memory::Refusal;
+use rqlite_storage::db::readers::Reading;
+use rqlite_storage::db::value::{RowSink, StatementResult, Value};
+use rqlite_store::query::Reads;
 
 /// The response header with the `host:port` of the node that answered.
-pub const SERVED_BY: HeaderName = HeaderName::from_static("x-rqlite-served-by");
+pub(crate) const SERVED_BY: HeaderName = HeaderName::from_static("x-rqlite-served-by");
 
 /// Size from which on a chunk of a response is sent, in bytes.
 const CHUNK: usize = 64 << 10;
@@ -46,7 +46,12 @@ struct Results {
 
 /// Starts the response to reads. If this fails, nothing was sent yet. This node
 /// may have lost its leadership then, so another one can still answer.
-pub async fn read(call: &Call, reads: Reads, held: Reservation, slow: Option<Slow>) -> Result<Response, Failure> {
+pub(crate) async fn read(
+    call: &Call,
+    reads: Reads,
+    held: Reservation,
+    slow: Option<Slow>,
+) -> Result<Response, Failure> {
     let (index, grounds) = (reads.index(), reads.grounds);
     let render = Render::watched(call.params.results, slow).within(reads.reading.memory.clone());
     let first = Source::Reading(reads.reading, held).next(render).await;
@@ -74,7 +79,7 @@ fn answer(call: &Call, first: Next, raft_index: Option<u64>) -> Result<Response,
 }
 
 /// Starts the response to a request that was executed as the log entry at `index`.
-pub async fn executed(
+pub(crate) async fn executed(
     call: &Call,
     executed: Executed,
     index: u64,
@@ -95,7 +100,7 @@ pub async fn executed(
 }
 
 /// Adds the header that names the node that answered.
-pub fn served_by(call: &Call, response: &mut Response) {
+pub(crate) fn served_by(call: &Call, response: &mut Response) {
     if let Ok(address) = HeaderValue::try_from(call.api.config.http_adv.as_str()) {
         response.headers_mut().insert(SERVED_BY, address);
     }

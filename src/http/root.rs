@@ -6,7 +6,7 @@ use hyper::header::{HeaderValue, LOCATION};
 use super::api::{Call, Endpoint, Failure, Method, Response, Route};
 use super::response;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/",
     matches: |path, _| path == "/",
     endpoint: Endpoint::Status,
@@ -18,7 +18,7 @@ pub const ROUTE: Route = Route {
 };
 
 /// Source: Go `net/http` `Redirect`.
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let mut response = match call.method {
         Method::GET => response::ok("text/html; charset=utf-8", "<a href=\"/console/\">Found</a>.\n\n"),
         Method::HEAD => response::ok("text/html; charset=utf-8", ""),

@@ -28,8 +28,8 @@ use super::checks::{Clients, Sender};
 use super::connections::{Answer, Connection, Connections, Idle, Watched};
 use super::pace;
 use super::streams::Streams;
-use crate::cluster::body::Request;
-use crate::world::{Listener, spawn};
+use rqlite_base::world::{Listener, spawn};
+use rqlite_cluster::body::Request;
 
 /// Maximum size of a request's headers, in bytes.
 const HEADERS_MAX: usize = 1 << 20;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::api::Call;
 use super::trace;
-use crate::command::{Statement, Statements};
-use crate::db::value::{Columns, RowSink, ValueRef};
-use crate::go;
-use crate::store::Store;
-use crate::store::query::{Level, Query};
-use crate::world::spawn;
+use rqlite_base::go;
+use rqlite_base::world::spawn;
+use rqlite_storage::command::{Statement, Statements};
+use rqlite_storage::db::value::{Columns, RowSink, ValueRef};
+use rqlite_store::Store;
+use rqlite_store::query::{Level, Query};
 
 /// Longest part of a statement that is logged, in characters.
 const TEXT_MAX: usize = 1000;
@@ -18,7 +18,7 @@ const TEXT_MAX: usize = 1000;
 const PLAN_MAX: usize = 64 << 10;
 
 /// The statements of a request, of which the slow ones are logged.
-pub struct Slow {
+pub(crate) struct Slow {
     store: Store,
     statements: Statements,
     /// See [`super::trace`].
@@ -30,7 +30,7 @@ pub struct Slow {
 
 impl Slow {
     /// `None`: slow statements aren't logged.
-    pub fn new(call: &Call, statements: &Statements) -> Option<Self> {
+    pub(crate) fn new(call: &Call, statements: &Statements) -> Option<Self> {
         let limit = call.api.config.log.slow?;
         let store = call.api.store()?.clone();
         let request = trace::id(&call.headers).unwrap_or_default().into();
@@ -38,14 +38,14 @@ impl Slow {
     }
 
     /// Called when statement number `n` has ended.
-    pub fn look(&mut self, n: usize, elapsed: Duration) {
+    pub(crate) fn look(&mut self, n: usize, elapsed: Duration) {
         if elapsed >= self.limit {
             self.found.push((n, elapsed));
         }
     }
 
     /// Logs the slow statements.
-    pub fn report(self) {
+    pub(crate) fn report(self) {
         for (n, elapsed) in &self.found {
             self.log(*n, *elapsed);
         }

@@ -5,7 +5,7 @@ use hyper::StatusCode;
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/snapshot",
     matches: |path, _| path == "/snapshot",
     endpoint: Endpoint::Snapshot,
@@ -21,7 +21,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let counters = &call.api.metrics.store;
     counters.num_user_snapshots.increment();
     let kept = call.params.trailing_logs.and_then(|kept| u64::try_from(kept).ok()).filter(|kept| *kept > 0);
@@ -36,7 +36,7 @@ pub async fn handle(call: Call) -> Result<Response, Failure> {
     }
 }
 
-pub const REAP: Route = Route {
+pub(crate) const REAP: Route = Route {
     path: "/reap",
     matches: |path, _| path == "/reap",
     endpoint: Endpoint::Snapshot,
@@ -54,7 +54,7 @@ pub const REAP: Route = Route {
 
 /// Answers that no snapshots were merged. rqlite keeps several and merges them here; in this server the main database
 /// file is the only snapshot.
-pub async fn reap(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn reap(call: Call) -> Result<Response, Failure> {
     call.store()?;
     Ok(response::ok(response::JSON, "{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n"))
 }

@@ -6,10 +6,10 @@
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::query::of_url;
 use super::{receive, response};
-use crate::command::Statements;
-use crate::go::json_writer::Json;
+use rqlite_base::go::json_writer::Json;
+use rqlite_storage::command::Statements;
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/db/sql",
     matches: |path, _| path.starts_with("/db/sql"),
     endpoint: Endpoint::Sql,
@@ -25,7 +25,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let received = match (&call.method, &call.params.q) {
         (&Method::GET, None) => return Err(Failure::QueryNotSpecified),
         (&Method::GET, Some(_)) => of_url(&call),

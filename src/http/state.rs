@@ -10,17 +10,17 @@ use tokio::sync::{Semaphore, SetOnce, watch};
 
 use super::hrana::streams::Streams;
 use super::memory::{Memory, Reservation};
-use crate::auth::Auth;
-use crate::auto::backups::Backups;
-use crate::auto::moments::Moments;
-use crate::cdc::Delivery;
-use crate::cluster;
-use crate::cluster::discovery::Discovery;
-use crate::config::Config;
-use crate::metrics::Metrics;
-use crate::queue::Queue;
-use crate::store::{Obstacle, Store};
-use crate::world::World;
+use rqlite_backup::backups::Backups;
+use rqlite_backup::moments::Moments;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::World;
+use rqlite_cluster as cluster;
+use rqlite_cluster::cdc::Delivery;
+use rqlite_cluster::discovery::Discovery;
+use rqlite_cluster::queue::Queue;
+use rqlite_config::Config;
+use rqlite_net::auth::Auth;
+use rqlite_store::{Obstacle, Store};
 
 /// State that all endpoints share.
 pub struct Api {
@@ -73,7 +73,7 @@ impl Api {
     }
 
     /// Returns the automatic backups, if there are any.
-    pub fn backups(&self) -> Option<Arc<Backups>> {
+    pub(crate) fn backups(&self) -> Option<Arc<Backups>> {
         self.open.get()?.backups.borrow().clone()
     }
 }

@@ -9,22 +9,22 @@ use serde_json::{Map, Value, json};
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
 use super::state::Api;
-use crate::cluster::discovery::Discovery;
-use crate::db::extensions;
-use crate::go;
-use crate::go::json_writer::Json;
-use crate::go::time::rfc3339;
-use crate::peer::client::IDLE_MAX;
-use crate::secret::hide_passwords;
-use crate::store::Store;
-use crate::tls;
-use crate::version;
-use crate::world::host::Interface;
+use rqlite_base::go;
+use rqlite_base::go::json_writer::Json;
+use rqlite_base::go::time::rfc3339;
+use rqlite_base::secret::hide_passwords;
+use rqlite_base::version;
+use rqlite_base::world::host::Interface;
+use rqlite_cluster::discovery::Discovery;
+use rqlite_net::tls;
+use rqlite_peer::client::IDLE_MAX;
+use rqlite_storage::db::extensions;
+use rqlite_store::Store;
 
 /// Objects under these keys keep the order of their fields; all other objects are sorted by key.
 const ORDERED: &[&str] = &["interfaces", "nodes", "config", "bolt", "conn_pool_stats"];
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/status",
     matches: |path, _| path.starts_with("/status"),
     endpoint: Endpoint::Status,
@@ -40,7 +40,7 @@ pub const ROUTE: Route = Route {
     }),
 };
 
-pub async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let tree = tree(&call.api).await;
     let (tree, pretty) = match &call.params.key {
         None => (tree, call.params.results.pretty),
@@ -96,7 +96,7 @@ async fn tree(api: &Api) -> Value {
             "kubernetes_hint": facts.in_kubernetes,
             "num_cpu": facts.cpus,
             "num_goroutine": facts.threads,
-            "version": concat!("rust", env!("RQLITE_RUSTC_VERSION")),
+            "version": format!("rust{}", version::RUST),
         },
         "store": {"open": false},
     });

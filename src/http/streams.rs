@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
-use crate::world::spawn;
+use rqlite_base::world::spawn;
 
 thread_local! {
     /// Whether the task that is being polled has called code of this server. While it waits for the client, it runs
@@ -20,11 +20,11 @@ thread_local! {
 
 /// A connection is closed after its client has read nothing of a response for this long, and so is a request with HTTP/2. The
 /// response may hold a database reader that others wait for, or a copy of the database.
-pub const STALLED: Duration = Duration::from_secs(300);
+pub(crate) const STALLED: Duration = Duration::from_secs(300);
 
 /// Starts the tasks of requests with HTTP/2.
 #[derive(Clone, Copy, Debug)]
-pub struct Streams;
+pub(crate) struct Streams;
 
 impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Streams {
     fn execute(&self, request: F) {
@@ -33,7 +33,7 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Stream
 }
 
 /// Notes that a request's task runs code of this server, and so doesn't wait for its client.
-pub fn reach() {
+pub(crate) fn reach() {
     IS_REACHED.set(true);
 }
 
@@ -75,9 +75,9 @@ mod tests {
     use hyper_util::rt::TokioIo;
 
     use super::*;
-    use crate::http::api::Body;
-    use crate::http::connections::Connections;
-    use crate::world::runtime::{Executor, scope};
+    use crate::api::Body;
+    use crate::connections::Connections;
+    use rqlite_base::world::runtime::{Executor, scope};
 
     #[tokio::test(start_paused = true)]
     async fn only_a_client_that_reads_nothing_is_given_up() {

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
 use super::{load, response};
-use crate::intake::Error;
-use crate::intake::table::Options;
-use crate::store::load::table::{Answer, Preview, SqlText, Target, Wish};
+use rqlite_import::Error;
+use rqlite_import::table::Options;
+use rqlite_store::load::table::{Answer, Preview, SqlText, Target, Wish};
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/console/table",
     matches: |path, _| path == "/console/table",
     endpoint: Endpoint::Status,
@@ -25,7 +25,7 @@ pub const ROUTE: Route = Route {
     about: None,
 };
 
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let options = match options(call.params.options.as_deref().unwrap_or_default()) {
         Ok(options) => options,
         Err(error) => return Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),

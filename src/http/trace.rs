@@ -8,16 +8,16 @@ use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
 use super::state::Api;
-use crate::go;
+use rqlite_base::go;
 
 /// The header with the id. A client may choose it.
-pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Longest id that a client may choose, in bytes.
 const LENGTH_MAX: usize = 128;
 
 /// Gives a request an id, unless it has one, or nobody would see it.
-pub fn begin(api: &Api, headers: &mut HeaderMap) {
+pub(crate) fn begin(api: &Api, headers: &mut HeaderMap) {
     let is_seen = api.config.log.slow.is_some() || tracing::enabled!(tracing::Level::DEBUG);
     if id(headers).is_some() || !is_seen {
         return;
@@ -31,12 +31,12 @@ pub fn begin(api: &Api, headers: &mut HeaderMap) {
 }
 
 /// Returns the id of a request.
-pub fn id(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn id(headers: &HeaderMap) -> Option<&str> {
     headers.get(REQUEST_ID)?.to_str().ok().filter(|id| !id.is_empty() && id.len() <= LENGTH_MAX)
 }
 
 /// Logs that a request was answered.
-pub fn end(id: &str, method: &Method, path: &str, status: StatusCode, began: Instant) {
+pub(crate) fn end(id: &str, method: &Method, path: &str, status: StatusCode, began: Instant) {
     let took = go::Duration::from_std(began.elapsed());
     tracing::debug!("request {id}: {method} {path} answered with {} in {took}", status.as_u16());
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::connection::Unknown;
 use super::{Connection, Error, Hello, Identity, Peers, Purpose, identity};
-use crate::world::Net;
+use rqlite_base::world::Net;
 
 /// A connection that was idle for this long is not used again. The other side closes it after [`super::server::IDLE`].
 const IDLE: Duration = Duration::from_secs(25);
@@ -167,7 +167,7 @@ impl Client {
         // This is a task, so that the result is noted even if the caller has given up. A heartbeat doesn't wait for as
         // long as it takes to find out that a machine is gone.
         let (client, theirs) = (self.clone(), theirs.clone());
-        let asked = crate::world::spawn(async move {
+        let asked = rqlite_base::world::spawn(async move {
             if client.is_in_use(&theirs.node_id, &theirs.run, &address).await {
                 return Err(address);
             }

@@ -14,7 +14,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use super::proto::frame::Kind;
 use super::proto::{Frame, Hello, Signal};
 use super::{Error, Purpose};
-use crate::world::Stream;
+use rqlite_base::world::Stream;
 
 /// Maximum size of a hello in bytes.
 const HELLO_MAX: usize = 16 << 10;
@@ -66,16 +66,16 @@ pub fn refusal(reason: &str) -> Vec<u8> {
 pub(super) struct Unknown(Framed<Box<dyn Stream>, LengthDelimitedCodec>);
 
 impl Unknown {
-    pub fn new(stream: Box<dyn Stream>) -> Self {
+    pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
         let codec = LengthDelimitedCodec::builder().max_frame_length(HELLO_MAX).new_codec();
         Self(Framed::new(stream, codec))
     }
 
-    pub async fn send(&mut self, hello: &Hello) -> Result<(), Error> {
+    pub(crate) async fn send(&mut self, hello: &Hello) -> Result<(), Error> {
         Ok(self.0.send(Bytes::from(hello.encode_to_vec())).await?)
     }
 
-    pub async fn receive(&mut self) -> Result<Hello, Error> {
+    pub(crate) async fn receive(&mut self) -> Result<Hello, Error> {
         let bytes = self.0.next().await.ok_or(closed())??;
         let hello = Hello::decode(bytes).map_err(|_| Error::Protocol("the hello can't be decoded"))?;
         // These texts are logged.
@@ -86,7 +86,7 @@ impl Unknown {
         Ok(hello)
     }
 
-    pub fn known(mut self, peer: Hello, purpose: Purpose) -> Connection {
+    pub(crate) fn known(mut self, peer: Hello, purpose: Purpose) -> Connection {
         self.0.codec_mut().set_max_frame_length(match purpose {
             Purpose::Raft => FRAME_MAX,
             Purpose::Cluster => CLUSTER_FRAME_MAX,
@@ -145,7 +145,7 @@ impl Connection {
     }
 
     /// Checks that the other side still answers.
-    pub async fn ping(&mut self) -> Result<(), Error> {
+    pub(crate) async fn ping(&mut self) -> Result<(), Error> {
         self.id += 1;
         self.send(Kind::Signal(Signal::Ping.into())).await?;
         match self.frame().await?.ok_or(closed())? {
@@ -190,7 +190,7 @@ impl Connection {
     }
 
     /// Sends a keep-alive: the answer, or the rest of a stream, is still to come.
-    pub async fn working(&mut self) -> Result<(), Error> {
+    pub(crate) async fn working(&mut self) -> Result<(), Error> {
         self.send(Kind::Signal(Signal::Working.into())).await
     }
 

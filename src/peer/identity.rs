@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::proto::Hello;
-use crate::level::{self, LEVEL};
+use rqlite_base::level::{self, LEVEL};
 
 /// The history that this node's data belongs to. It is part of the replicated state, and changes with it.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub struct History {
     pub incarnation: String,
     /// The log entries that an operator has chosen to skip (`-skip-entry`).
     pub skipped: Vec<u64>,
-    /// The cluster's level of format ([`crate::level`]).
+    /// The cluster's level of format ([`rqlite_base::level`]).
     pub level: u32,
 }
 
@@ -70,7 +70,7 @@ impl Identity {
     }
 
     /// Whether `hello` is from another process that uses this node's id. This process may call itself.
-    pub fn is_claimed_by(&self, hello: &Hello) -> bool {
+    pub(crate) fn is_claimed_by(&self, hello: &Hello) -> bool {
         hello.node_id == self.node.node_id && hello.run != self.node.run
     }
 

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use super::client::in_use;
 use super::connection::Unknown;
 use super::{Client, Connection, Error, Purpose, identity};
-use crate::world::net::BoxFuture;
-use crate::world::{Listener, Stream, spawn};
+use rqlite_base::world::net::BoxFuture;
+use rqlite_base::world::{Listener, Stream, spawn};
 
 /// How long a caller may take to say what it wants, and how long to say who it is.
 ///

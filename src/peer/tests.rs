@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 use super::identity::History;
 use super::server::{Server, Service, serve};
 use super::*;
-use crate::world::net::BoxFuture;
-use crate::world::{Listener, Net, Stream, runtime, spawn};
+use rqlite_base::world::net::BoxFuture;
+use rqlite_base::world::{Listener, Net, Stream, runtime, spawn};
 
 const ADDRESS: &str = "n2:4002";
 const SECOND: Duration = Duration::from_secs(1);

@@ -34,8 +34,8 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::peer::proto::frame::Kind;
-    use crate::peer::proto::{Frame, Hello};
+    use crate::proto::frame::Kind;
+    use crate::proto::{Frame, Hello};
 
     #[test]
     fn only_the_field_at_the_path_is_left_out() {

@@ -10,28 +10,28 @@ use tokio::time::{Instant, sleep_until};
 
 /// The time for which this node abstains from elections after its start; see the module documentation.
 #[derive(Clone, Copy, Debug)]
-pub struct Abstention {
+pub(crate) struct Abstention {
     ends: Instant,
 }
 
 impl Abstention {
     /// Begins now, and ends after `lease`.
-    pub fn begin(lease: Duration) -> Self {
+    pub(crate) fn begin(lease: Duration) -> Self {
         Self { ends: Instant::now() + lease }
     }
 
     /// Ends at once if this node can't have promised anything.
-    pub fn unless(self, is_free: bool) -> Self {
+    pub(crate) fn unless(self, is_free: bool) -> Self {
         if is_free { Self { ends: Instant::now() } } else { self }
     }
 
     /// Returns how long this node still abstains.
-    pub fn left(&self) -> Duration {
+    pub(crate) fn left(&self) -> Duration {
         self.ends.saturating_duration_since(Instant::now())
     }
 
     /// Waits until this node takes part in elections again.
-    pub async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         sleep_until(self.ends).await;
     }
 }

@@ -5,8 +5,8 @@ use prost::Message;
 use super::attestation::Digest;
 use super::convert;
 use super::types::{LogId, StoredMembership, proto};
-use crate::level;
-use crate::peer::identity::History;
+use rqlite_base::level;
+use rqlite_peer::identity::History;
 
 /// The replicated state beside the database, as of `last_applied`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,7 +17,7 @@ pub struct Applied {
     pub foreign_keys: bool,
     /// Whether foreign keys are enforced after a load.
     pub foreign_keys_default: bool,
-    /// Fingerprint ([`crate::db::fingerprint::engine`]) of the SQLite that the cluster has agreed on.
+    /// Fingerprint ([`rqlite_storage::db::fingerprint::engine`]) of the SQLite that the cluster has agreed on.
     pub engine: String,
     /// Index of the entry that required another SQLite, where the archive's line ends. If there were several since the last
     /// archived entry, this is the first of them.
@@ -41,7 +41,7 @@ pub struct Applied {
     /// SHA-256 of the file that was loaded last, in hexadecimal digits. It tells from which backup the database was
     /// restored.
     pub loaded_sha256: String,
-    /// Whether changes of rows are recorded ([`crate::changes`]).
+    /// Whether changes of rows are recorded ([`rqlite_storage::changes`]).
     pub captures: bool,
     /// Number of changes that were recorded so far, and how many of them are delivered.
     pub changes: u64,
@@ -52,7 +52,7 @@ pub struct Applied {
     pub line: String,
     /// Index of the last entry that the archive has.
     pub archived: u64,
-    /// The cluster's level of format ([`crate::level`]).
+    /// The cluster's level of format ([`rqlite_base::level`]).
     pub level: u32,
     /// How much memory each voter has for the large values of a statement, in bytes; 0 if that isn't known yet.
     pub statement_bytes: u64,
@@ -145,7 +145,7 @@ impl TryFrom<proto::Applied> for Applied {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::convert::log_id;
+    use crate::convert::log_id;
 
     /// A field that isn't stored would be lost at the next restart.
     #[test]

@@ -12,7 +12,7 @@ use prost::Message;
 use super::convert::log_id;
 use super::outcomes::Outcome;
 use super::types::{Entry, LogId, Payload, proto};
-use crate::command::writes;
+use rqlite_storage::command::writes;
 
 /// An applied entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::machine::Response;
 use super::types::proto;
-use crate::db::value::StatementResult;
+use rqlite_storage::db::value::StatementResult;
 
 pub use proto::Findings;
 
@@ -25,7 +25,7 @@ pub type Digest = [u8; 32];
 pub const LEVEL: u32 = 3;
 
 /// The digest of a cluster that begins to keep one.
-pub const BEGINNING: Digest = [0; 32];
+pub(crate) const BEGINNING: Digest = [0; 32];
 
 /// Number of entries whose digests are kept. When the leader asks for one, the others may already be a little further.
 const KEPT: usize = 1024;
@@ -116,7 +116,7 @@ impl Attestation {
 /// loaded last.
 ///
 /// Of errors only counts that they happened: another version may word them differently. Times aren't a part of the outcome.
-pub fn after_entry(before: &Digest, index: u64, response: &Response, loaded: &str) -> Digest {
+pub(crate) fn after_entry(before: &Digest, index: u64, response: &Response, loaded: &str) -> Digest {
     let mut sha256 = Sha256::new_with_prefix(before);
     sha256.update(index.to_le_bytes());
     let Response::Executed(executed) = response else {
@@ -141,7 +141,7 @@ pub fn after_entry(before: &Digest, index: u64, response: &Response, loaded: &st
 }
 
 /// Returns `before` together with the content of a page.
-pub fn with_page(before: &Digest, page: &[u8]) -> Digest {
+pub(crate) fn with_page(before: &Digest, page: &[u8]) -> Digest {
     Sha256::new_with_prefix(before).chain_update(page).finalize().into()
 }
 
@@ -170,8 +170,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::db::execute::Executed;
-    use crate::db::vacuum::Vacuumed;
+    use rqlite_storage::db::execute::Executed;
+    use rqlite_storage::db::vacuum::Vacuumed;
 
     fn mark(index: u64) -> Mark {
         Mark { index, digest: [index as u8; 32] }

@@ -27,8 +27,8 @@ use super::snapshot::Source;
 use super::state::{Role, State};
 use super::state_machine::{OnFatal, StateMachine};
 use super::types::{CommittedLeaderId, Membership, Node, NodeId, Payload, StoredMembership, TypeConfig};
-use crate::peer;
-use crate::world::{Lane, World};
+use rqlite_base::world::{Lane, World};
+use rqlite_peer as peer;
 
 /// Why Raft hasn't done what it was asked for.
 #[derive(Debug, thiserror::Error)]

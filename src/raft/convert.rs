@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::level::TooNew;
+use rqlite_base::level::TooNew;
 
 use super::types::{CommittedLeaderId, LogId, Membership, Node, NodeId, StoredMembership, Vote, proto};
 

@@ -6,10 +6,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::command::{LoadBegin, LoadContent};
-use crate::db::check;
-use crate::db::temporary::TemporaryFile;
-use crate::world::{Disk, File, Open};
+use rqlite_base::world::{Disk, File, Open};
+use rqlite_storage::command::{LoadBegin, LoadContent};
+use rqlite_storage::db::check;
+use rqlite_storage::db::temporary::TemporaryFile;
 
 /// A file that this node received from a client and checked. This node stages it without copying the chunks.
 pub struct Spool {
@@ -80,7 +80,7 @@ impl Load {
     }
 
     /// Whether the whole file has arrived, with the size and checksum that its sender states.
-    pub fn is_complete(&self, size: u64, crc32c: u32) -> bool {
+    pub(crate) fn is_complete(&self, size: u64, crc32c: u32) -> bool {
         self.received == size && self.size == size && self.crc32c == crc32c
     }
 
@@ -103,7 +103,7 @@ impl Load {
     }
 
     /// Fails if this node could not stage the file.
-    pub fn check_staged(&self) -> Result<(), String> {
+    pub(crate) fn check_staged(&self) -> Result<(), String> {
         match &self.staging {
             Staging::Failed(why) => Err(format!("cannot stage the load: {why}")),
             Staging::Writing(_) | Staging::Received | Staging::Prepared => Ok(()),

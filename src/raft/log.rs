@@ -36,11 +36,11 @@ pub use error::Error;
 pub use memory::weight;
 pub use start::was_used;
 
-use crate::metrics::Timer;
-use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
-use crate::world::disk::FREE_MIN;
-use crate::world::{Chaos, Disk, Lane, World};
+use crate::types::{Entry, LogId, TypeConfig, Vote};
 use memory::Memory;
+use rqlite_base::metrics::Timer;
+use rqlite_base::world::disk::FREE_MIN;
+use rqlite_base::world::{Chaos, Disk, Lane, World};
 use start::{Paths, Started};
 use writer::{Active, Job, Shared, Writer, check};
 
@@ -235,7 +235,7 @@ impl Log {
 
     /// Whether `vote` is the last vote that this node has saved, and the log holds `last` and everything before it, all
     /// of it durable.
-    pub fn is_durable(&self, vote: &Vote, last: Option<LogId>) -> bool {
+    pub(crate) fn is_durable(&self, vote: &Vote, last: Option<LogId>) -> bool {
         let memory = self.shared.memory();
         let is_there = |last: LogId| {
             let is_kept = (memory.first..memory.durable_next).contains(&last.index);

@@ -30,22 +30,22 @@ use super::load::{Load, Spool};
 use super::observed::Observed;
 use super::outcomes::Outcomes;
 use super::types::LogId;
-use crate::changes::{self, Queue};
-use crate::db::capture::Capture;
-use crate::db::checkpoint::{Background, Outcome};
-use crate::db::database::{Database, Fault, OpenError, Paths};
-use crate::db::execute::Executed;
-use crate::db::fingerprint;
-use crate::db::lease::{Lease, Leases};
-use crate::db::readers::Current;
-use crate::db::vacuum::Vacuumed;
-use crate::db::value::StatementResult;
-use crate::intake::own_dump::TextEncoding;
-use crate::metrics::Metrics;
-use crate::peer::Cluster;
-use crate::world::{File, Look, Origin, World};
 pub use attempt::{Attempt, Suspect};
 use passed_over::PassedOver;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{Look, Origin, World};
+use rqlite_import::own_dump::TextEncoding;
+use rqlite_peer::Cluster;
+use rqlite_storage::changes::{self, Queue};
+use rqlite_storage::db::capture::Capture;
+use rqlite_storage::db::checkpoint::{Background, Outcome};
+use rqlite_storage::db::database::{Database, Fault, OpenError, Paths};
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::fingerprint;
+use rqlite_storage::db::lease::{Lease, Leases};
+use rqlite_storage::db::readers::Current;
+use rqlite_storage::db::vacuum::Vacuumed;
+use rqlite_storage::db::value::StatementResult;
 pub use steps::{Progress, Step};
 
 /// Result of applying an entry, for the node that proposed it.
@@ -312,7 +312,11 @@ impl Machine {
     /// Takes over from the leader what the log doesn't tell: the incarnation, if a recovery began it, and the entries
     /// that an operator wants skipped. This is for a node without data; one that has data must already belong to that
     /// incarnation.
-    pub fn adopt_history(&mut self, incarnation: &str, skipped: &[u64]) -> Result<Result<(), &'static str>, Fault> {
+    pub(crate) fn adopt_history(
+        &mut self,
+        incarnation: &str,
+        skipped: &[u64],
+    ) -> Result<Result<(), &'static str>, Fault> {
         let is_other = !incarnation.is_empty() && self.applied.incarnation != incarnation;
         if is_other && (self.applied.last_applied.is_some() || !self.applied.incarnation.is_empty()) {
             return Ok(Err("this node has data from before a recovery or boot; let it join with an empty directory"));
@@ -422,12 +426,6 @@ impl Machine {
         Ok(if self.wal_bytes < WAL_DUE { Room::Enough } else { Room::CheckpointDue })
     }
 
-    /// Opens the WAL file, which another lane syncs before a background checkpoint begins. The pause for the checkpoint
-    /// is then short, since little is left to sync.
-    pub fn open_wal(&mut self) -> Result<Box<dyn File>, Fault> {
-        self.without_fault(|machine| machine.database.open_wal())
-    }
-
     /// Begins a background checkpoint, which pauses the writer for the first time; see [`Database::begin_background`].
     pub fn begin_background(&mut self) -> Result<Option<Background>, Fault> {
         self.without_fault(|machine| {
@@ -477,7 +475,7 @@ impl Machine {
         })
     }
 
-    /// Replaces the database with the snapshot at `staged`, which [`crate::db::check::prepare`] has prepared; `applied`
+    /// Replaces the database with the snapshot at `staged`, which [`rqlite_storage::db::check::prepare`] has prepared; `applied`
     /// is the replicated state that belongs to it. `changes` are the recorded changes that this node lacks. A load that is in progress here has ended before the snapshot's
     /// index, since no checkpoint is made during a load.
     pub fn install(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {

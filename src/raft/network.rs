@@ -4,7 +4,7 @@
 //! connection, so that a large batch or a snapshot never delays a heartbeat. Every request may arrive twice without
 //! harm, so one that fails on a reused connection is sent again on a new one.
 
-pub mod elsewhere;
+pub(crate) mod elsewhere;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -31,8 +31,8 @@ use super::attestation::{Attestation, Mark};
 use super::rpc::{Answer, Request, check_term, vote_in, vote_of};
 use super::snapshot::{SendError, SnapshotData, Source};
 use super::types::{LogId, Node, NodeId, TypeConfig, Vote, proto};
-use crate::peer::{self, Connection, Purpose};
-use crate::world::spawn;
+use rqlite_base::world::spawn;
+use rqlite_peer::{self as peer, Connection, Purpose};
 
 /// Time that an append may take longer for each byte of its entries, which have to get through at 250 kB/s.
 const NANOS_PER_BYTE: u64 = 4_000;
@@ -467,7 +467,7 @@ fn unexpected() -> RpcError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::convert::log_id;
+    use crate::convert::log_id;
 
     #[test]
     fn a_node_that_lost_what_it_acknowledged_is_found() {

@@ -29,8 +29,9 @@ use super::consensus::config;
 use super::log::Log;
 use super::log::tests::suite::Machine;
 use super::types::{Membership, Node, NodeId, Payload, TypeConfig, Vote};
-use crate::world::lanes::{Job, Jobs, Lanes};
-use crate::world::{World, os, runtime, spawn};
+use rqlite_base::world::lanes::{Job, Jobs, Lanes};
+use rqlite_base::world::{World, runtime, spawn};
+use rqlite_os as os;
 
 type Raft = openraft::Raft<TypeConfig, Machine>;
 

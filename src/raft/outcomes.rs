@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::machine::Response;
-use crate::db::value::StatementResult;
+use rqlite_storage::db::value::StatementResult;
 
 /// Number of entries whose outcome is remembered. Together they take less than 1 MiB.
 const ENTRIES_MAX: usize = 1 << 16;
@@ -74,7 +74,7 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::execute::Executed;
+    use rqlite_storage::db::execute::Executed;
 
     fn rows(rows: i64) -> Response {
         Response::Executed(Executed { counts: [rows, 0], ..Executed::default() })

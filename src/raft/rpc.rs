@@ -14,7 +14,7 @@ pub use proto::request::Kind as Request;
 const AHEAD_MAX: u64 = 1 << 32;
 
 /// Fails if the term of `vote` is too far ahead of `ours`.
-pub fn check_term(vote: Option<&proto::Vote>, ours: u64) -> Result<(), Error> {
+pub(crate) fn check_term(vote: Option<&proto::Vote>, ours: u64) -> Result<(), Error> {
     match vote {
         Some(vote) if vote.term > ours.saturating_add(AHEAD_MAX) => Err(Error::Term { ours, theirs: vote.term }),
         _ => Ok(()),
@@ -22,7 +22,7 @@ pub fn check_term(vote: Option<&proto::Vote>, ours: u64) -> Result<(), Error> {
 }
 
 /// Returns the vote in a request.
-pub fn vote_of(request: &Request) -> Option<&proto::Vote> {
+pub(crate) fn vote_of(request: &Request) -> Option<&proto::Vote> {
     match request {
         Request::Append(request) => request.vote.as_ref(),
         Request::Vote(request) | Request::PreVote(request) => request.vote.as_ref(),
@@ -33,7 +33,7 @@ pub fn vote_of(request: &Request) -> Option<&proto::Vote> {
 }
 
 /// Returns the vote in an answer.
-pub fn vote_in(answer: &Answer) -> Option<&proto::Vote> {
+pub(crate) fn vote_in(answer: &Answer) -> Option<&proto::Vote> {
     match answer {
         Answer::Append(proto::AppendAnswer {
             refusal: Some(proto::append_answer::Refusal::HigherVote(vote)), ..
@@ -201,8 +201,8 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::raft::convert;
-    use crate::raft::types::{Membership, Node};
+    use crate::convert;
+    use crate::types::{Membership, Node};
 
     fn id(term: u64, index: u64) -> Option<LogId> {
         Some(convert::log_id(term, index))

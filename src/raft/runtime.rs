@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use tokio::task::JoinHandle;
 
 use super::watch::Watch;
-use crate::world::runtime::{draw_seed, spawn};
+use rqlite_base::world::runtime::{draw_seed, spawn};
 
 /// openraft's runtime, in production and in the simulation alike.
 #[derive(Debug)]

@@ -20,11 +20,11 @@ use super::snapshot::Receiver;
 use super::stage;
 use super::state_machine::OnFatal;
 use super::types::{TypeConfig, proto};
-use crate::peer::identity::is_new;
-use crate::peer::server::{IDLE, Service};
-use crate::peer::weight::structure;
-use crate::peer::{Connection, Error, Hello};
-use crate::world::net::BoxFuture;
+use rqlite_base::world::net::BoxFuture;
+use rqlite_peer::identity::is_new;
+use rqlite_peer::server::{IDLE, Service};
+use rqlite_peer::weight::structure;
+use rqlite_peer::{Connection, Error, Hello};
 
 /// If this node applies nothing for this long while a load waits for it, it answers that it can't stage the load yet:
 /// it may need a snapshot first.

@@ -37,16 +37,16 @@ use super::machine::Machine;
 use super::network::{Target, open};
 use super::rpc::{Answer, Request, check_term};
 use super::types::{LogId, TypeConfig, Vote, proto};
-use crate::changes::Position;
-use crate::db::check;
-use crate::db::database::Paths;
-use crate::db::lease::Lease;
-use crate::db::temporary::TemporaryFile;
-use crate::go;
-use crate::peer::connection::Received as Part;
-use crate::peer::{self, Connection};
-use crate::world::disk::FREE_MIN;
-use crate::world::{File, Lane, Open, World, spawn};
+use rqlite_base::go;
+use rqlite_base::world::disk::FREE_MIN;
+use rqlite_base::world::{File, Lane, Open, World, spawn};
+use rqlite_peer::connection::Received as Part;
+use rqlite_peer::{self as peer, Connection};
+use rqlite_storage::changes::Position;
+use rqlite_storage::db::check;
+use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::lease::Lease;
+use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Bytes of a chunk.
 const CHUNK: usize = 1 << 20;
@@ -500,9 +500,9 @@ fn encode(answer: proto::SnapshotAnswer) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::convert::log_id;
-    use crate::raft::types::NodeId;
-    use crate::world::os;
+    use crate::convert::log_id;
+    use crate::types::NodeId;
+    use rqlite_os as os;
 
     #[test]
     fn a_snapshot_of_an_older_leader_or_an_older_state_is_refused() {

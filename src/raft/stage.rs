@@ -10,8 +10,8 @@ use prost::Message;
 use super::network::{Target, open};
 use super::rpc::{Answer, Request};
 use super::types::proto;
-use crate::peer::connection::Received;
-use crate::peer::{self, Client, Connection};
+use rqlite_peer::connection::Received;
+use rqlite_peer::{self as peer, Client, Connection};
 
 /// A node that sends nothing for this long while it stages a load is no longer waited for.
 const IDLE: Duration = Duration::from_secs(5);

@@ -17,9 +17,9 @@ use super::log::{Log, weight};
 use super::machine::{Machine, Room};
 use super::snapshot::{SnapshotData, Staged};
 use super::types::{LogId, StoredMembership, TypeConfig};
-use crate::db::database::Fault;
-use crate::db::temporary::TemporaryFile;
-use crate::world::Lane;
+use rqlite_base::world::Lane;
+use rqlite_storage::db::database::Fault;
+use rqlite_storage::db::temporary::TemporaryFile;
 
 /// The longest time for which appends are held while entries are applied (see [`Log::hold`]).
 const HOLD: Duration = Duration::from_millis(2);
@@ -35,7 +35,7 @@ pub type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
 /// openraft's state machine. Cloning is cheap.
 #[derive(Clone)]
-pub struct StateMachine {
+pub(crate) struct StateMachine {
     pub machine: Lane<Machine>,
     pub log: Log,
     /// Asks for a checkpoint.
@@ -100,7 +100,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 impl StateMachine {
     /// Applies the entries that were committed before this start. openraft would do so too, but it reads 64 entries at
     /// once, however large they are.
-    pub async fn replay(&mut self) -> io::Result<()> {
+    pub(crate) async fn replay(&mut self) -> io::Result<()> {
         let mut log = self.log.clone();
         let (committed, (applied, _)) = (log.read_committed().await?, self.applied_state().await?);
         let next = applied.next_index();
@@ -113,7 +113,7 @@ impl StateMachine {
     }
 
     /// Takes over the database of another node, and applies what this node has passed over since.
-    pub async fn take_over(&self, staged: Staged) -> io::Result<()> {
+    pub(crate) async fn take_over(&self, staged: Staged) -> io::Result<()> {
         let Staged { file, changes, applied } = staged;
         let take_over = move |machine: &mut Machine| {
             machine.take_over(file.path(), changes.as_ref().map(TemporaryFile::path), applied)
@@ -123,7 +123,7 @@ impl StateMachine {
     }
 
     /// Applies what this node has passed over, if it may.
-    pub async fn catch_up(&self) -> io::Result<()> {
+    pub(crate) async fn catch_up(&self) -> io::Result<()> {
         let _only = self.catching_up.lock().await;
         let mut log = self.log.clone();
         while let Some(missing) = self.machine.call(|machine| machine.missing()).await {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft::type_config::alias;
 
 use super::runtime::Runtime;
-use crate::command::Command as CommandMessage;
+use rqlite_storage::command::Command as CommandMessage;
 
 /// Raft's protobuf messages.
 pub mod proto {
@@ -73,7 +73,7 @@ impl fmt::Display for Node {
     }
 }
 
-/// An entry's payload: an encoded [`crate::command::Command`]. It is encoded once, by the proposer, and decoded
+/// An entry's payload: an encoded [`rqlite_storage::command::Command`]. It is encoded once, by the proposer, and decoded
 /// once, where it is applied.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);
@@ -100,16 +100,17 @@ openraft::declare_raft_types!(
     /// openraft's parameters, equal in production and in the simulation.
     pub TypeConfig:
         D = Payload,
-        R = crate::raft::machine::Response,
+        R = crate::machine::Response,
         NodeId = NodeId,
         Node = Node,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>,
         AsyncRuntime = Runtime,
 );
 
-pub type LeaderId = alias::LeaderIdOf<TypeConfig>;
-pub type CommittedLeaderId = alias::CommittedLeaderIdOf<TypeConfig>;
-pub type Vote = alias::VoteOf<TypeConfig>;
+pub(crate) type LeaderId = alias::LeaderIdOf<TypeConfig>;
+pub(crate) type CommittedLeaderId = alias::CommittedLeaderIdOf<TypeConfig>;
+/// Not `alias::VoteOf`: other crates would take `impl From<_> for Vote` to apply to any type, also to theirs.
+pub type Vote = openraft::impls::Vote<LeaderId>;
 pub type LogId = alias::LogIdOf<TypeConfig>;
 pub type Entry = alias::EntryOf<TypeConfig>;
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;

@@ -156,8 +156,8 @@ mod tests {
     use openraft_rt::watch::Watch as _;
 
     use super::*;
-    use crate::raft::runtime::Runtime;
-    use crate::world::runtime::{scope, spawn};
+    use crate::runtime::Runtime;
+    use rqlite_base::world::runtime::{scope, spawn};
 
     #[tokio::test(start_paused = true)]
     async fn it_does_what_openraft_expects() {

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use clap::{ArgAction, CommandFactory, FromArgMatches};
 
-use crate::{go, version};
+use rqlite_base::go;
+use rqlite_base::version;
 
 /// Where to connect, and as which user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub(crate) struct Options {
     /// The hosts as `host:port`, with IPv6 addresses in brackets. The first one is tried first, then the alternatives.
     pub hosts: Vec<String>,
     /// Prefix of all paths. It begins and ends with a slash.
@@ -37,20 +38,20 @@ const PORT: u16 = 4001;
 
 /// Settings for HTTPS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tls {
+pub(crate) struct Tls {
     /// Whether any certificate is accepted.
-    pub insecure: bool,
+    pub(crate) insecure: bool,
     /// File with the trusted certificates; `None`: those that the machine trusts.
-    pub authorities: Option<PathBuf>,
+    pub(crate) authorities: Option<PathBuf>,
     /// Files with a certificate and its key, for servers that ask for them.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct Credentials {
-    pub user: String,
+pub(crate) struct Credentials {
+    pub(crate) user: String,
     /// `None`: ask for it.
-    pub password: Option<String>,
+    pub(crate) password: Option<String>,
 }
 
 /// Hides the password, so that it can't get into a message.
@@ -62,14 +63,14 @@ impl std::fmt::Debug for Credentials {
 
 /// What the command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Run(Options),
     /// Print this text to standard output.
     Print(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     /// A message with all its line breaks.
     #[error("{0}")]
     Arguments(String),
@@ -151,7 +152,7 @@ pub fn command_line() -> clap::Command {
 }
 
 /// Parses the arguments that follow the program's name. `env` looks up environment variables.
-pub fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) -> Result<Outcome, Error> {
+pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) -> Result<Outcome, Error> {
     let arguments_given = arguments;
     let arguments = std::iter::once("rqlite").chain(arguments.iter().map(String::as_str));
     let parsed = command_line().try_get_matches_from(arguments);

@@ -17,11 +17,11 @@ use super::results::Names;
 use super::session::Session;
 use super::sql::{ask_outside, escape, literal};
 use super::target_file::{TargetFile, is_standard_output, refuse_unfinished};
-use crate::db::check::{self, CheckError};
-use crate::db::engine;
-use crate::world::os;
+use rqlite_os as os;
+use rqlite_storage::db::check::{self, CheckError};
+use rqlite_storage::db::engine;
 
-pub async fn backup(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn backup(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let argument = argument.unwrap_or("");
     let to_verify = argument.strip_prefix("--verify").or(argument.strip_suffix(" --verify")).map(str::trim);
     let name = to_verify.unwrap_or(argument);
@@ -66,7 +66,7 @@ async fn verify(file: &TargetFile) -> Result<(), Error> {
 }
 
 /// Writes an SQL dump. After the file's name, the argument may name tables.
-pub async fn dump(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn dump(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.refuse_in_past(".dump")?;
     session.warn_in_transaction();
     let Some(argument) = argument else { return show_dump(session).await };

@@ -29,8 +29,8 @@ use tokio_rustls::rustls::{self, ClientConfig};
 
 use super::args::{Options, Tls};
 use super::error::{Error, reason};
-use crate::trust::{self, Identity};
-use crate::version::RQLITE_VERSION;
+use rqlite_base::trust::{self, Identity};
+use rqlite_base::version::RQLITE_VERSION;
 
 /// Number of bytes that are read from a file at a time.
 const CHUNK: usize = 64 << 10;
@@ -48,7 +48,7 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 const ERROR_TEXT_MAX: usize = 64 << 10;
 
 #[derive(Clone)]
-pub struct Client {
+pub(crate) struct Client {
     http: hyper_util::client::legacy::Client<HttpsConnector<HttpConnector>, Content>,
     scheme: &'static str,
     hosts: Vec<String>,
@@ -59,7 +59,7 @@ pub struct Client {
 }
 
 /// A request. `path` may contain a query, and is appended to the prefix.
-pub struct Request {
+pub(crate) struct Request {
     pub method: Method,
     pub path: String,
     pub content_type: Option<&'static str>,
@@ -69,7 +69,7 @@ pub struct Request {
 
 /// How long the server may take until it begins to answer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ResponseTimeout {
+pub(crate) enum ResponseTimeout {
     /// As long as the flag `-t` says.
     Timeout,
     /// As long as it wants: it answers a load only when the load is done.
@@ -77,7 +77,7 @@ pub enum ResponseTimeout {
 }
 
 impl Request {
-    pub fn new(method: Method, path: impl Into<String>) -> Request {
+    pub(crate) fn new(method: Method, path: impl Into<String>) -> Request {
         let path = path.into();
         Request {
             method,
@@ -88,15 +88,15 @@ impl Request {
         }
     }
 
-    pub fn get(path: impl Into<String>) -> Request {
+    pub(crate) fn get(path: impl Into<String>) -> Request {
         Request::new(Method::GET, path)
     }
 
-    pub fn post(path: impl Into<String>) -> Request {
+    pub(crate) fn post(path: impl Into<String>) -> Request {
         Request::new(Method::POST, path)
     }
 
-    pub fn body(self, content: impl Into<Bytes>) -> Request {
+    pub(crate) fn body(self, content: impl Into<Bytes>) -> Request {
         Request { content: Content::Bytes(content.into()), ..self }
     }
 }
@@ -104,7 +104,7 @@ impl Request {
 /// The body of a request. Each attempt sends a new clone from its beginning, for example to another host or after a
 /// redirect.
 #[derive(Clone)]
-pub enum Content {
+pub(crate) enum Content {
     Bytes(Bytes),
     File {
         file: Arc<File>,
@@ -164,7 +164,7 @@ impl Content {
 /// Waits after the first chunk of a file, so that the server can refuse a file that begins wrong. The server then
 /// closes the connection, and a client that goes on sending may never see the answer.
 #[derive(Default)]
-pub struct Pause(Option<Pin<Box<Sleep>>>);
+pub(crate) struct Pause(Option<Pin<Box<Sleep>>>);
 
 impl Pause {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -180,7 +180,7 @@ impl Clone for Pause {
 }
 
 /// An answer. Its status and headers have arrived, its body is still to be read.
-pub struct Answer {
+pub(crate) struct Answer {
     pub status: StatusCode,
     pub version: Option<String>,
     /// Whether the server says when to ask again.
@@ -193,7 +193,7 @@ pub struct Answer {
 
 impl Client {
     /// Errors: a file of a certificate or key can't be used.
-    pub fn new(options: &Options) -> Result<Client, Error> {
+    pub(crate) fn new(options: &Options) -> Result<Client, Error> {
         let mut connector = HttpConnector::new();
         connector.enforce_http(false);
         connector.set_nodelay(true);
@@ -228,17 +228,17 @@ impl Client {
     }
 
     /// Returns the URL of a host.
-    pub fn url(&self, host: &str) -> String {
+    pub(crate) fn url(&self, host: &str) -> String {
         format!("{}://{host}", self.scheme)
     }
 
     /// Returns the current host as `host:port`.
-    pub fn host(&self) -> &str {
+    pub(crate) fn host(&self) -> &str {
         &self.hosts[self.current]
     }
 
     /// Sends a request to the current host, or to the next one that accepts a connection.
-    pub async fn send(&mut self, request: Request) -> Result<Answer, Error> {
+    pub(crate) async fn send(&mut self, request: Request) -> Result<Answer, Error> {
         for _ in 0..self.hosts.len() {
             match self.ask(self.host(), &request).await {
                 Err(Failed::Connect) if self.hosts.len() > 1 => {
@@ -256,7 +256,7 @@ impl Client {
     }
 
     /// Sends a request to another node of the cluster.
-    pub async fn send_to(&self, host: &str, request: Request) -> Result<Answer, Error> {
+    pub(crate) async fn send_to(&self, host: &str, request: Request) -> Result<Answer, Error> {
         self.ask(host, &request).await.map_err(|failed| match failed {
             Failed::Connect => Error::Unreachable(self.url(host)),
             Failed::Other(error) => error,
@@ -264,7 +264,7 @@ impl Client {
     }
 
     /// Returns the whole body of an answer with status 200. For any other status, returns `Ok(Err(status))`.
-    pub async fn fetch(&mut self, request: Request) -> Result<Result<Bytes, StatusCode>, Error> {
+    pub(crate) async fn fetch(&mut self, request: Request) -> Result<Result<Bytes, StatusCode>, Error> {
         let answer = self.send(request).await?;
         if answer.status == StatusCode::UNAUTHORIZED {
             return Err(Error::Unauthorized);
@@ -355,7 +355,7 @@ impl Answer {
     /// body.
     ///
     /// Errors: the connection ended before the body did. An incomplete body is never taken for a complete one.
-    pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
+    pub(crate) async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
             let Some(frame) = within(self.timeout, self.body.frame()).await? else {
                 return Ok(None);
@@ -368,7 +368,7 @@ impl Answer {
         }
     }
 
-    pub async fn collect(mut self) -> Result<Bytes, Error> {
+    pub(crate) async fn collect(mut self) -> Result<Bytes, Error> {
         let mut whole = Vec::new();
         while let Some(chunk) = self.chunk().await? {
             whole.extend_from_slice(&chunk);
@@ -377,7 +377,7 @@ impl Answer {
     }
 
     /// Returns the text of an error response.
-    pub async fn error_text(mut self) -> String {
+    pub(crate) async fn error_text(mut self) -> String {
         let mut text = Vec::new();
         while let Ok(Some(chunk)) = self.chunk().await {
             text.extend_from_slice(&chunk);
@@ -391,7 +391,7 @@ impl Answer {
 }
 
 /// Returns the answer to a request with SQL, or an error if its status isn't 200.
-pub async fn accepted(answer: Answer) -> Result<Answer, Error> {
+pub(crate) async fn accepted(answer: Answer) -> Result<Answer, Error> {
     if answer.status == StatusCode::OK {
         return Ok(answer);
     }
@@ -402,7 +402,7 @@ pub async fn accepted(answer: Answer) -> Result<Answer, Error> {
 }
 
 /// Returns a status as text: `404 Not Found`.
-pub fn status_line(status: StatusCode) -> String {
+pub(crate) fn status_line(status: StatusCode) -> String {
     format!("{} {}", status.as_u16(), status.canonical_reason().unwrap_or("")).trim_end().to_string()
 }
 

@@ -8,20 +8,20 @@ use super::error::Error;
 use super::session::Session;
 use super::tree::Tree;
 
-pub async fn status(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn status(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     print_tree(session, "status", argument).await
 }
 
-pub async fn expvar(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn expvar(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     print_tree(session, "debug/vars", argument).await
 }
 
 /// Shows the nodes. Any argument counts as `all`.
-pub async fn nodes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn nodes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     print_tree(session, if argument.is_some() { "nodes?nonvoters" } else { "nodes" }, None).await
 }
 
-pub async fn leader(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn leader(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let tree = tree(session, "nodes").await?;
     let Tree::Map(nodes) = &tree else { return Err(Error::Unexpected("no map of nodes".into())) };
     let leads = |node: &Tree| node.get("leader").and_then(Tree::text) == Some("true");
@@ -31,7 +31,7 @@ pub async fn leader(session: &mut Session, _argument: Option<&str>) -> Result<()
     session.print(&text)
 }
 
-pub async fn ready(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn ready(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let answer = session.client.send(Request::get("readyz")).await?;
     let is_ready = answer.status == StatusCode::OK;
     answer.collect().await?;
@@ -39,7 +39,7 @@ pub async fn ready(session: &mut Session, _argument: Option<&str>) -> Result<(),
 }
 
 /// Prints one name per line, or nothing if the node doesn't know the status key `extensions`.
-pub async fn extensions(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn extensions(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let body = match session.client.fetch(Request::get("status?key=extensions")).await? {
         Ok(body) => body,
         Err(StatusCode::NOT_FOUND) => return Ok(()),
@@ -57,7 +57,7 @@ pub async fn extensions(session: &mut Session, _argument: Option<&str>) -> Resul
 }
 
 /// Waits until the leader has compared the nodes.
-pub async fn attest(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn attest(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let body = session.client.fetch(Request::post("attest")).await?.map_err(responded)?;
     let tree = parse(&body)?;
     let value = |key: &str| tree.get(key).and_then(Tree::text).unwrap_or("0").to_string();
@@ -71,7 +71,7 @@ pub async fn attest(session: &mut Session, _argument: Option<&str>) -> Result<()
     })
 }
 
-pub async fn snapshot(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn snapshot(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let logs = argument.unwrap_or("0");
     let count: u64 = logs.parse().map_err(|_| Error::Usage(format!("invalid trailing logs value: {logs}")))?;
     match session.client.fetch(Request::post(format!("snapshot?trailing_logs={count}"))).await? {
@@ -80,7 +80,7 @@ pub async fn snapshot(session: &mut Session, argument: Option<&str>) -> Result<(
     }
 }
 
-pub async fn reap(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn reap(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let body = session.client.fetch(Request::post("reap")).await?.map_err(responded)?;
     let tree = parse(&body)?;
     let count = |key: &str| tree.get(key).and_then(Tree::text).unwrap_or("0");
@@ -88,13 +88,13 @@ pub async fn reap(session: &mut Session, _argument: Option<&str>) -> Result<(), 
     session.print(&format!("snapshots reaped: {snapshots}, WALs checkpointed: {wals}\n"))
 }
 
-pub async fn remove(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn remove(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let id = argument.ok_or_else(|| Error::Usage("please specify the ID of the node to remove".into()))?;
     let request = Request::new(Method::DELETE, "remove").body(id_json(id));
     session.client.fetch(request).await?.map(|_| ()).map_err(responded_with)
 }
 
-pub async fn stepdown(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn stepdown(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     // The next leader wouldn't have it.
     session.refuse_in_transaction(".stepdown")?;
     let request = Request::post("leader?wait=true");
@@ -106,7 +106,7 @@ pub async fn stepdown(session: &mut Session, argument: Option<&str>) -> Result<(
 }
 
 /// Returns a node's answer as a tree.
-pub async fn tree(session: &mut Session, path: &str) -> Result<Tree, Error> {
+pub(crate) async fn tree(session: &mut Session, path: &str) -> Result<Tree, Error> {
     let body = session.client.fetch(Request::get(path)).await?.map_err(responded_with)?;
     parse(&body)
 }

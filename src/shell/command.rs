@@ -5,10 +5,10 @@ use futures::future::LocalBoxFuture;
 use super::error::Error;
 use super::session::Session;
 use super::{backup, cluster, compare, export, import, log, past, restore, settings, sql, sysdump};
-use crate::split::Splitter;
+use rqlite_base::split::Splitter;
 
 /// A dot command.
-pub struct Command {
+pub(crate) struct Command {
     pub name: &'static str,
     /// The arguments, as the help text shows them.
     pub arguments: &'static str,
@@ -17,10 +17,10 @@ pub struct Command {
     pub run: Run,
 }
 
-pub type Run = for<'a> fn(&'a mut Session, Option<&'a str>) -> LocalBoxFuture<'a, Result<(), Error>>;
+pub(crate) type Run = for<'a> fn(&'a mut Session, Option<&'a str>) -> LocalBoxFuture<'a, Result<(), Error>>;
 
 /// A parsed line.
-pub enum Line<'a> {
+pub(crate) enum Line<'a> {
     Exit,
     Command(&'static Command, Option<&'a str>),
     /// A command inside of a statement.
@@ -51,7 +51,7 @@ macro_rules! command {
 }
 
 #[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command!(".at", "[MOMENT|now]", "Show the database as it was at MOMENT, such as 14:02; 'now' ends that", async past::at),
     command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
     command!(".backup", "[--verify] FILE", "Write database backup to FILE, and check it", async backup::backup),
@@ -135,12 +135,12 @@ const OF_OTHERS: &[(&str, &str)] = &[
 ];
 
 /// Whether a script may contain a command that isn't known here, because it sets up what is always so, or concerns only `sqlite3`.
-pub fn is_needless(word: &str, line: &str) -> bool {
+pub(crate) fn is_needless(word: &str, line: &str) -> bool {
     matches!(word, ".dbconfig" | ".echo" | ".timeout") || line.split_whitespace().eq([".bail", "on"])
 }
 
 /// Says what to type instead of an unknown command.
-pub fn unknown(word: &str) -> String {
+pub(crate) fn unknown(word: &str) -> String {
     if let Some((_, instead)) = OF_OTHERS.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)) {
         return format!("unknown command {word}; here it is {instead}");
     }
@@ -153,7 +153,7 @@ pub fn unknown(word: &str) -> String {
 }
 
 /// Parses the line that comes after the text in `before`.
-pub fn parse<'a>(line: &'a str, before: &Splitter) -> Line<'a> {
+pub(crate) fn parse<'a>(line: &'a str, before: &Splitter) -> Line<'a> {
     if !before.is_between_tokens() {
         return Line::Sql;
     }
@@ -208,7 +208,7 @@ fn exit(_session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::{Line, help_text, is_needless, parse, unknown};
-    use crate::split::Splitter;
+    use rqlite_base::split::Splitter;
 
     #[test]
     fn lines_are_understood() {

@@ -16,7 +16,7 @@ use super::past::{self, Past};
 use super::restore::{Source, warn};
 use super::session::Session;
 use super::sql::escape;
-use crate::escape;
+use rqlite_base::escape;
 
 /// What the user types before data is replaced.
 const WORD: &str = "restore";
@@ -136,13 +136,13 @@ async fn opened(answer: Answer, name: String) -> Result<Past, Error> {
     Ok(Past { moment: at, label: escape::line(&backup.unwrap_or(name)).into_owned() })
 }
 
-pub async fn compare(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn compare(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let wanted = Wanted::of(session, argument).await?;
     show(session, &wanted).await.map(drop)
 }
 
 /// Takes data back from the past, as one write.
-pub async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.refuse_in_transaction(".restore")?;
     let wanted = Wanted::of(session, argument).await?;
     if !show(session, &wanted).await? {

@@ -18,19 +18,19 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const NAMES_MAX: usize = 200;
 
 /// Words of SQL.
-pub const WORDS: &str = "ALTER TABLE ANALYZE AND AS ASC BEGIN BETWEEN BY CASE CAST CHECK COLLATE COMMIT CONFLICT CONSTRAINT \
+pub(crate) const WORDS: &str = "ALTER TABLE ANALYZE AND AS ASC BEGIN BETWEEN BY CASE CAST CHECK COLLATE COMMIT CONFLICT CONSTRAINT \
     CREATE CROSS JOIN DEFAULT DELETE DESC DISTINCT DROP ELSE END ESCAPE EXCEPT EXISTS EXPLAIN FOREIGN KEY FROM FULL GLOB \
     GROUP HAVING IGNORE IN INDEX INNER INSERT INTEGER INTERSECT INTO IS LEFT LIKE LIMIT NATURAL NOT NOTHING NULL OFFSET \
     ON OR ORDER OUTER PRAGMA PRIMARY REFERENCES RENAME REPLACE RETURNING RIGHT ROLLBACK SELECT SET TEXT THEN TRIGGER \
     UNION UNIQUE UPDATE USING VACUUM VALUES VIEW VIRTUAL WHEN WHERE WITH WITHOUT";
 
-pub struct Completion {
+pub(crate) struct Completion {
     client: Client,
     files: FilenameCompleter,
 }
 
 impl Completion {
-    pub fn new(client: Client) -> Completion {
+    pub(crate) fn new(client: Client) -> Completion {
         Completion { client, files: FilenameCompleter::new() }
     }
 
@@ -48,7 +48,7 @@ impl Completion {
             let mut names = Names::default();
             Spool::take(answer).await?.parse(&mut names)?;
             // The editor would print control characters as they are.
-            let names = names.0.into_iter().filter(|name| crate::escape::line(name) == name.as_str());
+            let names = names.0.into_iter().filter(|name| rqlite_base::escape::line(name) == name.as_str());
             Ok::<_, super::Error>(names.map(as_typed).collect())
         };
         // The editor waits on a thread that belongs to the runtime.

@@ -21,12 +21,12 @@ use super::completion::Completion;
 use super::error::Error;
 use super::highlight;
 use super::input::Next;
-use crate::split::{self, Splitter};
+use rqlite_base::split::{self, Splitter};
 
 /// Number of statements that are kept by default, as in rqlite.
 const HISTORY: usize = 1000;
 
-pub struct Editor {
+pub(crate) struct Editor {
     editor: rustyline::Editor<Assistant, FileHistory>,
     /// `None`: there is no home directory, or the user wants no history.
     history: Option<PathBuf>,
@@ -34,7 +34,7 @@ pub struct Editor {
 
 impl Editor {
     /// Returns `None` if the terminal can't be used.
-    pub fn open(client: Client) -> Option<Editor> {
+    pub(crate) fn open(client: Client) -> Option<Editor> {
         let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
         let path = home.map(|home| PathBuf::from(home).join(".rqlite_history"));
         let size = history_size(std::env::var("RQLITE_HISTFILESIZE").ok().as_deref());
@@ -58,7 +58,7 @@ impl Editor {
     }
 
     /// Waits until the user has typed whole statements or a command.
-    pub fn next(&mut self, prompt: &str) -> Result<Next, Error> {
+    pub(crate) fn next(&mut self, prompt: &str) -> Result<Next, Error> {
         let mut text = String::new();
         while text.is_empty() || !is_complete(&text) {
             let read = match text.as_str() {
@@ -116,7 +116,7 @@ impl Highlighter for Assistant {
 impl Validator for Assistant {}
 
 /// Asks somebody at the terminal, and fails unless the answer is yes.
-pub fn confirm(question: &str) -> Result<(), Error> {
+pub(crate) fn confirm(question: &str) -> Result<(), Error> {
     let answer = rustyline::DefaultEditor::new().and_then(|mut editor| editor.readline(&format!("{question} [y/N] ")));
     match answer.as_deref().map(str::trim) {
         Ok("y" | "Y" | "yes" | "Yes" | "YES") => Ok(()),
@@ -125,7 +125,7 @@ pub fn confirm(question: &str) -> Result<(), Error> {
 }
 
 /// Asks somebody at the terminal to type `word`, and fails if something else comes.
-pub fn confirm_by_word(what: &str, word: &str) -> Result<(), Error> {
+pub(crate) fn confirm_by_word(what: &str, word: &str) -> Result<(), Error> {
     let question = format!("{what} Type {word} to go on: ");
     let answer = rustyline::DefaultEditor::new().and_then(|mut editor| editor.readline(&question));
     match answer.as_deref().map(str::trim) {

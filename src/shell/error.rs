@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     /// A statement failed. This is SQLite's message, which is printed with `Error:` before it.
     #[error("{0}")]
     Sql(String),
@@ -26,7 +26,7 @@ pub enum Error {
     NoHost,
     #[error("{0}")]
     Transport(String),
-    #[error("no answer within {} (-t sets the limit)", crate::go::Duration::from_millis(.0.as_millis() as i64))]
+    #[error("no answer within {} (-t sets the limit)", rqlite_base::go::Duration::from_millis(.0.as_millis() as i64))]
     Timeout(std::time::Duration),
     /// A request that may have changed something has got no answer.
     #[error("{0}; if this was a write, it may still happen")]
@@ -45,14 +45,14 @@ pub enum Error {
 }
 
 impl Error {
-    pub fn file(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    pub(crate) fn file(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
         let path = path.to_path_buf();
         move |source| Error::File { operation, path, source }
     }
 }
 
 /// Returns the operating system's message as Go words it: `no such file or directory`.
-pub fn reason(error: &io::Error) -> String {
+pub(crate) fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     let Some((words, _)) = text.split_once(" (os error ") else {
         return text;

@@ -15,9 +15,9 @@ use super::session::Session;
 use super::settings::{Mode, Settings};
 use super::sql::{ask, quoted};
 use super::target_file::TargetFile;
-use crate::db::dump::write_value;
-use crate::escape::cell;
-use crate::split;
+use rqlite_base::escape::cell;
+use rqlite_base::split;
+use rqlite_storage::db::dump::write_value;
 
 /// Formats by the extension of the file.
 const FORMATS: &[(&str, Mode)] = &[
@@ -32,7 +32,7 @@ const FORMATS: &[(&str, Mode)] = &[
 /// The option that makes texts out of formulas.
 const NO_FORMULAS: &str = "--no-formulas ";
 
-pub async fn export(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let argument = argument.map(str::trim_start);
     let without_option = argument.and_then(|argument| argument.strip_prefix(NO_FORMULAS));
     let has_formulas = without_option.is_none();

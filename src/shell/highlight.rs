@@ -3,10 +3,10 @@
 use console::{Color, style};
 
 use super::completion::WORDS;
-use crate::split;
+use rqlite_base::split;
 
 /// Colours a line. Its length on the terminal stays the same.
-pub fn sql(line: &str) -> String {
+pub(crate) fn sql(line: &str) -> String {
     let coloured = split::tokens(line).map(|(part, is_space)| match colour(part, is_space) {
         Some(colour) => style(part).fg(colour).to_string(),
         None => part.to_string(),

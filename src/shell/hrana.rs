@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::client::{Answer, Client, Request, accepted};
 use super::error::Error;
 use super::results::Spool;
-use crate::go::json_writer::Json;
+use rqlite_base::go::json_writer::Json;
 
 /// Nodes send blobs without padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -33,14 +33,14 @@ const CHUNK: usize = 64 << 10;
 
 /// A connection to the database, as the node sees it.
 #[derive(Debug, Default)]
-pub struct Stream {
+pub(crate) struct Stream {
     /// Names the stream in the next request.
     baton: Option<String>,
 }
 
 /// A statement with its parameters.
 #[derive(Serialize)]
-pub struct Statement<'a> {
+pub(crate) struct Statement<'a> {
     sql: Cow<'a, str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     args: Vec<Value>,
@@ -54,7 +54,7 @@ impl<'a, T: Into<Cow<'a, str>>> From<T> for Statement<'a> {
 
 impl Statement<'_> {
     /// Adds a parameter.
-    pub fn add(&mut self, value: Value) {
+    pub(crate) fn add(&mut self, value: Value) {
         self.args.push(match value {
             Value::Number(number) => match number.as_i64() {
                 Some(integer) => json!({"type": "integer", "value": integer.to_string()}),
@@ -68,7 +68,7 @@ impl Statement<'_> {
 
 /// Why a statement failed. Those after it didn't run.
 #[derive(Debug)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The number of the statement, from 0.
     pub step: usize,
     pub text: String,
@@ -79,7 +79,7 @@ pub struct Failure {
 }
 
 /// What a node has answered.
-pub enum Ran {
+pub(crate) enum Ran {
     /// The results of all statements.
     Done(Spool),
     /// The results of those before the one that has failed.
@@ -110,7 +110,7 @@ impl Stream {
     /// Runs statements. `blob_array`: BLOBs are to be shown as arrays of bytes.
     ///
     /// Errors: there is no answer, or no whole one. Then the transaction is lost.
-    pub async fn run(
+    pub(crate) async fn run(
         &mut self,
         client: &mut Client,
         statements: &[Statement<'_>],

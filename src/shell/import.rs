@@ -20,9 +20,10 @@ use super::session::Session;
 use super::source_file::{self, in_file, temporary};
 use super::sql::{ask, literal, quoted};
 use super::transaction;
-use crate::intake::table::sql::{self, columns};
-use crate::intake::table::{Limits, Options, Table, separator};
-use crate::{escape, intake};
+use rqlite_base::escape;
+use rqlite_import as intake;
+use rqlite_import::table::sql::{self, columns};
+use rqlite_import::table::{Limits, Options, Table, separator};
 
 /// Number of bytes up to which all rows are sent in one request.
 const REQUEST_MAX: usize = 16 << 20;
@@ -35,7 +36,7 @@ struct Arguments {
     options: Options,
 }
 
-pub async fn import(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn import(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let defaults = Options {
         has_names: session.settings.headers,
         null: session.settings.null.clone().unwrap_or_default(),
@@ -213,7 +214,7 @@ fn arguments(argument: &str, options: Options) -> Result<Arguments, Error> {
 }
 
 /// The command `.separator`, which sets what stands between the values of the files that are imported.
-pub fn set_separator(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn set_separator(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.separator = match argument.map(str::trim) {
         // It is recognised again.
         None | Some("" | "auto") => None,

@@ -7,10 +7,10 @@ use tokio::sync::mpsc;
 use super::editor::Editor;
 use super::error::Error;
 use super::script::LENGTH_MAX;
-use crate::intake::encoding::{self, Utf8};
+use rqlite_import::encoding::{self, Utf8};
 
 /// Where the shell gets its lines.
-pub enum Input {
+pub(crate) enum Input {
     Terminal(Box<Editor>),
     /// A thread reads the lines, so that the shell can stop waiting for the next one.
     Pipe(mpsc::Receiver<Result<String, Error>>),
@@ -18,7 +18,7 @@ pub enum Input {
     Given(std::vec::IntoIter<String>),
 }
 
-pub enum Next {
+pub(crate) enum Next {
     /// One or more lines.
     Text(String),
     /// Ctrl-C was pressed.
@@ -28,7 +28,7 @@ pub enum Next {
 
 impl Input {
     /// Reads from standard input.
-    pub fn pipe() -> Input {
+    pub(crate) fn pipe() -> Input {
         let (sender, lines) = mpsc::channel(1);
         std::thread::spawn(move || {
             let mut stdin = io::stdin().lock();
@@ -43,7 +43,7 @@ impl Input {
     }
 
     /// Waits for the next text.
-    pub async fn next(&mut self, prompt: &str) -> Result<Next, Error> {
+    pub(crate) async fn next(&mut self, prompt: &str) -> Result<Next, Error> {
         match self {
             Input::Terminal(editor) => editor.next(prompt),
             Input::Pipe(lines) => Ok(lines.recv().await.transpose()?.map_or(Next::End, Next::Text)),
@@ -63,7 +63,7 @@ fn pass_lines(reader: &mut impl BufRead, sender: &mpsc::Sender<Result<String, Er
 }
 
 /// Reads a line with its line break. `None`: the input has ended.
-pub fn next_line(reader: &mut impl BufRead) -> Result<Option<String>, Error> {
+pub(crate) fn next_line(reader: &mut impl BufRead) -> Result<Option<String>, Error> {
     let mut line = Vec::new();
     let read = reader.take(LENGTH_MAX as u64 + 1).read_until(b'\n', &mut line);
     match read.map_err(Error::Input)? {

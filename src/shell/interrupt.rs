@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::error::Error;
 
 #[derive(Default)]
-pub struct Interrupts {
+pub(crate) struct Interrupts {
     /// The exit code for the last signal; 0 if there was none.
     code: AtomicU8,
     came: Notify,
@@ -20,16 +20,16 @@ pub struct Interrupts {
 
 impl Interrupts {
     /// Whether there was a signal since [`Interrupts::clear`].
-    pub fn is_set(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.code.load(Ordering::SeqCst) != 0
     }
 
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.code.store(0, Ordering::SeqCst);
     }
 
     /// Waits for a signal, and returns the exit code for it.
-    pub async fn wait(&self) -> u8 {
+    pub(crate) async fn wait(&self) -> u8 {
         loop {
             let came = self.came.notified();
             match self.code.load(Ordering::SeqCst) {
@@ -41,7 +41,7 @@ impl Interrupts {
 }
 
 /// Catches signals. The default is to end the process at once, which would leave temporary files behind.
-pub fn listen(interrupts: &Arc<Interrupts>, is_interactive: bool) -> Result<(), Error> {
+pub(crate) fn listen(interrupts: &Arc<Interrupts>, is_interactive: bool) -> Result<(), Error> {
     let kinds: &[SignalKind] = if is_interactive {
         &[SignalKind::interrupt()]
     } else {

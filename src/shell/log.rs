@@ -10,7 +10,7 @@ use super::names;
 use super::past::Past;
 use super::session::Session;
 use super::sql;
-use crate::escape;
+use rqlite_base::escape;
 
 /// Number of writes that are shown.
 const WRITES: usize = 20;
@@ -19,7 +19,7 @@ const WRITES: usize = 20;
 const OPTIONS: [&str; 5] = ["from", "until", "table", "changed", "deleted"];
 
 /// Shows the last writes, or the last ones that fit options and have a text in their SQL. The newest one comes last, right above the prompt.
-pub async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let wish = parameters(argument.unwrap_or_default())?;
     let responded = |status: StatusCode| Error::Answer(format!("server responded with {}", status_line(status)));
     let (mut writes, mut next) = (Vec::new(), Some(String::new()));

@@ -16,7 +16,7 @@ const WIDTH_MIN: usize = 16;
 const CONVERTED: [&str; 4] = ["boolean", "date", "datetime", "timestamp"];
 
 /// What the first pass has found out about a result.
-pub struct Measured {
+pub(crate) struct Measured {
     /// How wide the values and the names of the columns are.
     widths: Vec<usize>,
     rows: usize,
@@ -25,7 +25,7 @@ pub struct Measured {
 impl Measured {
     /// Returns the widths that the columns get in lines of `screen` characters. `None`: the rows are shown as records,
     /// one value below the other. That happens if the table would be too wide, and if a single row would be cut.
-    pub fn layout(&self, settings: &Settings, screen: Option<usize>) -> Option<Vec<usize>> {
+    pub(crate) fn layout(&self, settings: &Settings, screen: Option<usize>) -> Option<Vec<usize>> {
         let set = settings.widths.iter().copied().chain(std::iter::repeat(0));
         let wanted: Vec<usize> =
             self.widths.iter().zip(set).map(|(&width, set)| if set == 0 { width } else { set }).collect();
@@ -38,7 +38,7 @@ impl Measured {
 }
 
 /// Learns what it takes to show results.
-pub struct Measure<'a> {
+pub(crate) struct Measure<'a> {
     pub settings: &'a Settings,
     pub results: VecDeque<Measured>,
     /// Whether a column has a type whose values older nodes convert, and whether the node has sent them as stored.
@@ -47,22 +47,22 @@ pub struct Measure<'a> {
 }
 
 impl<'a> Measure<'a> {
-    pub fn new(settings: &'a Settings) -> Measure<'a> {
+    pub(crate) fn new(settings: &'a Settings) -> Measure<'a> {
         Measure { settings, results: VecDeque::new(), has_convertible: false, is_stored: false }
     }
 
     /// Returns the number of rows in all results.
-    pub fn rows(&self) -> usize {
+    pub(crate) fn rows(&self) -> usize {
         self.results.iter().map(|result| result.rows).sum()
     }
 
     /// Whether the results show dates or booleans that may not be in the database.
-    pub fn is_converted(&self) -> bool {
+    pub(crate) fn is_converted(&self) -> bool {
         self.has_convertible && !self.is_stored
     }
 
     /// Returns how many lines the results take on a screen of that width.
-    pub fn lines(&self, screen: Option<usize>) -> usize {
+    pub(crate) fn lines(&self, screen: Option<usize>) -> usize {
         let of_result = |result: &Measured| {
             let as_records = result.rows * (result.widths.len() + 1);
             match (self.settings.mode, frame(self.settings.mode)) {
@@ -129,8 +129,8 @@ fn fit(widths: &mut [usize], screen: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{Measure, fit};
-    use crate::shell::results::parse_text;
-    use crate::shell::settings::Settings;
+    use crate::results::parse_text;
+    use crate::settings::Settings;
 
     #[test]
     fn a_table_fits_the_terminal() {

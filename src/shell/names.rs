@@ -3,16 +3,16 @@
 
 use std::path::Path;
 
-pub use crate::intake::words::first;
-use crate::intake::words::in_quotes;
+pub(crate) use rqlite_import::words::first;
+use rqlite_import::words::in_quotes;
 
 /// Returns a file's extension in lower case.
-pub fn extension(path: &Path) -> String {
+pub(crate) fn extension(path: &Path) -> String {
     path.extension().unwrap_or_default().to_string_lossy().to_lowercase()
 }
 
 /// Returns the only name in an argument. It needs no quotes.
-pub fn only(argument: &str) -> String {
+pub(crate) fn only(argument: &str) -> String {
     match in_quotes(argument.trim()) {
         Some((name, "")) => name,
         _ => argument.to_string(),
@@ -20,7 +20,7 @@ pub fn only(argument: &str) -> String {
 }
 
 /// Splits the last name off an argument. `None`: there is only one.
-pub fn last(argument: &str) -> Option<(&str, String)> {
+pub(crate) fn last(argument: &str) -> Option<(&str, String)> {
     let argument = argument.trim_end();
     let quoted = argument.match_indices([' ']).find_map(|(at, _)| match in_quotes(&argument[at + 1..]) {
         Some((name, "")) => Some((&argument[..at], name)),
@@ -30,7 +30,7 @@ pub fn last(argument: &str) -> Option<(&str, String)> {
 }
 
 /// Splits the option `name` with its value off the start of an argument.
-pub fn option<'a>(argument: &'a str, name: &str) -> (Option<String>, &'a str) {
+pub(crate) fn option<'a>(argument: &'a str, name: &str) -> (Option<String>, &'a str) {
     match argument.trim_start().strip_prefix(name).and_then(|rest| rest.strip_prefix([' ', '='])) {
         Some(rest) => {
             let (value, rest) = first(rest.trim_start());
@@ -41,7 +41,7 @@ pub fn option<'a>(argument: &'a str, name: &str) -> (Option<String>, &'a str) {
 }
 
 /// Returns the names in a list with commas.
-pub fn list(mut argument: &str) -> Vec<String> {
+pub(crate) fn list(mut argument: &str) -> Vec<String> {
     let mut names = Vec::new();
     while !argument.is_empty() {
         argument = argument.trim_start();

@@ -12,7 +12,8 @@ use super::error::Error;
 use super::results::Spool;
 use super::session::Session;
 use super::sql::{self, escape};
-use crate::{escape, go};
+use rqlite_base::escape;
+use rqlite_base::go;
 
 /// How long the node waits for the restore of a moment before it says how far that is.
 const PATIENCE: &str = "1s";
@@ -25,17 +26,17 @@ const NONSENSE: &str = "?";
 
 /// A moment, as the user has chosen it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Past {
+pub(crate) struct Past {
     /// As the node takes it: a time with its zone, or `LINE/INDEX`.
-    pub moment: String,
+    pub(crate) moment: String,
     /// What the prompt shows.
-    pub label: String,
+    pub(crate) label: String,
 }
 
 impl Past {
     /// Parses a time of day, a date with a time, a time with its zone, how long ago something was, or what `.log` shows. Times without a
     /// zone are those of `now`.
-    pub fn parse<Z: TimeZone<Offset: std::fmt::Display>>(text: &str, now: &DateTime<Z>) -> Result<Past, Error> {
+    pub(crate) fn parse<Z: TimeZone<Offset: std::fmt::Display>>(text: &str, now: &DateTime<Z>) -> Result<Past, Error> {
         if text.contains('/') {
             return Ok(Past { moment: text.into(), label: text.into() });
         }
@@ -72,12 +73,12 @@ impl Past {
     }
 
     /// Returns the parameters for a request about this moment.
-    pub fn parameter(&self) -> String {
+    pub(crate) fn parameter(&self) -> String {
         format!("at={}", escape(&self.moment))
     }
 }
 
-pub async fn at(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn at(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let Some(text) = argument.map(str::trim).filter(|text| !text.is_empty()) else {
         let label = session.settings.past.as_ref().map_or("now", |past| &past.label).to_string();
         return session.print(&format!("{label}\n"));
@@ -107,7 +108,7 @@ pub async fn at(session: &mut Session, argument: Option<&str>) -> Result<(), Err
 }
 
 /// Sends a request about the past. As long as the node restores the moment, shows how far it is, and asks again.
-pub async fn send(session: &mut Session, request: impl Fn() -> Request) -> Result<Answer, Error> {
+pub(crate) async fn send(session: &mut Session, request: impl Fn() -> Request) -> Result<Answer, Error> {
     let progress = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     loop {
         let request = Request { patience: ResponseTimeout::Unlimited, ..request() };
@@ -122,7 +123,7 @@ pub async fn send(session: &mut Session, request: impl Fn() -> Request) -> Resul
 }
 
 /// Runs a statement in the past. The node refuses it there if it writes.
-pub async fn run(session: &mut Session, statement: String, parameters: &str) -> Result<(), Error> {
+pub(crate) async fn run(session: &mut Session, statement: String, parameters: &str) -> Result<(), Error> {
     let statements = [statement];
     let body = serde_json::to_string(&statements).expect("a list of strings can be written as JSON");
     let answer = send(session, || Request::post(format!("db/query?{parameters}")).body(body.clone())).await?;
@@ -135,7 +136,7 @@ pub async fn run(session: &mut Session, statement: String, parameters: &str) -> 
 }
 
 /// The error of whatever would write.
-pub fn refused() -> Error {
+pub(crate) fn refused() -> Error {
     Error::Usage("the past can't be changed; .at now leads back to the present".into())
 }
 

@@ -4,14 +4,14 @@ use super::error::Error;
 use super::hrana::Stream;
 use super::script::{LENGTH_MAX, Ready, too_long};
 use super::session::Place;
-use crate::split;
+use rqlite_base::split;
 
 /// Number of bytes that wait if a node has the transaction anyway.
 const PORTION: usize = 1 << 20;
 
 /// An open transaction.
 #[derive(Default)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     pub stage: Stage,
     /// The connection to the node that has it.
     pub stream: Stream,
@@ -25,7 +25,7 @@ pub struct Transaction {
 
 /// Where a transaction is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// Its statements wait here until somebody wants an answer, or until `COMMIT`.
     #[default]
     Waiting,
@@ -40,13 +40,13 @@ pub enum Stage {
 }
 
 impl Stage {
-    pub fn is_on_a_node(self) -> bool {
+    pub(crate) fn is_on_a_node(self) -> bool {
         matches!(self, Stage::Script | Stage::Typed)
     }
 }
 
 /// A statement that no node has run yet.
-pub struct Waiting {
+pub(crate) struct Waiting {
     pub statement: String,
     /// Where it stands. `None`: it was typed.
     pub place: Option<Place>,
@@ -54,12 +54,12 @@ pub struct Waiting {
 
 impl Transaction {
     /// A transaction that begins with `SAVEPOINT`.
-    pub fn of_savepoint(statement: &str) -> Transaction {
+    pub(crate) fn of_savepoint(statement: &str) -> Transaction {
         Transaction { savepoints: vec![savepoint(statement)], ..Transaction::default() }
     }
 
     /// Adds a statement. Returns what to do if too much waits.
-    pub fn add(&mut self, statement: String, place: Option<Place>) -> Option<Ready> {
+    pub(crate) fn add(&mut self, statement: String, place: Option<Place>) -> Option<Ready> {
         self.changes += 1;
         self.bytes += statement.len();
         if self.bytes > LENGTH_MAX {
@@ -72,30 +72,30 @@ impl Transaction {
     }
 
     /// Returns the number of statements that wait.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.waiting.len()
     }
 
     /// Takes the statements that wait.
-    pub fn take(&mut self) -> Result<Vec<Waiting>, Error> {
+    pub(crate) fn take(&mut self) -> Result<Vec<Waiting>, Error> {
         let (waiting, bytes) = (std::mem::take(&mut self.waiting), std::mem::take(&mut self.bytes));
         if bytes > LENGTH_MAX { Err(too_long("transaction")) } else { Ok(waiting) }
     }
 
     /// Makes statements wait again.
-    pub fn put_back(&mut self, statements: Vec<String>, places: Vec<Option<Place>>) {
+    pub(crate) fn put_back(&mut self, statements: Vec<String>, places: Vec<Option<Place>>) {
         self.bytes = statements.iter().map(String::len).sum();
         let waiting = statements.into_iter().zip(places);
         self.waiting = waiting.map(|(statement, place)| Waiting { statement, place }).collect();
     }
 
     /// Returns the number of statements that have no effect if the transaction ends here.
-    pub fn changes(&self) -> usize {
+    pub(crate) fn changes(&self) -> usize {
         if self.stage == Stage::Undone { 0 } else { self.changes }
     }
 
     /// Follows the savepoints. Returns whether a statement releases the one that has begun the transaction.
-    pub fn is_ended_by(&mut self, statement: &str) -> bool {
+    pub(crate) fn is_ended_by(&mut self, statement: &str) -> bool {
         if self.savepoints.is_empty() {
             return false;
         }

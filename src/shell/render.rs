@@ -15,10 +15,10 @@ use super::results::{Sink, Value, Written};
 use super::script::changes_rows;
 use super::settings::{Mode, Settings};
 use super::sql::{literal, quoted};
-use crate::escape;
+use rqlite_base::escape;
 
 /// The lines of a table. Each rule has its left end, its line, its crossings and its right end.
-pub struct Frame {
+pub(crate) struct Frame {
     top: Option<[char; 4]>,
     below_names: [char; 4],
     between_rows: Option<[char; 4]>,
@@ -38,7 +38,7 @@ const BOX: Frame = Frame {
     side: '│',
 };
 
-pub fn frame(mode: Mode) -> Option<&'static Frame> {
+pub(crate) fn frame(mode: Mode) -> Option<&'static Frame> {
     match mode {
         Mode::Column => Some(&COLUMN),
         Mode::Table => Some(&TABLE),
@@ -56,7 +56,7 @@ pub fn frame(mode: Mode) -> Option<&'static Frame> {
 }
 
 /// Writes results to `out`.
-pub struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     out: &'a mut dyn Write,
     settings: &'a Settings,
     /// Number of characters in a line of the terminal. `None`: tables may be as wide as they are.
@@ -78,14 +78,14 @@ struct Column {
 
 impl<'a> Writer<'a> {
     /// `measure` has seen the same results.
-    pub fn new(out: &'a mut dyn Write, screen: Option<usize>, measure: Measure<'a>) -> Writer<'a> {
+    pub(crate) fn new(out: &'a mut dyn Write, screen: Option<usize>, measure: Measure<'a>) -> Writer<'a> {
         let Measure { settings, results: measured, .. } = measure;
         let (widths, columns, rows) = (Some(Vec::new()), Vec::new(), 0);
         Writer { out, settings, screen, measured, widths, columns, rows, statements: &[], results: 0 }
     }
 
     /// Names the statements that the results belong to.
-    pub fn of(self, statements: &'a [String]) -> Writer<'a> {
+    pub(crate) fn of(self, statements: &'a [String]) -> Writer<'a> {
         Writer { statements, ..self }
     }
 
@@ -258,7 +258,7 @@ impl Sink for Writer<'_> {
 }
 
 /// Returns a value as it appears in a table or a field.
-pub fn cell(value: &Value, settings: &Settings) -> String {
+pub(crate) fn cell(value: &Value, settings: &Settings) -> String {
     if value.is_null() {
         let default = match settings.mode {
             Mode::Column => "<nil>",
@@ -337,9 +337,9 @@ mod tests {
     use unicode_width::UnicodeWidthStr;
 
     use super::{Writer, cut};
-    use crate::shell::measure::Measure;
-    use crate::shell::results::parse_text;
-    use crate::shell::settings::{MODES, Mode, Settings};
+    use crate::measure::Measure;
+    use crate::results::parse_text;
+    use crate::settings::{MODES, Mode, Settings};
 
     const ROWS: &str = r#"{"results":[{"columns":["id","name","score","data"],"types":["integer","text","real","blob"],
         "values":[[1,"fiona",1.5,"AP9B"],[2,"it's \"q\", x",null,null],[3,"日本語",2,"AAA="],[4,"multi\nline",null,null]],

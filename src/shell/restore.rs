@@ -22,7 +22,7 @@ use super::session::Session;
 use super::source_file;
 use super::sql::{escape, explained};
 
-pub async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     // In the past, the argument names tables.
     let option = argument.and_then(|argument| argument.split_whitespace().next());
     if session.settings.past.is_some() || matches!(option, Some("--at" | "--write" | "--file" | "--backup")) {
@@ -54,14 +54,14 @@ pub async fn restore(session: &mut Session, argument: Option<&str>) -> Result<()
 }
 
 /// Shows what the node has to say about a file, such as which indexes it has rebuilt.
-pub fn warn(warnings: &[String]) {
+pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
-        eprintln!("Warning: {}", crate::escape::line(warning));
+        eprintln!("Warning: {}", rqlite_base::escape::line(warning));
     }
 }
 
 /// Returns the results of a load, or the node's reason for refusing it.
-pub async fn loaded(answer: Answer) -> Result<Writes, Error> {
+pub(crate) async fn loaded(answer: Answer) -> Result<Writes, Error> {
     match answer.status {
         StatusCode::OK => Writes::take(answer).await,
         StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
@@ -75,7 +75,7 @@ pub async fn loaded(answer: Answer) -> Result<Writes, Error> {
     }
 }
 
-pub async fn boot(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn boot(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let name = argument.ok_or_else(|| Error::Usage("please specify an input file to boot with".into()))?;
     session.refuse_in_transaction(".boot")?;
     session.refuse_in_past(".boot")?;
@@ -112,7 +112,7 @@ fn ask_before_replacing(session: &Session) -> Result<(), Error> {
 }
 
 /// A file to send.
-pub struct Source {
+pub(crate) struct Source {
     file: File,
     length: u64,
     is_database: bool,
@@ -120,7 +120,7 @@ pub struct Source {
 
 impl Source {
     /// Opens a file, or a copy if it is compressed or a database.
-    pub async fn open(path: &Path) -> Result<Source, Error> {
+    pub(crate) async fn open(path: &Path) -> Result<Source, Error> {
         let path = path.to_path_buf();
         let open = move || {
             let mut file = source_file::open(&path)?;
@@ -137,12 +137,12 @@ impl Source {
     }
 
     /// Returns a source with the whole content of `file`.
-    pub fn new(file: File, is_database: bool) -> Result<Source, Error> {
+    pub(crate) fn new(file: File, is_database: bool) -> Result<Source, Error> {
         let length = file.metadata().map_err(Error::Input)?.len();
         Ok(Source { file, length, is_database })
     }
 
-    pub async fn send(
+    pub(crate) async fn send(
         self,
         session: &mut Session,
         path: &str,

@@ -24,10 +24,10 @@ use super::error::Error;
 const MEMORY_MAX: usize = 4 << 20;
 
 /// A body that can be read more than once.
-pub struct Spool(SpooledTempFile);
+pub(crate) struct Spool(SpooledTempFile);
 
 impl Spool {
-    pub async fn take(mut answer: Answer) -> Result<Spool, Error> {
+    pub(crate) async fn take(mut answer: Answer) -> Result<Spool, Error> {
         let mut spool = Spool::default();
         while let Some(chunk) = answer.chunk().await? {
             spool.add(&chunk)?;
@@ -36,7 +36,7 @@ impl Spool {
     }
 
     /// Appends a part of the body.
-    pub fn add(&mut self, part: &[u8]) -> io::Result<()> {
+    pub(crate) fn add(&mut self, part: &[u8]) -> io::Result<()> {
         io::Write::write_all(&mut self.0, part)
     }
 
@@ -44,7 +44,7 @@ impl Spool {
     ///
     /// Errors: [`Error::Request`] if the request failed, [`Error::Sql`] if one of its statements failed; otherwise the
     /// errors of `sink`.
-    pub fn parse(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
+    pub(crate) fn parse(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
         self.0.seek(SeekFrom::Start(0))?;
         parse(BufReader::with_capacity(64 << 10, &mut self.0), sink)
     }
@@ -57,26 +57,26 @@ impl Default for Spool {
 }
 
 /// A value as the server sent it: JSON text, in which numbers have all their digits.
-pub enum Value {
+pub(crate) enum Value {
     Json(Box<RawValue>),
     /// A REAL without a fraction, such as `2.0`. rqlite shows it as `2`.
     Whole(Box<RawValue>),
 }
 
 impl Value {
-    pub fn string(text: &str) -> Value {
+    pub(crate) fn string(text: &str) -> Value {
         Value::Json(serde_json::value::to_raw_value(text).expect("a string can be written as JSON"))
     }
 
     /// A number, or NULL, as SQL has it.
-    pub fn number(sql: &str) -> Value {
+    pub(crate) fn number(sql: &str) -> Value {
         // An infinite number is one that JSON can write, but not hold.
         let json = if sql == "NULL" { "null" } else { sql };
         Value::Json(RawValue::from_string(json.into()).expect("SQLite writes numbers as JSON does"))
     }
 
     /// Returns the JSON text as rqlite's shell shows it.
-    pub fn json(&self) -> &str {
+    pub(crate) fn json(&self) -> &str {
         match self {
             Value::Json(json) => json.get(),
             Value::Whole(json) => json.get().trim_end_matches(".0"),
@@ -84,19 +84,19 @@ impl Value {
     }
 
     /// Returns the JSON text as the server sent it. It tells REAL from INTEGER.
-    pub fn exact_json(&self) -> &str {
+    pub(crate) fn exact_json(&self) -> &str {
         match self {
             Value::Json(json) | Value::Whole(json) => json.get(),
         }
     }
 
-    pub fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         self.json() == "null"
     }
 
     /// Returns the text of a string, the elements of an array as Go prints them (`[0 255]`), or the JSON of anything
     /// else.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let json = self.json();
         match json.as_bytes().first() {
             Some(b'"') => serde_json::from_str(json).unwrap_or_else(|_| json.to_string()),
@@ -115,15 +115,15 @@ impl Value {
 
 /// The result of a statement that returned no rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Written {
-    pub last_insert_id: i64,
-    pub rows_affected: i64,
+pub(crate) struct Written {
+    pub(crate) last_insert_id: i64,
+    pub(crate) rows_affected: i64,
     pub seconds: Option<f64>,
 }
 
 /// The answer to a request that only writes, with a result for each statement.
 #[derive(Deserialize)]
-pub struct Writes {
+pub(crate) struct Writes {
     #[serde(default)]
     pub results: Vec<Write>,
     #[serde(default)]
@@ -132,7 +132,7 @@ pub struct Writes {
 }
 
 #[derive(Deserialize)]
-pub struct Write {
+pub(crate) struct Write {
     #[serde(default)]
     pub last_insert_id: i64,
     #[serde(default)]
@@ -141,14 +141,14 @@ pub struct Write {
 }
 
 impl Writes {
-    pub async fn take(answer: Answer) -> Result<Writes, Error> {
+    pub(crate) async fn take(answer: Answer) -> Result<Writes, Error> {
         let body = answer.collect().await?;
         serde_json::from_slice(&body).map_err(|error| Error::Unexpected(error.to_string()))
     }
 }
 
 /// Receives results in the order in which they arrive.
-pub trait Sink {
+pub(crate) trait Sink {
     fn columns(&mut self, _columns: &[Value]) -> io::Result<()> {
         Ok(())
     }
@@ -168,7 +168,7 @@ pub trait Sink {
 
 /// The texts in the first column.
 #[derive(Default)]
-pub struct Names(pub Vec<String>);
+pub(crate) struct Names(pub Vec<String>);
 
 impl Sink for Names {
     fn row(&mut self, row: &[Value]) -> io::Result<()> {
@@ -356,6 +356,6 @@ fn stop_parsing<E: serde::de::Error>(stop: &mut Option<Error>, told: Result<(), 
 }
 
 #[cfg(test)]
-pub fn parse_text(json: &str, sink: &mut dyn Sink) -> Result<(), Error> {
+pub(crate) fn parse_text(json: &str, sink: &mut dyn Sink) -> Result<(), Error> {
     parse(json.as_bytes(), sink)
 }

@@ -8,14 +8,14 @@ use super::command::{self, Line};
 use super::error::Error;
 use super::pending::{Stage, Transaction};
 use super::session::Place;
-use crate::intake::signs;
-use crate::split::{self, Splitter};
+use rqlite_base::split::{self, Splitter};
+use rqlite_import::signs;
 
 /// Number of bytes that a line, a statement or a transaction may have.
-pub const LENGTH_MAX: usize = 64 << 20;
+pub(crate) const LENGTH_MAX: usize = 64 << 20;
 
 #[derive(Default)]
-pub struct Script {
+pub(crate) struct Script {
     splitter: Splitter,
     transaction: Option<Transaction>,
     /// Where the current statement begins. `None`: it is typed.
@@ -24,7 +24,7 @@ pub struct Script {
 
 /// What can run now.
 #[derive(Debug, PartialEq)]
-pub enum Ready {
+pub(crate) enum Ready {
     Statement(String),
     /// A read inside a transaction. That many statements before it still wait.
     Read(String, usize),
@@ -55,26 +55,26 @@ enum Kind {
 
 impl Script {
     /// Parses the next line: it may be a command, or continue a statement.
-    pub fn parse<'a>(&self, line: &'a str) -> Line<'a> {
+    pub(crate) fn parse<'a>(&self, line: &'a str) -> Line<'a> {
         command::parse(line, &self.splitter)
     }
 
-    pub fn is_in_statement(&self) -> bool {
+    pub(crate) fn is_in_statement(&self) -> bool {
         !self.splitter.is_between_statements()
     }
 
     /// Returns where the open transaction is.
-    pub fn stage(&self) -> Option<Stage> {
+    pub(crate) fn stage(&self) -> Option<Stage> {
         self.transaction.as_ref().map(|open| open.stage)
     }
 
     /// Returns the open transaction.
-    pub fn transaction(&mut self) -> &mut Option<Transaction> {
+    pub(crate) fn transaction(&mut self) -> &mut Option<Transaction> {
         &mut self.transaction
     }
 
     /// Adds a line with its line break.
-    pub fn push(&mut self, line: &str) -> Result<(), Error> {
+    pub(crate) fn push(&mut self, line: &str) -> Result<(), Error> {
         if self.splitter.pending() + line.len() > LENGTH_MAX {
             self.splitter = Splitter::default();
             return Err(too_long("statement"));
@@ -84,12 +84,12 @@ impl Script {
     }
 
     /// Forgets the statement that has begun, and those behind it.
-    pub fn drop_statement(&mut self) {
+    pub(crate) fn drop_statement(&mut self) {
         self.splitter = Splitter::default();
     }
 
     /// Returns what can run after the lines so far.
-    pub fn next(&mut self) -> Option<Result<Ready, Error>> {
+    pub(crate) fn next(&mut self) -> Option<Result<Ready, Error>> {
         loop {
             let statement = String::from_utf8_lossy(self.splitter.next_statement()?).trim().to_string();
             if let Some(ready) = self.take(statement).transpose() {
@@ -99,7 +99,7 @@ impl Script {
     }
 
     /// Returns the statement at the end of the input, which needs no semicolon.
-    pub fn finish(&mut self) -> Option<Result<Ready, Error>> {
+    pub(crate) fn finish(&mut self) -> Option<Result<Ready, Error>> {
         let statement = String::from_utf8_lossy(self.splitter.finish()?).trim().to_string();
         self.drop_statement();
         self.take(statement).transpose()
@@ -161,19 +161,19 @@ impl Script {
     }
 }
 
-pub fn too_long(what: &str) -> Error {
+pub(crate) fn too_long(what: &str) -> Error {
     Error::Usage(format!("the {what} is longer than {} MiB; .restore takes SQL text of any length", LENGTH_MAX >> 20))
 }
 
 /// Whether a statement can change rows, so that the number of those counts.
-pub fn changes_rows(statement: &str) -> bool {
+pub(crate) fn changes_rows(statement: &str) -> bool {
     const VERBS: [&str; 5] = ["INSERT", "REPLACE", "UPDATE", "DELETE", "WITH"];
     let first = split::words(statement).next().unwrap_or_default();
     VERBS.iter().any(|verb| verb.eq_ignore_ascii_case(first))
 }
 
 /// Whether a statement surely changes nothing.
-pub fn is_read(statement: &str) -> bool {
+pub(crate) fn is_read(statement: &str) -> bool {
     kind(statement) == Kind::Read
 }
 

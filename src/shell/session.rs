@@ -18,26 +18,26 @@ use super::results::{Sink, Spool, Value, Written};
 use super::script::Script;
 use super::settings::Settings;
 use super::{sql, transaction};
-use crate::escape::{self, Screen};
+use rqlite_base::escape::{self, Screen};
 
 /// Size of the output buffer in bytes.
 const BUFFER: usize = 64 << 10;
 
-pub struct Session {
+pub(crate) struct Session {
     pub client: Client,
     pub settings: Settings,
     pub target: Target,
     /// Where only the next result goes.
-    pub once: Option<Target>,
-    pub manner: Manner,
+    pub(crate) once: Option<Target>,
+    pub(crate) manner: Manner,
     interrupts: Arc<Interrupts>,
-    pub script: Script,
+    pub(crate) script: Script,
     /// Where the lines come from: each file that `.read` is reading, after standard input unless somebody types there.
-    pub sources: Vec<Source>,
+    pub(crate) sources: Vec<Source>,
     /// What separates the values in files that are imported. `None`: it is recognised.
-    pub separator: Option<u8>,
+    pub(crate) separator: Option<u8>,
     /// The statement that has failed, if it isn't the current one.
-    pub failed_at: Option<Place>,
+    pub(crate) failed_at: Option<Place>,
     has_failed: bool,
     has_exited: bool,
     /// Whether the user knows that the node converts values.
@@ -46,7 +46,7 @@ pub struct Session {
 
 /// A text that is being read.
 #[derive(Default)]
-pub struct Source {
+pub(crate) struct Source {
     line: u64,
     /// Where the current statement begins.
     start: Place,
@@ -56,14 +56,14 @@ pub struct Source {
 
 /// A line of a text, for messages.
 #[derive(Clone, Default)]
-pub struct Place {
+pub(crate) struct Place {
     /// The name of the file. `None`: standard input.
     name: Option<Arc<str>>,
     line: u64,
 }
 
 impl Source {
-    pub fn file(name: String) -> Source {
+    pub(crate) fn file(name: String) -> Source {
         Source { start: Place { name: Some(name.into()), line: 0 }, ..Source::default() }
     }
 }
@@ -78,7 +78,7 @@ impl std::fmt::Display for Place {
 }
 
 /// Where results go.
-pub enum Target {
+pub(crate) enum Target {
     Stdout,
     /// A file, with the name that the user gave.
     File(String, File),
@@ -88,7 +88,7 @@ pub enum Target {
 
 /// How the shell behaves, which depends on who uses it.
 #[derive(Clone, Copy, Debug)]
-pub struct Manner {
+pub(crate) struct Manner {
     /// Whether somebody types at a terminal.
     pub is_interactive: bool,
     /// Whether the shell asks before it replaces a database.
@@ -98,7 +98,7 @@ pub struct Manner {
 }
 
 impl Session {
-    pub fn new(client: Client, interrupts: Arc<Interrupts>, manner: Manner) -> Session {
+    pub(crate) fn new(client: Client, interrupts: Arc<Interrupts>, manner: Manner) -> Session {
         Session {
             client,
             settings: Settings::default(),
@@ -117,7 +117,7 @@ impl Session {
     }
 
     /// Returns the prompt, which names the moment of `.at`. As in psql, a star shows that a transaction is open, and an exclamation mark that it was undone.
-    pub fn prompt(&self) -> String {
+    pub(crate) fn prompt(&self) -> String {
         let sign = match self.script.stage() {
             None => "",
             Some(Stage::Undone) => "!",
@@ -128,24 +128,24 @@ impl Session {
     }
 
     /// Whether the current text was typed at a terminal.
-    pub fn is_typed(&self) -> bool {
+    pub(crate) fn is_typed(&self) -> bool {
         self.manner.is_interactive && self.sources.is_empty()
     }
 
     /// Fails if a transaction is open. `command` writes at once, and couldn't be undone by a `ROLLBACK`.
-    pub fn refuse_in_transaction(&self, command: &str) -> Result<(), Error> {
+    pub(crate) fn refuse_in_transaction(&self, command: &str) -> Result<(), Error> {
         let why = format!("{command} can't be part of a transaction; type COMMIT or ROLLBACK first");
         if self.script.stage().is_some() { Err(Error::Usage(why)) } else { Ok(()) }
     }
 
     /// Fails if queries see an earlier database. `command` is about the present one, and would be a surprise.
-    pub fn refuse_in_past(&self, command: &str) -> Result<(), Error> {
+    pub(crate) fn refuse_in_past(&self, command: &str) -> Result<(), Error> {
         let why = format!("{command} works only in the present; type .at now first");
         if self.settings.past.is_some() { Err(Error::Usage(why)) } else { Ok(()) }
     }
 
     /// Says that a copy of the database has nothing of the open transaction.
-    pub fn warn_in_transaction(&self) {
+    pub(crate) fn warn_in_transaction(&self) {
         if self.script.stage().is_some_and(|stage| stage != Stage::Undone) {
             eprintln!("This has nothing of the open transaction, which isn't committed yet.");
         }
@@ -154,7 +154,7 @@ impl Session {
     /// Runs the commands in a text, and the statements that end in it. Their errors are printed here.
     ///
     /// Errors: the rest of the input can't be used, or nobody reads the output any more.
-    pub async fn run(&mut self, text: &str) -> Result<(), Error> {
+    pub(crate) async fn run(&mut self, text: &str) -> Result<(), Error> {
         for line in text.split_inclusive('\n') {
             if self.is_over() {
                 break;
@@ -214,7 +214,7 @@ impl Session {
     }
 
     /// Runs the statement at the end of an input, which needs no semicolon.
-    pub async fn run_rest(&mut self) -> Result<(), Error> {
+    pub(crate) async fn run_rest(&mut self) -> Result<(), Error> {
         let ran = match self.script.finish() {
             Some(Ok(ready)) if !self.is_over() => sql::run(self, ready).await,
             Some(Err(error)) => Err(error),
@@ -224,7 +224,7 @@ impl Session {
     }
 
     /// Ends the session. An open transaction is lost, and that is an error.
-    pub async fn finish(&mut self) -> Result<(), Error> {
+    pub(crate) async fn finish(&mut self) -> Result<(), Error> {
         let count = self.script.transaction().as_ref().map_or(0, Transaction::changes);
         transaction::roll_back(self).await;
         if count == 0 {
@@ -235,22 +235,22 @@ impl Session {
     }
 
     /// Forgets the text that waits for the end of its statement.
-    pub fn drop_statement(&mut self) {
+    pub(crate) fn drop_statement(&mut self) {
         self.script.drop_statement();
     }
 
     /// Forgets all input that hasn't run, after Ctrl-C or an error of the input.
-    pub fn drop_input(&mut self) {
+    pub(crate) fn drop_input(&mut self) {
         self.script.drop_statement();
     }
 
     /// Whether the shell shall end: the user has said so, or a script has failed.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.has_exited || (self.has_failed && self.manner.stops_at_errors)
     }
 
     /// Whether anything failed.
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.has_failed
     }
 
@@ -261,11 +261,11 @@ impl Session {
     }
 
     /// Prints an error.
-    pub fn report(&mut self, error: Error) -> Result<(), Error> {
+    pub(crate) fn report(&mut self, error: Error) -> Result<(), Error> {
         self.report_at(None, error)
     }
 
-    pub fn report_at(&mut self, place: Option<Place>, error: Error) -> Result<(), Error> {
+    pub(crate) fn report_at(&mut self, place: Option<Place>, error: Error) -> Result<(), Error> {
         self.has_failed = true;
         // If there is no node, it isn't the line's fault.
         let place = place.filter(|_| !matches!(error, Error::Unreachable(_) | Error::NoHost));
@@ -285,7 +285,7 @@ impl Session {
     }
 
     /// Prints text to standard output, even if results go to a file.
-    pub fn print(&mut self, text: &str) -> Result<(), Error> {
+    pub(crate) fn print(&mut self, text: &str) -> Result<(), Error> {
         let mut out = stdout();
         out.write_all(text.as_bytes())?;
         out.flush()?;
@@ -293,13 +293,13 @@ impl Session {
     }
 
     /// Parses results until a signal comes.
-    pub fn parse(&self, spool: &mut Spool, sink: &mut dyn Sink) -> Result<(), Error> {
+    pub(crate) fn parse(&self, spool: &mut Spool, sink: &mut dyn Sink) -> Result<(), Error> {
         let parsed = spool.parse(&mut Stoppable { sink, interrupts: &self.interrupts });
         if self.interrupts.is_set() { Err(Error::Interrupted) } else { parsed }
     }
 
     /// Prints the results of statements. There may be none, if they are no statements of the user.
-    pub fn show(&mut self, spool: &mut Spool, statements: &[String]) -> Result<(), Error> {
+    pub(crate) fn show(&mut self, spool: &mut Spool, statements: &[String]) -> Result<(), Error> {
         let settings = self.settings.clone();
         let mut measure = Measure::new(&settings);
         self.parse(spool, &mut measure)?;
@@ -319,7 +319,7 @@ impl Session {
 
     /// Lets `write` write about that many lines to where results go. If they don't fit on the terminal, the user can
     /// leaf through them.
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         lines: usize,
         write: impl FnOnce(&mut dyn Write) -> Result<(), Error>,

@@ -9,7 +9,7 @@ use super::past::Past;
 use super::session::{Session, Target};
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub blob_array: bool,
     pub changes: bool,
     pub consistency: Consistency,
@@ -47,7 +47,7 @@ impl Default for Settings {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     #[default]
     Column,
     Table,
@@ -64,7 +64,7 @@ pub enum Mode {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Consistency {
+pub(crate) enum Consistency {
     None,
     #[default]
     Weak,
@@ -72,7 +72,7 @@ pub enum Consistency {
     Strong,
 }
 
-pub const MODES: &[(&str, Mode)] = &[
+pub(crate) const MODES: &[(&str, Mode)] = &[
     ("column", Mode::Column),
     ("table", Mode::Table),
     ("box", Mode::Box),
@@ -95,32 +95,32 @@ const LEVELS: &[(&str, Consistency)] = &[
 ];
 
 impl Consistency {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         name_of(LEVELS, self)
     }
 }
 
-pub fn blob_array(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn blob_array(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     switch(session, argument, |settings| &mut settings.blob_array)
 }
 
-pub fn changes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn changes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     switch(session, argument, |settings| &mut settings.changes)
 }
 
-pub fn force_writes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn force_writes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     switch(session, argument, |settings| &mut settings.force_writes)
 }
 
-pub fn headers(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn headers(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     switch(session, argument, |settings| &mut settings.headers)
 }
 
-pub fn timer(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn timer(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     switch(session, argument, |settings| &mut settings.timer)
 }
 
-pub fn consistency(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn consistency(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let Some(name) = argument else {
         let name = session.settings.consistency.name();
         return session.print(&format!("{name}\n"));
@@ -132,7 +132,7 @@ pub fn consistency(session: &mut Session, argument: Option<&str>) -> Result<(), 
     Ok(())
 }
 
-pub fn mode(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn mode(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let Some(name) = argument else {
         let name = name_of(MODES, session.settings.mode);
         return session.print(&format!("{name}\n"));
@@ -146,12 +146,12 @@ pub fn mode(session: &mut Session, argument: Option<&str>) -> Result<(), Error> 
     Ok(())
 }
 
-pub fn null_value(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn null_value(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.settings.null = argument.map(String::from);
     Ok(())
 }
 
-pub fn widths(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn widths(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let widths = argument.unwrap_or("").split_whitespace().map(str::parse).collect::<Result<_, _>>();
     session.settings.widths =
         widths.map_err(|_| Error::Usage("a width is a number; 0 is the width of the values".into()))?;
@@ -159,13 +159,13 @@ pub fn widths(session: &mut Session, argument: Option<&str>) -> Result<(), Error
 }
 
 /// Sets where results go. Errors of the shell, and the output of other commands, stay on standard output.
-pub fn output(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn output(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.target = target(session, argument.unwrap_or("stdout"))?;
     Ok(())
 }
 
 /// Sets where the next result goes.
-pub fn once(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn once(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let name = argument.ok_or_else(|| Error::Usage("please specify an output file for the next result".into()))?;
     session.once = Some(target(session, name)?);
     Ok(())
@@ -189,12 +189,12 @@ fn target(session: &Session, argument: &str) -> Result<Target, Error> {
 }
 
 /// Prints a text to where results go.
-pub fn print(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn print(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let text = argument.map(names::only).unwrap_or_default();
     session.write(1, |out| Ok(writeln!(out, "{text}")?))
 }
 
-pub fn show(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
+pub(crate) fn show(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let settings = &session.settings;
     let output = match &session.target {
         Target::Stdout => "stdout".to_string(),

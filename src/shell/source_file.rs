@@ -11,11 +11,11 @@ use rusqlite::{Connection, OpenFlags};
 use tempfile::NamedTempFile;
 
 use super::error::Error;
-use crate::db::engine;
-use crate::intake;
-use crate::intake::dump::{self, Options};
-use crate::intake::encoding::{self, Found, Utf8};
-use crate::intake::packing::{self, Packing};
+use rqlite_import as intake;
+use rqlite_import::dump::{self, Options};
+use rqlite_import::encoding::{self, Found, Utf8};
+use rqlite_import::packing::{self, Packing};
+use rqlite_storage::db::engine;
 
 /// The first bytes of a database file.
 const MAGIC: &[u8; 13] = b"SQLite format";
@@ -31,7 +31,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a file for reading, or the output of a program if the name begins with `|`, as in `sqlite3`. What is compressed, or can be
 /// read only once, is copied to a temporary file first.
-pub fn open(path: &Path) -> Result<File, Error> {
+pub(crate) fn open(path: &Path) -> Result<File, Error> {
     let mut file = match path.to_str() {
         Some("-") => File::open("/dev/stdin").map_err(Error::file("open", path))?,
         Some(name) if name.starts_with('|') => output_of(&name[1..])?,
@@ -74,7 +74,7 @@ fn output_of(command: &str) -> Result<File, Error> {
 }
 
 /// Opens SQL text for reading. What comes out is UTF-8, apart from bytes that were invalid in a text said to be UTF-8.
-pub fn open_sql(path: &Path, encoding: Option<&str>) -> Result<BufReader<Utf8<File>>, Error> {
+pub(crate) fn open_sql(path: &Path, encoding: Option<&str>) -> Result<BufReader<Utf8<File>>, Error> {
     let mut file = open(path)?;
     if is_database(&mut file, path)? {
         return Err(Error::Usage(format!("{} is a database; .restore loads it", path.display())));
@@ -108,7 +108,7 @@ fn head(file: &mut File, path: &Path) -> Result<Vec<u8>, Error> {
 }
 
 /// Whether a file is a database.
-pub fn is_database(file: &mut File, path: &Path) -> Result<bool, Error> {
+pub(crate) fn is_database(file: &mut File, path: &Path) -> Result<bool, Error> {
     Ok(head(file, path)?.starts_with(MAGIC))
 }
 
@@ -116,7 +116,7 @@ pub fn is_database(file: &mut File, path: &Path) -> Result<bool, Error> {
 /// newest rows in a file beside it, or may just be writing.
 ///
 /// If SQLite can't read the database, the file itself is returned, so that the node says what is wrong with it.
-pub fn copy_database(path: &Path) -> Result<File, Error> {
+pub(crate) fn copy_database(path: &Path) -> Result<File, Error> {
     let copied = copy(path);
     let error = match copied {
         Ok(copy) => return Ok(copy),
@@ -151,12 +151,12 @@ fn copy(path: &Path) -> Result<File, Box<dyn std::error::Error>> {
     Ok(file.reopen()?)
 }
 
-pub fn temporary() -> Result<File, Error> {
+pub(crate) fn temporary() -> Result<File, Error> {
     tempfile::tempfile().map_err(Error::file("create a temporary file in", &std::env::temp_dir()))
 }
 
 /// Adds the name of the file to an error about its content.
-pub fn in_file(path: &Path) -> impl Fn(intake::Error) -> Error {
+pub(crate) fn in_file(path: &Path) -> impl Fn(intake::Error) -> Error {
     let name = path.display().to_string();
     move |error| Error::Usage(format!("{name}: {error}"))
 }

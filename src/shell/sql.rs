@@ -17,9 +17,9 @@ use super::script::{Ready, is_read};
 use super::session::{Session, Source};
 use super::settings::{Consistency, Mode, Settings};
 use super::{source_file, transaction};
-use crate::intake::dump::{self, Verdict};
-pub use crate::intake::table::sql::quoted;
-use crate::split;
+use rqlite_base::split;
+use rqlite_import::dump::{self, Verdict};
+pub(crate) use rqlite_import::table::sql::quoted;
 
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b' ');
 
@@ -30,7 +30,7 @@ const DISALLOWED: &str = "disallowed pragma";
 const FILES_MAX: usize = 16;
 
 /// Sends statements, and shows their results.
-pub async fn run(session: &mut Session, ready: Ready) -> Result<(), Error> {
+pub(crate) async fn run(session: &mut Session, ready: Ready) -> Result<(), Error> {
     let (mut statements, is_transaction) = match ready {
         Ready::Statement(statement) => {
             if !session.sources.is_empty() && !is_for_sqlite(&statement)? {
@@ -115,7 +115,7 @@ pub async fn run(session: &mut Session, ready: Ready) -> Result<(), Error> {
 }
 
 /// Leaves out the statements of a script that have no effect on a cluster.
-pub fn for_sqlite(session: &Session, mut statements: Vec<String>) -> Result<Vec<String>, Error> {
+pub(crate) fn for_sqlite(session: &Session, mut statements: Vec<String>) -> Result<Vec<String>, Error> {
     if !session.sources.is_empty() {
         let are_needed = statements.iter().map(|statement| is_for_sqlite(statement));
         let mut are_needed = are_needed.collect::<Result<Vec<_>, _>>()?.into_iter();
@@ -126,7 +126,7 @@ pub fn for_sqlite(session: &Session, mut statements: Vec<String>) -> Result<Vec<
 
 /// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a file.
 /// Fails if only another database understands it.
-pub fn is_for_sqlite(statement: &str) -> Result<bool, Error> {
+pub(crate) fn is_for_sqlite(statement: &str) -> Result<bool, Error> {
     match dump::judge(statement, None) {
         // Without a value, a pragma is a question.
         Verdict::LeaveOut => Ok(!split::words(statement).any(|word| matches!(word, "=" | "("))),
@@ -171,7 +171,7 @@ async fn note_foreign_keys(session: &mut Session, statement: &str) -> Result<(),
 }
 
 /// Ends the text that was read last.
-pub async fn end_source(session: &mut Session) -> Result<(), Error> {
+pub(crate) async fn end_source(session: &mut Session) -> Result<(), Error> {
     if session.sources.pop().is_some_and(|source| source.had_foreign_keys) {
         let body = r#"["PRAGMA foreign_keys=ON"]"#;
         accepted(session.client.send(Request::post("db/execute").body(body)).await?).await?.collect().await?;
@@ -200,7 +200,7 @@ impl Sink for Count {
 }
 
 /// Adds what the database can't know to its message.
-pub fn explained(mut text: String, statements: &[String]) -> String {
+pub(crate) fn explained(mut text: String, statements: &[String]) -> String {
     if text == DISALLOWED {
         let is_refused = |statement: &&String| dump::judge(statement, None) == Verdict::LeaveOut;
         let name = |pragma: &String| format!(": {}", pragma.trim_end_matches([';', '\n']));
@@ -223,7 +223,7 @@ pub fn explained(mut text: String, statements: &[String]) -> String {
     text
 }
 
-pub async fn tables(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn tables(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let settings = session.settings.clone();
     let like = argument.map_or(String::new(), |pattern| format!(" AND name LIKE {}", literal(&names::only(pattern))));
     let sql = format!("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view'){like} ORDER BY name");
@@ -231,11 +231,11 @@ pub async fn tables(session: &mut Session, argument: Option<&str>) -> Result<(),
     session.show(&mut spool, &[])
 }
 
-pub async fn indexes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn indexes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     definitions(session, &format!("type = 'index'{}", of_table(argument))).await
 }
 
-pub async fn schema(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn schema(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     definitions(session, &format!("true{}", of_table(argument))).await
 }
 
@@ -269,7 +269,7 @@ impl Sink for Definitions<'_> {
 }
 
 /// Runs the statements and commands in a file.
-pub async fn read(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn read(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let argument = argument.ok_or_else(|| Error::Usage("please specify an input file to read from".into()))?;
     let (encoding, name) = names::option(argument, "--encoding");
     let name = names::only(name);
@@ -298,7 +298,7 @@ pub async fn read(session: &mut Session, argument: Option<&str>) -> Result<(), E
 }
 
 /// Sends a query, which belongs to the open transaction if there is one.
-pub async fn ask(session: &mut Session, settings: &Settings, sql: &str) -> Result<Spool, Error> {
+pub(crate) async fn ask(session: &mut Session, settings: &Settings, sql: &str) -> Result<Spool, Error> {
     match transaction::query(session, settings, sql).await? {
         Some(results) => Ok(results),
         None => ask_outside(session, settings, sql).await,
@@ -306,7 +306,7 @@ pub async fn ask(session: &mut Session, settings: &Settings, sql: &str) -> Resul
 }
 
 /// Sends a query that doesn't see the open transaction.
-pub async fn ask_outside(session: &mut Session, settings: &Settings, sql: &str) -> Result<Spool, Error> {
+pub(crate) async fn ask_outside(session: &mut Session, settings: &Settings, sql: &str) -> Result<Spool, Error> {
     let query = parameters(settings, Some(sql)).join("&");
     let request = || Request::get(format!("db/query?{query}"));
     let answer = match settings.past {
@@ -317,7 +317,7 @@ pub async fn ask_outside(session: &mut Session, settings: &Settings, sql: &str) 
 }
 
 /// Whether BLOBs are needed as arrays of bytes.
-pub fn shows_bytes(settings: &Settings) -> bool {
+pub(crate) fn shows_bytes(settings: &Settings) -> bool {
     settings.blob_array || matches!(settings.mode, Mode::Insert | Mode::Quote)
 }
 
@@ -341,14 +341,14 @@ fn parameters(settings: &Settings, sql: Option<&str>) -> Vec<String> {
 }
 
 /// Returns a text as SQL has it.
-pub fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Escapes text for a query string.
 ///
 /// Source: Go `url.QueryEscape`.
-pub fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     utf8_percent_encode(text, QUERY).to_string().replace(' ', "+")
 }
 

@@ -12,7 +12,7 @@ use super::tree::Tree;
 
 const PATHS: [&str; 4] = ["status?pretty", "nodes?pretty", "readyz", "debug/vars"];
 
-pub async fn sysdump(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn sysdump(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let name = argument.ok_or_else(|| Error::Usage("please specify an output file for the sysdump".into()))?;
     let name = &names::only(name);
     let mut file = TargetFile::create(Path::new(name))?;

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 use super::error::Error;
-use crate::escape::Screen;
+use rqlite_base::escape::Screen;
 
-pub struct TargetFile {
+pub(crate) struct TargetFile {
     /// The path that the user gave.
     path: PathBuf,
     kind: Kind,
@@ -31,7 +31,7 @@ enum Kind {
 }
 
 /// Fails if SQLite keeps changes of the database `path` in a file beside it. `why` says what that would do.
-pub fn refuse_unfinished(path: &Path, why: &str) -> Result<(), Error> {
+pub(crate) fn refuse_unfinished(path: &Path, why: &str) -> Result<(), Error> {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
     for end in ["-wal", "-journal"] {
         let beside = format!("{}{end}", path.display());
@@ -42,13 +42,13 @@ pub fn refuse_unfinished(path: &Path, why: &str) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn is_standard_output(path: &Path) -> bool {
+pub(crate) fn is_standard_output(path: &Path) -> bool {
     path == Path::new("-") || path == Path::new("/dev/stdout")
 }
 
 impl TargetFile {
     /// Errors: the same as if the target itself were opened.
-    pub fn create(path: &Path) -> Result<TargetFile, Error> {
+    pub(crate) fn create(path: &Path) -> Result<TargetFile, Error> {
         let opened = match is_standard_output(path) {
             // A second handle for the same file would write over what is there.
             true => io::stdout().as_fd().try_clone_to_owned().map(|out| match io::stdout().is_terminal() {
@@ -61,12 +61,12 @@ impl TargetFile {
         Ok(TargetFile { path: path.to_path_buf(), kind })
     }
 
-    pub fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.write_all(bytes).map_err(Error::file("write", &self.path))
     }
 
     /// Returns where the content is so far. `None`: the target isn't a regular file.
-    pub fn so_far(&self) -> Option<&Path> {
+    pub(crate) fn so_far(&self) -> Option<&Path> {
         match &self.kind {
             Kind::Direct(_) | Kind::Terminal(_) => None,
             Kind::Renamed { file, .. } => Some(file.path()),
@@ -74,7 +74,7 @@ impl TargetFile {
     }
 
     /// Gives the file its name. Until then it isn't visible under that name.
-    pub fn finish(self) -> Result<(), Error> {
+    pub(crate) fn finish(self) -> Result<(), Error> {
         let Kind::Renamed { file, target } = self.kind else { return Ok(()) };
         file.as_file().sync_all().map_err(Error::file("sync", &self.path))?;
         file.persist(&target).map_err(|error| Error::file("rename", &self.path)(error.error))?;

@@ -38,7 +38,7 @@ const GONE: &str = "; run it again, unless you have sent its COMMIT";
 const TOO_MUCH: &str = "the transaction changes too much at once";
 
 /// Runs what was typed in a transaction. From now on, errors don't end it.
-pub async fn answer(session: &mut Session) -> Result<(), Error> {
+pub(crate) async fn answer(session: &mut Session) -> Result<(), Error> {
     if begin(session).await? {
         set_stage(session, Stage::Typed);
         steps(session).await?;
@@ -48,7 +48,7 @@ pub async fn answer(session: &mut Session) -> Result<(), Error> {
 
 /// Makes sure that a node has the open transaction, with the statements so far. Returns false if there is none, or if the node
 /// can't keep it.
-pub async fn reach(session: &mut Session) -> Result<bool, Error> {
+pub(crate) async fn reach(session: &mut Session) -> Result<bool, Error> {
     let is_new = session.script.stage() == Some(Stage::Waiting);
     if begin(session).await? && is_new && session.script.stage() == Some(Stage::Script) {
         run_waiting(session, TooLarge::Waits).await?;
@@ -57,7 +57,7 @@ pub async fn reach(session: &mut Session) -> Result<bool, Error> {
 }
 
 /// Runs what waits, and then a statement. Prints the results.
-pub async fn step(session: &mut Session, statement: &str) -> Result<(), Error> {
+pub(crate) async fn step(session: &mut Session, statement: &str) -> Result<(), Error> {
     steps(session).await?;
     let blob_array = shows_bytes(&session.settings);
     let mut results = run(session, statement, blob_array).await?;
@@ -65,7 +65,7 @@ pub async fn step(session: &mut Session, statement: &str) -> Result<(), Error> {
 }
 
 /// Runs the statements that wait. Those of a script all succeed, or it gets only the error.
-pub async fn steps(session: &mut Session) -> Result<(), Error> {
+pub(crate) async fn steps(session: &mut Session) -> Result<(), Error> {
     run_waiting(session, TooLarge::Fails).await
 }
 
@@ -125,7 +125,10 @@ fn show(session: &mut Session, results: &mut Vec<(Spool, &[String])>) -> Result<
 }
 
 /// Runs all of the statements, or none. Returns the number of the one that has failed, and why.
-pub async fn write(session: &mut Session, statements: &[Statement<'_>]) -> Result<Option<(usize, String)>, Error> {
+pub(crate) async fn write(
+    session: &mut Session,
+    statements: &[Statement<'_>],
+) -> Result<Option<(usize, String)>, Error> {
     steps(session).await?;
     send(session, &["SAVEPOINT rqlite".into()], false).await?;
     for (chunk, sent) in statements.chunks(STATEMENTS_MAX).enumerate() {
@@ -141,7 +144,7 @@ pub async fn write(session: &mut Session, statements: &[Statement<'_>]) -> Resul
 }
 
 /// Runs a query of the shell itself. `None`: there is no transaction that a node keeps open.
-pub async fn query(session: &mut Session, settings: &Settings, sql: &str) -> Result<Option<Spool>, Error> {
+pub(crate) async fn query(session: &mut Session, settings: &Settings, sql: &str) -> Result<Option<Spool>, Error> {
     if !reach(session).await? {
         return Ok(None);
     }
@@ -149,7 +152,7 @@ pub async fn query(session: &mut Session, settings: &Settings, sql: &str) -> Res
     run(session, sql, shows_bytes(settings)).await.map(Some)
 }
 
-pub async fn commit(session: &mut Session) -> Result<(), Error> {
+pub(crate) async fn commit(session: &mut Session) -> Result<(), Error> {
     if let Err(error) = steps(session).await {
         // This was its COMMIT.
         session.script.transaction().take_if(|open| open.stage == Stage::Undone);
@@ -186,7 +189,7 @@ pub async fn commit(session: &mut Session) -> Result<(), Error> {
 }
 
 /// Ends a transaction without `COMMIT`.
-pub async fn roll_back(session: &mut Session) {
+pub(crate) async fn roll_back(session: &mut Session) {
     if let Some(open) = session.script.transaction().take() {
         leave(session, open).await;
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 /// The JSON that a node answered. Numbers keep all their digits, and keys are sorted.
-pub enum Tree {
+pub(crate) enum Tree {
     Map(BTreeMap<String, Tree>),
     List(Vec<Tree>),
     Null,
@@ -14,7 +14,7 @@ pub enum Tree {
 }
 
 impl Tree {
-    pub fn parse(json: &str) -> serde_json::Result<Tree> {
+    pub(crate) fn parse(json: &str) -> serde_json::Result<Tree> {
         let json = json.trim();
         Ok(match json.as_bytes().first() {
             Some(b'{') => {
@@ -33,14 +33,14 @@ impl Tree {
         })
     }
 
-    pub fn get(&self, key: &str) -> Option<&Tree> {
+    pub(crate) fn get(&self, key: &str) -> Option<&Tree> {
         match self {
             Tree::Map(fields) => fields.get(key),
             _ => None,
         }
     }
 
-    pub fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         match self {
             Tree::Scalar(text) => Some(text),
             _ => None,
@@ -48,7 +48,7 @@ impl Tree {
     }
 
     /// Returns the fields of a map as text, or only the field `only`. If there is no such field, the text is empty.
-    pub fn print(&self, only: Option<&str>) -> String {
+    pub(crate) fn print(&self, only: Option<&str>) -> String {
         let mut text = String::new();
         if let Tree::Map(fields) = self {
             for (key, value) in fields.iter().filter(|(key, _)| only.is_none_or(|only| only == *key)) {

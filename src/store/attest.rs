@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::members::Member;
 use super::{Error, Store};
-use crate::command::{Distrust, Inspect, Kind, Limits};
-use crate::level;
-use crate::raft::attestation::{Attestation, Digest, Findings, LEVEL, Mark};
-use crate::raft::consensus::Proposed;
-use crate::raft::machine::Response;
+use rqlite_base::level;
+use rqlite_raft::attestation::{Attestation, Digest, Findings, LEVEL, Mark};
+use rqlite_raft::consensus::Proposed;
+use rqlite_raft::machine::Response;
+use rqlite_storage::command::{Distrust, Inspect, Kind, Limits};
 
 /// How often the leader compares the nodes.
 const LOOK: Duration = Duration::from_secs(1);

@@ -14,12 +14,12 @@ use tokio::time::Instant;
 use self::gzip::Gzip;
 use super::checkpoint::BlockingReaders;
 use super::{Error, Store, checkpoint};
-use crate::db::backup::{BackupDigest, Format, Piece, Producer, Spool};
-use crate::db::lease::{Lease, RunningBackup};
-use crate::db::temporary::is_temporary;
-use crate::raft::applied::Applied;
-use crate::raft::machine::{Checkpoint, Leased};
-use crate::world::Lane;
+use rqlite_base::world::Lane;
+use rqlite_raft::applied::Applied;
+use rqlite_raft::machine::{Checkpoint, Leased};
+use rqlite_storage::db::backup::{BackupDigest, Format, Piece, Producer, Spool};
+use rqlite_storage::db::lease::{Lease, RunningBackup};
+use rqlite_storage::db::temporary::is_temporary;
 
 /// How long to wait before looking again whether a load or a long read has ended.
 const RETRY: Duration = Duration::from_millis(10);

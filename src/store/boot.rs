@@ -14,12 +14,12 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::load::{BodyKind, HEADER, body_kind, refusal};
 use super::{Error, Proposed, Store, draw_id};
-use crate::command::{Boot, Kind, Limits, LoadContent};
-use crate::db::check;
-use crate::db::temporary::TemporaryFile;
-use crate::raft::load::Spool;
-use crate::raft::machine::{Refusal, Response};
-use crate::world::Lane;
+use rqlite_base::world::Lane;
+use rqlite_raft::load::Spool;
+use rqlite_raft::machine::{Refusal, Response};
+use rqlite_storage::command::{Boot, Kind, Limits, LoadContent};
+use rqlite_storage::db::check;
+use rqlite_storage::db::temporary::TemporaryFile;
 
 /// How long Raft may take to register the checkpoint after a boot, and how long to purge the log.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,7 +74,7 @@ impl Store {
 
         let store = self.clone();
         // From here on the boot runs to its end, even if the client disconnects.
-        let task = crate::world::spawn(async move {
+        let task = rqlite_base::world::spawn(async move {
             let _permit = permit;
             store.swap(file, sha256).await.map(|()| warnings)
         });

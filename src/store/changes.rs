@@ -1,10 +1,10 @@
-//! The recorded changes of rows, for [`crate::cdc`]: when they are recorded, and which of them are delivered.
+//! The recorded changes of rows, for [`rqlite_cluster::cdc`]: when they are recorded, and which of them are delivered.
 
 use std::path::PathBuf;
 
 use super::{Error, Store};
-use crate::changes::Reader;
-use crate::command::{Kind, Limits, Settings};
+use rqlite_storage::changes::Reader;
+use rqlite_storage::command::{Kind, Limits, Settings};
 
 impl Store {
     /// Returns a reader of the recorded changes, and the number of those that are delivered. `None`: none are recorded.

@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::{Error, Store};
-use crate::db::database::Fault;
-use crate::db::readers::Closed;
-use crate::raft;
-use crate::raft::machine::{Checkpoint, Progress, Room, Step};
-use crate::world::Lane;
+use rqlite_base::world::Lane;
+use rqlite_raft as raft;
+use rqlite_raft::machine::{Checkpoint, Progress, Room, Step};
+use rqlite_storage::db::database::Fault;
+use rqlite_storage::db::readers::Closed;
 
 /// SQLite's default page size. It converts frames of the WAL to bytes.
 const PAGE_SIZE: u64 = 4096;
@@ -191,7 +191,7 @@ impl BlockingReaders {
 }
 
 /// Copies what backups have not read yet, so that no lease reads the main file any more.
-pub async fn spool_leases(store: &Store) {
+pub(crate) async fn spool_leases(store: &Store) {
     let leases = store.machine.call(|machine| machine.leases().clone()).await;
     let (disk, directory) = (store.world.disk.clone(), store.paths.temporary());
     let lane = Lane::start(&*store.world.lanes, "spool", ());
@@ -211,7 +211,7 @@ async fn is_due(store: &Store) -> Result<bool, Fault> {
     let (frames, applied, clean) = store
         .machine
         .call(|machine| {
-            let index = |applied: &crate::raft::applied::Applied| applied.last_applied.map_or(0, |id| id.index);
+            let index = |applied: &rqlite_raft::applied::Applied| applied.last_applied.map_or(0, |id| id.index);
             Ok((machine.wal_frames()?, index(machine.applied()), index(machine.clean())))
         })
         .await?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::role::ReadLease;
 use super::shared_answer::SharedAnswer;
 use super::{Error, Store};
-use crate::command::{Barrier, Kind, Limits};
-use crate::raft::state::Role;
-use crate::raft::types::LogId;
+use rqlite_raft::state::Role;
+use rqlite_raft::types::LogId;
+use rqlite_storage::command::{Barrier, Kind, Limits};
 
 /// How long [`Store::confirmed_index`] waits for a quorum.
 const CONFIRMATION: Duration = Duration::from_secs(1);

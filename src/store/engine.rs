@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use super::members::Member;
 use super::replay::extensions;
 use super::{Error, Store, checkpoint};
-use crate::command::{Kind, Limits, Recompute, Settings};
-use crate::level::LEVEL;
+use rqlite_base::level::LEVEL;
+use rqlite_storage::command::{Kind, Limits, Recompute, Settings};
 
 /// How often a leader looks at the versions of the others.
 const LOOK: Duration = Duration::from_millis(250);

@@ -1,8 +1,8 @@
 //! Errors of the store.
 
-use crate::db::database::OpenError;
-use crate::raft::consensus;
-use crate::raft::machine::StartError;
+use rqlite_raft::consensus;
+use rqlite_raft::machine::StartError;
+use rqlite_storage::db::database::OpenError;
 
 /// Where rqlite has the same error, the text is rqlite's to the byte, because clients match it.
 #[derive(Debug, thiserror::Error)]
@@ -68,14 +68,14 @@ pub enum Error {
     Backup(String),
     /// The database could not be opened for reading.
     #[error("{0}")]
-    Sql(#[from] crate::db::SqlError),
+    Sql(#[from] rqlite_storage::db::SqlError),
     /// The node is stopping. The reason is in its log.
     #[error("{0}")]
     Stopped(String),
     #[error("{0}")]
     Raft(String),
     #[error("{0}")]
-    Log(#[from] crate::raft::log::Error),
+    Log(#[from] rqlite_raft::log::Error),
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]

@@ -10,10 +10,10 @@ use regex_lite::Regex;
 pub use self::vacuum::Vacuums;
 use super::free_space::Allowance;
 use super::{Error, Store};
-use crate::command::{Execute, Kind, Limits, Statements};
-use crate::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
-use crate::db::execute::Executed;
-use crate::raft::machine::Response;
+use rqlite_raft::machine::Response;
+use rqlite_storage::command::{Execute, Kind, Limits, Statements};
+use rqlite_storage::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
+use rqlite_storage::db::execute::Executed;
 
 /// For a request larger than this many bytes, the free space is checked separately.
 const LARGE: usize = 1 << 20;

@@ -7,10 +7,10 @@
 //! old entries again.
 
 use super::{Error, Store};
-use crate::command::Statements;
-use crate::db::SqlError;
-use crate::intake::foreign_keys::is_on;
-use crate::split::{Splitter, words};
+use rqlite_base::split::{Splitter, words};
+use rqlite_import::foreign_keys::is_on;
+use rqlite_storage::command::Statements;
+use rqlite_storage::db::SqlError;
 
 const PRAGMA: &str = "foreign_keys";
 

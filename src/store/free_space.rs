@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Error, Store};
-use crate::db::database::Paths;
-use crate::raft::observed::Observed;
-use crate::world::World;
-use crate::world::disk::{FREE_MIN, shortage};
+use rqlite_base::world::World;
+use rqlite_base::world::disk::{FREE_MIN, shortage};
+use rqlite_raft::observed::Observed;
+use rqlite_storage::db::database::Paths;
 
 /// How long a measurement is used, unless [`STEP`] bytes are written meanwhile.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const STEP: u64 = 4 << 20;
 const GROWTH_MIN: u64 = 24 << 20;
 
 /// Measures the free space of the disk now and then.
-pub struct FreeSpace {
+pub(crate) struct FreeSpace {
     world: World,
     paths: Paths,
     observed: Arc<Mutex<Observed>>,
@@ -47,7 +47,7 @@ struct Seen {
 
 /// How much disk space an entry may take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Allowance {
+pub(crate) struct Allowance {
     /// Maximum size of the database in bytes; 0 means no limit.
     pub max_bytes: u64,
     /// Number of bytes that the request may take until the next checkpoint; 0 means no limit.
@@ -56,7 +56,7 @@ pub struct Allowance {
 
 impl FreeSpace {
     /// Measures the disk of the data directory behind `paths`.
-    pub fn new(world: &World, paths: &Paths, observed: Arc<Mutex<Observed>>) -> Self {
+    pub(crate) fn new(world: &World, paths: &Paths, observed: Arc<Mutex<Observed>>) -> Self {
         Self {
             world: world.clone(),
             paths: paths.clone(),
@@ -67,22 +67,22 @@ impl FreeSpace {
     }
 
     /// From now on, all writes are refused.
-    pub fn give_up(&self) {
+    pub(crate) fn give_up(&self) {
         self.is_used_up.store(true, Ordering::Relaxed);
     }
 
     /// Whether [`FreeSpace::give_up`] was called.
-    pub fn is_used_up(&self) -> bool {
+    pub(crate) fn is_used_up(&self) -> bool {
         self.is_used_up.load(Ordering::Relaxed)
     }
 
     /// Returns how many bytes are free now.
-    pub fn bytes(&self) -> std::io::Result<u64> {
+    pub(crate) fn bytes(&self) -> std::io::Result<u64> {
         self.world.disk.free_space(&self.paths.directory())
     }
 
     /// Fails if writing `more` bytes now would nearly fill the disk.
-    pub fn admit(&self, more: u64) -> Result<(), Error> {
+    pub(crate) fn admit(&self, more: u64) -> Result<(), Error> {
         // If the disk can't tell how much is free, the write itself will show it.
         let free = self.bytes().unwrap_or(u64::MAX);
         let need = more.saturating_add(FREE_MIN);
@@ -90,12 +90,12 @@ impl FreeSpace {
     }
 
     /// Returns the size of the database's files in bytes.
-    pub fn used(&self) -> std::io::Result<u64> {
+    pub(crate) fn used(&self) -> std::io::Result<u64> {
         Ok(self.files()?.1)
     }
 
     /// Returns how many bytes this node can write without using up its reserve; 0 if the disk can't tell.
-    pub fn room(&self) -> u64 {
+    pub(crate) fn room(&self) -> u64 {
         self.seen().map_or(0, |seen| seen.free.saturating_sub(FREE_MIN).max(1))
     }
 
@@ -103,7 +103,7 @@ impl FreeSpace {
     /// reported.
     ///
     /// Errors: [`Error::DiskLow`]: the disk has too little space for any write.
-    pub fn allowance(&self, rooms: impl Iterator<Item = u64>) -> Result<Allowance, Error> {
+    pub(crate) fn allowance(&self, rooms: impl Iterator<Item = u64>) -> Result<Allowance, Error> {
         if self.is_used_up() {
             return Err(Error::DiskLow);
         }

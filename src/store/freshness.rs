@@ -15,7 +15,7 @@ pub struct Freshness {
 
 /// What a node that doesn't lead knows about the age of its own state.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Age {
+pub(crate) struct Age {
     /// Time since the node last heard from its leader; `None` if it never has.
     pub silent: Option<Duration>,
     /// Whether the node knows of committed entries that it has not applied yet.
@@ -28,7 +28,7 @@ pub struct Age {
 
 impl Age {
     /// Whether the state is older than the client allows.
-    pub fn is_stale(&self, freshness: Freshness) -> bool {
+    pub(crate) fn is_stale(&self, freshness: Freshness) -> bool {
         if self.silent.is_none_or(|silent| silent > freshness.most) {
             return true;
         }

@@ -12,13 +12,13 @@ use tokio::time::{Instant, sleep};
 
 use super::backup::{self, Backup, Options, State};
 use super::{Error, Store};
-use crate::command::{Kind, Limits, Settings};
-use crate::db::backup::Format;
-use crate::raft::applied::Applied;
-pub use crate::raft::archive::{Archived, Damaged, Decoder};
-use crate::raft::convert::log_id;
-use crate::raft::types::proto;
-use crate::version;
+use rqlite_base::version;
+use rqlite_raft::applied::Applied;
+pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
+use rqlite_raft::convert::log_id;
+use rqlite_raft::types::proto;
+use rqlite_storage::command::{Kind, Limits, Settings};
+use rqlite_storage::db::backup::Format;
 
 /// How often to check whether the archive is complete.
 const LOOK: Duration = Duration::from_millis(20);

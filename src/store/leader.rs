@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::{Error, Store, draw_id};
-use crate::command::{Capture, Kind, Limits, LoadAbort, Settings};
+use rqlite_storage::command::{Capture, Kind, Limits, LoadAbort, Settings};
 
 /// Timeout of each step in [`prepare_to_lead`]. After a timeout, all steps are tried again.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,12 +1,12 @@
 //! Finds out whether all members know a higher level of format than the cluster has (`docs/design/levels.md`). Then
-//! [`super::settings`] raises it, and nodes that don't know it are refused ([`crate::peer::identity`]).
+//! [`super::settings`] raises it, and nodes that don't know it are refused ([`rqlite_peer::identity`]).
 
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use super::{Error, Store};
-use crate::level::{self, FIRST, LEVEL};
+use rqlite_base::level::{self, FIRST, LEVEL};
 
 /// Longest wait of a request for a level that is about to come.
 const RISE: Duration = Duration::from_secs(5);

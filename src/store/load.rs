@@ -23,19 +23,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::free_space::Allowance;
 use super::{Error, Proposed, Store, checkpoint};
-use crate::command::{Kind, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit, LoadContent};
-use crate::db::check::{MAGIC, prepare};
-use crate::db::execute::Executed;
-use crate::db::load_text::{self, Context};
-use crate::db::temporary::TemporaryFile;
-use crate::db::value::StatementResult;
-use crate::intake::own_dump::TextEncoding;
-use crate::raft::load::Spool;
-use crate::raft::log::CHUNK_BYTES;
-use crate::raft::machine::{Refusal, Response};
-use crate::raft::types::Payload;
-use crate::world::disk::is_full;
-use crate::world::{Disk, File, Lane, Open};
+use rqlite_base::world::disk::is_full;
+use rqlite_base::world::{Disk, File, Lane, Open};
+use rqlite_import::own_dump::TextEncoding;
+use rqlite_raft::load::Spool;
+use rqlite_raft::log::CHUNK_BYTES;
+use rqlite_raft::machine::{Refusal, Response};
+use rqlite_raft::types::Payload;
+use rqlite_storage::command::{Kind, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit, LoadContent};
+use rqlite_storage::db::check::{MAGIC, prepare};
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::load_text::{self, Context};
+use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_storage::db::value::StatementResult;
 
 /// Size of a chunk in the log, in bytes.
 const CHUNK: usize = 512 << 10;
@@ -156,7 +156,7 @@ impl Store {
 
         let store = self.clone();
         // From here on the load runs to its end, even if the client disconnects.
-        let task = crate::world::spawn(async move {
+        let task = rqlite_base::world::spawn(async move {
             let _permit = permit;
             match received.content {
                 LoadContent::Database => store.replicate(file, received, None).await.map(|(executed, _)| executed),
@@ -355,7 +355,7 @@ impl Store {
         self.readers.close_stale();
         // Makes a checkpoint, so that the chunks can be purged from the log.
         let store = self.clone();
-        let purging = crate::world::spawn(async move { checkpoint::run(&store, checkpoint::Purge::All).await });
+        let purging = rqlite_base::world::spawn(async move { checkpoint::run(&store, checkpoint::Purge::All).await });
         let _ = timeout(PURGED, purging).await;
         Ok(answer)
     }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::{Error, Store};
-use crate::command::{Execute, Statement};
+use rqlite_storage::command::{Execute, Statement};
 
 /// How often to do what; zero means never.
 #[derive(Clone, Debug)]

@@ -19,10 +19,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Store;
-use crate::raft::consensus;
-use crate::raft::state::Follower;
-use crate::raft::types::{Node, NodeId};
-use crate::world::spawn;
+use rqlite_base::world::spawn;
+use rqlite_raft::consensus;
+use rqlite_raft::state::Follower;
+use rqlite_raft::types::{Node, NodeId};
 
 /// Interval at which a wait checks its condition.
 const LOOK: Duration = Duration::from_millis(50);

@@ -5,7 +5,7 @@
 //! the smallest amount, because the voter that has it may be away.
 
 use super::Store;
-use crate::db::read_memory::Limits;
+use rqlite_storage::db::read_memory::Limits;
 
 /// The most that a statement may hold in large values. Older versions know no other limit.
 const MOST: u64 = 512 << 20;

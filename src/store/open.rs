@@ -9,19 +9,19 @@ use super::consistency::Consistency;
 use super::free_space::FreeSpace;
 use super::members::hand_over::votes_alone;
 use super::{Error, Options, Parts, Store, draw_id, memory, on_fatal, recovery, suspect};
-use crate::db::database::Paths;
-use crate::db::readers::Readers;
-use crate::db::{engine, fingerprint};
-use crate::level;
-use crate::peer::{self, Hello, Identity};
-use crate::raft::Raft;
-use crate::raft::consensus::Start;
-use crate::raft::log::{self, Log};
-use crate::raft::machine::{Attempt, Machine};
-use crate::raft::state_machine::OnFatal;
-use crate::raft::types::Membership;
-use crate::version::RQLITE_VERSION;
-use crate::world::{Lane, World};
+use rqlite_base::level;
+use rqlite_base::version::RQLITE_VERSION;
+use rqlite_base::world::{Lane, World};
+use rqlite_peer::{self as peer, Hello, Identity};
+use rqlite_raft::Raft;
+use rqlite_raft::consensus::Start;
+use rqlite_raft::log::{self, Log};
+use rqlite_raft::machine::{Attempt, Machine};
+use rqlite_raft::state_machine::OnFatal;
+use rqlite_raft::types::Membership;
+use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::readers::Readers;
+use rqlite_storage::db::{engine, fingerprint};
 
 impl Store {
     /// Opens the log and the database in the data directory, and starts Raft. The caller has locked the directory and

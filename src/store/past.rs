@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep};
 use super::execute::check_pragmas;
 use super::query::{Grounds, Query, Reads};
 use super::{Error, Store};
-use crate::db::database::Paths;
-use crate::db::query::QueryOptions;
-use crate::db::read_memory::Limits;
-use crate::db::readers::{Bounds, Current, Readers};
-use crate::db::temporary::TemporaryDirectory;
-use crate::metrics::Metrics;
+use rqlite_base::metrics::Metrics;
+use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::query::QueryOptions;
+use rqlite_storage::db::read_memory::Limits;
+use rqlite_storage::db::readers::{Bounds, Current, Readers};
+use rqlite_storage::db::temporary::TemporaryDirectory;
 
 /// Number of reads of a copy at the same time, and the part of the memory for reads that they may hold.
 const READERS: usize = 4;

@@ -9,8 +9,8 @@
 use std::time::Duration;
 
 use super::Store;
-use crate::raft::log::{GROWTH, SEGMENT_BYTES};
-use crate::raft::state::Follower;
+use rqlite_raft::log::{GROWTH, SEGMENT_BYTES};
+use rqlite_raft::state::Follower;
 
 /// Maximum size of the log that is kept for other nodes. If the database is larger than this, its size is the limit,
 /// because sending a snapshot would take longer than sending the log.
@@ -28,7 +28,7 @@ const AWAY: Duration = Duration::from_secs(30);
 
 /// The size of the log, and the nodes that still need it.
 #[derive(Clone, Debug, Default)]
-pub struct Need {
+pub(crate) struct Need {
     /// Index of the last checkpoint.
     pub checkpoint: u64,
     /// Number of entries before the checkpoint that are kept even if no follower needs them. Ignored if the log is
@@ -51,7 +51,7 @@ pub struct Need {
 
 impl Need {
     /// Returns the index up to which the log may be purged; 0 if nothing may be purged.
-    pub fn purge(&self) -> u64 {
+    pub(crate) fn purge(&self) -> u64 {
         match self.archived {
             Some(archived) if !self.is_too_long() => self.purge_for_nodes().min(archived.saturating_sub(1)),
             _ => self.purge_for_nodes(),
@@ -75,7 +75,7 @@ impl Need {
 
 impl Need {
     /// Whether purging the log up to `index` removes entries that a follower doesn't have yet.
-    pub fn is_past_a_follower(&self, index: u64) -> bool {
+    pub(crate) fn is_past_a_follower(&self, index: u64) -> bool {
         self.followers.iter().chain(&self.away).any(|matched| *matched < index)
     }
 }

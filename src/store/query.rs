@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use super::execute::check_pragmas;
 use super::{Error, Store};
-use crate::command::Statements;
-use crate::db::query::QueryOptions;
-use crate::db::readers::Reading;
+use rqlite_storage::command::Statements;
+use rqlite_storage::db::query::QueryOptions;
+use rqlite_storage::db::readers::Reading;
 
 /// How long a read whose lease has run out waits for a quorum.
 const UPHOLD_TIMEOUT: Duration = Duration::from_secs(1);

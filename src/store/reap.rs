@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Store;
-use crate::raft::state::Follower;
-use crate::raft::types::NodeId;
+use rqlite_raft::state::Follower;
+use rqlite_raft::types::NodeId;
 
 /// How long a member may be silent before it is removed; zero means forever.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -26,16 +26,16 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
-use crate::db::database::Fault;
-use crate::go::json::decode;
-use crate::go::split_host_port;
-use crate::peer::{self, Hello};
-use crate::raft::applied::Applied;
-use crate::raft::log::Log;
-use crate::raft::machine::Machine;
-use crate::raft::types::{LogId, Membership, Node, NodeId, StoredMembership};
-use crate::world::Disk;
-use crate::world::disk::read_small;
+use rqlite_base::go::json::decode;
+use rqlite_base::go::split_host_port;
+use rqlite_base::world::Disk;
+use rqlite_base::world::disk::read_small;
+use rqlite_peer::{self as peer, Hello};
+use rqlite_raft::applied::Applied;
+use rqlite_raft::log::Log;
+use rqlite_raft::machine::Machine;
+use rqlite_raft::types::{LogId, Membership, Node, NodeId, StoredMembership};
+use rqlite_storage::db::database::Fault;
 
 /// Why a node isn't recovered and doesn't start. Nothing was changed. Where rqlite has the same error, the text is
 /// rqlite's to the byte.
@@ -68,7 +68,7 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// Fails if the file exists although most voters of this node's cluster are running, or one that the file leaves out. The
 /// recovered node would form a second cluster beside them, and both would accept writes.
-pub async fn check_cluster_is_down(
+pub(crate) async fn check_cluster_is_down(
     disk: &dyn Disk,
     raft: &Path,
     client: &peer::Client,
@@ -283,7 +283,7 @@ fn server(peer: &Peer) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::convert::log_id;
+    use rqlite_raft::convert::log_id;
 
     #[test]
     fn a_file_that_is_wrong_is_refused() {

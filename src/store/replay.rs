@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use super::Error;
 use super::history::{Archived, Base};
-use crate::db::authorizer::Role;
-use crate::db::connection::Connection;
-use crate::db::database::{Fault, Paths};
-use crate::db::digest::digest;
-use crate::db::{SqlError, check, fingerprint};
-use crate::raft::applied::Applied;
-use crate::raft::machine::{Checkpoint, Machine, Response, Room};
-use crate::raft::types::Entry;
-use crate::world::{Chaos, Lane, Look, World};
+use rqlite_base::world::{Chaos, Lane, Look, World};
+use rqlite_raft::applied::Applied;
+use rqlite_raft::machine::{Checkpoint, Machine, Response, Room};
+use rqlite_raft::types::Entry;
+use rqlite_storage::db::authorizer::Role;
+use rqlite_storage::db::connection::Connection;
+use rqlite_storage::db::database::{Fault, Paths};
+use rqlite_storage::db::digest::digest;
+use rqlite_storage::db::{SqlError, check, fingerprint};
 
 /// Number of entries that are applied at once, unless their commands have more than this many bytes.
 const BATCH: usize = 64;

@@ -4,9 +4,9 @@
 use super::execute::check_pragmas;
 use super::query::{Level, Query, Reads};
 use super::{Error, Store};
-use crate::command::{Execute, Kind, Statements};
-use crate::db::execute::Executed;
-use crate::db::query::Class;
+use rqlite_storage::command::{Execute, Kind, Statements};
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::query::Class;
 
 /// What a request has become.
 pub enum Requested {

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::Store;
 use super::members::Member;
-use crate::raft::state::{Role, State};
-use crate::raft::types::NodeId;
+use rqlite_raft::state::{Role, State};
+use rqlite_raft::types::NodeId;
 
 /// What else the read lease depends on, beside the time: whether this node has caught up in the term that it leads, and
 /// whether it has begun to hand over leadership.
@@ -27,24 +27,24 @@ pub(super) struct ReadLease {
 
 impl ReadLease {
     /// Notes that everything acknowledged before `term` is applied here.
-    pub fn grant(&self, term: u64) {
+    pub(crate) fn grant(&self, term: u64) {
         self.granted_in.store(term, Ordering::Release);
     }
 
     /// Whether everything acknowledged before `term` is known to be applied here.
-    pub fn was_granted(&self, term: u64) -> bool {
+    pub(crate) fn was_granted(&self, term: u64) -> bool {
         self.granted_in.load(Ordering::Acquire) == term
     }
 
     /// Makes the read lease invalid until the returned guard is dropped. This is needed while a transfer of leadership
     /// begins.
-    pub fn suspend(&self) -> SuspendedLease<'_> {
+    pub(crate) fn suspend(&self) -> SuspendedLease<'_> {
         self.suspensions.fetch_add(1, Ordering::AcqRel);
         SuspendedLease(self)
     }
 
     /// Makes the read lease invalid for the rest of `term`, in which this node hands over leadership.
-    pub fn end(&self, term: u64) {
+    pub(crate) fn end(&self, term: u64) {
         self.ended_in.fetch_max(term, Ordering::AcqRel);
     }
 
@@ -66,7 +66,7 @@ impl Drop for SuspendedLease<'_> {
 
 impl Store {
     /// Returns the current role of this node. A leader without a quorum counts as a candidate.
-    pub fn role(&self) -> Role {
+    pub(crate) fn role(&self) -> Role {
         let state = self.raft.state();
         match state.role() {
             _ if self.leads(&state) => Role::Leader,

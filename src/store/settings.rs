@@ -11,8 +11,9 @@ use tokio::sync::MutexGuard;
 use tokio::time::sleep;
 
 use super::{Error, Store};
-use crate::command::{Kind, Limits, Settings};
-use crate::{go, level};
+use rqlite_base::go;
+use rqlite_base::level;
+use rqlite_storage::command::{Kind, Limits, Settings};
 
 /// How often a node compares itself with the others.
 const LOOK: Duration = Duration::from_secs(1);
@@ -109,7 +110,7 @@ impl Store {
     }
 
     /// Returns how this node's flags differ from those of the cluster, in a sentence for each flag.
-    pub fn differences(&self) -> Vec<String> {
+    pub(crate) fn differences(&self) -> Vec<String> {
         let foreign_keys = self.agreed_foreign_keys().filter(|agreed| *agreed != self.options.foreign_keys);
         let foreign_keys = foreign_keys.map(|agreed| {
             let (ours, theirs, does) = if agreed { ("without", "with", "enforces") } else { ("with", "without", "ignores") };

@@ -17,7 +17,7 @@ type Round<T> = WeakShared<BoxFuture<'static, T>>;
 
 /// Shares the answers of one kind of work; see the module documentation. Cloning is cheap.
 #[derive(Clone)]
-pub struct SharedAnswer<T: Clone>(Arc<State<T>>);
+pub(crate) struct SharedAnswer<T: Clone>(Arc<State<T>>);
 
 struct State<T: Clone> {
     /// The round that has not begun yet. Only the callers that wait for it own it.
@@ -34,7 +34,7 @@ impl<T: Clone> Default for SharedAnswer<T> {
 impl<T: Clone + Send + Sync + 'static> SharedAnswer<T> {
     /// Returns the answer of `work` that begins after this call. The waiting callers also drive the work, so a round
     /// ends when all of them have left.
-    pub async fn wait<F>(&self, work: impl FnOnce() -> F) -> T
+    pub(crate) async fn wait<F>(&self, work: impl FnOnce() -> F) -> T
     where
         F: Future<Output = T> + Send + 'static,
     {

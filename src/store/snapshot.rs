@@ -2,7 +2,7 @@
 
 use super::checkpoint::{self, Purge};
 use super::{Error, Store};
-use crate::world::spawn;
+use rqlite_base::world::spawn;
 
 impl Store {
     /// Brings the main file to the applied state and purges the log. `kept` is the number of entries to keep; `None`

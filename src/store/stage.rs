@@ -2,9 +2,9 @@
 //! voters that answer may refuse it.
 
 use super::{Error, Node, Store};
-use crate::raft::network::Target;
-use crate::raft::stage;
-use crate::raft::types::NodeId;
+use rqlite_raft::network::Target;
+use rqlite_raft::stage;
+use rqlite_raft::types::NodeId;
 
 impl Store {
     /// Asks the other voters whether they can take the load `load_id`, whose last chunk is at `index`. This node can

@@ -10,14 +10,14 @@ use serde_json::{Map, Value, json};
 
 use super::Store;
 use super::members::{Lag, Member};
-use crate::db::extensions;
-use crate::db::{engine, fingerprint};
-use crate::go;
-use crate::go::bytes::friendly;
-use crate::go::time::rfc3339;
-use crate::raft::state::Role;
-use crate::raft::types::LogId;
-use crate::world::{Disk, Lane};
+use rqlite_base::go;
+use rqlite_base::go::bytes::friendly;
+use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::{Disk, Lane};
+use rqlite_raft::state::Role;
+use rqlite_raft::types::LogId;
+use rqlite_storage::db::extensions;
+use rqlite_storage::db::{engine, fingerprint};
 
 /// Quirk: tools compare these values with rqlite's, so they are the same as there. In fact our connections never wait
 /// for a lock, and never checkpoint by themselves.

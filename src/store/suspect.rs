@@ -9,10 +9,10 @@ use prost::Message;
 use tokio::time::sleep;
 
 use super::Obstacle;
-use crate::command::{Command, Kind};
-use crate::raft::log::Log;
-use crate::raft::machine::Suspect;
-use crate::raft::types::{Entry, EntryPayload};
+use rqlite_raft::log::Log;
+use rqlite_raft::machine::Suspect;
+use rqlite_raft::types::{Entry, EntryPayload};
+use rqlite_storage::command::{Command, Kind};
 
 /// Longest wait before the entry is applied again.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -25,7 +25,7 @@ const SQL_SHOWN: usize = 100;
 
 /// Logs the suspected entries, and waits if at least two processes have ended there. Meanwhile `obstacle` holds the
 /// reason.
-pub async fn report(log: &Log, suspect: Suspect, memory: u64, obstacle: &Obstacle) {
+pub(crate) async fn report(log: &Log, suspect: Suspect, memory: u64, obstacle: &Obstacle) {
     let (first, last) = suspect.entries();
     let times = match suspect.ends {
         1 => "the previous process ended".to_string(),
@@ -99,9 +99,9 @@ fn beginning(sql: &str, count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Execute, Statement};
-    use crate::raft::convert::log_id;
-    use crate::raft::types::Payload;
+    use rqlite_raft::convert::log_id;
+    use rqlite_raft::types::Payload;
+    use rqlite_storage::command::{Execute, Statement};
 
     #[test]
     fn waits_double() {

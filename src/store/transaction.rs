@@ -9,15 +9,15 @@ use super::execute::check_pragma;
 use super::query::Level;
 use super::writes::Outcome;
 use super::{Error, Store};
-use crate::command::writes::Write;
-use crate::command::{self, Author, Kind, Limits, Parameter, Statement};
-use crate::db::SqlError;
-use crate::db::budget::STATEMENT_STEPS;
-use crate::db::execute::Executed;
-use crate::db::outcome::UNORDERED;
-use crate::db::session::{Answer, Description, Lost, Session, Start};
-use crate::raft::machine::Response;
-use crate::raft::machine::transaction::LEVEL;
+use rqlite_raft::machine::Response;
+use rqlite_raft::machine::transaction::LEVEL;
+use rqlite_storage::command::writes::Write;
+use rqlite_storage::command::{self, Author, Kind, Limits, Parameter, Statement};
+use rqlite_storage::db::SqlError;
+use rqlite_storage::db::budget::STATEMENT_STEPS;
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::outcome::UNORDERED;
+use rqlite_storage::db::session::{Answer, Description, Lost, Session, Start};
 
 /// How long a new transaction may wait until this node may answer.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{Error, Store};
-use crate::raft::archive::Archived;
-pub use crate::raft::outcomes::Outcome;
+use rqlite_raft::archive::Archived;
+pub use rqlite_raft::outcomes::Outcome;
 
 /// Bytes of the log that are read at once. A command that is larger than this is cut off.
 pub const PIECE: usize = 1 << 20;

@@ -1,62 +1,125 @@
 //! Sets up the log.
 
+use std::fmt;
+
 use rqlite::config::Log;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 
 use crate::lines::Lines;
 
-/// Writes the log to `lines`, as JSON or in rqlite's format, `[rqlited] 2026/11/22 21:42:43 message`. There the
-/// level of a warning or an error comes before its message, such as `WARN: `.
+/// How paths begin in the crates of the server, and how they begin in `rqlite`, where that is more than a change from
+/// `rqlite_` to `rqlite::`. The first row that fits counts.
+const EXPORTS: [(&str, &str); 9] = [
+    ("rqlite_backup", "rqlite::auto"),
+    ("rqlite_base", "rqlite"),
+    ("rqlite_cluster::cdc", "rqlite::cdc"),
+    ("rqlite_cluster::queue", "rqlite::queue"),
+    ("rqlite_import", "rqlite::intake"),
+    ("rqlite_net", "rqlite"),
+    ("rqlite_os", "rqlite::world::os"),
+    ("rqlite_storage", "rqlite"),
+    ("rqlite_", "rqlite::"),
+];
+
+/// Writes the log to `lines`, as JSON or in rqlite's format.
 pub fn begin(log: &Log, lines: &Lines, trace: Option<impl Layer<Registry> + Send + Sync + 'static>) {
-    struct Line;
-    impl<S, N> tracing_subscriber::fmt::FormatEvent<S, N> for Line
-    where
-        S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,
-        N: for<'a> tracing_subscriber::fmt::FormatFields<'a> + 'static,
-    {
-        fn format_event(
-            &self,
-            context: &tracing_subscriber::fmt::FmtContext<'_, S, N>,
-            mut writer: tracing_subscriber::fmt::format::Writer<'_>,
-            event: &tracing::Event<'_>,
-        ) -> std::fmt::Result {
-            let target = event.metadata().target();
-            let component = match target.split("::").nth(1) {
-                Some(module) if target.starts_with("rqlite::") => module,
-                _ if target.starts_with("openraft") => "raft",
-                _ => "rqlited",
-            };
-            let now = chrono::Local::now().format("%Y/%m/%d %H:%M:%S");
-            write!(writer, "[{component}] {now} ")?;
-            let level = *event.metadata().level();
-            if level <= tracing::Level::WARN {
-                write!(writer, "{level}: ")?;
-            }
-            use tracing_subscriber::fmt::FormatFields;
-            context.format_fields(writer.by_ref(), event)?;
-            writeln!(writer)
-        }
-    }
     let raft_level = match log.raft_level.parse() {
-        Ok(level @ (tracing::Level::INFO | tracing::Level::DEBUG | tracing::Level::TRACE)) => {
-            LevelFilter::from_level(level)
-        }
+        Ok(level @ (Level::INFO | Level::DEBUG | Level::TRACE)) => LevelFilter::from_level(level),
         _ => LevelFilter::OFF,
     };
     let ours = Targets::new()
+        // All targets that begin with this: the program's, and those of each crate.
         .with_target("rqlite", log.level)
-        .with_target("rqlited", log.level)
         // Raft reports each failed attempt, several times a second. The server logs what an operator has to know itself.
         .with_target("openraft", raft_level)
-        .with_default(log.level.min(tracing::Level::WARN));
+        .with_default(log.level.min(Level::WARN));
     let lines = lines.clone();
     let lines = tracing_subscriber::fmt::layer().with_writer(move || lines.clone());
     let lines = match log.is_json {
-        true => lines.json().flatten_event(true).with_current_span(false).boxed(),
-        false => lines.event_format(Line).boxed(),
+        true => lines.json().flatten_event(true).with_current_span(false).map_event_format(Json).boxed(),
+        false => lines.event_format(Text).boxed(),
     };
     tracing_subscriber::registry().with(trace).with(lines.with_filter(ours)).init();
+}
+
+/// Returns the path under which `rqlite` exports the module `target`. Operators filter the log by these paths, so they
+/// don't depend on which crate a module is in.
+fn exported(target: &str) -> String {
+    let renamed = EXPORTS.iter().find_map(|(inner, outer)| Some([outer, target.strip_prefix(inner)?].concat()));
+    renamed.unwrap_or_else(|| target.into())
+}
+
+/// rqlite's format: `[rqlited] 2026/11/22 21:42:43 message`. The level of a warning or an error comes before its message,
+/// such as `WARN: `.
+struct Text;
+
+impl<S, N> FormatEvent<S, N> for Text
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let target = exported(event.metadata().target());
+        let component = match target.split("::").nth(1) {
+            Some(module) if target.starts_with("rqlite::") => module,
+            _ if target.starts_with("openraft") => "raft",
+            _ => "rqlited",
+        };
+        let now = chrono::Local::now().format("%Y/%m/%d %H:%M:%S");
+        write!(writer, "[{component}] {now} ")?;
+        let level = *event.metadata().level();
+        if level <= Level::WARN {
+            write!(writer, "{level}: ")?;
+        }
+        context.format_fields(writer.by_ref(), event)?;
+        writeln!(writer)
+    }
+}
+
+/// The library's JSON, with the [`exported`] target.
+struct Json<F>(F);
+
+impl<S, N, F: FormatEvent<S, N>> FormatEvent<S, N> for Json<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let mut line = String::new();
+        self.0.format_event(context, Writer::new(&mut line), event)?;
+        // No text can look like this member, because its quotes would be escaped.
+        let member = |target: &str| format!(r#""target":"{target}""#);
+        let target = event.metadata().target();
+        writer.write_str(&line.replace(&member(target), &member(&exported(target))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn targets_are_the_paths_that_rqlite_exports() {
+        for (target, path) in [
+            ("rqlite_store", "rqlite::store"),
+            ("rqlite_raft::log::start", "rqlite::raft::log::start"),
+            ("rqlite_backup::history::gaps", "rqlite::auto::history::gaps"),
+            ("rqlite_cluster::form", "rqlite::cluster::form"),
+            ("rqlite_cluster::cdc::deliver", "rqlite::cdc::deliver"),
+            ("rqlite_storage::db::lease", "rqlite::db::lease"),
+            ("rqlite_os::net", "rqlite::world::os::net"),
+            ("rqlite::node", "rqlite::node"),
+            ("rqlited::signals", "rqlited::signals"),
+            ("openraft::core", "openraft::core"),
+        ] {
+            assert_eq!(exported(target), path);
+        }
+    }
 }

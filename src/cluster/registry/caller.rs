@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
 
-use crate::web;
-use crate::web::refusal;
-use crate::world::World;
+use rqlite_base::world::World;
+use rqlite_net::web;
+use rqlite_net::web::refusal;
 
 /// How long an answer may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,14 +20,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of an answer in bytes.
 const ANSWER_MAX: usize = 1 << 20;
 
-pub struct Caller {
+pub(crate) struct Caller {
     world: World,
     client: web::Client<Full<Bytes>>,
     /// When there was an answer last, since 1970.
     contact: Mutex<Option<Duration>>,
 }
 
-pub struct Answer {
+pub(crate) struct Answer {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -35,11 +35,11 @@ pub struct Answer {
 
 impl Caller {
     /// See [`web::client`].
-    pub fn new(world: &World, tls: ClientConfig, server_name: Option<String>) -> Self {
+    pub(crate) fn new(world: &World, tls: ClientConfig, server_name: Option<String>) -> Self {
         Self { world: world.clone(), client: web::client(world, tls, server_name), contact: Mutex::default() }
     }
 
-    pub async fn call(&self, request: Request<Full<Bytes>>) -> Result<Answer, String> {
+    pub(crate) async fn call(&self, request: Request<Full<Bytes>>) -> Result<Answer, String> {
         let answered = async {
             let answer = self.client.request(request).await.map_err(|error| web::cause(&error))?;
             let (head, body) = answer.into_parts();
@@ -50,23 +50,23 @@ impl Caller {
         timeout(TIMEOUT, answered).await.unwrap_or_else(|_| Err("no answer in time".into()))
     }
 
-    pub fn contact(&self) -> Option<Duration> {
+    pub(crate) fn contact(&self) -> Option<Duration> {
         *self.contact.lock()
     }
 }
 
 impl Answer {
-    pub fn has(&self, name: &'static str) -> bool {
+    pub(crate) fn has(&self, name: &'static str) -> bool {
         self.headers.contains_key(HeaderName::from_static(name))
     }
 
     /// Describes an answer that isn't a success.
-    pub fn refusal(&self) -> String {
+    pub(crate) fn refusal(&self) -> String {
         refusal::describe(self.status, &self.body)
     }
 
     /// Describes an answer that `service` wouldn't give.
-    pub fn stranger(&self, service: &str) -> String {
+    pub(crate) fn stranger(&self, service: &str) -> String {
         format!("another program than {service} seems to listen there: {}", self.refusal())
     }
 }

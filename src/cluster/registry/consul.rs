@@ -10,7 +10,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::caller::{Answer, Caller};
 use super::consul_settings::{Settings, header};
-use crate::world::World;
+use rqlite_base::world::World;
 
 /// What is encoded in the path of a key.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -19,17 +19,17 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'
 const INDEX: &str = "x-consul-index";
 
 /// A key in Consul.
-pub struct Consul {
+pub(crate) struct Consul {
     url: String,
     /// Parameters of each request, each with `&` before it.
     query: String,
     settings: Settings,
-    pub caller: Caller,
+    pub(crate) caller: Caller,
 }
 
 impl Consul {
     /// Reads the settings, and the variables of the environment that Consul's own clients have.
-    pub fn new(world: &World, config: &str, key: &str) -> Result<Self, String> {
+    pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, String> {
         let settings = Settings::read(world, config)?;
         let places = [("dc", &settings.datacenter), ("ns", &settings.namespace), ("partition", &settings.partition)];
         let places = places.iter().filter(|(_, place)| !place.is_empty());
@@ -39,12 +39,12 @@ impl Consul {
         Ok(Self { url, query: query.collect(), settings, caller })
     }
 
-    pub fn place(&self) -> &str {
+    pub(crate) fn place(&self) -> &str {
         &self.url
     }
 
     /// Returns the value of the key; `None` if there is no such key.
-    pub async fn read(&self) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn read(&self) -> Result<Option<Bytes>, String> {
         let answer = self.call(Request::get(format!("{}?raw{}", self.url, self.query)), Bytes::new()).await?;
         match answer.status {
             200 if answer.has(INDEX) || answer.body.starts_with(b"{") => Ok(Some(answer.body)),
@@ -55,12 +55,12 @@ impl Consul {
     }
 
     /// Creates the key. Returns false if it exists.
-    pub async fn create(&self, value: String) -> Result<bool, String> {
+    pub(crate) async fn create(&self, value: String) -> Result<bool, String> {
         self.put(&format!("?cas=0{}", self.query), value).await
     }
 
     /// Writes the key.
-    pub async fn write(&self, value: String) -> Result<(), String> {
+    pub(crate) async fn write(&self, value: String) -> Result<(), String> {
         match self.put(&self.query.replacen('&', "?", 1), value).await? {
             true => Ok(()),
             false => Err("it doesn't store the key".into()),

@@ -11,19 +11,19 @@ use serde::Deserialize;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-use crate::go::json::{filled, parse};
-use crate::go::split_host_port;
-use crate::reload;
-use crate::secret::Secret;
-use crate::trust::{self, Identity};
-use crate::world::World;
+use rqlite_base::go::json::{filled, parse};
+use rqlite_base::go::split_host_port;
+use rqlite_base::reload;
+use rqlite_base::secret::Secret;
+use rqlite_base::trust::{self, Identity};
+use rqlite_base::world::World;
 
 /// How many directories in directories [`authorities`] looks into. A link can lead back to where it is.
 const DEPTH_MAX: usize = 4;
 
 /// The settings with which Consul is asked.
 #[derive(Debug)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Begins all URLs, such as `http://127.0.0.1:8500`.
     pub url: String,
     pub datacenter: String,
@@ -59,7 +59,7 @@ struct User {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Tls {
+pub(crate) struct Tls {
     #[serde(deserialize_with = "filled")]
     address: Option<String>,
     #[serde(deserialize_with = "filled")]
@@ -78,7 +78,7 @@ pub struct Tls {
 
 impl Settings {
     /// Reads `config`, and the environment for what it doesn't say.
-    pub fn read(world: &World, config: &str) -> Result<Self, String> {
+    pub(crate) fn read(world: &World, config: &str) -> Result<Self, String> {
         let env = |name: &str| world.host.env(name).filter(|value| !value.is_empty());
         let or_env = |text: String, name| if text.is_empty() { env(name).unwrap_or_default() } else { text };
         let config: Config = parse(config)?;
@@ -178,13 +178,13 @@ impl Tls {
 
     /// Returns the name that the server's certificate must have, if it isn't that in the address. A port behind it has no
     /// meaning.
-    pub fn server_name(&self) -> Option<String> {
+    pub(crate) fn server_name(&self) -> Option<String> {
         let address = self.address.as_deref()?;
         let name = split_host_port(address).map_or(address, |(name, _)| name);
         Some(name.trim_matches(['[', ']']).into())
     }
 
-    pub fn client(&self, world: &World) -> Result<ClientConfig, String> {
+    pub(crate) fn client(&self, world: &World) -> Result<ClientConfig, String> {
         let pem = |text: &Secret, file: &Option<PathBuf>| match (text.is_empty(), file) {
             (false, _) => STANDARD.decode(text.reveal()).map(Some).map_err(|error| error.to_string()),
             (true, Some(file)) => reload::content(&*world.disk, file).map(Some),
@@ -227,7 +227,7 @@ fn authorities(world: &World, directory: &Path, depth: usize) -> Result<Vec<Cert
 }
 
 /// Returns a header that isn't shown anywhere.
-pub fn header(value: &str) -> Result<HeaderValue, String> {
+pub(crate) fn header(value: &str) -> Result<HeaderValue, String> {
     let mut value = HeaderValue::from_str(value).map_err(|error| error.to_string())?;
     value.set_sensitive(true);
     Ok(value)
@@ -240,9 +240,9 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
-    use crate::world::disk::replace_small;
-    use crate::world::host::{Facts, Host};
-    use crate::world::os;
+    use rqlite_base::world::disk::replace_small;
+    use rqlite_base::world::host::{Facts, Host};
+    use rqlite_os as os;
 
     /// A machine with these variables.
     struct Machine(Vec<(&'static str, String)>);

@@ -12,10 +12,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::caller::Caller;
-use crate::go::json::parse_ignoring;
-use crate::secret::Secret;
-use crate::trust;
-use crate::world::World;
+use rqlite_base::go::json::parse_ignoring;
+use rqlite_base::secret::Secret;
+use rqlite_base::trust;
+use rqlite_base::world::World;
 
 /// More settings that rqlite has for etcd. They have no effect here: nearly all tune rqlite's gRPC connection, and this client
 /// uses HTTP.
@@ -35,13 +35,13 @@ const IGNORED: [&str; 12] = [
 ];
 
 /// A key in etcd.
-pub struct Etcd {
+pub(crate) struct Etcd {
     endpoints: Vec<String>,
     username: String,
     password: Secret,
     /// In base64.
     key: String,
-    pub caller: Caller,
+    pub(crate) caller: Caller,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -54,7 +54,7 @@ struct Config {
 
 impl Etcd {
     /// Reads the settings.
-    pub fn new(world: &World, config: &str, key: &str) -> Result<Self, String> {
+    pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, String> {
         let Config { mut endpoints, username, password } = parse_ignoring(config, &IGNORED)?;
         if endpoints.is_empty() {
             endpoints.push("localhost:2379".into());
@@ -67,19 +67,19 @@ impl Etcd {
         Ok(Self { endpoints, username, password, key: STANDARD.encode(key), caller })
     }
 
-    pub fn place(&self) -> String {
+    pub(crate) fn place(&self) -> String {
         self.endpoints.join(", ")
     }
 
     /// Returns the value of the key; `None` if there is no such key.
-    pub async fn read(&self) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) async fn read(&self) -> Result<Option<Vec<u8>>, String> {
         let answer = self.call("kv/range", json!({"key": self.key})).await?;
         let Some(value) = answer["kvs"][0]["value"].as_str() else { return Ok(None) };
         STANDARD.decode(value).map(Some).map_err(|error| error.to_string())
     }
 
     /// Creates the key. Returns false if it exists.
-    pub async fn create(&self, value: &str) -> Result<bool, String> {
+    pub(crate) async fn create(&self, value: &str) -> Result<bool, String> {
         let absent = json!({"key": self.key, "target": "VERSION", "version": "0", "result": "EQUAL"});
         let put = json!({"requestPut": {"key": self.key, "value": STANDARD.encode(value)}});
         let answer = self.call("kv/txn", json!({"compare": [absent], "success": [put]})).await?;
@@ -87,7 +87,7 @@ impl Etcd {
     }
 
     /// Writes the key.
-    pub async fn write(&self, value: &str) -> Result<(), String> {
+    pub(crate) async fn write(&self, value: &str) -> Result<(), String> {
         self.call("kv/put", json!({"key": self.key, "value": STANDARD.encode(value)})).await.map(drop)
     }
 

@@ -8,8 +8,8 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use sha2::{Digest, Sha256};
 
-use crate::http::error::Failure;
-use crate::world::spawn;
+use crate::error::Failure;
+use rqlite_base::world::spawn;
 
 /// Limit on the memory of all answers. The oldest ones go first.
 const BYTES_MAX: usize = 8 << 20;
@@ -21,24 +21,24 @@ const ANSWER_BYTES: usize = 512;
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 /// An answer, or the promise of one: the client may send its request again before the first one is done.
-pub type Answer = Shared<BoxFuture<'static, Result<Bytes, Failure>>>;
+pub(crate) type Answer = Shared<BoxFuture<'static, Result<Bytes, Failure>>>;
 
 /// What makes two requests the same.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct Identity {
     user: Option<String>,
     body: [u8; 32],
 }
 
 impl Identity {
-    pub fn new(user: Option<String>, body: &[u8]) -> Self {
+    pub(crate) fn new(user: Option<String>, body: &[u8]) -> Self {
         Self { user, body: Sha256::digest(body).into() }
     }
 }
 
 /// The answers, by the batons of their requests.
 #[derive(Default)]
-pub struct Commits {
+pub(crate) struct Commits {
     answers: BTreeMap<String, (Identity, Answer)>,
     /// Those that are complete, with their sizes, and the sum of these.
     complete: VecDeque<(String, usize)>,
@@ -47,12 +47,12 @@ pub struct Commits {
 
 impl Commits {
     /// Returns the request that came before with this baton, and its answer.
-    pub fn find(&self, baton: &str) -> Option<&(Identity, Answer)> {
+    pub(crate) fn find(&self, baton: &str) -> Option<&(Identity, Answer)> {
         self.answers.get(baton)
     }
 
     /// Runs `work`, which answers a request, to its end, even if the client stops waiting for it.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         baton: String,
         request: Identity,
@@ -66,7 +66,7 @@ impl Commits {
     }
 
     /// Called when the answer to the request with `baton` is complete, and has this length. `None`: it isn't to be kept.
-    pub fn completed(&mut self, baton: String, length: Option<usize>) {
+    pub(crate) fn completed(&mut self, baton: String, length: Option<usize>) {
         let Some(bytes) = length.map(|length| length + ANSWER_BYTES).filter(|bytes| *bytes <= ANSWER_BYTES_MAX) else {
             self.answers.remove(&baton);
             return;

@@ -1,10 +1,10 @@
 //! Recognises the statements that begin and end transactions.
 
-use crate::split::{Splitter, words};
+use rqlite_base::split::{Splitter, words};
 
 /// What a statement does with the stream's transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Control {
+pub(crate) enum Control {
     Begin,
     Commit,
     Rollback,
@@ -12,7 +12,7 @@ pub enum Control {
 
 impl Control {
     /// `None`: the statement is any other one.
-    pub fn of(sql: &str) -> Option<Self> {
+    pub(crate) fn of(sql: &str) -> Option<Self> {
         let mut words = words(sql);
         match words.next()?.to_ascii_uppercase().as_str() {
             "BEGIN" => Some(Self::Begin),
@@ -25,7 +25,7 @@ impl Control {
 }
 
 /// Splits a text into its statements.
-pub fn statements(text: &str) -> Vec<String> {
+pub(crate) fn statements(text: &str) -> Vec<String> {
     // Most texts are one statement, and keep their spaces: so SQLite's cache knows them again.
     if memchr::memchr(b';', text.trim_end_matches(|c: char| c == ';' || c.is_whitespace()).as_bytes()).is_none() {
         return vec![text.into()];
@@ -50,7 +50,7 @@ pub fn statements(text: &str) -> Vec<String> {
 
 /// Whether the number of rows that a statement has changed belongs to it. After any other one, SQLite still returns that of an earlier
 /// one.
-pub fn counts_rows(sql: &str) -> bool {
+pub(crate) fn counts_rows(sql: &str) -> bool {
     let first = words(sql).next().unwrap_or_default();
     ["INSERT", "UPDATE", "DELETE", "REPLACE", "WITH"].iter().any(|word| word.eq_ignore_ascii_case(first))
 }

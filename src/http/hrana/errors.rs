@@ -1,9 +1,9 @@
 //! Errors of statements and transactions, with the codes by which clients know them.
 
 use super::messages::Error;
-use crate::db::SqlError;
-use crate::http::error::Failure;
-use crate::store;
+use crate::error::Failure;
+use rqlite_storage::db::SqlError;
+use rqlite_store as store;
 
 /// Code of an error after which the client should run the whole transaction again. SQLite's own drivers know it.
 const AGAIN: &str = "SQLITE_BUSY";
@@ -13,7 +13,7 @@ const UNKNOWN: &str = "OUTCOME_UNKNOWN";
 
 impl Error {
     /// An error of SQL.
-    pub fn sql(error: &SqlError) -> Self {
+    pub(crate) fn sql(error: &SqlError) -> Self {
         Self { message: error.message.clone(), code: error.name() }
     }
 
@@ -23,30 +23,30 @@ impl Error {
     }
 
     /// The transaction of a stream that this node doesn't know.
-    pub fn gone() -> Self {
+    pub(crate) fn gone() -> Self {
         let message = "the transaction is gone, because it was idle for too long or another node leads now; nothing of it has \
                        happened, so run it again";
         Self { message: message.into(), code: AGAIN }
     }
 
     /// An earlier leader has carried out the request, as far as the COMMIT.
-    pub fn answer_lost() -> Self {
+    pub(crate) fn answer_lost() -> Self {
         let message = "the transaction was committed, but the answers to its last statements are lost";
         Self { message: message.into(), code: "ANSWER_LOST" }
     }
 
     /// An earlier leader may have carried out the COMMIT, and the log doesn't reach back to it.
-    pub fn unknown() -> Self {
+    pub(crate) fn unknown() -> Self {
         let message = "another node leads now, and its log doesn't tell whether the transaction was committed";
         Self { message: message.into(), code: UNKNOWN }
     }
 
-    pub fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.code == UNKNOWN
     }
 
     /// The client lacks a permission.
-    pub fn unauthorized() -> Self {
+    pub(crate) fn unauthorized() -> Self {
         Self { message: "not authorized".into(), code: "SQLITE_AUTH" }
     }
 }

@@ -17,7 +17,7 @@ const BASE64: Base64 = GeneralPurpose::new(
 
 /// What a client sends: requests that belong to one stream.
 #[derive(Debug, Deserialize)]
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     /// Names the stream. `None`: a new one.
     #[serde(default)]
     pub baton: Option<String>,
@@ -26,7 +26,7 @@ pub struct Pipeline {
 
 /// A batch whose result the client wants line by line.
 #[derive(Debug, Deserialize)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     #[serde(default)]
     pub baton: Option<String>,
     pub batch: Batch,
@@ -69,7 +69,7 @@ pub struct Statement {
 #[derive(Debug, Deserialize)]
 pub struct Named {
     pub name: String,
-    pub value: Value,
+    pub(crate) value: Value,
 }
 
 #[derive(Debug, Deserialize)]
@@ -98,7 +98,7 @@ pub enum Condition {
 
 /// What the client gets.
 #[derive(Debug, Serialize)]
-pub struct Answers {
+pub(crate) struct Answers {
     pub baton: Option<String>,
     pub base_url: Option<String>,
     pub results: Vec<Answer>,
@@ -106,7 +106,7 @@ pub struct Answers {
 
 /// The first line of what a cursor returns.
 #[derive(Debug, Serialize)]
-pub struct Head {
+pub(crate) struct Head {
     pub baton: Option<String>,
     pub base_url: Option<String>,
 }
@@ -185,26 +185,26 @@ pub struct Rows {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Column {
     pub name: String,
-    pub decltype: Option<String>,
+    pub(crate) decltype: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize)]
 pub struct BatchResult {
-    pub step_results: Vec<Option<Rows>>,
-    pub step_errors: Vec<Option<Error>>,
+    pub(crate) step_results: Vec<Option<Rows>>,
+    pub(crate) step_errors: Vec<Option<Error>>,
 }
 
 /// What a statement would need and return.
 #[derive(Debug, Serialize)]
 pub struct Description {
-    pub params: Vec<Parameter>,
-    pub cols: Vec<Column>,
-    pub is_explain: bool,
-    pub is_readonly: bool,
+    pub(crate) params: Vec<Parameter>,
+    pub(crate) cols: Vec<Column>,
+    pub(crate) is_explain: bool,
+    pub(crate) is_readonly: bool,
 }
 
 #[derive(Debug, Serialize)]
-pub struct Parameter {
+pub(crate) struct Parameter {
     pub name: Option<String>,
 }
 
@@ -259,7 +259,7 @@ fn write_blob<S: Serializer>(value: &[u8], to: S) -> Result<S::Ok, S::Error> {
 }
 
 /// What a client wants from its stream.
-pub enum Work {
+pub(crate) enum Work {
     Requests(Vec<Request>),
     Cursor(Batch),
 }

@@ -13,7 +13,7 @@ mod messages;
 mod rows;
 mod state;
 mod stream;
-pub mod streams;
+pub(crate) mod streams;
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -23,13 +23,13 @@ use serde::de::DeserializeOwned;
 use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
 use super::memory::Reservation;
 use super::{proxy, receive, response, results};
-use crate::panics::contain;
 use messages::{Answers, Cursor, Head, Pipeline, Request, Work};
+use rqlite_base::panics::contain;
 use state::Stream;
 use stream::user;
 use streams::{Done, Taken};
 
-pub const VERSION: Route = Route {
+pub(crate) const VERSION: Route = Route {
     path: "/v3",
     matches: |path, _| path == "/v2" || path == "/v3",
     endpoint: Endpoint::Status,
@@ -41,11 +41,11 @@ pub const VERSION: Route = Route {
 };
 
 /// GET /v2 and /v3: tells a client that this server knows the protocol.
-pub async fn version() -> Result<Response, Failure> {
+pub(crate) async fn version() -> Result<Response, Failure> {
     Ok(response::bare(StatusCode::OK))
 }
 
-pub const ROUTE: Route = Route {
+pub(crate) const ROUTE: Route = Route {
     path: "/v3/pipeline",
     matches: |path, _| path == "/v2/pipeline" || path == "/v3/pipeline",
     endpoint: Endpoint::Stream,
@@ -57,14 +57,14 @@ pub const ROUTE: Route = Route {
 };
 
 /// POST /v2/pipeline and /v3/pipeline: runs requests of one stream, one after the other.
-pub async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     match receive(&call, body).await? {
         Received::Here(Pipeline { baton, requests }, sent) => answer(call, baton, Work::Requests(requests), sent).await,
         Received::Elsewhere(response) => Ok(response),
     }
 }
 
-pub const CURSOR: Route = Route {
+pub(crate) const CURSOR: Route = Route {
     path: "/v3/cursor",
     matches: |path, _| path == "/v3/cursor",
     endpoint: Endpoint::Stream,
@@ -76,7 +76,7 @@ pub const CURSOR: Route = Route {
 };
 
 /// POST /v3/cursor: runs a batch of statements. The response has a line for each row.
-pub async fn cursor(call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn cursor(call: Call, body: Body) -> Result<Response, Failure> {
     match receive(&call, body).await? {
         Received::Here(Cursor { baton, batch }, sent) => answer(call, baton, Work::Cursor(batch), sent).await,
         Received::Elsewhere(response) => Ok(response),

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use super::messages::{Column, Description, Error, Named, Parameter as Described, Rows, Value};
-use crate::command::{self, Parameter};
-use crate::db::SqlError;
-use crate::db::query::Progress;
-use crate::db::read_memory::{Held, LARGE, Share};
-use crate::db::readers::Reading;
-use crate::db::session;
-use crate::db::value::{Columns, RowSink, StatementResult, ValueRef};
+use rqlite_storage::command::{self, Parameter};
+use rqlite_storage::db::SqlError;
+use rqlite_storage::db::query::Progress;
+use rqlite_storage::db::read_memory::{Held, LARGE, Share};
+use rqlite_storage::db::readers::Reading;
+use rqlite_storage::db::session;
+use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
 
 /// Whether a client wants the rows of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub(crate) enum Wanted {
     Rows,
     Nothing,
 }
@@ -22,7 +22,7 @@ pub enum Wanted {
 const VALUE_BYTES: usize = 48;
 
 /// Returns the parameters of a statement. SQLite tries all signs that a name may begin with.
-pub fn parameters(args: Vec<Value>, named: Vec<Named>) -> Vec<Parameter> {
+pub(crate) fn parameters(args: Vec<Value>, named: Vec<Named>) -> Vec<Parameter> {
     let value = |value| match value {
         Value::Null => None,
         Value::Integer { value } => Some(command::Value::Integer(value)),
@@ -39,7 +39,7 @@ pub fn parameters(args: Vec<Value>, named: Vec<Named>) -> Vec<Parameter> {
 }
 
 /// Returns how much memory a parameter takes.
-pub fn size(parameter: &Parameter) -> usize {
+pub(crate) fn size(parameter: &Parameter) -> usize {
     let value = match &parameter.value {
         Some(command::Value::Text(text)) => text.len(),
         Some(command::Value::Blob(blob)) => blob.len(),
@@ -49,7 +49,7 @@ pub fn size(parameter: &Parameter) -> usize {
 }
 
 /// Converts a result. `is_change`: the statement counts the rows that it changes. `code` is SQLite's code of an error, if it is known.
-pub fn result(
+pub(crate) fn result(
     result: StatementResult,
     code: i32,
     is_change: bool,
@@ -82,7 +82,7 @@ pub fn result(
 }
 
 /// Reads the rows of a statement. The memory that they take goes to `results`.
-pub async fn read(reading: Reading, wanted: Wanted, results: &mut Vec<Held>) -> Result<Rows, Error> {
+pub(crate) async fn read(reading: Reading, wanted: Wanted, results: &mut Vec<Held>) -> Result<Rows, Error> {
     let sink = Collected {
         rows: Rows::default(),
         wanted,
@@ -163,7 +163,7 @@ fn convert(value: ValueRef<'_>) -> Value {
 }
 
 /// Converts what SQLite says about a statement that wasn't run.
-pub fn description(described: session::Description) -> Description {
+pub(crate) fn description(described: session::Description) -> Description {
     let session::Description { parameters, columns, is_explain, is_readonly } = described;
     let params = parameters.into_iter().map(|name| Described { name }).collect();
     Description { params, cols: self::columns(&columns), is_explain, is_readonly }

@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use super::messages::Error;
-use crate::db::read_memory::Held;
-use crate::http::memory::Reservation;
-use crate::store::transaction::{Name, Transaction};
-use crate::world::World;
+use crate::memory::Reservation;
+use rqlite_base::world::World;
+use rqlite_storage::db::read_memory::Held;
+use rqlite_store::transaction::{Name, Transaction};
 
 /// A stream.
 pub struct Stream {
     pub state: State,
     /// The name of the user who has opened it.
-    pub user: Option<String>,
+    pub(crate) user: Option<String>,
     /// Stored SQL texts, by the client's numbers, and the memory that they take.
     pub texts: BTreeMap<i32, (String, Reservation)>,
     /// Memory for the results of the current request.
     pub results: Vec<Held>,
     /// Whether the current request has said if each COMMIT in it has happened.
-    pub is_certain: bool,
+    pub(crate) is_certain: bool,
 }
 
 pub enum State {
@@ -70,7 +70,7 @@ impl Stream {
     }
 
     /// Returns a new baton for a stream that this node keeps.
-    pub fn baton(&self, world: &World) -> String {
+    pub(crate) fn baton(&self, world: &World) -> String {
         let mut random = [0; RANDOM / 2];
         world.entropy.fill(&mut random);
         let name = if let State::Open(open) = &self.state { open.transaction.name().to_text() } else { String::new() };

@@ -7,15 +7,15 @@ use super::messages::{
 };
 use super::rows::{self, Wanted};
 use super::state::{Open, State, Stream};
-use crate::auth::Permission;
-use crate::command::{self, Author, Parameter, Statements};
-use crate::db::execute::step::Ran;
-use crate::db::read_memory::Held;
-use crate::http::api::Call;
-use crate::http::error::Failure;
-use crate::http::query::{LINEARIZABLE_TIMEOUT, query};
-use crate::store::request::{Classified, Requested};
-use crate::store::transaction::Fate;
+use crate::api::Call;
+use crate::error::Failure;
+use crate::query::{LINEARIZABLE_TIMEOUT, query};
+use rqlite_net::auth::Permission;
+use rqlite_storage::command::{self, Author, Parameter, Statements};
+use rqlite_storage::db::execute::step::Ran;
+use rqlite_storage::db::read_memory::Held;
+use rqlite_store::request::{Classified, Requested};
+use rqlite_store::transaction::Fate;
 
 /// How a statement ends that other ones may follow.
 type Done<T> = Result<T, Error>;
@@ -45,7 +45,7 @@ impl Stream {
     }
 
     /// Finds out what has become of a transaction that another leader had, if `work` can have committed it.
-    pub async fn find_out(&mut self, call: &Call, work: &Work) -> Result<(), Failure> {
+    pub(crate) async fn find_out(&mut self, call: &Call, work: &Work) -> Result<(), Failure> {
         if let State::Elsewhere(name) = self.state {
             self.state = match self.may_commit(work) {
                 // A client that sends no COMMIT has sent none before: each answer has another baton.
@@ -135,7 +135,7 @@ impl Stream {
     }
 
     /// Runs the steps of a batch, as far as their conditions hold.
-    pub async fn batch(&mut self, call: &Call, batch: Batch) -> BatchResult {
+    pub(crate) async fn batch(&mut self, call: &Call, batch: Batch) -> BatchResult {
         let mut done = BatchResult::default();
         for step in batch.steps {
             let runs = step.condition.is_none_or(|condition| self.holds(&condition, &done));
@@ -275,11 +275,11 @@ impl Stream {
 }
 
 /// The name of the user who calls.
-pub fn user(call: &Call) -> Option<String> {
+pub(crate) fn user(call: &Call) -> Option<String> {
     call.credentials.as_ref().map(|credentials| credentials.username.clone())
 }
 
-fn store(call: &Call) -> Done<&crate::store::Store> {
+fn store(call: &Call) -> Done<&rqlite_store::Store> {
     Ok(call.store()?)
 }
 

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::commits::{Answer, Commits, Identity};
 use super::state::Stream;
-use crate::http::error::Failure;
-use crate::world::{World, spawn};
+use crate::error::Failure;
+use rqlite_base::world::{World, spawn};
 
 /// A stream that is idle for longer is closed, and its transaction ends.
 const IDLE_MAX: Duration = Duration::from_secs(300);

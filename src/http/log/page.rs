@@ -8,15 +8,15 @@ use tokio::time::Instant;
 
 use super::tables;
 use super::values::hidden;
-use crate::auto::history::archiver::has_begun;
-use crate::auto::history::writes::SKEW;
-use crate::command::writes::{self, Origin, Write, Written};
-use crate::command::{self, Author, Parameter};
-use crate::go::time::rfc3339;
-use crate::http::moment;
-use crate::http::params::Params;
-use crate::store::history::Archived;
-use crate::store::writes::Outcome;
+use crate::moment;
+use crate::params::Params;
+use rqlite_backup::history::archiver::has_begun;
+use rqlite_backup::history::writes::SKEW;
+use rqlite_base::go::time::rfc3339;
+use rqlite_storage::command::writes::{self, Origin, Write, Written};
+use rqlite_storage::command::{self, Author, Parameter};
+use rqlite_store::history::Archived;
+use rqlite_store::writes::Outcome;
 
 /// Number of writes in an answer, unless the client wants another one, and the largest number that it can get.
 const WRITES: usize = 100;
@@ -28,7 +28,7 @@ const WRITE_BYTES_MAX: usize = 16 << 10;
 
 /// Which writes the client wants.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Wish {
+pub(crate) struct Wish {
     from: Option<Duration>,
     pub until: Option<Duration>,
     /// In lower case.
@@ -44,7 +44,7 @@ pub struct Wish {
 
 impl Wish {
     /// Reads the parameters of a request. `now` is the time since 1970.
-    pub fn of(params: &Params, now: Duration) -> Result<Self, String> {
+    pub(crate) fn of(params: &Params, now: Duration) -> Result<Self, String> {
         let time = |name, text: &Option<String>| text.as_ref().map(|text| moment::time(name, text, now)).transpose();
         let rows = |name, text: &Option<String>| {
             text.as_ref().map(|text| text.parse().map_err(|_| format!("{name} must be a number of rows"))).transpose()
@@ -101,8 +101,8 @@ fn has_word(text: &str, word: &str) -> bool {
 }
 
 /// An answer while it grows. It gets the entries of the log from the newest to the oldest.
-pub struct Page {
-    pub wish: Wish,
+pub(crate) struct Page {
+    pub(crate) wish: Wish,
     sees_values: bool,
     /// What comes next: the entries of this line before `end`. The line is empty if there is no archive.
     pub line: String,
@@ -127,24 +127,24 @@ enum State {
 impl Page {
     /// Begins where the client wants to go on, or else before the entry at `end` of `line`. The last command there was proposed at
     /// `time`. The log may be empty, for example after a load.
-    pub fn new(mut wish: Wish, sees_values: bool, (line, end): (&str, u64), time: Option<Duration>) -> Self {
+    pub(crate) fn new(mut wish: Wish, sees_values: bool, (line, end): (&str, u64), time: Option<Duration>) -> Self {
         let since = time.filter(|_| wish.next.is_none());
         let (line, end) = wish.next.take().unwrap_or_else(|| (line.into(), end));
         let (writes, bytes, state) = (Vec::new(), 0, State::Looking);
         Self { wish, sees_values, line, end, writes, bytes, since, state }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
     /// Number of writes for which there is still room.
-    pub fn room(&self) -> usize {
+    pub(crate) fn room(&self) -> usize {
         self.wish.limit - self.writes.len()
     }
 
     /// Whether older entries are wanted now.
-    pub fn goes_on(&mut self, deadline: Instant) -> bool {
+    pub(crate) fn goes_on(&mut self, deadline: Instant) -> bool {
         if self.state == State::Looking && Instant::now() >= deadline {
             self.state = State::Paused;
         }
@@ -152,12 +152,12 @@ impl Page {
     }
 
     /// Ends the answer here. The client can go on with another request.
-    pub fn pause(&mut self) {
+    pub(crate) fn pause(&mut self) {
         self.state = State::Paused;
     }
 
     /// Whether the client wants to see this entry, and there is room for it.
-    pub fn wants(&self, entry: &Archived, outcome: Outcome) -> bool {
+    pub(crate) fn wants(&self, entry: &Archived, outcome: Outcome) -> bool {
         let Wish { from, until, text, table, .. } = &self.wish;
         let is_possible = self.state == State::Looking && entry.index < self.end;
         let Some(command) = entry.command.as_deref().filter(|_| is_possible) else { return false };
@@ -176,7 +176,7 @@ impl Page {
     }
 
     /// Adds the next entry that the client wants to see, as long as there is room.
-    pub fn add(&mut self, entry: &Archived, outcome: Outcome) {
+    pub(crate) fn add(&mut self, entry: &Archived, outcome: Outcome) {
         let Some(command) = entry.command.as_deref().filter(|_| self.state == State::Looking) else { return };
         let Some(write) = Write::of(command) else { return };
         let (shown, bytes) = self.describe(entry.index, command, write, outcome);
@@ -189,7 +189,7 @@ impl Page {
     }
 
     /// Notes that everything from the entry at `first` on was looked at. The first command there was proposed at `time`.
-    pub fn turn(&mut self, first: u64, time: Option<Duration>) {
+    pub(crate) fn turn(&mut self, first: u64, time: Option<Duration>) {
         if self.state != State::Looking {
             return;
         }
@@ -200,7 +200,7 @@ impl Page {
     }
 
     /// Returns the answer.
-    pub fn finish(self) -> Value {
+    pub(crate) fn finish(self) -> Value {
         let mut answer = json!({"writes": self.writes});
         match self.state {
             State::Paused if self.line.is_empty() => answer["next"] = self.end.to_string().into(),

@@ -1,6 +1,6 @@
 //! Finds the tables that SQL text changes, as far as it names them.
 
-use crate::split;
+use rqlite_base::split;
 
 /// Words between the one that announces a table and its name.
 const BETWEEN: [&str; 10] = ["OR", "ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNORE", "IF", "NOT", "EXISTS", "FROM"];
@@ -9,7 +9,7 @@ const BETWEEN: [&str; 10] = ["OR", "ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNO
 const NO_TABLE: [&str; 4] = ["SET", "CASCADE", "RESTRICT", "NO"];
 
 /// Returns the names of the tables, in their order, and perhaps more than once. What a trigger will do later doesn't count.
-pub fn changed(sql: &str) -> Vec<String> {
+pub(crate) fn changed(sql: &str) -> Vec<String> {
     let is = |word: &str, known: &[&str]| known.iter().any(|known| known.eq_ignore_ascii_case(word));
     let (mut words, mut names) = (split::words(sql).take_while(|word| !is(word, &["TRIGGER"])).peekable(), Vec::new());
     while let Some(word) = words.next() {

@@ -4,7 +4,7 @@
 const BEFORE_NAMES: [&str; 8] = ["EXISTS", "FROM", "INDEX", "INTO", "JOIN", "REFERENCES", "TABLE", "UPDATE"];
 
 /// Replaces each literal in `sql` by `?`, and leaves out comments. What may be a literal counts as one.
-pub fn hidden(sql: &str) -> String {
+pub(crate) fn hidden(sql: &str) -> String {
     let (mut shown, mut rest, mut before) = (String::with_capacity(sql.len()), sql, String::new());
     while let Some(first) = rest.chars().next() {
         let (length, is_value) = match first {

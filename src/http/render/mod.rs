@@ -20,17 +20,17 @@ use bytes::Bytes;
 use self::rows::{Rows, Unfit};
 use super::params::Options;
 use super::slow::Slow;
-use crate::db::read_memory::{self, Held, Refusal, Share};
-use crate::db::value::{Columns, RowSink, StatementResult, ValueRef};
-use crate::go::json_writer::{Json, Mark};
-use crate::panics::{Panicked, contain};
+use rqlite_base::go::json_writer::{Json, Mark};
+use rqlite_base::panics::{Panicked, contain};
+use rqlite_storage::db::read_memory::{self, Held, Refusal, Share};
+use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
 
 /// More bytes than follow a row before the client gets it.
 const END: usize = 4096;
 
 /// The fields after the results. Those that are empty or zero are left out.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Trailer<'a> {
+pub(crate) struct Trailer<'a> {
     /// Why the request failed as a whole. The results rendered before are removed.
     pub error: Option<&'a str>,
     /// What a load has to say about its file. rqlite has no such field.
@@ -43,7 +43,7 @@ pub struct Trailer<'a> {
 
 /// What to do with a response that can't be completed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub(crate) enum Broken {
     /// Nothing was taken yet: send a plain 500 with this text.
     Unsent(String),
     /// A part was taken already: close the connection, so that the client doesn't take that part for the whole
@@ -56,7 +56,7 @@ pub enum Broken {
 /// Renders the body of one response.
 ///
 /// Results of reads come through [`RowSink`], results of log entries through [`Render::result`], in any order.
-pub struct Render {
+pub(crate) struct Render {
     options: Options,
     json: Json,
     /// The position before the first result.
@@ -96,7 +96,7 @@ struct Statement {
 }
 
 impl Render {
-    pub fn new(options: Options) -> Render {
+    pub(crate) fn new(options: Options) -> Render {
         let mut json = Json::new(options.pretty);
         json.open(b'{');
         json.key("results");
@@ -107,17 +107,17 @@ impl Render {
     }
 
     /// The same as [`Render::new`], but `slow` sees how long each statement took.
-    pub fn watched(options: Options, slow: Option<Slow>) -> Render {
+    pub(crate) fn watched(options: Options, slow: Option<Slow>) -> Render {
         Render { slow, ..Self::new(options) }
     }
 
     /// Takes the memory for large rows from that of a read.
-    pub fn within(self, memory: Arc<Share>) -> Render {
+    pub(crate) fn within(self, memory: Arc<Share>) -> Render {
         Render { memory: Some(memory), ..self }
     }
 
     /// Returns why a statement didn't get the memory that it needs, if that has happened.
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.refusal
     }
 
@@ -135,7 +135,7 @@ impl Render {
     }
 
     /// Renders the result of a statement in a log entry.
-    pub fn result(&mut self, result: &StatementResult) {
+    pub(crate) fn result(&mut self, result: &StatementResult) {
         let _ = self.step(|render| render.write_result(result));
     }
 
@@ -162,7 +162,7 @@ impl Render {
 
     /// Takes the bytes that were rendered so far, or nothing once the response is broken. Bytes that were taken can't
     /// be removed any more if their statement fails.
-    pub fn take(&mut self) -> Bytes {
+    pub(crate) fn take(&mut self) -> Bytes {
         if self.broken.is_some() { Bytes::new() } else { self.take_part() }
     }
 
@@ -172,12 +172,12 @@ impl Render {
     }
 
     /// Tells whether the response can't be completed. If so, all further results are ignored.
-    pub fn broken(&self) -> Option<&Broken> {
+    pub(crate) fn broken(&self) -> Option<&Broken> {
         self.broken.as_ref()
     }
 
     /// Completes the body, and returns the part that was not taken yet.
-    pub fn finish(mut self, trailer: Trailer) -> Result<Bytes, Broken> {
+    pub(crate) fn finish(mut self, trailer: Trailer) -> Result<Bytes, Broken> {
         if let Some(slow) = self.slow.take() {
             slow.report();
         }
@@ -241,7 +241,7 @@ impl Render {
 
     /// Begins the rows of a read or of a RETURNING clause; only columns of reads can be qualified. The rows and the end
     /// of the result follow through [`RowSink`].
-    pub fn open(&mut self, columns: &Columns, is_read: bool) {
+    pub(crate) fn open(&mut self, columns: &Columns, is_read: bool) {
         let _ = self.step(|render| render.begin_rows(columns, is_read));
     }
 

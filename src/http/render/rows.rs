@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
-use crate::db::value::{Columns, ValueRef};
-use crate::go::json_writer::{Json, string_length};
-use crate::http::date;
-use crate::http::params::Options;
+use crate::date;
+use crate::params::Options;
+use rqlite_base::go::json_writer::{Json, string_length};
+use rqlite_storage::db::value::{Columns, ValueRef};
 
 /// What is known of the rows while they are being rendered.
-pub struct Rows {
+pub(crate) struct Rows {
     options: Options,
     columns: Vec<Column>,
     /// Indexes of the columns in the order in which they are written. For rows as objects, they are sorted by name.
@@ -33,7 +33,7 @@ enum Conversion {
 }
 
 /// Why a row can't be rendered.
-pub enum Unfit {
+pub(crate) enum Unfit {
     /// The statement fails with this message.
     Value(String),
     /// Quirk: as in rqlite, an infinite number fails the whole request, not only its statement.
@@ -48,7 +48,7 @@ impl From<String> for Unfit {
 
 impl Rows {
     /// Only columns of reads can be qualified.
-    pub fn new(options: Options, columns: &Columns, is_read: bool) -> Self {
+    pub(crate) fn new(options: Options, columns: &Columns, is_read: bool) -> Self {
         let qualify = is_read && options.qualify_columns;
         let columns: Vec<Column> = (0..columns.names.len()).map(|at| Column::new(columns, at, qualify)).collect();
         let mut sorted: Vec<usize> = (0..columns.len()).collect();
@@ -62,7 +62,7 @@ impl Rows {
 
     /// Counts a row that will be written, and writes what comes before the first one. That has to wait for this row, because it
     /// decides types that aren't declared.
-    pub fn count(&mut self, json: &mut Json, row: &[ValueRef]) {
+    pub(crate) fn count(&mut self, json: &mut Json, row: &[ValueRef]) {
         assert_eq!(row.len(), self.columns.len(), "a row has one value per column");
         self.count += 1;
         if self.count == 1 {
@@ -74,7 +74,7 @@ impl Rows {
     }
 
     /// Returns how many bytes a row takes at most.
-    pub fn size(&self, row: &[ValueRef]) -> usize {
+    pub(crate) fn size(&self, row: &[ValueRef]) -> usize {
         // A byte as a number has three digits and a comma. With `pretty`, it has a line of its own.
         let number = if self.options.pretty { 32 } else { 4 };
         let rendered = |(column, value): (&Column, &ValueRef)| {
@@ -91,7 +91,7 @@ impl Rows {
         self.columns.iter().zip(row).map(rendered).sum()
     }
 
-    pub fn write(&self, json: &mut Json, row: &[ValueRef]) -> Result<(), Unfit> {
+    pub(crate) fn write(&self, json: &mut Json, row: &[ValueRef]) -> Result<(), Unfit> {
         json.item();
         let associative = self.options.associative;
         json.open(if associative { b'{' } else { b'[' });
@@ -113,7 +113,7 @@ impl Rows {
     }
 
     /// Writes what comes after the last row.
-    pub fn end(&self, json: &mut Json) {
+    pub(crate) fn end(&self, json: &mut Json) {
         if self.count == 0 {
             self.write_head(json);
         }

@@ -1,9 +1,9 @@
 use std::time::Duration;
 
 use super::{Broken, Options, Render, Trailer};
-use crate::db::read_memory::{Limits, ReadMemory, Refusal};
-use crate::db::value::{Columns, RowSink, StatementResult, Value};
-use crate::world::os;
+use rqlite_os as os;
+use rqlite_storage::db::read_memory::{Limits, ReadMemory, Refusal};
+use rqlite_storage::db::value::{Columns, RowSink, StatementResult, Value};
 
 const TIME: Duration = Duration::from_micros(1500);
 

@@ -17,9 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::cluster::body::Request;
-use crate::http::api::{Body, Response};
-use crate::http::connections::{Answer, Connection, Idle, Watched};
+use crate::api::{Body, Response};
+use crate::connections::{Answer, Connection, Idle, Watched};
+use rqlite_cluster::body::Request;
 
 /// Maximum size of a request, in bytes. hyper's buffer for a connection has this size, too.
 const REQUEST_MAX: usize = 8 << 10;
@@ -31,7 +31,7 @@ const FIELDS_MAX: usize = 32;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What is left to do on a connection.
-pub enum Left {
+pub(crate) enum Left {
     /// It has ended.
     Nothing,
     /// hyper has to serve it. If there is a response, it is the one to the next request.
@@ -48,7 +48,7 @@ struct Head {
 }
 
 /// Answers the requests that come on `stream`. Once `stopping` changes, the connection ends as soon as it is idle.
-pub async fn serve<F: Future<Output = Response>>(
+pub(crate) async fn serve<F: Future<Output = Response>>(
     stream: &mut Watched,
     connection: &Connection,
     answer: &impl Fn(Request, Idle) -> F,

@@ -14,9 +14,9 @@ use tokio::io::{AsyncReadExt, DuplexStream};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::http::api::Body;
-use crate::http::response;
-use crate::world::runtime::scope;
+use crate::api::Body;
+use crate::response;
+use rqlite_base::world::runtime::scope;
 
 /// Longer than a client may take for anything.
 const LONG: Duration = Duration::from_secs(3600);

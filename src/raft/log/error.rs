@@ -54,7 +54,7 @@ impl From<Error> for io::Error {
 }
 
 /// Adds to an I/O error what was tried, and on which file.
-pub trait Context<T> {
+pub(crate) trait Context<T> {
     fn context(self, what: &'static str, path: &Path) -> Result<T, Error>;
 }
 

@@ -17,10 +17,10 @@ use openraft::EntryPayload;
 use super::record;
 use super::segment::Segment;
 use super::terms::Terms;
-use crate::raft::types::{Entry, LogId, Vote};
+use crate::types::{Entry, LogId, Vote};
 
 /// State of the log that the node's tasks and the lanes share.
-pub struct Memory {
+pub(crate) struct Memory {
     /// The last vote that is durable.
     pub vote: Option<Vote>,
     /// The newest saved commit index.
@@ -51,7 +51,7 @@ pub struct Memory {
 }
 
 /// How a range of entries is to be read.
-pub enum Plan {
+pub(crate) enum Plan {
     /// The log has none of the entries.
     Nothing,
     Entries(Vec<Entry>),
@@ -59,8 +59,8 @@ pub enum Plan {
 }
 
 /// Consecutive entries in one segment.
-pub struct Place {
-    pub segment: Segment,
+pub(crate) struct Place {
+    pub(crate) segment: Segment,
     pub first: u64,
     pub count: usize,
     /// Range of bytes to read. Saved commit indexes may lie between the entries.
@@ -71,12 +71,12 @@ pub struct Place {
 
 impl Memory {
     /// The last entry's id, or that of the last purged one.
-    pub fn last(&self) -> Option<LogId> {
+    pub(crate) fn last(&self) -> Option<LogId> {
         if self.first < self.next { Some(self.terms.log_id(self.next - 1)) } else { self.purged }
     }
 
     /// Adds an entry at the end.
-    pub fn push(&mut self, entry: Entry) {
+    pub(crate) fn push(&mut self, entry: Entry) {
         let index = entry.log_id.index;
         if self.first == self.next && self.purged.is_none() {
             // An empty log may begin anywhere; openraft's test suite begins at 1.
@@ -90,7 +90,7 @@ impl Memory {
     }
 
     /// Forgets the entries from `cut` on.
-    pub fn truncate(&mut self, cut: u64) {
+    pub(crate) fn truncate(&mut self, cut: u64) {
         self.changes += 1;
         self.next = self.next.min(cut).max(self.first);
         self.terms.truncate(self.next);
@@ -100,7 +100,7 @@ impl Memory {
     }
 
     /// Forgets the entries up to `purged`, which may lie beyond the last.
-    pub fn purge(&mut self, purged: LogId) {
+    pub(crate) fn purge(&mut self, purged: LogId) {
         self.changes += 1;
         self.first = purged.index + 1;
         self.purged = Some(purged);
@@ -116,7 +116,7 @@ impl Memory {
     }
 
     /// Removes durable entries from the cache until it is within its limit.
-    pub fn evict(&mut self) {
+    pub(crate) fn evict(&mut self) {
         while self.cuts == 0 && self.cache_bytes > self.cache_bytes_max {
             let Some(front) = self.cache.front() else { return };
             if front.log_id.index >= self.durable_next {
@@ -128,7 +128,7 @@ impl Memory {
 
     /// Decides how to read the first entries of `from..to`: about `bytes_max` bytes, but at least one entry if there is
     /// any.
-    pub fn plan(&self, from: u64, to: u64, bytes_max: usize) -> Plan {
+    pub(crate) fn plan(&self, from: u64, to: u64, bytes_max: usize) -> Plan {
         let (from, to) = (from.max(self.first), to.min(self.next));
         if from >= to {
             return Plan::Nothing;
@@ -176,7 +176,7 @@ pub fn weight(entry: &Entry) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::convert::log_id;
+    use crate::convert::log_id;
 
     fn memory(count: u64) -> Memory {
         let mut memory = Memory {

@@ -9,9 +9,9 @@ use super::memory::{Memory, Place, weight};
 use super::reader::read;
 use super::record::{self, HEAD, Kind};
 use super::writer::check;
-use crate::raft::archive::Archived;
-use crate::raft::types::Entry;
-use crate::world::{Disk, Open};
+use crate::archive::Archived;
+use crate::types::Entry;
+use rqlite_base::world::{Disk, Open};
 
 /// Where the last entries before an index are.
 enum Plan {

@@ -21,10 +21,10 @@ use super::error::{Context, Error};
 use super::memory::{Place, Plan};
 use super::record::{self, Kind};
 use super::writer::check;
-use crate::raft::archive::Archived;
-use crate::raft::convert::log_id;
-use crate::raft::types::{Entry, LeaderId, LogId, Membership, Payload, TypeConfig, Vote, proto};
-use crate::world::{Disk, Open};
+use crate::archive::Archived;
+use crate::convert::log_id;
+use crate::types::{Entry, LeaderId, LogId, Membership, Payload, TypeConfig, Vote, proto};
+use rqlite_base::world::{Disk, Open};
 
 impl Log {
     /// Returns the entry at `index`, if the log has it.

@@ -12,17 +12,17 @@
 //! `prev` is the CRC of the record before, which links the records into a chain. An old record that is left after a
 //! newer one doesn't continue the chain, so it isn't taken for the next record, even if it starts at the right place.
 
-use crate::command::BODY_MAX;
-use crate::peer::connection::FRAME_MAX;
+use rqlite_peer::connection::FRAME_MAX;
+use rqlite_storage::command::BODY_MAX;
 
 /// Bytes before the payload.
-pub const HEAD: usize = 48;
+pub(crate) const HEAD: usize = 48;
 
 /// Records start at multiples of this many bytes, so that a search for records has fewer places to try.
 pub const ALIGN: usize = 8;
 
 /// Largest payload in bytes. A segment must stay below 4 GiB, since offsets in it are kept as `u32`.
-pub const PAYLOAD_MAX: usize = 1 << 30;
+pub(crate) const PAYLOAD_MAX: usize = 1 << 30;
 
 // An entry holds the statements of a request. Encoded, they can be larger than the request's body, but the limit on
 // memory (`http/memory`) keeps them below twice the size of the largest body.
@@ -106,7 +106,7 @@ pub fn decode(bytes: &[u8], seed: u32, offset: u64) -> Option<Found> {
 }
 
 /// Reads the head of a record whose payload may not be complete. So its checksum can't be verified.
-pub fn peek(bytes: &[u8]) -> Option<Head> {
+pub(crate) fn peek(bytes: &[u8]) -> Option<Head> {
     let head = bytes.first_chunk::<HEAD>()?;
     if u32_at(head, 0) != MARK || u32_at(head, 44) != 0 {
         return None;

@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 
 use super::error::{Context, Error};
 use super::record::{u32_at, u64_at};
-use crate::raft::convert::log_id;
-use crate::raft::types::LogId;
-use crate::world::{Disk, File, Open};
+use crate::convert::log_id;
+use crate::types::LogId;
+use rqlite_base::world::{Disk, File, Open};
 
 /// Bytes of the header. The first record follows it.
 pub const HEADER: usize = 64;
 
 /// Format version that this program writes.
-pub const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"rqlitlog";
 
@@ -69,7 +69,7 @@ impl Header {
 }
 
 /// Reads the header at the start of `bytes`; `None` if there is no valid one.
-pub fn decode(bytes: &[u8], path: &Path) -> Result<Option<Sealed>, Error> {
+pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<Option<Sealed>, Error> {
     let Some(bytes) = bytes.first_chunk::<HEADER>() else { return Ok(None) };
     if bytes[0..8] != MAGIC || crc(bytes) != u32_at(bytes, 12) {
         return Ok(None);
@@ -100,7 +100,7 @@ pub fn parse_name(name: &str) -> Option<u64> {
 }
 
 /// Creates a segment file of `bytes` bytes. When this returns, the file and its name are durable.
-pub fn create(
+pub(crate) fn create(
     disk: &dyn Disk,
     directory: &Path,
     header: &Header,
@@ -135,11 +135,11 @@ pub struct Segment {
     /// Start value for the records' CRCs.
     pub seed: u32,
     /// CRC of the header, which the first record names as its predecessor.
-    pub head_crc: u32,
+    pub(crate) head_crc: u32,
     /// CRC of the last record in the previous segment, as the header has it.
-    pub chain: u32,
+    pub(crate) chain: u32,
     /// Offset of each entry's record.
-    pub offsets: Vec<u32>,
+    pub(crate) offsets: Vec<u32>,
     /// Offset of the end of the last record.
     pub end: u64,
     /// Length of the file.
@@ -153,7 +153,7 @@ impl Segment {
     }
 
     /// Returns a copy without the offsets, of which there can be many.
-    pub fn without_offsets(&self) -> Self {
+    pub(crate) fn without_offsets(&self) -> Self {
         Self { offsets: Vec::new(), path: self.path.clone(), ..*self }
     }
 

@@ -22,12 +22,12 @@ use super::record::{self, Kind};
 use super::segment::{self, HEADER, Segment};
 use super::terms::Terms;
 use super::vote_file::VoteFile;
-use crate::raft::convert::log_id;
-use crate::raft::types::LogId;
-use crate::world::{Disk, File, Open};
+use crate::convert::log_id;
+use crate::types::LogId;
+use rqlite_base::world::{Disk, File, Open};
 
 /// The log as found at start, after repairs.
-pub struct Started {
+pub(crate) struct Started {
     pub file: VoteFile,
     pub segments: Vec<Segment>,
     /// File of the last segment.
@@ -39,20 +39,20 @@ pub struct Started {
     /// The index after the last entry.
     pub next: u64,
     /// CRC of the last record, which the next record names as its predecessor.
-    pub chain: u32,
+    pub(crate) chain: u32,
     /// Whether a torn tail was removed: the power failed while the last batch was being written.
-    pub was_torn: bool,
+    pub(crate) was_torn: bool,
 }
 
 /// The directories and files of one log.
-pub struct Paths {
+pub(crate) struct Paths {
     pub root: PathBuf,
     pub log: PathBuf,
     pub vote: PathBuf,
 }
 
 impl Paths {
-    pub fn new(root: &Path) -> Self {
+    pub(crate) fn new(root: &Path) -> Self {
         Self { root: root.to_owned(), log: root.join("log"), vote: root.join("vote") }
     }
 }
@@ -86,7 +86,7 @@ struct Zero {
 }
 
 /// Reads the log and repairs what a crash left.
-pub fn start(disk: &dyn Disk, paths: &Paths) -> Result<Started, Error> {
+pub(crate) fn start(disk: &dyn Disk, paths: &Paths) -> Result<Started, Error> {
     disk.create_dir(&paths.log).context("create", &paths.log)?;
     let names = disk.list(&paths.log).context("list", &paths.log)?;
     let found: Vec<(u64, PathBuf)> =
@@ -377,7 +377,7 @@ fn apply(disk: &dyn Disk, paths: &Paths, file: VoteFile, scan: Scan) -> Result<S
 }
 
 /// Overwrites the bytes `from..to` of `segment`, whose file is `file`, with zeros.
-pub fn zero(file: &dyn File, segment: &Segment, from: u64, to: u64) -> Result<(), Error> {
+pub(crate) fn zero(file: &dyn File, segment: &Segment, from: u64, to: u64) -> Result<(), Error> {
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
     let mut at = from;
     while at < to {

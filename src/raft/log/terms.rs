@@ -1,15 +1,15 @@
 //! The term of each entry, stored as runs of equal terms: a cluster has few leaders and many entries.
 
-use crate::raft::convert::log_id;
-use crate::raft::types::LogId;
+use crate::convert::log_id;
+use crate::types::LogId;
 
 /// Runs of one term each, as (first index, term), in order. The last run ends where the log does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Terms(Vec<(u64, u64)>);
+pub(crate) struct Terms(Vec<(u64, u64)>);
 
 impl Terms {
     /// Adds the entry that follows the last one.
-    pub fn push(&mut self, index: u64, term: u64) {
+    pub(crate) fn push(&mut self, index: u64, term: u64) {
         match self.0.last() {
             Some((_, last)) if *last == term => {}
             last => {
@@ -21,25 +21,25 @@ impl Terms {
     }
 
     /// Returns the log id of the entry at `index`, which must exist.
-    pub fn log_id(&self, index: u64) -> LogId {
+    pub(crate) fn log_id(&self, index: u64) -> LogId {
         let run = self.0.partition_point(|(first, _)| *first <= index);
         log_id(self.0[run - 1].1, index)
     }
 
     /// Forgets the entries from `index` on.
-    pub fn truncate(&mut self, index: u64) {
+    pub(crate) fn truncate(&mut self, index: u64) {
         self.0.truncate(self.0.partition_point(|(first, _)| *first < index));
     }
 
     /// Forgets the runs that end before `index`.
-    pub fn purge(&mut self, index: u64) {
+    pub(crate) fn purge(&mut self, index: u64) {
         let run = self.0.partition_point(|(first, _)| *first <= index);
         self.0.drain(..run.saturating_sub(1));
     }
 
     /// Returns the last log id of each term in `first..=last`, which openraft keeps in memory. `first` may be the last
     /// purged entry.
-    pub fn key_log_ids(&self, first: &LogId, last: &LogId) -> Vec<LogId> {
+    pub(crate) fn key_log_ids(&self, first: &LogId, last: &LogId) -> Vec<LogId> {
         let mut ids = vec![*first];
         for (run, (start, term)) in self.0.iter().enumerate() {
             let end = self.0.get(run + 1).map_or(u64::MAX, |(next, _)| next - 1).min(last.index);

@@ -3,7 +3,7 @@
 mod edges;
 mod newest;
 mod order;
-pub mod suite;
+pub(crate) mod suite;
 mod tails;
 
 use std::path::{Path, PathBuf};
@@ -13,9 +13,10 @@ use openraft::EntryPayload;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 
 use super::{Error, Log, Options};
-use crate::raft::convert::log_id;
-use crate::raft::types::{Entry, Payload};
-use crate::world::{World, os, runtime};
+use crate::convert::log_id;
+use crate::types::{Entry, Payload};
+use rqlite_base::world::{World, runtime};
+use rqlite_os as os;
 
 /// A node's directory on the real file system.
 struct Home {
@@ -50,9 +51,10 @@ impl Home {
 
     /// Changes a file without using the log.
     fn edit(&self, path: &Path, edit: impl FnOnce(&mut Vec<u8>)) {
-        let mut bytes = crate::world::disk::read_small(&*self.world.disk, path).expect("readable").expect("there");
+        let mut bytes =
+            rqlite_base::world::disk::read_small(&*self.world.disk, path).expect("readable").expect("there");
         edit(&mut bytes);
-        crate::world::disk::replace_small(&*self.world.disk, path, &bytes).expect("writable");
+        rqlite_base::world::disk::replace_small(&*self.world.disk, path, &bytes).expect("writable");
     }
 }
 

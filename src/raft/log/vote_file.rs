@@ -11,9 +11,9 @@ use prost::Message;
 
 use super::error::{Context, Error};
 use super::record::u32_at;
-use crate::raft::types::{LogId, Vote, proto};
-use crate::world::Disk;
-use crate::world::disk::{read_small, replace_small};
+use crate::types::{LogId, Vote, proto};
+use rqlite_base::world::Disk;
+use rqlite_base::world::disk::{read_small, replace_small};
 
 const MAGIC: [u8; 8] = *b"rqlitvot";
 const VERSION: u32 = 1;
@@ -21,20 +21,20 @@ const HEAD: usize = 16;
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VoteFile {
+pub(crate) struct VoteFile {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     /// The index after the last entry that was durable when the file was written.
-    pub durable_next: u64,
+    pub(crate) durable_next: u64,
     /// Entries up to here are purged, even if their segments still exist.
     pub purged: Option<LogId>,
     /// Set while a truncation is under way: entries from this index on are discarded.
-    pub cut: Option<u64>,
+    pub(crate) cut: Option<u64>,
 }
 
 impl VoteFile {
     /// Reads the file; `None` if it does not exist.
-    pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Self>, Error> {
+    pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Self>, Error> {
         match read_small(disk, path).context("read", path)? {
             Some(bytes) => Self::decode(&bytes, path).map(Some),
             None => Ok(None),
@@ -43,7 +43,7 @@ impl VoteFile {
 
     /// Replaces the file. The new content is durable when this returns; after a crash before that, the old content may
     /// still be there.
-    pub fn write(&self, disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+    pub(crate) fn write(&self, disk: &dyn Disk, path: &Path) -> Result<(), Error> {
         replace_small(disk, path, &self.encode()).context("replace", path)
     }
 
@@ -95,7 +95,7 @@ fn crc(bytes: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::convert::log_id;
+    use crate::convert::log_id;
 
     #[test]
     fn a_vote_file_comes_back_or_is_refused() {

@@ -32,9 +32,9 @@ use super::record::{self, Head, Kind};
 use super::segment::{self, HEADER, Header, Segment};
 use super::start::{self, Paths};
 use super::vote_file::VoteFile;
-use crate::metrics::Timer;
-use crate::raft::types::{Entry, LogId, TypeConfig, Vote, proto};
-use crate::world::{File, Open, World};
+use crate::types::{Entry, LogId, TypeConfig, Vote, proto};
+use rqlite_base::metrics::Timer;
+use rqlite_base::world::{File, Open, World};
 
 /// Records are collected up to this many bytes before they are written. A payload of at least this size is written
 /// without being copied first. Held appends are written once they add up to this size.
@@ -46,7 +46,7 @@ const WRITE_BUFFER_BYTES: usize = 256 << 10;
 const ZEROS: usize = 256 << 10;
 
 /// A change to the log's files.
-pub enum Job {
+pub(crate) enum Job {
     Append {
         entries: Vec<Entry>,
         flushed: IOFlushed<TypeConfig>,
@@ -98,25 +98,25 @@ impl Queue {
 }
 
 /// What the node's tasks and the lanes share.
-pub struct Shared {
+pub(crate) struct Shared {
     memory: Mutex<Memory>,
     queue: Mutex<Queue>,
     on_fatal: Box<dyn Fn(String) + Send + Sync>,
 }
 
 impl Shared {
-    pub fn new(memory: Memory, on_fatal: Box<dyn Fn(String) + Send + Sync>) -> Self {
+    pub(crate) fn new(memory: Memory, on_fatal: Box<dyn Fn(String) + Send + Sync>) -> Self {
         Self { memory: Mutex::new(memory), queue: Mutex::default(), on_fatal }
     }
 
     /// Locks the memory. Callers hold the lock only briefly, never across an await or a disk operation.
-    pub fn memory(&self) -> MutexGuard<'_, Memory> {
+    pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
         self.memory.lock()
     }
 
     /// Queues a job; returns whether the caller must ask the lane to drain the queue. The caller holds the memory's
     /// lock, so that jobs are queued in the order in which they changed the memory.
-    pub fn push(&self, _memory: &mut Memory, job: Job) -> bool {
+    pub(crate) fn push(&self, _memory: &mut Memory, job: Job) -> bool {
         let mut queue = self.queue();
         let is_urgent = match &job {
             Job::Append { entries, .. } => {
@@ -130,19 +130,19 @@ impl Shared {
     }
 
     /// See [`super::Log::hold`].
-    pub fn hold(&self) {
+    pub(crate) fn hold(&self) {
         self.queue().is_held = true;
     }
 
     /// Ends [`Shared::hold`]; returns whether the caller must ask the lane to drain the queue.
-    pub fn release(&self) -> bool {
+    pub(crate) fn release(&self) -> bool {
         let mut queue = self.queue();
         queue.is_held = false;
         !queue.jobs.is_empty() && queue.ask()
     }
 
     /// Returns whether the caller must ask the lane to drain the queue, and notes that it does.
-    pub fn ask(&self) -> bool {
+    pub(crate) fn ask(&self) -> bool {
         self.queue().ask()
     }
 
@@ -151,7 +151,7 @@ impl Shared {
     }
 
     /// Stops the log for good, and reports the reason once.
-    pub fn stop(&self, error: &Error) {
+    pub(crate) fn stop(&self, error: &Error) {
         let text = error.to_string();
         {
             let stopped = &mut self.memory().stopped;
@@ -164,13 +164,13 @@ impl Shared {
     }
 
     /// Fails if the log has stopped.
-    pub fn check(&self) -> io::Result<()> {
+    pub(crate) fn check(&self) -> io::Result<()> {
         check(&self.memory())
     }
 }
 
 /// Fails if the log has stopped.
-pub fn check(memory: &Memory) -> io::Result<()> {
+pub(crate) fn check(memory: &Memory) -> io::Result<()> {
     match &memory.stopped {
         None => Ok(()),
         Some((kind, text)) => Err(io::Error::new(*kind, Error::Stopped(text.clone()))),
@@ -178,36 +178,36 @@ pub fn check(memory: &Memory) -> io::Result<()> {
 }
 
 /// State of the lane, which nothing else uses.
-pub struct Writer {
+pub(crate) struct Writer {
     pub world: World,
     pub paths: Paths,
     pub shared: Arc<Shared>,
     pub segment_bytes: u64,
-    pub bulk_bytes: usize,
+    pub(crate) bulk_bytes: usize,
     pub sync: Timer,
     /// Content of the vote file. `durable_next` and `committed` are updated only when the file is written.
     pub file: VoteFile,
     /// The segment that is written to.
-    pub active: Option<Active>,
+    pub(crate) active: Option<Active>,
     /// CRC of the last record.
-    pub chain: u32,
+    pub(crate) chain: u32,
     /// Index after the last entry written.
     pub next: u64,
     /// Id of the last entry written, or of the last purged one.
     pub last: Option<LogId>,
     /// Index after the last entry that is durable.
-    pub durable_next: u64,
+    pub(crate) durable_next: u64,
     pub committed: Option<LogId>,
     /// Whether `committed` still has to be written to the log.
-    pub committed_is_new: bool,
+    pub(crate) committed_is_new: bool,
     /// Whether anything was written since the last sync.
-    pub dirty: bool,
+    pub(crate) dirty: bool,
     /// Callbacks to call after the next sync.
     pub waiting: Vec<IOFlushed<TypeConfig>>,
 }
 
 /// The segment that is written to, with the parts of it that [`Memory`] doesn't have yet.
-pub struct Active {
+pub(crate) struct Active {
     /// Copy of the segment in [`Memory`], without its offsets. Its `end` also counts records that aren't synced yet:
     /// the next record goes there.
     pub segment: Segment,
@@ -222,7 +222,7 @@ pub struct Active {
 
 impl Active {
     /// Continues writing to `segment`, whose file is `file`.
-    pub fn new(segment: &Segment, file: Box<dyn File>) -> Self {
+    pub(crate) fn new(segment: &Segment, file: Box<dyn File>) -> Self {
         let (segment, zeroed) = (segment.without_offsets(), segment.end);
         Self { segment, file, offsets: Vec::new(), gathered: Vec::new(), zeroed }
     }
@@ -244,7 +244,7 @@ impl Active {
 
 impl Writer {
     /// Runs all queued jobs, and writes the newest commit index. After a failure, all later jobs fail.
-    pub fn drain(&mut self) {
+    pub(crate) fn drain(&mut self) {
         let jobs = self.shared.queue().take();
         let committed = self.shared.memory().committed;
         self.committed_is_new |= self.committed < committed;

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::world::{Disk, File, Open};
+use rqlite_base::world::{Disk, File, Open};
 
 /// Bytes of the note: five numbers and a checksum.
 const LENGTH: usize = 44;
@@ -72,7 +72,7 @@ impl Attempt {
     }
 
     /// Whether the entry at `index` must be applied alone, so that the note names no other entry.
-    pub fn is_suspect(&self, index: u64) -> bool {
+    pub(crate) fn is_suspect(&self, index: u64) -> bool {
         self.suspect.ends > 0 && index <= self.suspect.range.last
     }
 

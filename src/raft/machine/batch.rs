@@ -12,14 +12,14 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::{Machine, Response};
-use crate::changes::Removed;
-use crate::command::Command;
-use crate::db::database::Fault;
-use crate::db::execute::Executed;
-use crate::db::growth;
-use crate::raft::attestation::{Digest, Mark, after_entry};
-use crate::raft::types::{Entry, LogId, StoredMembership};
-use crate::world::Origin;
+use crate::attestation::{Digest, Mark, after_entry};
+use crate::types::{Entry, LogId, StoredMembership};
+use rqlite_base::world::Origin;
+use rqlite_storage::changes::Removed;
+use rqlite_storage::command::Command;
+use rqlite_storage::db::database::Fault;
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::growth;
 
 /// Limits of a batch: time, and bytes of rows in the answers. All answers of a batch wait for its commit.
 const BATCH_TIME: Duration = Duration::from_millis(1);
@@ -230,13 +230,13 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::command::{Execute, Kind, Statement, Statements};
-    use crate::db::database::Paths;
-    use crate::db::engine;
-    use crate::db::value::{StatementResult, Value};
-    use crate::raft::convert::log_id;
-    use crate::raft::types::Payload;
-    use crate::world::os;
+    use crate::convert::log_id;
+    use crate::types::Payload;
+    use rqlite_os as os;
+    use rqlite_storage::command::{Execute, Kind, Statement, Statements};
+    use rqlite_storage::db::database::Paths;
+    use rqlite_storage::db::engine;
+    use rqlite_storage::db::value::{StatementResult, Value};
 
     /// A machine with a table, and its directory.
     fn machine() -> (Machine, TempDir) {

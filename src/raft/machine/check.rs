@@ -2,8 +2,8 @@
 //! database that differs from the others, or that can't be rebuilt from the log.
 
 use super::Machine;
-use crate::raft::applied::Applied;
-use crate::raft::types::LogId;
+use crate::applied::Applied;
+use crate::types::LogId;
 
 impl Machine {
     /// Checks the fields. After a fault nothing holds any more, but nothing is applied either.
@@ -31,10 +31,10 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::db::database::Paths;
-    use crate::db::engine;
-    use crate::raft::convert::log_id;
-    use crate::world::os;
+    use crate::convert::log_id;
+    use rqlite_os as os;
+    use rqlite_storage::db::database::Paths;
+    use rqlite_storage::db::engine;
 
     #[test]
     fn a_checkpoint_ahead_of_what_is_applied_is_found() {

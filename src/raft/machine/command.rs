@@ -1,20 +1,20 @@
 //! Applies the command of an entry: what each kind of command does to the replicated state.
 
 use super::{Machine, Refusal, Response};
-use crate::command::{
+use crate::applied::Applied;
+use crate::attestation;
+use crate::load::{Load, Spool};
+use crate::types::LogId;
+use rqlite_base::level::LEVEL;
+use rqlite_base::world::Open;
+use rqlite_storage::command::{
     Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Recompute, Settings,
     Vacuum,
 };
-use crate::db::database::Fault;
-use crate::db::entry;
-use crate::db::execute::{Executed, Options, Reads};
-use crate::db::value::StatementResult;
-use crate::level::LEVEL;
-use crate::raft::applied::Applied;
-use crate::raft::attestation;
-use crate::raft::load::{Load, Spool};
-use crate::raft::types::LogId;
-use crate::world::Open;
+use rqlite_storage::db::database::Fault;
+use rqlite_storage::db::entry;
+use rqlite_storage::db::execute::{Executed, Options, Reads};
+use rqlite_storage::db::value::StatementResult;
 
 impl Machine {
     /// Applies a command. Returns `None` if the transaction that it shared with other entries was undone.

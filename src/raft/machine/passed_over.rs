@@ -25,14 +25,14 @@ use openraft::EntryPayload;
 use prost::Message;
 
 use super::{Machine, Response};
-use crate::command::{self, Command, Kind, Recompute, Settings};
-use crate::db::database::Fault;
-use crate::raft::applied::Applied;
-use crate::raft::types::{Entry, LogId};
+use crate::applied::Applied;
+use crate::types::{Entry, LogId};
+use rqlite_storage::command::{self, Command, Kind, Recompute, Settings};
+use rqlite_storage::db::database::Fault;
 
 /// The entries from the last one that was applied up to `last`.
 #[derive(Debug)]
-pub struct PassedOver {
+pub(crate) struct PassedOver {
     last: LogId,
     phase: Phase,
     /// Fingerprint of the SQLite that the log requires at `last`.
@@ -158,13 +158,13 @@ impl Machine {
     }
 
     /// Whether this node needs the database that belongs to `applied`.
-    pub fn needs(&self, applied: &Applied) -> bool {
+    pub(crate) fn needs(&self, applied: &Applied) -> bool {
         self.is_in(Phase::Waiting) && applied.engine == self.engine && applied.last_applied > self.applied.last_applied
     }
 
     /// Takes over the database of another node; see [`Machine::install`]. Does nothing if this node doesn't need it any
     /// more.
-    pub fn take_over(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {
+    pub(crate) fn take_over(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {
         if self.needs(&applied) {
             self.put_in_place(staged, changes, applied)?;
             tracing::info!("replaced this node's database with that of another node");
@@ -225,12 +225,12 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::command::{Execute, Statement, Statements};
-    use crate::db::database::Paths;
-    use crate::db::engine;
-    use crate::raft::convert::log_id;
-    use crate::raft::types::Payload;
-    use crate::world::os;
+    use crate::convert::log_id;
+    use crate::types::Payload;
+    use rqlite_os as os;
+    use rqlite_storage::command::{Execute, Statement, Statements};
+    use rqlite_storage::db::database::Paths;
+    use rqlite_storage::db::engine;
 
     #[test]
     fn a_node_that_is_chosen_after_another_applies_everything() {

@@ -11,9 +11,9 @@
 //! long statement may have been waiting, and has filled the WAL since.
 
 use super::{Checkpoint, Leased, Machine};
-use crate::db::checkpoint::Background;
-use crate::db::database::Fault;
-use crate::world::File;
+use rqlite_base::world::File;
+use rqlite_storage::db::checkpoint::Background;
+use rqlite_storage::db::database::Fault;
 
 /// Number of frames in the WAL that may be copied while writes wait. This takes 4 ms if the pages are adjacent in the
 /// main file, and up to 25 ms if they are scattered.

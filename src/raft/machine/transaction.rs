@@ -1,12 +1,12 @@
 //! Applies the transactions that clients have run in a private view of the leader's database (`docs/design/transactions.md`).
 
 use super::{Machine, Response};
-use crate::command::{Limits, Transaction};
-use crate::db::database::Fault;
-use crate::db::entry;
-use crate::db::outcome::Precision;
-use crate::db::transaction::Ending;
-use crate::raft::types::LogId;
+use crate::types::LogId;
+use rqlite_storage::command::{Limits, Transaction};
+use rqlite_storage::db::database::Fault;
+use rqlite_storage::db::entry;
+use rqlite_storage::db::outcome::Precision;
+use rqlite_storage::db::transaction::Ending;
 
 /// The first level of format that has such transactions.
 pub const LEVEL: u32 = 3;

@@ -10,11 +10,11 @@ use openraft::storage::RaftLogReader;
 use prost::Message;
 
 use super::{Target, open};
-use crate::peer;
-use crate::raft::Raft;
-use crate::raft::log::Log;
-use crate::raft::rpc::{Answer, Request, entry};
-use crate::raft::types::{Entry, LogId, proto};
+use crate::Raft;
+use crate::log::Log;
+use crate::rpc::{Answer, Request, entry};
+use crate::types::{Entry, LogId, proto};
+use rqlite_peer as peer;
 
 /// How long another node may take to accept a connection.
 const DIAL: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ async fn ask(
 }
 
 /// Answers another node. It gets nothing if this log has another history than its snapshot, or begins later than `request.from`.
-pub async fn answer(log: &Log, request: &proto::ReadLog) -> io::Result<Answer> {
+pub(crate) async fn answer(log: &Log, request: &proto::ReadLog) -> io::Result<Answer> {
     let known = request.known.as_ref().map(LogId::from).filter(|known| log.contains(*known));
     let has_first = log.stats().first.is_some_and(|first| first <= request.from);
     let entries = match known.filter(|_| has_first) {

@@ -7,8 +7,8 @@ use std::io::{self, Write};
 
 use flate2::write::MultiGzDecoder;
 
-use crate::db::main_file::page_size;
-use crate::shell::error::Error;
+use crate::error::Error;
+use rqlite_storage::db::main_file::page_size;
 
 /// The first byte of gzip, with which neither a database nor a dump begins.
 const GZIP: u8 = 0x1f;
@@ -24,21 +24,21 @@ const COMMIT: &[u8] = b"\nCOMMIT;\n";
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Database,
     Dump,
 }
 
 /// What the content of a download proves, if nothing is wrong with it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Whole,
     /// The database has no valid page count: SQLite before 3.7.0 has written it last.
     Unknown,
 }
 
 /// A download, of which only its beginning and a few numbers are kept.
-pub struct Received {
+pub(crate) struct Received {
     content: Content,
     /// Gets the bytes instead of `content` if they are compressed.
     gzip: Option<MultiGzDecoder<Content>>,
@@ -74,12 +74,12 @@ enum Place {
 }
 
 impl Received {
-    pub fn new(kind: Kind) -> Self {
+    pub(crate) fn new(kind: Kind) -> Self {
         Self { content: Content::new(kind), gzip: None }
     }
 
     /// Takes the next bytes. Fails as soon as they can't be a backup.
-    pub fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
         if self.gzip.is_none() && self.content.size == 0 && bytes.first() == Some(&GZIP) {
             self.gzip = Some(MultiGzDecoder::new(Content::new(self.content.kind)));
         }
@@ -91,7 +91,7 @@ impl Received {
     }
 
     /// Judges the download after its last byte.
-    pub fn finish(self) -> Result<Verdict, Error> {
+    pub(crate) fn finish(self) -> Result<Verdict, Error> {
         let Some(gzip) = self.gzip else { return self.content.finish() };
         gzip.finish().map_err(|error| incomplete(format!("gzip: {error}")))?.finish()
     }
@@ -225,7 +225,7 @@ mod tests {
     fn database() -> Vec<u8> {
         let file = tempfile::NamedTempFile::new().unwrap();
         let sql = "PRAGMA page_size=512; CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(900))";
-        crate::db::engine::initialize(&std::env::temp_dir());
+        rqlite_storage::db::engine::initialize(&std::env::temp_dir());
         rusqlite::Connection::open(file.path()).unwrap().execute_batch(sql).unwrap();
         fs::read(file.path()).unwrap()
     }
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn the_dumps_of_rqlite_pass() {
         let mut refused = Vec::new();
-        for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/dumps")).unwrap() {
+        for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures/dumps")).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_string_lossy();
             if name.ends_with(".rqlite-dump.sql") && judge(Kind::Dump, &fs::read(&path).unwrap(), 7).is_err() {

@@ -18,9 +18,9 @@ use bytes::Bytes;
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
 use tokio::sync::oneshot;
 
-use crate::db::backup::Piece;
-use crate::world::Lane;
-use crate::world::lanes::Lanes;
+use rqlite_base::world::Lane;
+use rqlite_base::world::lanes::Lanes;
+use rqlite_storage::db::backup::Piece;
 
 /// zlib-rs's level 1 uses only fixed Huffman codes, so its output is much larger than that of `gzip -1`.
 const LEVEL: Compression = Compression::new(2);
@@ -41,7 +41,7 @@ const BLOCKS_PER_LANE: usize = 3;
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 255];
 
 /// A compression in progress. The caller pushes pieces while [`Gzip::wants_input`], and then takes the next bytes.
-pub struct Gzip {
+pub(crate) struct Gzip {
     starter: Arc<dyn Lanes>,
     /// A lane is started with its first block, so a small backup needs only one.
     lanes: Vec<Lane<()>>,
@@ -65,7 +65,7 @@ struct Block {
 
 impl Gzip {
     /// Prepares to compress on background lanes, which give way to other work.
-    pub fn new(starter: Arc<dyn Lanes>, cores: usize) -> Self {
+    pub(crate) fn new(starter: Arc<dyn Lanes>, cores: usize) -> Self {
         Self {
             starter,
             lanes: Vec::new(),
@@ -80,12 +80,12 @@ impl Gzip {
     }
 
     /// Whether a lane has room for another piece.
-    pub fn wants_input(&self) -> bool {
+    pub(crate) fn wants_input(&self) -> bool {
         !self.has_all_input && self.has_room()
     }
 
     /// Begins to compress `piece`.
-    pub fn push(&mut self, piece: Piece) {
+    pub(crate) fn push(&mut self, piece: Piece) {
         assert!(self.input.is_none(), "a piece came before the last one was used up");
         self.has_all_input = piece.is_last;
         self.input = Some((piece.bytes.into(), piece.is_last));
@@ -93,7 +93,7 @@ impl Gzip {
     }
 
     /// Returns the next compressed bytes.
-    pub async fn next_piece(&mut self) -> io::Result<Piece> {
+    pub(crate) async fn next_piece(&mut self) -> io::Result<Piece> {
         let block = self.in_flight.pop_front().expect("the caller has pushed all that was wanted");
         let Block { mut bytes, crc } = block.await.map_err(io::Error::other)??;
         self.begin_blocks();
@@ -160,7 +160,7 @@ mod tests {
     use rand_chacha::rand_core::{RngCore, SeedableRng};
 
     use super::*;
-    use crate::world::os;
+    use rqlite_os as os;
 
     async fn compressed(pieces: &[&[u8]], cores: usize) -> Vec<u8> {
         let mut gzip = Gzip::new(os::world().lanes, cores);

@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::command::{Execute, Kind, Limits, Vacuum};
-use crate::db::execute::Executed;
-use crate::db::value::StatementResult;
-use crate::raft::machine::Response;
-use crate::store::{Error, Proposed, Store};
+use crate::{Error, Proposed, Store};
+use rqlite_raft::machine::Response;
+use rqlite_storage::command::{Execute, Kind, Limits, Vacuum};
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::value::StatementResult;
 
 /// From this level on, the log may contain parts of a VACUUM.
 const LEVEL: u32 = 3;
@@ -39,7 +39,7 @@ pub(super) fn is_vacuum(request: &Execute) -> bool {
 
 impl Store {
     /// Whether a VACUUM is divided into parts now.
-    pub(in crate::store) fn vacuums_in_parts(&self) -> bool {
+    pub(crate) fn vacuums_in_parts(&self) -> bool {
         let is_large = self.free_space.used().is_ok_and(|bytes| bytes >= SMALL);
         self.level() >= LEVEL && (is_large || self.world.chaos.should_inject("VACUUM in parts"))
     }
@@ -54,7 +54,7 @@ impl Store {
                 None => vacuum.await,
             }
         };
-        crate::world::spawn(task).await.map_err(|_| Error::LeadershipLost)?
+        rqlite_base::world::spawn(task).await.map_err(|_| Error::LeadershipLost)?
     }
 
     async fn vacuum_to_the_end(&self) -> Result<Option<(Executed, u64)>, Error> {
@@ -144,7 +144,7 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
-    use crate::command::Statement;
+    use rqlite_storage::command::Statement;
 
     #[tokio::test]
     async fn one_vacuum_runs_at_a_time_and_those_who_wait_share_the_next_one() {

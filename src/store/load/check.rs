@@ -7,12 +7,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{Received, measure};
-use crate::db::check::{self, CheckError, Findings};
-use crate::store::{Error, Store};
-use crate::world::Lane;
+use crate::{Error, Store};
+use rqlite_base::world::Lane;
+use rqlite_storage::db::check::{self, CheckError, Findings};
 
 /// A file that has passed the check.
-pub(in crate::store) struct Checked {
+pub(crate) struct Checked {
     /// What was rebuilt, and which constraints don't hold in this SQLite. Each is a sentence for the client.
     pub warnings: Vec<String>,
     was_changed: bool,
@@ -27,7 +27,7 @@ impl Store {
 
     /// Does the same as [`Store::check`] for a file that goes through the log, and returns the warnings. `received` keeps its SHA-256
     /// even if the file changes: that is how a cluster recognizes the backup that it was loaded from.
-    pub(in crate::store) async fn check_received(
+    pub(crate) async fn check_received(
         &self,
         path: &Path,
         received: &mut Received,
@@ -41,7 +41,7 @@ impl Store {
         Ok(checked.warnings)
     }
 
-    pub(in crate::store) async fn check_and_rebuild(
+    pub(crate) async fn check_and_rebuild(
         &self,
         path: &Path,
         permit: impl Clone + Send + 'static,

@@ -10,17 +10,17 @@ use encoding_rs::UTF_8;
 use sha2::{Digest, Sha256};
 
 use super::{Received, Receiver, SPACE_CHECK_BYTES};
-use crate::command::LoadContent;
-use crate::db::check;
-use crate::db::temporary::TemporaryFile;
-use crate::intake::dump::{self, Content, Options};
-use crate::intake::encoding::{self, Found, Utf8};
-use crate::intake::packing::{self, Packing};
-use crate::intake::{self, Error as Unfit, own_dump};
-use crate::store::execute::check_pragma;
-use crate::store::free_space::FreeSpace;
-use crate::store::{Error, Store};
-use crate::world::{Disk, File, Lane, Open};
+use crate::execute::check_pragma;
+use crate::free_space::FreeSpace;
+use crate::{Error, Store};
+use rqlite_base::world::{Disk, File, Lane, Open};
+use rqlite_import::dump::{self, Content, Options};
+use rqlite_import::encoding::{self, Found, Utf8};
+use rqlite_import::packing::{self, Packing};
+use rqlite_import::{self as intake, Error as Unfit, own_dump};
+use rqlite_storage::command::LoadContent;
+use rqlite_storage::db::check;
+use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Number of bytes that show what a file is. A text may begin with a pragma that rqlite refuses.
 const HEAD: usize = 256;
@@ -74,13 +74,13 @@ impl Store {
     }
 
     /// Returns what it takes to convert a file, with names for that many new ones.
-    pub(in crate::store) fn intake(&self, files: usize) -> Intake {
+    pub(crate) fn intake(&self, files: usize) -> Intake {
         let paths = (0..files).map(|_| self.temporary("upload")).collect();
         Intake { disk: self.world.disk.clone(), space: self.free_space.clone(), paths }
     }
 
     /// Returns the error for the client.
-    pub(in crate::store) fn refused(&self, failure: Failure) -> Error {
+    pub(crate) fn refused(&self, failure: Failure) -> Error {
         match failure {
             Failure::Unfit(Unfit::Unusable(why) | Unfit::Foreign(why) | Unfit::NoTable(why)) => Error::InvalidData(why),
             Failure::Unfit(Unfit::Read(error)) => Error::Raft(format!("reading the file to load: {error}")),
@@ -90,7 +90,7 @@ impl Store {
     }
 }
 
-pub(in crate::store) enum Failure {
+pub(crate) enum Failure {
     Unfit(Unfit),
     Other(Error),
 }
@@ -101,7 +101,7 @@ impl From<Unfit> for Failure {
     }
 }
 
-pub(in crate::store) struct Intake {
+pub(crate) struct Intake {
     disk: Arc<dyn Disk>,
     space: Arc<FreeSpace>,
     /// Names for temporary files.
@@ -188,7 +188,7 @@ impl Intake {
     }
 
     /// Creates a file with what `write` writes.
-    pub(in crate::store) fn write(
+    pub(crate) fn write(
         &mut self,
         write: impl FnOnce(&mut dyn Write) -> Result<(), intake::Error>,
     ) -> Result<(TemporaryFile, Received), Failure> {

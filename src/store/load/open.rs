@@ -8,14 +8,14 @@ use futures::Stream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::command::LoadContent;
-use crate::db::check;
-use crate::db::temporary::{TemporaryDirectory, TemporaryFile};
-use crate::db::value::StatementResult;
-use crate::raft::machine::Leased;
-use crate::store::past::{FILE, Moment, PastDatabase};
-use crate::store::{Error, Store};
-use crate::world::Lane;
+use crate::past::{FILE, Moment, PastDatabase};
+use crate::{Error, Store};
+use rqlite_base::world::Lane;
+use rqlite_raft::machine::Leased;
+use rqlite_storage::command::LoadContent;
+use rqlite_storage::db::check;
+use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
+use rqlite_storage::db::value::StatementResult;
 
 /// How long a copy of the database may wait for a quorum, and for an open load to end.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ impl Store {
         }
         let store = self.clone();
         // Nothing can interrupt the text, so the permit is held even if the client disconnects.
-        let building = crate::world::spawn(async move {
+        let building = rqlite_base::world::spawn(async move {
             let (built, _, executed) = store.build(file.path(), &received).await?;
             match executed.results.into_iter().next() {
                 Some(StatementResult::Error(why)) => Err(Error::InvalidData(why)),

@@ -10,13 +10,13 @@ use serde_json::Value;
 
 use super::intake::{Failure, Intake, LAYERS_MAX, Reading};
 use super::{CHUNK, Received};
-use crate::db::temporary::TemporaryFile;
-use crate::intake::Error as Unfit;
-use crate::intake::packing;
-use crate::intake::table::{Limits, Options, Table};
-use crate::panics::contain;
-use crate::store::{Error, Store};
-use crate::world::{File, Lane};
+use crate::{Error, Store};
+use rqlite_base::panics::contain;
+use rqlite_base::world::{File, Lane};
+use rqlite_import::Error as Unfit;
+use rqlite_import::packing;
+use rqlite_import::table::{Limits, Options, Table};
+use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Number of rows in a preview.
 const PREVIEW: usize = 20;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Error, LOOK};
-use crate::raft::types::{Membership, Node, NodeId};
-use crate::store::Store;
+use crate::Store;
+use rqlite_raft::types::{Membership, Node, NodeId};
 
 /// What has to be changed in the current membership.
 #[derive(Debug, PartialEq, Eq)]

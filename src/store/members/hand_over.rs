@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{Error, LOOK, run_to_completion};
-use crate::raft::types::{Membership, NodeId};
-use crate::store::Store;
+use crate::Store;
+use rqlite_raft::types::{Membership, NodeId};
 
 impl Store {
     /// Hands leadership to the node `to`, or to the voter that has most of the log. Returns once another node leads.
@@ -75,6 +75,6 @@ impl Store {
 }
 
 /// Whether the node `id` is the only voter.
-pub(in crate::store) fn votes_alone(membership: &Membership, id: &str) -> bool {
+pub(crate) fn votes_alone(membership: &Membership, id: &str) -> bool {
     membership.voter_ids().eq([id.into()])
 }

@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::change::{add, is_other, remove};
 use super::{Error, LOOK, Member, run_to_completion};
-use crate::level;
-use crate::raft::types::{Node, NodeId};
-use crate::store::Store;
+use crate::Store;
+use rqlite_base::level;
+use rqlite_raft::types::{Node, NodeId};
 
 /// A node that asks to join.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub struct Joiner {
     pub raft_addr: String,
     pub http_addr: String,
     pub voter: bool,
-    /// Fingerprint of the node's SQLite and options; see [`crate::db::fingerprint::engine`].
+    /// Fingerprint of the node's SQLite and options; see [`rqlite_storage::db::fingerprint::engine`].
     pub engine: String,
     /// Whether the node has no data of a cluster: it is new, or has lost its data.
     pub is_empty: bool,

@@ -6,8 +6,8 @@ use tokio::time::{Instant, sleep};
 
 use super::change::{Change, is_other, promoted, update};
 use super::{Error, LOOK, Member};
-use crate::raft::types::{Node, NodeId};
-use crate::store::Store;
+use crate::Store;
+use rqlite_raft::types::{Node, NodeId};
 
 /// A joining node gets its vote once it is at most this many entries behind. It receives the rest as a voter.
 const LAG_MAX: u64 = 64;

@@ -7,11 +7,11 @@ use futures::StreamExt;
 use tokio::time::timeout;
 
 use super::{Moment, PastDatabase};
-use crate::db::temporary::TemporaryDirectory;
-use crate::store::history::Base;
-use crate::store::replay::Replay;
-use crate::store::{Error, Store};
-use crate::world::Lane;
+use crate::history::Base;
+use crate::replay::Replay;
+use crate::{Error, Store};
+use rqlite_base::world::Lane;
+use rqlite_storage::db::temporary::TemporaryDirectory;
 
 /// How long to wait for the writer's lane, which a long statement may hold.
 const PATIENCE: Duration = Duration::from_secs(1);

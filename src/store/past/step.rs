@@ -8,17 +8,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::PastDatabase;
-use crate::command::{Execute, Statements};
-use crate::db::difference::writes::{Plan, Purpose, Script};
-use crate::db::difference::{self, Comparison, Counts, Difference, States, Stop};
-use crate::db::execute::Executed;
-use crate::db::temporary::TemporaryFile;
-use crate::intake::Error as Unfit;
-use crate::raft::machine::Leased;
-use crate::store::load::intake::{Failure, Intake};
-use crate::store::load::{Received, measure};
-use crate::store::{Error, Store};
-use crate::world::{Disk, Lane, Open};
+use crate::load::intake::{Failure, Intake};
+use crate::load::{Received, measure};
+use crate::{Error, Store};
+use rqlite_base::world::{Disk, Lane, Open};
+use rqlite_import::Error as Unfit;
+use rqlite_raft::machine::Leased;
+use rqlite_storage::command::{Execute, Statements};
+use rqlite_storage::db::difference::writes::{Plan, Purpose, Script};
+use rqlite_storage::db::difference::{self, Comparison, Counts, Difference, States, Stop};
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::temporary::TemporaryFile;
 
 /// How long a comparison may wait for a quorum, and for an open load to end.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl Store {
                     let _permit = permit;
                     store.replicate(file, received, None).await
                 };
-                let loaded = crate::world::spawn(loading).await;
+                let loaded = rqlite_base::world::spawn(loading).await;
                 let (executed, index) = loaded.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??;
                 (purpose.outcome_of_text(&executed.unwrap_or_default()), index)
             }
@@ -118,7 +118,7 @@ impl Store {
             store.check_received(file.path(), &mut received, ()).await?;
             store.replicate(file, received, None).await.map(|(_, index)| index)
         };
-        crate::world::spawn(replacing).await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
+        rqlite_base::world::spawn(replacing).await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
     }
 
     /// Runs `work` with both states of a step and the state now.

@@ -4,8 +4,8 @@ use futures::StreamExt;
 use openraft::storage::LeaderBoundedStreamError;
 
 use super::*;
-use crate::raft::log::Stats;
-use crate::raft::types::{LeaderId, Vote};
+use crate::log::Stats;
+use crate::types::{LeaderId, Vote};
 
 #[track_caller]
 fn state(log: &Log, purged: Option<(u64, u64)>, last: Option<(u64, u64)>) {

@@ -1,8 +1,8 @@
 //! Tests of reading the log from its end to its beginning.
 
 use super::*;
-use crate::raft::archive::Archived;
-use crate::raft::log::record::{HEAD, size};
+use crate::archive::Archived;
+use crate::log::record::{HEAD, size};
 
 /// Reads everything before `end`, and returns the indexes of each piece.
 async fn pieces(log: &Log, mut end: u64, bytes_max: usize) -> Vec<Vec<u64>> {

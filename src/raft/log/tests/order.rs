@@ -12,10 +12,10 @@ use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::raft::log::HOLD_BYTES_MIN;
-use crate::raft::types::{TypeConfig, Vote};
-use crate::world::lanes::{Job, Jobs, Lanes};
-use crate::world::{Disk, File, Open, Stat};
+use crate::log::HOLD_BYTES_MIN;
+use crate::types::{TypeConfig, Vote};
+use rqlite_base::world::lanes::{Job, Jobs, Lanes};
+use rqlite_base::world::{Disk, File, Open, Stat};
 
 /// Records the operations that change a disk.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ impl Recorder {
 /// Returns the file's name; for a segment without its leading zeros.
 fn short(path: &Path) -> String {
     let name = path.file_name().unwrap().to_string_lossy();
-    crate::raft::log::segment::parse_name(&name).map_or(name.to_string(), |first| format!("{first}.seg"))
+    crate::log::segment::parse_name(&name).map_or(name.to_string(), |first| format!("{first}.seg"))
 }
 
 impl Recorded {

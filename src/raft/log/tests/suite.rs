@@ -11,16 +11,16 @@ use openraft::{EntryPayload, OptionalSend, StorageError};
 use parking_lot::Mutex;
 
 use super::{Home, run};
-use crate::raft::log::{Log, Options};
-use crate::raft::machine::Response;
-use crate::raft::types::{LogId, StoredMembership, TypeConfig};
+use crate::log::{Log, Options};
+use crate::machine::Response;
+use crate::types::{LogId, StoredMembership, TypeConfig};
 
 type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, ()>;
 
 /// The smallest state machine that openraft's suite accepts.
 #[derive(Clone, Default)]
-pub struct Machine {
+pub(crate) struct Machine {
     last: Option<LogId>,
     membership: StoredMembership,
     snapshot: Arc<Mutex<Option<SnapshotMeta>>>,

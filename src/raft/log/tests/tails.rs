@@ -24,7 +24,7 @@ async fn append_singly(log: &mut Log, some: Vec<Entry>) {
 fn bytes(home: &Home) -> Vec<Vec<u8>> {
     let mut files = home.segments();
     files.push(home.raft().join("vote"));
-    files.iter().filter_map(|path| crate::world::disk::read_small(&*home.world.disk, path).unwrap()).collect()
+    files.iter().filter_map(|path| rqlite_base::world::disk::read_small(&*home.world.disk, path).unwrap()).collect()
 }
 
 #[track_caller]
@@ -74,7 +74,7 @@ fn records_in_a_payload_prove_nothing() {
         let home = home();
         let mut log = home.opened();
         append_singly(&mut log, entries(1, 0..=9)).await;
-        let copy = crate::world::disk::read_small(&*home.world.disk, &home.segments()[0]).unwrap().unwrap();
+        let copy = rqlite_base::world::disk::read_small(&*home.world.disk, &home.segments()[0]).unwrap().unwrap();
         log.truncate_after(Some(log_id(1, 4))).await.unwrap();
         let mut blob = entry(1, 5);
         blob.payload = EntryPayload::Normal(Payload(Bytes::from(copy[..1024].to_vec())));
@@ -92,7 +92,7 @@ fn a_stale_record_behind_a_newer_one_is_not_the_next() {
         let mut log = home.opened();
         append_singly(&mut log, entries(1, 0..=4)).await;
         append(&mut log, entries(1, 5..=7)).await;
-        let old = crate::world::disk::read_small(&*home.world.disk, &home.segments()[0]).unwrap().unwrap();
+        let old = rqlite_base::world::disk::read_small(&*home.world.disk, &home.segments()[0]).unwrap().unwrap();
         log.truncate_after(Some(log_id(1, 4))).await.unwrap();
         let mut other = entry(1, 5);
         other.payload = EntryPayload::Normal(Payload(Bytes::from_static(b"another twenty bytes")));
@@ -238,8 +238,8 @@ fn a_segment_without_a_header_is_torn_only_if_it_is_empty() {
     run(async {
         let home = Home::new();
         append(&mut home.opened(), entries(1, 0..=5)).await;
-        let torn = home.raft().join("log").join(crate::raft::log::segment::name(6));
-        crate::world::disk::replace_small(&*home.world.disk, &torn, &[0; 512]).unwrap();
+        let torn = home.raft().join("log").join(crate::log::segment::name(6));
+        rqlite_base::world::disk::replace_small(&*home.world.disk, &torn, &[0; 512]).unwrap();
         let mut log = home.opened();
         assert_eq!(all(&mut log).await, entries(1, 0..=5));
         append(&mut log, entries(1, 6..=7)).await;
@@ -259,7 +259,7 @@ fn a_vote_that_is_missing_or_damaged_is_refused() {
         let home = Home::new();
         append(&mut home.opened(), entries(1, 0..=2)).await;
         let (vote, segment) = (home.raft().join("vote"), home.segments()[0].clone());
-        let good = crate::world::disk::read_small(&*home.world.disk, &vote).unwrap().unwrap();
+        let good = rqlite_base::world::disk::read_small(&*home.world.disk, &vote).unwrap().unwrap();
         home.edit(&vote, |bytes| bytes[14] ^= 1);
         refused(
             &home,
@@ -281,7 +281,7 @@ fn a_vote_that_is_missing_or_damaged_is_refused() {
             "raft vote file RAFT/vote is missing, but FILE exists; restore the whole data directory, or empty it and \
              let the node join its cluster again",
         );
-        crate::world::disk::replace_small(&*home.world.disk, &vote, &good).unwrap();
+        rqlite_base::world::disk::replace_small(&*home.world.disk, &vote, &good).unwrap();
         assert_eq!(all(&mut home.opened()).await.len(), 3);
     });
 }
@@ -295,7 +295,7 @@ fn what_rots_while_it_is_open_stops_the_log() {
         let on_fatal = move |why| sink.lock().push(why);
         let mut log = Log::open(&home.world, &home.raft(), home.options.clone(), on_fatal).unwrap();
         append(&mut log, entries(1, 0..=9)).await;
-        let file = home.world.disk.open(&home.segments()[0], crate::world::Open::Write).unwrap();
+        let file = home.world.disk.open(&home.segments()[0], rqlite_base::world::Open::Write).unwrap();
         file.write_at(b"rot", place(3) as u64 + 50).unwrap();
         assert!(log.try_get_log_entries(..).await.is_err());
         assert!(log.read_vote().await.is_err(), "the log hasn't stopped");

@@ -1,0 +1,351 @@
+//! Makes a backup at each interval while this node leads. Reads a backup back now and then to check it, and removes old
+//! ones.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use super::catalogue::Catalogue;
+use super::config::{self, DAY, Keep};
+use super::examine::{Enforcement, Finding, conditions, judge};
+use super::history::archiver::{Archive, Archiver};
+use super::home::{self, Home};
+use super::publish::{Abilities, abilities, may_read};
+use super::publisher::{Failure, Publisher, QUORUM_TIMEOUT, Standing, Work};
+use super::status::Shown;
+use super::upload::{Current, Upload};
+use super::{fetch, identity};
+use rqlite_base::go;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::World;
+use rqlite_net::objects::{Error, Http};
+use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_store::backup::State;
+use rqlite_store::{self as store, Store};
+
+/// How often the leader checks whether a daily backup is due.
+const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Least time for which a large transfer waits for a store that is unavailable, however short the interval is.
+const RETRY_LIMIT_MIN: Duration = Duration::from_secs(60);
+
+/// Pause after an examination of the store has failed.
+const EXAMINATION_PAUSE: Duration = Duration::from_secs(600);
+
+/// The automatic backups of one node.
+pub type Backups = Publisher<Copies>;
+
+/// What only the backups have.
+pub struct Copies {
+    pub settings: config::Backup,
+    /// Whether `-auto-restore` told this node to start from the backup in the same place. That backup isn't replaced unless
+    /// the database was loaded from a file.
+    pub(crate) is_restore_source: bool,
+    archiver: Option<Archiver>,
+    shown: Mutex<Shown>,
+}
+
+/// What earlier attempts have found out.
+#[derive(Default)]
+pub struct Memory {
+    pub home: Home,
+    pub catalogue: Catalogue,
+    /// State that the newest backup holds.
+    known: Option<State>,
+    /// When the newest backup was made, as time since 1970, if that is known.
+    made_at: Option<Duration>,
+    /// When the store was last examined, or that was tried.
+    examined: Option<Instant>,
+    /// Whether the log has said how much is uploaded each day.
+    has_logged_volume: bool,
+    /// State of a backup that was found to be newer than this node's data.
+    pub ahead: Option<State>,
+    /// When this node began to make backups.
+    begun: Option<Instant>,
+    /// When a backup was last read back without errors, and its name.
+    verified: Option<(Instant, String)>,
+    /// Name of a backup that is due to be read back.
+    unverified: Option<String>,
+    /// Whether the newest backup is damaged. Then it is uploaded once more.
+    pub is_damaged: bool,
+    /// State that was uploaded once more. If this upload is damaged too, there is no third one: the store isn't the
+    /// cause.
+    replaced: Option<State>,
+}
+
+impl Backups {
+    pub fn new(
+        world: &World,
+        store: &Store,
+        http: &Http,
+        settings: &config::Backup,
+        metrics: &Arc<Metrics>,
+        begins_with: &str,
+    ) -> Self {
+        let place = &settings.place;
+        let archive = settings.history.clone().map(Archive::new);
+        let archiver = archive.map(|archive| Archiver::with(archive, world, store, http, place, metrics));
+        let is_restore_source = place.to_string() == begins_with;
+        let own = Copies { settings: settings.clone(), is_restore_source, archiver, shown: Mutex::default() };
+        Self::with(own, world, store, http, place, metrics)
+    }
+
+    /// Makes backups and writes the history, forever. Nothing goes on if this is dropped.
+    pub async fn watch(self: Arc<Self>) {
+        let interval = self.own.settings.interval;
+        tracing::info!("starting upload to {} every {}", self.place, go::Duration::from_std(interval));
+        let memory = Memory { begun: Some(Instant::now()), ..Memory::default() };
+        let history = async {
+            if let Some(archiver) = self.history() {
+                archiver.watch().await;
+            }
+        };
+        let poll_interval = if self.own.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
+        tokio::join!(history, self.run(poll_interval, home::every(interval), memory));
+    }
+
+    /// Whether the backup of the state `there` will do for now, although the database is in the newer `state`. It does if backups
+    /// are daily and it is from the last day: the log archive has the rest.
+    pub(crate) fn is_recent(&self, there: &State, made_at: Option<Duration>, state: &State) -> bool {
+        // A backup from the future was made with a wrong clock.
+        let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));
+        self.own.settings.is_daily
+            && there.incarnation == state.incarnation
+            && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
+    }
+
+    /// Uploads a backup. Returns false if there is nothing new to upload.
+    async fn upload(&self, memory: &mut Memory) -> Result<bool, Failure> {
+        let uploader = &self.metrics.uploader;
+        let asked_at = self.world.clock.unix_now();
+        let state = self.store.state(QUORUM_TIMEOUT).await?.map(|(state, _)| state);
+        let known = memory.known.as_ref().filter(|_| !memory.is_damaged);
+        let Some(wanted) = state.filter(|state| known != Some(state)) else {
+            uploader.num_uploads_skipped.increment();
+            self.standing().complete_at = Some(asked_at);
+            return Ok(false);
+        };
+        if known.is_some_and(|known| self.is_recent(known, memory.made_at, &wanted)) {
+            uploader.num_uploads_skipped.increment();
+            return Ok(false);
+        }
+        self.test_store(memory).await?;
+        let (started, now) = (Instant::now(), self.world.clock.unix_now());
+        // The test may have found out that the store wants checksums.
+        let bucket = self.bucket()?;
+        let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
+        let outcome = upload.run().await;
+        let Upload { sign, has_read, .. } = upload;
+        // An account that may not list objects is also refused a look at a backup that somebody has just removed.
+        if let Err(Failure::Store(Error::Changed)) = &outcome
+            && !has_read
+            && !may_read(&*bucket, &sign.name).await
+        {
+            // There is a backup, and this account can't know whose it is.
+            self.standing().abilities = Some(Abilities { is_conditional: false, may_read: false });
+        }
+        let Some(Current { name, state, made_at, bytes }) = outcome? else { return Ok(false) };
+        let mut shown = self.shown();
+        (shown.index, shown.name) = (state.changed.1, sign.name.clone());
+        if let Some(bytes) = bytes {
+            let took = started.elapsed();
+            let size = go::bytes::friendly(bytes);
+            tracing::info!("completed auto upload of {size} to {} in {}", self.place, go::Duration::from_std(took));
+            (shown.uploaded_at, shown.took) = (Some(now), took);
+            uploader.num_uploads_ok.increment();
+            uploader.last_upload_bytes.set(bytes as i64);
+            uploader.total_upload_bytes.add(bytes as usize);
+            if !mem::replace(&mut memory.has_logged_volume, true) {
+                self.log_volume(bytes);
+            }
+            // A daily backup comes a little earlier than a day after the last one was read back.
+            let margin = if self.own.settings.is_daily { DAY / 4 } else { Duration::ZERO };
+            if memory.verified.as_ref().is_none_or(|(at, _)| at.elapsed() + margin >= self.own.settings.verify) {
+                memory.unverified = Some(name.clone());
+            }
+            memory.is_damaged = false;
+        } else {
+            uploader.num_uploads_skipped_id.increment();
+        }
+        let mut standing = self.standing();
+        standing.complete_at = if bytes.is_some() || state == wanted { Some(asked_at) } else { made_at };
+        (memory.known, memory.made_at) = (Some(state), made_at);
+        (standing.newest, standing.sign, standing.error) = (vec![name], Some(sign), None);
+        Ok(bytes.is_some())
+    }
+
+    /// Finds out what the store and the account can do, and logs what weakens backups. Backups are tried even if that fails: some
+    /// accounts may write only the backup itself.
+    async fn test_store(&self, memory: &mut Memory) -> Result<(), Error> {
+        if self.standing().abilities.is_none() {
+            let found = abilities(&*self.bucket()?, &self.place).await.ok();
+            self.standing().abilities = found;
+            if let Some(archiver) = self.history() {
+                archiver.standing().abilities = found;
+            }
+        }
+        let is_first = memory.examined.is_none();
+        let is_open = self.shown().enforces_conditions.is_none();
+        if !is_open || memory.examined.is_some_and(|at| at.elapsed() < EXAMINATION_PAUSE) {
+            return Ok(());
+        }
+        memory.examined = Some(Instant::now());
+        let bucket = self.bucket()?;
+        if is_first && let Some(rules) = bucket.rules().await {
+            for finding in judge(&rules, self.place.name(), self.own.settings.timestamp) {
+                if let Finding::Warning(text) = finding {
+                    tracing::warn!("{}: {text}", self.place);
+                }
+            }
+        }
+        if !self.standing().abilities.is_some_and(|abilities| abilities.may_read) {
+            return Ok(());
+        }
+        match conditions(&*bucket, &self.http, &self.place).await {
+            Ok(found) => {
+                let ignored = found.iter().find(|found| !found.is_enforced);
+                if let Some(Finding::Note(text)) = ignored.map(Enforcement::finding) {
+                    tracing::info!("{}: {text}", self.place);
+                }
+                self.shown().enforces_conditions = Some(ignored.is_none());
+            }
+            Err(error) => tracing::debug!("cannot test the conditional writes of {}: {error}", self.place),
+        }
+        Ok(())
+    }
+
+    /// Logs how much the `interval` of the settings uploads a day, if each backup has `bytes`.
+    fn log_volume(&self, bytes: u64) {
+        let settings = &self.own.settings;
+        if settings.is_daily {
+            return;
+        }
+        let daily = go::bytes::friendly((bytes as f64 * DAY.div_duration_f64(settings.interval)) as u64);
+        let (size, interval) = (go::bytes::friendly(bytes), go::Duration::from_std(settings.interval));
+        let volume = format!("a backup of {size} every {interval} uploads up to {daily} a day");
+        if settings.history.is_some() && settings.interval < DAY {
+            tracing::warn!(
+                "{volume}; the log archive has every write already, so remove \"interval\" for daily backups"
+            );
+        } else {
+            tracing::info!("{volume}");
+        }
+    }
+
+    /// Reads a backup back and checks it.
+    async fn verify(&self, name: String, memory: &mut Memory) -> Result<(), Failure> {
+        let (uploader, began) = (&self.metrics.uploader, Instant::now());
+        if let Err(error) = self.try_restore(&name).await {
+            uploader.num_verifications_fail.increment();
+            if matches!(error, fetch::Error::Damaged(_)) {
+                memory.unverified = None;
+                memory.is_damaged = memory.replaced != memory.known;
+                memory.replaced.clone_from(&memory.known);
+            }
+            return Err(Failure::Backup(format!("cannot read the backup back: {error}")));
+        }
+        uploader.num_verifications_ok.increment();
+        (memory.verified, memory.unverified) = (Some((Instant::now(), name)), None);
+        let took = began.elapsed();
+        uploader.last_verification_ms.set(took.as_millis() as i64);
+        let mut shown = self.shown();
+        (shown.verified_at, shown.verifying) = (Some(self.world.clock.unix_now()), took);
+        drop(shown);
+        self.standing().error = None;
+        Ok(())
+    }
+
+    /// Downloads and unpacks a backup. If the disk has room for the file, also checks it as a restore would.
+    async fn try_restore(&self, name: &str) -> Result<(), fetch::Error> {
+        let bucket = self.bucket()?;
+        let size = bucket.look(name).await?.and_then(|found| identity::seal(&found.labels)).map_or(0, |seal| seal.size);
+        let Some(path) = self.store.room_for(size) else {
+            return fetch::fetch(&self.world, &*bucket, name, None, &mut 0).await.map(drop);
+        };
+        let file = TemporaryFile::new(self.world.disk.clone(), path);
+        fetch::fetch(&self.world, &*bucket, name, Some(file.path()), &mut 0).await?;
+        self.store.check(file.path(), ()).await.map_err(|error| match error {
+            store::Error::InvalidData(why) => fetch::Error::Damaged(why),
+            other => fetch::Error::Disk(other.to_string()),
+        })
+    }
+
+    /// Removes this cluster's backups that the settings don't keep, except for the newest one and the last one that was
+    /// read back without errors.
+    async fn clean_up(&self, memory: &mut Memory) -> Result<(), Failure> {
+        let (keep, Standing { newest, sign, .. }) = (self.own.settings.keep, self.standing().clone());
+        let (Some(sign), Some((_, verified))) = (sign.filter(|_| keep != Keep::All), &memory.verified) else {
+            return Ok(());
+        };
+        let bucket = self.bucket()?;
+        match memory.catalogue.complete(&*bucket, &sign.name).await {
+            // The account may not list objects, so this node knows only its own ones.
+            Err(Error::Forbidden(_)) => {}
+            completed => completed?,
+        }
+        for name in memory.catalogue.surplus(&sign.cluster, keep) {
+            if !newest.contains(&name) && name != *verified {
+                bucket.remove(&name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn shown(&self) -> MutexGuard<'_, Shown> {
+        self.own.shown.lock()
+    }
+
+    /// Returns the archive, if there is one.
+    pub fn history(&self) -> Option<&Archiver> {
+        self.own.archiver.as_ref()
+    }
+}
+
+impl Work for Backups {
+    type Memory = Memory;
+
+    const FAILED: &'static str = "failed to upload to";
+
+    /// Makes a backup if the database has changed, and reads one back if that is due.
+    async fn turn(&self, memory: &mut Memory) -> Result<(), Failure> {
+        let is_new = self.upload(memory).await?;
+        // Without changes there are no new backups to check, so the newest one is read back again.
+        let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);
+        if !is_new && last.is_some_and(|at| at.elapsed() >= self.own.settings.verify) {
+            memory.unverified = self.standing().newest.first().cloned();
+        }
+        if self.abilities().may_read
+            && let Some(name) = memory.unverified.clone()
+        {
+            self.verify(name, memory).await?;
+        }
+        if is_new { self.clean_up(memory).await } else { Ok(()) }
+    }
+
+    fn retry_limit(&self) -> Duration {
+        self.own.settings.interval.max(RETRY_LIMIT_MIN)
+    }
+
+    fn forget(memory: &mut Memory) {
+        (memory.known, memory.home) = (None, Home::default());
+    }
+
+    fn learn(&self, failure: &Failure, memory: &mut Memory) {
+        let uploader = &self.metrics.uploader;
+        match failure {
+            Failure::Look(_) => uploader.num_sum_get_fail.increment(),
+            Failure::Ahead(there, _) => memory.ahead = Some(there.clone()),
+            // Another cluster may live there.
+            Failure::Refused(_) => memory.home = Home::default(),
+            _ => {}
+        }
+        uploader.num_uploads_fail.increment();
+    }
+
+    fn lost(name: &str) -> String {
+        format!("the newest backup, {name}, was removed from the store; the next one follows at once")
+    }
+}

@@ -1,0 +1,259 @@
+//! Backups that have objects of their own, with a time in the name: `a/db.gz` becomes `a/20261122215447_db.gz`. Finds the newest
+//! one, and those that aren't kept.
+//!
+//! Clocks are wrong by years now and then. So the numbers in their labels tell which cluster made the newest ones, and then the log
+//! entry counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chrono::{DateTime, NaiveDateTime};
+
+use super::config::Keep;
+use super::identity;
+use super::retention::surplus;
+use rqlite_net::objects::{Bucket, Error, Labels, TIME_DIGITS, has_time, split};
+use rqlite_store::backup::State;
+
+const FORMAT: &str = "%Y%m%d%H%M%S";
+
+/// Number of backups that a new leader looks at before it makes the first one of its own.
+const RECENT: usize = 300;
+
+/// Number of backups that are looked at before they are noted.
+const AT_ONCE: usize = 1000;
+
+/// Returns `name` with the time `now` (since 1970) in it.
+pub(crate) fn with_time(name: &str, now: Duration) -> String {
+    let (directory, last) = split(name);
+    let time = DateTime::from_timestamp(now.as_secs() as i64, 0).unwrap_or_default().format(FORMAT);
+    format!("{directory}{time}_{last}")
+}
+
+/// Returns the time in a name (since 1970).
+fn time_of(name: &str) -> Duration {
+    let digits = split(name).1.get(..TIME_DIGITS).unwrap_or_default();
+    let time = NaiveDateTime::parse_from_str(digits, FORMAT).unwrap_or_default().and_utc().timestamp();
+    Duration::from_secs(u64::try_from(time).unwrap_or(0))
+}
+
+/// What a store has, as far as its names and labels tell.
+#[derive(Clone, Debug, Default)]
+pub struct Catalogue(BTreeMap<String, Entry>);
+
+#[derive(Clone, Debug)]
+struct Entry {
+    number: u64,
+    /// It has no cluster if the backup doesn't say which state it holds.
+    state: State,
+}
+
+impl Entry {
+    /// Returns the cluster and its incarnation, which together name a log.
+    fn log(&self) -> (&str, &str) {
+        (&self.state.cluster_id, &self.state.incarnation)
+    }
+
+    /// Returns the number, or what stands for it: a number is never lower than the index of the last entry.
+    fn rank(&self) -> u64 {
+        self.number.max(self.state.changed.1)
+    }
+}
+
+impl Catalogue {
+    /// Looks at the latest backups of `name` that are new, and forgets what is gone. This takes about as long however many there are.
+    pub(crate) async fn refresh(&mut self, bucket: &dyn Bucket, name: &str, now: Duration) -> Result<(), Error> {
+        let there = self.list(bucket, name).await?;
+        self.look_at(bucket, recent(&there, &with_time(name, now))).await
+    }
+
+    /// Looks at all backups of `name` that are new, and forgets what is gone.
+    pub async fn complete(&mut self, bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
+        let there = self.list(bucket, name).await?;
+        self.look_at(bucket, there).await
+    }
+
+    /// Like [`Self::complete`], but passes over backups that the account may not look at. Returns the last name of those.
+    pub(crate) async fn complete_readable(&mut self, bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error> {
+        let there = self.list(bucket, name).await?;
+        match self.look_at(bucket, there.clone()).await {
+            Err(Error::Forbidden(_)) => {}
+            looked => return looked.map(|()| None),
+        }
+        let mut unreadable = None;
+        for name in there {
+            match self.look_at(bucket, vec![name.clone()]).await {
+                Err(Error::Forbidden(_)) => unreadable = Some(name),
+                looked => looked?,
+            }
+        }
+        Ok(unreadable)
+    }
+
+    /// Returns the names of all backups of `name`, sorted, and forgets what is gone.
+    async fn list(&mut self, bucket: &dyn Bucket, name: &str) -> Result<Vec<String>, Error> {
+        let names = bucket.names(split(name).0).await?;
+        let there: BTreeSet<String> = names.into_iter().filter(|found| has_time(name, found)).collect();
+        self.0.retain(|name, _| there.contains(name));
+        Ok(there.into_iter().collect())
+    }
+
+    /// Looks at those of `names` that aren't known yet.
+    async fn look_at(&mut self, bucket: &dyn Bucket, names: Vec<String>) -> Result<(), Error> {
+        let new: Vec<String> = names.into_iter().filter(|name| !self.0.contains_key(name)).collect();
+        // After an error, the next call goes on where this one has ended.
+        for names in new.chunks(AT_ONCE) {
+            let found = bucket.look_at(names).await?;
+            for (name, found) in names.iter().zip(found) {
+                if let Some(found) = found {
+                    self.add(name.clone(), &found.labels);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub fn add(&mut self, name: String, labels: &Labels) {
+        let unknown = || State { cluster_id: String::new(), incarnation: String::new(), changed: (0, 0) };
+        let state = identity::state(labels).unwrap_or_else(unknown);
+        self.0.insert(name, Entry { number: identity::number(labels), state });
+    }
+
+    /// Returns a number for the next backup.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.0.values().map(Entry::rank).max().unwrap_or(0) + 1
+    }
+
+    /// Returns the backups of `cluster`, or all, with the oldest first.
+    ///
+    /// The log with the highest number is the newest one. Clusters that have only run older versions give no numbers; then the last name
+    /// tells. In the same log, the last entry tells more than a number, because an account that may not list objects doesn't know the others.
+    fn in_order(&self, cluster: Option<&str>) -> Vec<(&str, &Entry)> {
+        let with_numbers = self.0.values().filter(|entry| entry.number > 0);
+        let with_numbers: BTreeSet<&str> = with_numbers.map(|entry| entry.log().0).collect();
+        let mut logs = BTreeMap::new();
+        for (name, entry) in &self.0 {
+            let number = if with_numbers.contains(entry.log().0) { entry.rank() } else { 0 };
+            let (highest, last) = logs.entry(entry.log()).or_insert((0, ""));
+            (*highest, *last) = (number.max(*highest), name.as_str());
+        }
+        let all = self.0.iter().map(|(name, entry)| (name.as_str(), entry));
+        let is_wanted = |entry: &Entry| cluster.is_none_or(|cluster| entry.state.cluster_id == cluster);
+        let mut found: Vec<_> = all.filter(|(_, entry)| is_wanted(entry)).collect();
+        found.sort_by_key(|(name, entry)| (logs[&entry.log()], entry.state.changed, entry.number, *name));
+        found
+    }
+
+    /// Returns the name of the newest backup of `cluster`, or of any one. Fails if nobody can tell which one is the newest.
+    pub fn newest(&self, cluster: Option<&str>) -> Result<Option<&str>, String> {
+        let found = self.in_order(cluster);
+        let Some(&(newest, entry)) = found.last() else { return Ok(None) };
+        let cluster = entry.log().0;
+        if !cluster.is_empty() && found.iter().all(|(_, entry)| entry.number == 0) {
+            // They are all of older versions. Since this cluster began, others may have made backups at the same time.
+            let begun = found.iter().filter(|(_, other)| other.log().0 == cluster).map(|(name, _)| name).min();
+            let since = found.iter().filter(|(name, _)| Some(name) >= begun).map(|(_, entry)| entry.log().0);
+            let living: BTreeSet<&str> = since.filter(|cluster| !cluster.is_empty()).collect();
+            if living.len() > 1 {
+                let living = living.into_iter().collect::<Vec<_>>().join(", ");
+                return Err(format!(
+                    "several clusters have made backups like {newest}; choose one with \"cluster\": {living}"
+                ));
+            }
+        }
+        Ok(Some(newest))
+    }
+
+    pub fn state(&self, name: &str) -> Option<&State> {
+        Some(&self.0.get(name)?.state)
+    }
+
+    /// Returns the backups of `cluster` that aren't kept.
+    pub(crate) fn surplus(&self, cluster: &str, keep: Keep) -> Vec<String> {
+        let made = self.in_order(Some(cluster));
+        let times: Vec<Duration> = made.iter().map(|(name, _)| time_of(name)).collect();
+        let surplus = made.iter().zip(surplus(&times, keep)).filter(|(_, is_old)| *is_old);
+        surplus.map(|((name, _), _)| (*name).into()).collect()
+    }
+}
+
+/// Returns the last of the sorted `names` up to `now`, and the last ones of all: these may come from a clock that was ahead.
+fn recent(names: &[String], now: &str) -> Vec<String> {
+    let past = names.partition_point(|name| name.as_str() <= now);
+    let ahead = names.len().saturating_sub(RECENT).max(past);
+    [&names[past.saturating_sub(RECENT)..past], &names[ahead..]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_goes_before_the_last_part() {
+        let now = Duration::from_secs(1_795_384_487);
+        assert_eq!(with_time("a/b/db.gz", now), "a/b/20261122215447_db.gz");
+        assert_eq!(with_time("db", now), "20261122215447_db");
+        assert_eq!(time_of("a/b/20261122215447_db.gz"), now);
+        assert_eq!(time_of("a/b/\u{e9}"), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_new_leader_looks_at_few_backups() {
+        let names: Vec<String> = (1000..3000).map(|year| year.to_string()).collect();
+        assert_eq!(recent(&names, "9999"), names[1700..]);
+        // A clock was ahead.
+        assert_eq!(recent(&names, "2026"), [&names[727..1027], &names[1700..]].concat());
+        assert_eq!(recent(&names, "2990"), names[1691..]);
+        assert_eq!(recent(&names[..5], "1002"), names[..5]);
+        assert_eq!(recent(&[], "2026"), [""; 0]);
+    }
+
+    /// A backup: name, cluster with its incarnation, number and index.
+    fn catalogue(backups: &[(&str, &str, u64, u64)]) -> Catalogue {
+        let entry = |&(name, log, number, index): &(&str, &str, u64, u64)| {
+            let (cluster, incarnation) = log.split_once(' ').unwrap_or((log, ""));
+            let state = State { cluster_id: cluster.into(), incarnation: incarnation.into(), changed: (1, index) };
+            (name.into(), Entry { number, state })
+        };
+        Catalogue(backups.iter().map(entry).collect())
+    }
+
+    #[test]
+    fn the_newest_backup_is_found_whatever_clocks_say() {
+        // The clock was ahead while 2028 was written.
+        let ahead = [("2027_a", "c", 1, 5), ("2028_a", "c", 2, 6), ("2027_b", "c", 3, 7)];
+        assert_eq!(catalogue(&ahead).newest(None), Ok(Some("2027_b")));
+        // A new cluster goes on with the backups of a lost one, and its log is shorter.
+        let followed = [("2027_a", "c", 50, 50), ("2028_a", "d", 51, 6)];
+        assert_eq!(catalogue(&followed).newest(None), Ok(Some("2028_a")));
+        assert_eq!(catalogue(&followed).newest(Some("c")), Ok(Some("2027_a")));
+        assert_eq!(catalogue(&followed).next_number(), 52);
+        assert_eq!(catalogue(&[]).newest(None), Ok(None));
+        // Some nodes of the cluster still run an older version, and lead now and then.
+        let mixed =
+            [("2026", "c", 0, 3), ("2027", "c", 1, 5), ("2028", "c", 0, 7), ("2029", "c", 2, 8), ("2030", "c", 0, 9)];
+        assert_eq!(catalogue(&mixed).newest(None), Ok(Some("2030")));
+        assert_eq!(catalogue(&mixed[..4]).newest(Some("c")), Ok(Some("2029")));
+        assert_eq!(catalogue(&mixed).surplus("c", Keep::Newest(2)), ["2026", "2027", "2028"]);
+        // The next leader could not list the others.
+        assert_eq!(catalogue(&[("2027", "c", 9, 5), ("2028", "c", 1, 7)]).newest(None), Ok(Some("2028")));
+        // An older version has made the backup after a boot. Or the account may not list objects, and the number is the index.
+        for number in [0, 9] {
+            let booted = catalogue(&[("2027", "c", 8, 8), ("2028", "c booted", number, 9), ("2029", "b", 3, 3)]);
+            assert_eq!((booted.newest(None), booted.newest(Some("b"))), (Ok(Some("2028")), Ok(Some("2029"))));
+        }
+        // After a recovery without its last entries, a cluster goes on with lower indexes.
+        assert_eq!(catalogue(&[("2027", "c", 8, 8), ("2026", "c recovered", 9, 6)]).newest(None), Ok(Some("2026")));
+
+        // Older versions have made these.
+        let old = |backups: &[(&'static str, &'static str, u64)]| {
+            catalogue(&backups.iter().map(|&(name, cluster, index)| (name, cluster, 0, index)).collect::<Vec<_>>())
+        };
+        assert_eq!(old(&[("2027", "c", 5), ("2028", "c", 9), ("2029", "c", 6)]).newest(None), Ok(Some("2028")));
+        assert_eq!(old(&[("2027", "c", 50), ("2028", "d", 6)]).newest(None), Ok(Some("2028")));
+        assert_eq!(old(&[("2027", "", 0), ("2028", "", 0)]).newest(None), Ok(Some("2028")));
+        let shared = old(&[("2027", "c", 50), ("2028", "d", 6), ("2029", "c", 51)]);
+        assert!(shared.newest(None).unwrap_err().ends_with("\"cluster\": c, d"));
+        assert_eq!(shared.newest(Some("d")), Ok(Some("2028")));
+    }
+}

@@ -1,0 +1,403 @@
+//! Parses the configuration files of `-auto-backup` and `-auto-restore`. The format is rqlite's, with a few more
+//! settings, which are marked "Not in rqlite".
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::history;
+use super::recovery::Target;
+use rqlite_base::go;
+use rqlite_base::go::json::{decode, decode_ignoring, duration, parse};
+use rqlite_base::reload;
+use rqlite_base::world::World;
+use rqlite_net::objects::encrypted::Keys;
+use rqlite_net::objects::{Place, gcs, s3, with_scheme};
+
+/// Default of `timeout`: a restore that makes no progress for this long has failed.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Default of `verify`: how often a backup is read back and checked.
+const VERIFY: Duration = Duration::from_secs(24 * 3600);
+
+/// Default of `every` of the history.
+const EVERY: Duration = Duration::from_secs(10);
+
+pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The fields of `sub` for all kinds of stores. Those for another kind have no effect, as in rqlite: a file may still have them
+/// after somebody has changed its `type`.
+const SUB: [&str; 11] = [
+    "access_key_id",
+    "bucket",
+    "credentials_path",
+    "dir",
+    "endpoint",
+    "force_path_style",
+    "name",
+    "path",
+    "project_id",
+    "region",
+    "secret_access_key",
+];
+
+/// Settings of automatic backups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Backup {
+    pub place: Place,
+    pub interval: Duration,
+    /// Whether the file has `history` and no `interval`. Then the age of the newest backup decides when the next one is due, so that
+    /// restarts neither add backups nor postpone them. Not in rqlite.
+    pub is_daily: bool,
+    pub compress: bool,
+    pub vacuum: bool,
+    /// Whether each backup becomes a new object, with the time in its name.
+    pub timestamp: bool,
+    /// Which of these objects are kept. Not in rqlite.
+    pub keep: Keep,
+    /// Whether another cluster's backup may be replaced, after it was copied. Not in rqlite.
+    pub adopt: bool,
+    /// Time after which a backup is read back and checked again. Not in rqlite.
+    pub verify: Duration,
+    /// Not in rqlite.
+    pub history: Option<history::Settings>,
+}
+
+/// Which backups with a time in their names are kept. The newest one, and the last one that was read back without
+/// errors, always are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    All,
+    Newest(u64),
+    For(Duration),
+}
+
+/// Settings of an automatic restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restore {
+    pub place: Place,
+    /// Longest time without progress.
+    pub timeout: Duration,
+    /// Whether the cluster starts empty if the restore fails.
+    pub continue_on_failure: bool,
+    /// Whether to restore the newest of the objects with a time in their names. Not in rqlite.
+    pub latest: bool,
+    /// Whose backups these objects are, if several clusters have made some. Not in rqlite.
+    pub cluster: String,
+    /// Which state to restore. Not in rqlite.
+    pub at: Target,
+    /// What the same file says about the backups: whether they have a time in their names, and a log archive beside them.
+    pub timestamp: bool,
+    pub has_history: bool,
+}
+
+/// The content of a file. Both kinds have the same fields, because people use one file for backups and for the restore.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct File {
+    version: i64,
+    #[serde(rename = "type")]
+    kind: String,
+    sub: Value,
+    encrypt_to: Vec<String>,
+    decrypt_with: PathBuf,
+
+    // Only for backups.
+    interval: Value,
+    no_compress: bool,
+    vacuum: bool,
+    timestamp: bool,
+    keep: Value,
+    adopt: bool,
+    verify: Value,
+    history: Value,
+
+    // Only for restores.
+    timeout: Value,
+    continue_on_failure: bool,
+    latest: bool,
+    cluster: String,
+    at: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct History {
+    every: Value,
+    keep: Value,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Folder {
+    dir: String,
+    name: String,
+}
+
+/// Reads the configuration file of `-auto-backup` at `path`.
+pub fn backup(world: &World, path: &Path) -> Result<Backup, String> {
+    let text = read(world, path).map_err(|why| format!("failed to read auto-backup file: {why}"))?;
+    parse_backup(&text).map_err(|why| format!("failed to parse auto-backup file: {why}"))
+}
+
+/// Does the same for a file that was read already, and contains `bytes`.
+pub fn backup_in(world: &World, path: &Path, bytes: &[u8]) -> Result<Backup, String> {
+    parse_backup(&expand(world, path, bytes))
+}
+
+/// Reads the configuration file of `-auto-restore` at `path`.
+pub fn restore(world: &World, path: &Path) -> Result<Restore, String> {
+    let text = read(world, path).map_err(|why| format!("failed to read auto-restore file: {why}"))?;
+    parse_restore(&text).map_err(|why| format!("failed to parse auto-restore file: {why}"))
+}
+
+/// Reads where the backups are. The file at `path` is one for `-auto-backup` or for `-auto-restore`.
+pub fn place_of(world: &World, path: &Path) -> Result<Place, String> {
+    Ok(recovery_of(world, path)?.place)
+}
+
+/// Reads how a cluster would be recovered from the same file.
+pub fn recovery_of(world: &World, path: &Path) -> Result<Restore, String> {
+    let text = read(world, path).map_err(|why| format!("failed to read {}: {why}", path.display()))?;
+    parse_restore(&text).map_err(|why| format!("failed to parse {}: {why}", path.display()))
+}
+
+fn read(world: &World, path: &Path) -> Result<String, String> {
+    Ok(expand(world, path, &reload::content(&*world.disk, path)?))
+}
+
+/// Returns the text of the file at `path`, with environment variables replaced by their values.
+fn expand(world: &World, path: &Path, bytes: &[u8]) -> String {
+    go::expand(&String::from_utf8_lossy(bytes), |name| {
+        let value = world.host.env(name);
+        if value.is_none() {
+            tracing::warn!("{} contains ${name}, but there is no such environment variable", path.display());
+        }
+        value
+    })
+}
+
+fn parse_backup(text: &str) -> Result<Backup, String> {
+    let file: File = parse(text)?;
+    check_version(file.version)?;
+    if file.encrypt_to.is_empty() != file.decrypt_with.as_os_str().is_empty() {
+        return Err("encrypt_to and decrypt_with must be given together: backups are read back to check them".into());
+    }
+    let place = encrypted(place(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
+    let is_daily = file.interval.is_null() && !file.history.is_null();
+    let interval = if is_daily { Some(DAY) } else { duration(&file.interval)? };
+    let interval = interval.filter(|interval| !interval.is_zero()).ok_or("invalid interval")?;
+    Ok(Backup {
+        place,
+        interval,
+        is_daily,
+        compress: !file.no_compress,
+        vacuum: file.vacuum,
+        timestamp: file.timestamp,
+        keep: keep(&file.keep, file.timestamp)?,
+        adopt: file.adopt,
+        verify: duration(&file.verify)?.unwrap_or(VERIFY),
+        history: history(file.history)?,
+    })
+}
+
+fn parse_restore(text: &str) -> Result<Restore, String> {
+    let file: File = parse(text)?;
+    check_version(file.version)?;
+    let at = if file.at.is_empty() { Target::Latest } else { file.at.parse().map_err(|why| format!("at: {why}"))? };
+    if matches!(at, Target::Moment(_)) && file.latest {
+        return Err("at and latest exclude each other".into());
+    }
+    let place = encrypted(place(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
+    let timeout = duration(&file.timeout)?.filter(|timeout| !timeout.is_zero()).unwrap_or(RESTORE_TIMEOUT);
+    Ok(Restore {
+        place: place.for_restore(timeout),
+        timeout,
+        continue_on_failure: file.continue_on_failure,
+        latest: file.latest,
+        cluster: file.cluster,
+        at,
+        timestamp: file.timestamp,
+        has_history: !file.history.is_null(),
+    })
+}
+
+fn check_version(version: i64) -> Result<(), String> {
+    if version > 1 { Err("invalid version".into()) } else { Ok(()) }
+}
+
+fn place(kind: &str, sub: Value) -> Result<Place, String> {
+    let missing = |name: &str| format!("{name} is missing");
+    let sub = if sub.is_null() { Value::Object(Map::new()) } else { sub };
+    match kind {
+        "s3" => {
+            let mut settings: s3::Settings = decode_ignoring(sub, &SUB)?;
+            if !settings.endpoint.is_empty() {
+                settings.endpoint = with_scheme(settings.endpoint.reveal()).map_err(|error| error.to_string())?.into();
+            }
+            settings.path = settings.path.trim_start_matches('/').into();
+            if settings.bucket.is_empty() || settings.path.is_empty() {
+                return Err(missing(if settings.bucket.is_empty() { "bucket" } else { "path" }));
+            }
+            if settings.access_key_id.is_empty() != settings.secret_access_key.is_empty() {
+                return Err("access_key_id and secret_access_key must be given together".into());
+            }
+            Ok(Place::S3(settings))
+        }
+        "gcs" => {
+            let settings: gcs::Settings = decode_ignoring(sub, &SUB)?;
+            if settings.bucket.is_empty() || settings.name.is_empty() {
+                return Err(missing(if settings.bucket.is_empty() { "bucket" } else { "name" }));
+            }
+            Ok(Place::Gcs(settings))
+        }
+        "file" => {
+            let Folder { dir, name } = decode_ignoring(sub, &SUB)?;
+            if !Path::new(&dir).is_absolute() {
+                return Err(format!("directory path must be absolute: {dir}"));
+            }
+            if name.is_empty() || name.contains(['/', '\\']) || name == "." || name == ".." {
+                return Err(format!(
+                    "invalid file parameter: {name} (must be a simple filename without path separators)"
+                ));
+            }
+            Ok(Place::Folder { directory: dir.into(), name })
+        }
+        _ => Err("unsupported storage type".into()),
+    }
+}
+
+fn encrypted(place: Place, encrypt_to: Vec<String>, decrypt_with: PathBuf) -> Result<Place, String> {
+    if decrypt_with.as_os_str().is_empty() {
+        return Ok(place);
+    }
+    if decrypt_with.to_string_lossy().starts_with("AGE-SECRET-KEY-") {
+        return Err("decrypt_with must be the path of a file with the key, not the key itself".into());
+    }
+    Ok(Place::Encrypted(Box::new(place), Keys { encrypt_to, decrypt_with }))
+}
+
+fn history(value: Value) -> Result<Option<history::Settings>, String> {
+    if value.is_null() {
+        return Ok(None);
+    }
+    let History { every, keep } = decode(value).map_err(|why| format!("history: {why}"))?;
+    let every = duration(&every)?.filter(|every| !every.is_zero()).unwrap_or(EVERY);
+    let invalid = || format!("invalid keep {keep} of history: use a time such as \"7d\"");
+    let keep = match &keep {
+        Value::Null => None,
+        Value::String(text) => Some(time(text).ok_or_else(invalid)?),
+        _ => return Err(invalid()),
+    };
+    Ok(Some(history::Settings { every, keep }))
+}
+
+/// Parses a time that isn't zero: `30d`, or a Go duration.
+fn time(text: &str) -> Option<Duration> {
+    let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok()).map(|days| DAY * days);
+    let time = days.or_else(|| go::Duration::parse(text).ok().map(go::Duration::to_std));
+    time.filter(|time| !time.is_zero())
+}
+
+/// Parses `keep`: the number of backups to keep, or how long to keep them, as `30d` or as a Go duration.
+fn keep(value: &Value, timestamp: bool) -> Result<Keep, String> {
+    let invalid = || format!("invalid keep {value}: use a number of backups, or a time such as \"30d\"");
+    let keep = match value {
+        Value::Null => return Ok(Keep::All),
+        Value::Number(number) => Keep::Newest(number.as_u64().filter(|count| *count > 0).ok_or_else(invalid)?),
+        Value::String(text) => Keep::For(time(text).ok_or_else(invalid)?),
+        _ => return Err(invalid()),
+    };
+    if timestamp { Ok(keep) } else { Err("keep needs timestamp: without it there is only one backup".into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const S3: &str = r#""sub":{"bucket":"b","path":"/p/db.gz","access_key_id":"k","secret_access_key":"s"}"#;
+
+    #[test]
+    fn what_a_backup_file_says() {
+        let said = parse_backup(&format!(r#"{{"version":1,"type":"s3","interval":"5m",{S3}}}"#)).unwrap();
+        let Place::S3(settings) = &said.place else { panic!("{said:?}") };
+        assert_eq!((settings.bucket.as_str(), settings.path.as_str()), ("b", "p/db.gz"));
+        assert_eq!(said.place.to_string(), "s3://b/p/db.gz");
+        assert_eq!((said.interval, said.verify, said.keep), (Duration::from_secs(300), VERIFY, Keep::All));
+        assert!(said.compress && !said.vacuum && !said.timestamp && !said.adopt);
+
+        let file = r#""type":"file","SUB":{"dir":"/d","name":"n"},"interval":1000000000,"_other":[1],"vacuum":null"#;
+        let said = parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":"30d","no_compress":true}}"#)).unwrap();
+        assert_eq!(said.place.to_string(), "dir:/d, file:n");
+        assert_eq!((said.interval, said.keep), (Duration::from_secs(1), Keep::For(DAY * 30)));
+        assert_eq!(said.history, None);
+        let said = parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":7,"history":{{"keep":"7d"}}}}"#)).unwrap();
+        assert_eq!(said.keep, Keep::Newest(7));
+        assert_eq!(said.history, Some(history::Settings { every: EVERY, keep: Some(DAY * 7) }));
+    }
+
+    #[test]
+    fn what_is_wrong_with_a_backup_file() {
+        let s3 = |rest: &str| format!(r#"{{"type":"s3",{S3},{rest}}}"#);
+        let file = |dir: &str, name: &str| {
+            format!(r#"{{"type":"file","interval":"1s","sub":{{"dir":"{dir}","name":"{name}"}}}}"#)
+        };
+        let unknown = r#"unknown field "compress"; did you mean "no_compress"?"#;
+        check(&s3(r#""interval":"1s","compress":true"#), unknown);
+        let unknown = r#"unknown field "directory"; did you mean "dir"?"#;
+        check(r#"{"type":"file","interval":"1s","sub":{"directory":"/d","name":"n"}}"#, unknown);
+        check("not json", "invalid character 'o' in literal null (expecting 'u')");
+        check("[]", "expected a JSON object");
+        check(r#"{"version":2}"#, "invalid version");
+        check(r#"{"version":1}"#, "unsupported storage type");
+        check(r#"{"type":"ftp","interval":"1s"}"#, "unsupported storage type");
+        check(&s3(r#""interval":"0s""#), "invalid interval");
+        check(&s3(r#""interval":"-1s""#), "invalid interval");
+        check(&s3(r#""version":1"#), "invalid interval");
+        check(&s3(r#""interval":"0s","history":{}"#), "invalid interval");
+        check(&s3(r#""interval":"xx""#), "time: invalid duration \"xx\"");
+        check(&s3(r#""interval":"1s","keep":3"#), "keep needs timestamp: without it there is only one backup");
+        check(
+            &s3(r#""interval":"1s","timestamp":true,"keep":"soon""#),
+            "invalid keep \"soon\": use a number of backups, or a time such as \"30d\"",
+        );
+        let invalid = "invalid keep 7 of history: use a time such as \"7d\"";
+        check(&s3(r#""interval":"1s","history":{"keep":7}"#), invalid);
+        check(r#"{"type":"s3","interval":"1s"}"#, "bucket is missing");
+        let alone = "encrypt_to and decrypt_with must be given together: backups are read back to check them";
+        check(&s3(r#""interval":"1s","encrypt_to":["age1x"]"#), alone);
+        check(&s3(r#""interval":"1s","decrypt_with":"/key""#), alone);
+        let secret = r#""interval":"1s","encrypt_to":["age1x"],"decrypt_with":"AGE-SECRET-KEY-1""#;
+        check(&s3(secret), "decrypt_with must be the path of a file with the key, not the key itself");
+        check(&file("rel", "n"), "directory path must be absolute: rel");
+        check(&file("/d", "a/b"), "invalid file parameter: a/b (must be a simple filename without path separators)");
+
+        #[track_caller]
+        fn check(text: &str, want: &str) {
+            assert_eq!(parse_backup(text), Err(want.to_string()), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_a_restore_file_says() {
+        let said = parse_restore(&format!(r#"{{"type":"s3","timeout":"5s","latest":true,{S3}}}"#)).unwrap();
+        assert_eq!((said.timeout, said.continue_on_failure, said.latest), (Duration::from_secs(5), false, true));
+        let said =
+            parse_restore(r#"{"type":"file","continue_on_failure":true,"sub":{"dir":"/d","name":"n"}}"#).unwrap();
+        assert_eq!((said.timeout, said.continue_on_failure), (RESTORE_TIMEOUT, true));
+
+        let said = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","decrypt_with":"/key",{S3}}}"#)).unwrap();
+        assert_eq!(said.at, Target::Moment(history::restore::Moment::Entry { line: "a".into(), index: 7 }));
+        assert!(matches!(&said.place, Place::Encrypted(_, keys) if keys.decrypt_with == Path::new("/key")));
+        let of_backups = parse_restore(&format!(r#"{{"type":"s3","interval":"5m","vacuum":true,{S3}}}"#));
+        assert!(of_backups.is_ok(), "one file can serve for both");
+        let unknown = parse_restore(&format!(r#"{{"type":"s3","time_out":"5s",{S3}}}"#));
+        assert_eq!(unknown, Err(r#"unknown field "time_out"; did you mean "timeout"?"#.into()));
+        let both = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","latest":true,{S3}}}"#));
+        assert_eq!(both, Err("at and latest exclude each other".into()));
+        let wrong = parse_restore(&format!(r#"{{"type":"s3","at":"noon",{S3}}}"#));
+        assert_eq!(wrong, Err("at: noon is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
+    }
+}

@@ -1,0 +1,50 @@
+//! Downloads an automatic backup for somebody who wants to look into it.
+
+use std::time::Duration;
+
+use super::backups::Backups;
+use super::{fetch, identity};
+use rqlite_net::objects::has_time;
+use rqlite_storage::db::temporary::TemporaryFile;
+
+/// Stands for the newest backup of this cluster.
+pub(crate) const LATEST: &str = "latest";
+
+/// A backup, unpacked.
+pub struct Downloaded {
+    pub file: TemporaryFile,
+    /// Says which object it is, and whose.
+    pub description: String,
+    /// Until when everything that was written is in it, if it says so.
+    pub time: Option<Duration>,
+}
+
+impl Backups {
+    /// Downloads the backup with the name `wanted`, or the [`LATEST`]. Other objects of the store aren't offered. The inner error is for
+    /// the client. Only the leader knows the newest backup.
+    pub async fn download(&self, wanted: &str) -> Result<Result<Downloaded, String>, fetch::Error> {
+        // This cluster has another place than its settings say if it began as a copy of another one.
+        let places = [self.place.name().to_string(), self.shown().name.clone()];
+        let name = match wanted {
+            LATEST => {
+                self.standing().newest.first().cloned().ok_or("this leader knows of no automatic backup yet".into())
+            }
+            _ if places.iter().any(|place| !place.is_empty() && (wanted == place || has_time(place, wanted))) => {
+                Ok(wanted.into())
+            }
+            _ => Err(format!("backup must be {LATEST}, or the name of a backup in {}", self.place)),
+        };
+        let name = match name {
+            Ok(name) => name,
+            Err(why) => return Ok(Err(why)),
+        };
+        let bucket = self.bucket()?;
+        let Some(found) = bucket.look(&name).await? else { return Ok(Err(format!("there is no backup {name}"))) };
+        let size = identity::seal(&found.labels).map_or(0, |seal| seal.size);
+        let path = self.store.room_for(size).ok_or_else(|| fetch::Error::Disk("insufficient disk space".into()))?;
+        let file = TemporaryFile::new(self.world.disk.clone(), path);
+        let labels = fetch::fetch(&self.world, &*bucket, &name, Some(file.path()), &mut 0).await?;
+        let description = format!("{name}, {}", identity::describe(&self.place, &labels));
+        Ok(Ok(Downloaded { file, description, time: identity::time(&labels) }))
+    }
+}

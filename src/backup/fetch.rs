@@ -1,0 +1,232 @@
+//! Downloads a backup, unpacks it, and compares it with the size and SHA-256 in its labels.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use flate2::write::MultiGzDecoder;
+use futures::StreamExt;
+use sha2::{Digest, Sha256};
+
+use super::identity;
+use rqlite_base::world::disk::FREE_MIN;
+use rqlite_base::world::{Disk, File, Lane, Open, World};
+use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
+use rqlite_net::objects::{self, Bucket, Labels};
+use rqlite_storage::db::backup::BackupDigest;
+
+/// First bytes of gzip data.
+const GZIP: &[u8] = &[0x1f, 0x8b, 8];
+
+/// Bytes written between two checks of the free disk space.
+const LOOK: u64 = 1 << 20;
+
+/// Why a backup can't be read. The texts are for operators.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Store(objects::Error),
+    /// The object isn't what was uploaded.
+    #[error("{0}")]
+    Damaged(String),
+    /// This node's disk is full or has failed.
+    #[error("{0}")]
+    Disk(String),
+}
+
+impl Error {
+    /// Whether the failure concerns one object, which is missing, damaged or locked away in cold storage. Others may be readable.
+    pub(crate) fn is_of_object(&self) -> bool {
+        matches!(self, Self::Damaged(_) | Self::Store(objects::Error::Missing(_) | objects::Error::Forbidden(_)))
+    }
+
+    /// Adds the name of the object to an error of the store that lacks it.
+    pub(crate) fn naming(self, name: &str) -> Self {
+        use objects::Error::{Failed, Forbidden, Missing};
+        let named = |why: String| if why.contains(name) { why } else { format!("cannot read {name}: {why}") };
+        match self {
+            Self::Store(Forbidden(why)) => Self::Store(Forbidden(named(why))),
+            Self::Store(Missing(why)) => Self::Store(Missing(named(why))),
+            Self::Store(Failed(why)) => Self::Store(Failed(named(why))),
+            other => other,
+        }
+    }
+}
+
+impl From<objects::Error> for Error {
+    fn from(error: objects::Error) -> Self {
+        match error {
+            objects::Error::Damaged(why) => Self::Damaged(why),
+            other => Self::Store(other),
+        }
+    }
+}
+
+/// Downloads the object `name` and writes it, unpacked, to `target`. Without a target its content is only checked. Adds
+/// the number of bytes that came from the store to `received`. Returns the labels of what was read.
+pub(crate) async fn fetch(
+    world: &World,
+    bucket: &dyn Bucket,
+    name: &str,
+    target: Option<&Path>,
+    received: &mut u64,
+) -> Result<Labels, Error> {
+    let unread = |error| Error::from(error).naming(name);
+    let (found, mut content) = bucket.read(name).await.map_err(unread)?;
+    let seal = identity::seal(&found.labels);
+    let most = seal.as_ref().map_or(u64::MAX, |seal| seal.size);
+    let (disk, path) = (world.disk.clone(), target.map(Path::to_path_buf));
+    let lane = Lane::start(&*world.lanes, "fetch", None::<Unpacker>);
+    let opened = lane.call(move |unpacker| {
+        *unpacker = Some(Unpacker::Unknown(Vec::new(), Output::open(disk, path, most)?));
+        Ok::<_, io::Error>(())
+    });
+    opened.await.map_err(|error| Error::Disk(error.to_string()))?;
+    // Errors of the first three kinds come from the gzip decoder, all others from the disk.
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+            Error::Damaged(format!("{name} is damaged: {error}"))
+        }
+        _ => Error::Disk(error.to_string()),
+    };
+    while let Some(bytes) = content.next().await {
+        let bytes = bytes.map_err(unread)?;
+        *received += bytes.len() as u64;
+        let written = lane.call(move |unpacker| unpacker.as_mut().expect("opened above").write(&bytes));
+        written.await.map_err(failed)?;
+    }
+    let unpacked = lane.call(|unpacker| unpacker.take().expect("opened above").finish()).await.map_err(failed)?;
+    match seal {
+        Some(wanted) if wanted != unpacked => Err(Error::Damaged(format!(
+            "{name} is damaged: unpacked, it has {} bytes and SHA-256 {}, but should have {} bytes and {}",
+            unpacked.size, unpacked.sha256, wanted.size, wanted.sha256
+        ))),
+        _ => Ok(found.labels),
+    }
+}
+
+/// Unpacks an object. Its first bytes show whether it is compressed.
+enum Unpacker {
+    Unknown(Vec<u8>, Output),
+    Plain(Output),
+    Gzip(Box<MultiGzDecoder<Output>>),
+}
+
+impl Unpacker {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Unknown(head, _) => {
+                head.extend_from_slice(bytes);
+                if head.len() >= GZIP.len() { self.begin() } else { Ok(()) }
+            }
+            Self::Plain(output) => output.write_all(bytes),
+            Self::Gzip(decoder) => decoder.write_all(bytes),
+        }
+    }
+
+    fn begin(&mut self) -> io::Result<()> {
+        let Self::Unknown(head, output) = self else { return Ok(()) };
+        if is_encrypted(head) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, NO_KEY));
+        }
+        let (head, output) = (std::mem::take(head), std::mem::take(output));
+        *self = match head.starts_with(GZIP) {
+            true => Self::Gzip(Box::new(MultiGzDecoder::new(output))),
+            false => Self::Plain(output),
+        };
+        self.write(&head)
+    }
+
+    fn finish(mut self) -> io::Result<BackupDigest> {
+        self.begin()?;
+        let output = match self {
+            Self::Unknown(_, output) | Self::Plain(output) => output,
+            Self::Gzip(decoder) => decoder.finish()?,
+        };
+        Ok(BackupDigest { sha256: format!("{:x}", output.sha256.finalize()), size: output.length })
+    }
+}
+
+#[derive(Default)]
+struct Output {
+    /// `None` if the content is only checked.
+    target: Option<Target>,
+    length: u64,
+    /// Maximum length. Otherwise a small compressed object could fill the disk.
+    most: u64,
+    sha256: Sha256,
+}
+
+struct Target {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    file: Box<dyn File>,
+}
+
+impl Output {
+    fn open(disk: Arc<dyn Disk>, path: Option<PathBuf>, most: u64) -> io::Result<Self> {
+        let target = match path {
+            Some(path) => Some(Target { file: disk.open(&path, Open::CreateNew)?, disk, path }),
+            None => None,
+        };
+        Ok(Self { target, most, ..Self::default() })
+    }
+}
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let end = self.length + bytes.len() as u64;
+        if end > self.most {
+            let text = format!("unpacked, it is longer than the {} bytes that its labels say", self.most);
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        if let Some(Target { disk, path, file }) = &self.target {
+            if end / LOOK > self.length / LOOK && disk.free_space(path)? < FREE_MIN {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            file.write_at(bytes, self.length)?;
+        }
+        self.sha256.update(bytes);
+        self.length = end;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+
+    use super::*;
+
+    #[test]
+    fn what_was_packed_is_unpacked_by_its_content() {
+        let plain: Vec<u8> = (0..100_000_u32).flat_map(u32::to_le_bytes).collect();
+        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+        packed.write_all(&plain).unwrap();
+        let packed = packed.finish().unwrap();
+        let want = BackupDigest { sha256: format!("{:x}", Sha256::digest(&plain)), size: plain.len() as u64 };
+        for pieces in [1, 7, 4096] {
+            assert_eq!(unpack(&plain, pieces).unwrap(), want);
+            assert_eq!(unpack(&packed, pieces).unwrap(), want);
+        }
+        for cut in [1, 8, 9, packed.len() / 2, packed.len() - 11] {
+            assert!(unpack(&packed[..packed.len() - cut], 4096).is_err(), "{cut} bytes less");
+        }
+        assert!(unpack(&[&plain[..], b"x"].concat(), 4096).is_err());
+        assert_eq!(unpack(b"x", 1).unwrap().size, 1);
+        assert_eq!(unpack(b"", 1).unwrap().size, 0);
+
+        fn unpack(bytes: &[u8], pieces: usize) -> io::Result<BackupDigest> {
+            let mut unpacker = Unpacker::Unknown(Vec::new(), Output { most: 400_000, ..Output::default() });
+            for piece in bytes.chunks(pieces) {
+                unpacker.write(piece)?;
+            }
+            unpacker.finish()
+        }
+    }
+}

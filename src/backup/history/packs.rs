@@ -1,0 +1,112 @@
+//! Uploads the packs of the history.
+
+use std::io::{self, Write};
+use std::mem;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flate2::write::GzEncoder;
+use futures::StreamExt;
+
+use super::archiver::{Archiver, PACK};
+use super::lines;
+use super::position::Position;
+use crate::publish::Publishing;
+use crate::publisher::{Failure, QUORUM_TIMEOUT};
+use rqlite_base::world::Lane;
+use rqlite_net::objects::{self, Bucket, Labels};
+use rqlite_store::history::Archived;
+
+/// Bytes that are sent at once.
+const PIECE: usize = 256 << 10;
+
+/// The cluster is told how far the archive has got after this many packs, and at the end. Until then, it keeps the log.
+const PACKS: u32 = 16;
+
+impl Archiver {
+    /// Uploads the entries up to `upto`, which has a command, and tells the cluster.
+    pub(super) async fn upload_log(&self, bucket: &dyn Bucket, at: &mut Position, upto: u64) -> Result<(), Failure> {
+        let mut packs = 0;
+        while at.next <= upto {
+            let (last, latest) = self.upload_pack(bucket, at, upto).await?;
+            at.pack = Some(at.next);
+            at.number = at.number.wrapping_add(1);
+            (at.next, at.time, at.latest) = (last.index + 1, last.time().unwrap_or(at.time), at.latest.max(latest));
+            packs += 1;
+            if packs % PACKS == 0 || at.next > upto {
+                self.store.set_archived(None, at.next - 1).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Uploads as many entries as fit into a pack. Returns the last one, and the latest time of any.
+    async fn upload_pack(
+        &self,
+        bucket: &dyn Bucket,
+        at: &Position,
+        upto: u64,
+    ) -> Result<(Archived, Duration), Failure> {
+        let name = lines::pack_name(&at.directory, at.next);
+        let mut entries = self.store.archived(at.next, upto).await;
+        let mut upload = self.create(bucket, &name, Labels::new(), PACK as u64).await?;
+        let lane = Lane::start(&*self.world.lanes, "archive", lines::pack_encoder(at.number));
+        let written = async {
+            let (mut buffer, mut bytes, mut last, mut latest) = (Vec::new(), 0, None, Duration::ZERO);
+            // Every command has a random seed. So if the last entry of a pack has one, no other history has the same entry.
+            let mut is_complete = false;
+            while !is_complete && let Some(entry) = entries.next().await {
+                let entry = entry?;
+                let (head, command) =
+                    (entry.head(self.store.outcome(entry.index)), entry.command.as_deref().unwrap_or_default());
+                for piece in [&head[..]].into_iter().chain(command.chunks(PIECE)) {
+                    buffer.extend_from_slice(piece);
+                    bytes += piece.len();
+                    if buffer.len() >= PIECE {
+                        let buffer = mem::take(&mut buffer);
+                        upload.push(lane.call(move |gzip| compress(gzip, &buffer)).await?).await?;
+                    }
+                }
+                is_complete = entry.command.is_some() && bytes >= PACK;
+                latest = latest.max(entry.time().unwrap_or_default());
+                last = Some(entry);
+            }
+            let rest = lane.call(move |gzip| {
+                gzip.write_all(&buffer)?;
+                gzip.try_finish()?;
+                compress(gzip, &[])
+            });
+            upload.push(rest.await?).await?;
+            self.confirm_leadership().await?;
+            let missing = || io::Error::other(format!("log entry {} isn't there any more", at.next));
+            Ok::<_, Failure>((last.ok_or_else(missing)?, latest))
+        };
+        let written = written.await;
+        upload.finish(written).await
+    }
+
+    /// Begins to write an object that must not exist yet.
+    pub(super) async fn create<'a>(
+        &self,
+        bucket: &'a dyn Bucket,
+        name: &str,
+        labels: Labels,
+        size: u64,
+    ) -> Result<Publishing<'a>, Failure> {
+        if bucket.look(name).await?.is_some() {
+            return Err(objects::Error::Changed.into());
+        }
+        Ok(Publishing::begin(bucket, name, labels, None, self.abilities(), size).await?)
+    }
+
+    /// Fails if another node leads by now.
+    async fn confirm_leadership(&self) -> Result<(), Failure> {
+        Ok(self.store.archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
+    }
+}
+
+/// Compresses `bytes`, and returns what that adds to the output.
+fn compress(gzip: &mut GzEncoder<Vec<u8>>, bytes: &[u8]) -> io::Result<Bytes> {
+    gzip.write_all(bytes)?;
+    Ok(Bytes::from(mem::take(gzip.get_mut())))
+}

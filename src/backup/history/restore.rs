@@ -1,0 +1,495 @@
+//! Restores the database as it was at one moment, without any node: downloads the last base before it, and applies the
+//! entries that follow.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::{DateTime, NaiveDateTime};
+use futures::future::{join_all, ready};
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::lines::{self, Line, Numbered};
+use super::prefetch::Prefetch;
+use super::ranges::{self, Range, Unreadable, ranges, ranges_of};
+use crate::fetch::{Error, fetch};
+use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::World;
+use rqlite_base::world::disk::remove_all;
+use rqlite_net::objects::{self, Bucket, Condition, Http, Labels, Place, put};
+use rqlite_store::history::{Archived, Base};
+use rqlite_store::replay::{self, Replay};
+
+/// After this many entries, the progress is reported.
+const REPORT: u64 = 10_000;
+
+/// Number of bases that are looked at together.
+const AT_ONCE: usize = 16;
+
+/// By how much the clocks of the nodes and of the store may differ.
+pub(crate) const CLOCKS: Duration = Duration::from_secs(3600);
+
+/// Reports progress, a line at a time.
+pub type Tell<'a> = &'a mut (dyn FnMut(&str) + Send);
+
+/// Which state to restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// The state that held at this time, since 1970. If several lines have it, one must be named.
+    Time { line: Option<String>, time: Duration },
+    /// The state after this entry of a line.
+    Entry { line: String, index: u64 },
+}
+
+impl FromStr for Moment {
+    type Err = String;
+
+    /// Parses a time of RFC 3339, which is UTC if it has no offset, `LINE/TIME` or `LINE/INDEX`.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (line, text) = text.split_once('/').map_or((None, text), |(line, text)| (Some(line.to_string()), text));
+        let line = match (line, text.parse()) {
+            (Some(line), Ok(index)) => return Ok(Self::Entry { line, index }),
+            (line, _) => line,
+        };
+        let plain = || NaiveDateTime::parse_from_str(&text.replacen(' ', "T", 1), "%Y-%m-%dT%H:%M:%S%.f");
+        let time =
+            DateTime::parse_from_rfc3339(text).map(|time| time.to_utc()).or_else(|_| plain().map(|it| it.and_utc()));
+        let time =
+            time.map_err(|_| format!("{text} is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX"))?;
+        let since_1970 = time.signed_duration_since(DateTime::UNIX_EPOCH).to_std();
+        since_1970.map(|time| Self::Time { line, time }).map_err(|_| format!("{text} is before 1970"))
+    }
+}
+
+/// Finds the line that has the moment. If other lines are `unreadable`, they may have the same time.
+fn choose<'a>(ranges: &'a [Range], unreadable: &[Unreadable], moment: &Moment) -> Result<&'a Range, String> {
+    let describe = |ranges: &[&Range]| ranges.iter().map(|range| range.moments()).collect::<Vec<_>>().join("\n");
+    let all = describe(&ranges.iter().collect::<Vec<_>>());
+    let why = unreadable.iter().map(|line| format!("\n{}", line.why)).collect::<String>();
+    let may_have =
+        |other: &&Unreadable| matches!(moment, Moment::Time { line: None, time } if other.written + CLOCKS >= *time);
+    let unreadable: Vec<&str> = unreadable.iter().filter(may_have).map(|line| &*line.why).collect();
+    if !unreadable.is_empty() {
+        let unreadable = unreadable.join("\n");
+        return Err(match &*all {
+            "" => unreadable,
+            _ => format!("{unreadable}\nIt may have this time too; choose a line, as in LINE/TIME:\n{all}"),
+        });
+    }
+    match &ranges::meant(ranges, moment)[..] {
+        [range] => Ok(range),
+        [] if all.is_empty() => Err(format!("there is no history that can be read{why}")),
+        [] => Err(format!("the history doesn't have this moment. It has:\n{all}{why}")),
+        found => Err(format!(
+            "this moment may be about several lines; choose one, as in LINE/TIME or LINE/INDEX:\n{}",
+            describe(found)
+        )),
+    }
+}
+
+/// A database as it was.
+#[derive(Debug)]
+pub struct Restored {
+    pub path: PathBuf,
+    pub line: String,
+    /// The last entry that it contains, and when that was proposed, as time since 1970.
+    pub index: u64,
+    pub time: Duration,
+}
+
+/// Restores `moment` from the archive beside the backups at `place`. Works in `directory`, which is empty or doesn't exist
+/// yet. Reports progress to `tell`, and adds the number of bytes that came from the store to `received`.
+pub async fn restore(
+    world: &World,
+    place: &Place,
+    moment: &Moment,
+    directory: &Path,
+    received: &mut u64,
+    tell: Tell<'_>,
+) -> Result<Restored, String> {
+    let bucket = place.open(&Http::new(world).map_err(text)?).map_err(text)?.into();
+    restore_from(world, &bucket, place, moment, directory, received, tell).await
+}
+
+/// Like [`restore`], in a store that is open.
+pub(crate) async fn restore_from(
+    world: &World,
+    bucket: &Arc<dyn Bucket>,
+    place: &Place,
+    moment: &Moment,
+    directory: &Path,
+    received: &mut u64,
+    tell: Tell<'_>,
+) -> Result<Restored, String> {
+    let mut lines = lines::lines(&**bucket, &lines::root(place)).await.map_err(text)?;
+    // If the moment names its line, the objects of the others don't matter.
+    if let Moment::Entry { line: name, .. } | Moment::Time { line: Some(name), .. } = moment
+        && lines.iter().any(|line| line.name == *name)
+    {
+        lines.retain(|line| line.name == *name);
+    }
+    let (ranges, unreadable) = ranges_of(&**bucket, lines).await.map_err(text)?;
+    let Range { line, last, .. } = choose(&ranges, &unreadable, moment)?;
+    Replaying { world, bucket, directory, received, tell }.run(line, &line.bases, *last, moment).await
+}
+
+/// Restores the state after the entry at `index` of `line`, and reads nothing that comes after it.
+pub(crate) async fn replay(
+    world: &World,
+    bucket: &Arc<dyn Bucket>,
+    line: &Line,
+    index: u64,
+    directory: &Path,
+    received: &mut u64,
+    tell: Tell<'_>,
+) -> Result<Restored, String> {
+    let moment = Moment::Entry { line: line.name.clone(), index };
+    Replaying { world, bucket, directory, received, tell }.run(line, &line.bases, (index, Duration::MAX), &moment).await
+}
+
+/// Replays each line from its last base but one to the newest, and compares the two. If they are equal, notes this in the
+/// archive. Works in `directory`, which is empty.
+pub async fn prove(world: &World, place: &Place, directory: &Path, tell: Tell<'_>) -> Result<(), String> {
+    let (bucket, ranges, unreadable) = ranges(world, place).await.map_err(text)?;
+    let bucket: Arc<dyn Bucket> = bucket.into();
+    let mut failed: Vec<String> = unreadable.into_iter().map(|line| line.why).collect();
+    for Range { line, .. } in &ranges {
+        let name = &line.name;
+        let [.., before, (index, newest)] = &line.bases[..] else {
+            tell(&format!("line {name} has only one copy of the database, so there is nothing to compare yet"));
+            continue;
+        };
+        if line.proofs.iter().any(|(proved, _)| proved == index) {
+            tell(&format!("line {name} was proved before"));
+            continue;
+        }
+        let directory = directory.join(name);
+        let proving = async {
+            let base = lines::describe(&*bucket, &before.1.name).await.map_err(text)?;
+            if let Some(why) = replay::difference(world, &base).unwrap_or_else(Some) {
+                tell(&format!("line {name} is left out, because its replay may differ: {why}"));
+                return Ok(());
+            }
+            // What follows the last change may not be archived yet.
+            let end = lines::describe(&*bucket, &newest.name).await.map_err(text)?.changed;
+            let moment = Moment::Entry { line: name.clone(), index: end };
+            let mut received = 0;
+            let replaying =
+                Replaying { world, bucket: &bucket, directory: &directory, received: &mut received, tell: &mut *tell };
+            let end = (end, Duration::MAX);
+            let replayed = replaying.run(line, std::slice::from_ref(before), end, &moment).await?;
+            let copy = directory.join("newest.sqlite");
+            fetch(world, &*bucket, &newest.name, Some(&copy), &mut received).await.map_err(text)?;
+            if !replay::are_equal(world, [replayed.path, copy]).await.map_err(text)? {
+                return Err(format!("the replay up to entry {index} differs from {}", newest.name));
+            }
+            note_proof(&*bucket, &lines::proof_name(&line.directory, *index), &before.1.name).await.map_err(text)?;
+            tell(&format!("line {name} is proved up to entry {index}"));
+            Ok(())
+        };
+        let proved: Result<(), String> = proving.await;
+        failed.extend(proved.err().map(|why| format!("line {name} can't be proved: {why}")));
+        // What can't be removed now goes with the whole directory.
+        let _ = remove_all(&*world.disk, &directory);
+    }
+    if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
+}
+
+async fn note_proof(bucket: &dyn Bucket, name: &str, from: &str) -> Result<(), Error> {
+    let text = format!("A replay from {from} up to here had the same result.\n");
+    Ok(put(bucket, name, &Labels::new(), Condition::None, text.into()).await?)
+}
+
+/// A replay of entries from the archive.
+struct Replaying<'a> {
+    world: &'a World,
+    bucket: &'a Arc<dyn Bucket>,
+    directory: &'a Path,
+    received: &'a mut u64,
+    tell: Tell<'a>,
+}
+
+impl Replaying<'_> {
+    /// Returns those of `bases` that have nothing from after `moment`, and the earliest time of what follows. `end`: see [`before`].
+    async fn bases_before<'a>(
+        &mut self,
+        bases: &'a [Numbered],
+        end: Duration,
+        moment: &Moment,
+    ) -> Result<(Vec<&'a str>, Duration), String> {
+        let time = match moment {
+            Moment::Time { time, .. } => *time,
+            Moment::Entry { index, .. } => {
+                let before = bases.iter().filter(|(base, _)| base <= index);
+                return Ok((before.map(|(_, base)| &*base.name).collect(), end));
+            }
+        };
+        let (mut found, mut failure) = (Vec::new(), None);
+        for bases in bases.chunks(AT_ONCE) {
+            let described = join_all(bases.iter().map(|(_, base)| lines::describe(&**self.bucket, &base.name))).await;
+            for ((_, object), base) in bases.iter().zip(described) {
+                match base {
+                    Ok(base) => found.push((base, &*object.name)),
+                    Err(error) if error.is_of_object() => failure = Some(unread(error)),
+                    Err(error) => return Err(text(error)),
+                }
+            }
+        }
+        let later = before(&mut found, (end, self.world.clock.unix_now()), time);
+        match failure {
+            Some(why) if found.is_empty() => Err(why),
+            _ => Ok((found.into_iter().map(|(_, name)| name).collect(), later)),
+        }
+    }
+
+    /// Downloads the newest of the bases with these `names`. Passes over those that are damaged, cold, or just removed by the leader: the
+    /// one before them and more entries have the same result. Also returns why the newest one was passed over, if it was.
+    async fn fetch_base(&mut self, line: &Line, names: &[&str]) -> Result<(Base, PathBuf, Option<String>), String> {
+        let mut failure = None;
+        for name in names.iter().rev() {
+            let file = self.directory.join("base.sqlite");
+            let error = match lines::describe(&**self.bucket, name).await {
+                Ok(base) => {
+                    if let Some(difference) = replay::difference(self.world, &base)? {
+                        (self.tell)(&difference);
+                    }
+                    (self.tell)(&format!("restoring from {name}"));
+                    match fetch(self.world, &**self.bucket, name, Some(&file), self.received).await {
+                        Ok(_) => return Ok((base, file, failure)),
+                        // It was there a moment ago. `keep` has removed the older ones first.
+                        Err(error @ Error::Store(objects::Error::Missing(_))) => return Err(unread(error)),
+                        Err(error) => error,
+                    }
+                }
+                Err(error) => error,
+            };
+            if !error.is_of_object() {
+                return Err(text(error));
+            }
+            (self.tell)(&error.to_string());
+            failure.get_or_insert(unread(error));
+            // It may not exist. Otherwise the next download fails, and says why.
+            let _ = self.world.disk.remove(&file);
+        }
+        Err(failure.unwrap_or_else(|| match line.bases.is_empty() {
+            true => lines::no_base(&line.directory),
+            false => "the line has no database before this moment".into(),
+        }))
+    }
+
+    /// Applies the entries of `line` that follow the last one of `bases` before `moment`, up to there. The last entry of the
+    /// line has the index and the time `end`.
+    async fn run(
+        mut self,
+        line: &Line,
+        bases: &[Numbered],
+        end: (u64, Duration),
+        moment: &Moment,
+    ) -> Result<Restored, String> {
+        self.world.disk.create_dir(self.directory).map_err(text)?;
+        let (names, later) = self.bases_before(bases, end.1, moment).await?;
+        let (base, file, passed_over) = self.fetch_base(line, &names).await?;
+        let replay = Replay::begin(self.world, self.directory, file, &base).await.map_err(text)?;
+        let mut state = Replayed { replay, line, moment, later, last: (base.index, base.time), next: None };
+        if let Err(why) = self.apply_log(&mut state, end.0).await {
+            return Err(
+                passed_over.map_or(why.clone(), |first| format!("{first}; and from an older base backup: {why}"))
+            );
+        }
+        let Replayed { replay, last: (index, time), next, .. } = state;
+        let path = replay.finish().await.map_err(text)?;
+        (self.tell)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
+        if let Some((index, time)) = next {
+            (self.tell)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
+        }
+        Ok(Restored { path, line: line.name.clone(), index, time })
+    }
+
+    /// Applies entries until the moment is reached, or the entry at `end`.
+    async fn apply_log(&mut self, state: &mut Replayed<'_>, end: u64) -> Result<(), String> {
+        let Replayed { line, moment, last: (base, _), .. } = *state;
+        if base >= end {
+            return Ok(());
+        }
+        let mut listing = line.packs(&**self.bucket, base + 1);
+        let first = lines::pack_at(&mut listing, base + 1).await.map_err(text)?;
+        // The entry after the moment is read too, to tell its time.
+        let upto = if let Moment::Entry { index, .. } = moment { end.min(index + 1) } else { end };
+        let listing = listing.try_take_while(move |(first, _)| ready(Ok(*first <= upto)));
+        let mut packs =
+            Prefetch::new(self.bucket, stream::iter(first.map(|first| Ok((0, first)))).chain(listing).boxed());
+        let mut expected = base + 1;
+        while state.next.is_none() && state.last.0 < end {
+            // Then the next pack would only tell the time of the next entry, so it may be missing or damaged.
+            let has_all = match moment {
+                Moment::Entry { index, .. } => *index == state.last.0,
+                Moment::Time { time, .. } => *time == state.last.1,
+            };
+            let mut pack = match packs.next().await.map_err(text)? {
+                Some(((first, _), Ok(pack))) if first <= expected => pack,
+                Some((_, Err(error))) if has_all && error.is_of_object() => break,
+                Some(((first, _), Err(error))) if first <= expected => return Err(unread(error)),
+                _ if has_all => break,
+                _ => return Err(format!("the history is damaged: {}", lines::missing(&line.directory, expected))),
+            };
+            let before = state.last;
+            // The whole pack is read, because its checksum comes last.
+            loop {
+                let entry = match pack.next().await {
+                    Ok(Some(entry)) => entry,
+                    Ok(None) => break,
+                    Err(error) if has_all && state.last == before && error.is_of_object() => return Ok(()),
+                    Err(error) => return Err(text(error)),
+                };
+                expected = entry.index + 1;
+                *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
+                if state.take(entry).await? && state.last.0.is_multiple_of(REPORT) {
+                    (self.tell)(&format!("applied log entry {} of {}", state.last.0, rfc3339(Some(state.last.1))));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A database on its way to a moment.
+struct Replayed<'a> {
+    replay: Replay,
+    line: &'a Line,
+    moment: &'a Moment,
+    /// See [`before`].
+    later: Duration,
+    /// Index and time of the last entry that was applied, and of the first one after the moment.
+    last: (u64, Duration),
+    next: Option<(u64, Duration)>,
+}
+
+impl Replayed<'_> {
+    /// Applies an entry, unless it is in the base or after the moment. Returns whether it did.
+    async fn take(&mut self, entry: Archived) -> Result<bool, String> {
+        if entry.index <= self.last.0 || self.next.is_some() {
+            return Ok(false);
+        }
+        if entry.index != self.last.0 + 1 {
+            return Err(format!("the history is damaged: log entry {} is missing", self.last.0 + 1));
+        }
+        let time = entry.time().unwrap_or(self.last.1);
+        if !is_after(&entry, time, self.moment) {
+            self.last = (entry.index, time);
+            return self.replay.apply(entry).await.map(|()| true).map_err(text);
+        }
+        if matches!(self.moment, Moment::Time { .. }) && time.saturating_sub(self.later) > CLOCKS {
+            return Err(format!(
+                "the clock of a leader was wrong: log entry {} is of {}, and later ones are of {}. So a time isn't enough here; \
+                 choose an entry, from {}/{} on",
+                entry.index,
+                rfc3339(Some(time)),
+                rfc3339(Some(self.later)),
+                self.line.name,
+                self.last.0
+            ));
+        }
+        self.next = Some((entry.index, time));
+        Ok(false)
+    }
+}
+
+/// Removes the bases of a line that contain something from after `time`, and returns the earliest time of what follows on the
+/// others. `bases` has the oldest one first, and the line's last entry is of the time `end`.
+///
+/// The clock of a leader may have been wrong, so times can go back. If one is before the line's first time or after its
+/// last one, it is certainly wrong, and tells nothing. But the clock may still be behind, so what comes before `now` is possible.
+fn before<T>(bases: &mut Vec<(Base, T)>, (end, now): (Duration, Duration), time: Duration) -> Duration {
+    let possible = bases.first().map_or(end, |(first, _)| first.time)..=end;
+    let has_later = |(base, _): &(Base, T)| base.latest > time && base.latest <= end.max(now);
+    let sound = bases.iter().position(has_later).unwrap_or(bases.len());
+    let count = bases[..sound].iter().rposition(|(base, _)| base.time <= time).map_or(0, |newest| newest + 1);
+    let following = bases.drain(count..).map(|(base, _)| base.time).filter(|time| possible.contains(time));
+    let later = following.min().unwrap_or(end);
+    bases.retain(|(base, _)| base.time <= time);
+    later
+}
+
+fn text(error: impl Display) -> String {
+    error.to_string()
+}
+
+/// Says why an object that was listed can't be read.
+fn unread(error: Error) -> String {
+    match error {
+        Error::Store(objects::Error::Missing(why)) => {
+            format!("this moment has just been removed from the history, perhaps because of `keep`: {why}")
+        }
+        error => text(error),
+    }
+}
+
+fn is_after(entry: &Archived, time: Duration, moment: &Moment) -> bool {
+    match moment {
+        Moment::Time { time: wanted, .. } => time > *wanted,
+        Moment::Entry { index, .. } => entry.index > *index,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moments_are_times_or_entries() {
+        let in_line = |line, millis| Ok(Moment::Time { line, time: Duration::from_millis(millis) });
+        let time = |millis: u64| in_line(None, millis);
+        check("2026-12-21T14:03:00Z", time(1_797_861_780_000));
+        check("2026-12-21T14:03:00.5", time(1_797_861_780_500));
+        check("2026-12-21 14:03:00", time(1_797_861_780_000));
+        check("2026-12-21T15:03:00+01:00", time(1_797_861_780_000));
+        check("abc/17", Ok(Moment::Entry { line: "abc".into(), index: 17 }));
+        check("abc/2026-12-21T14:03:00Z", in_line(Some("abc".into()), 1_797_861_780_000));
+        check("abc/x", Err("x is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
+        check("noon", Err("noon is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
+        check("1969-12-21T14:03:00Z", Err("1969-12-21T14:03:00Z is before 1970".into()));
+
+        #[track_caller]
+        fn check(text: &str, want: Result<Moment, String>) {
+            assert_eq!(text.parse(), want, "{text}");
+        }
+    }
+
+    /// A clock that was wrong never lets a restore begin with what came later.
+    #[test]
+    fn bases_before_a_time() {
+        // The clock is put back from 100 to 50, and later from 100 to 150.
+        let behind = [(80, 80), (50, 100), (75, 75), (98, 98), (150, 150)];
+        check(&behind, 160, 90, (&[80], 98));
+        check(&behind, 160, 99, (&[80], 98));
+        check(&behind, 160, 155, (&[80, 50, 75, 98, 150], 160));
+        // Nobody has noticed yet.
+        check(&behind[..3], 96, 90, (&[80], 96));
+        // From 30 to 80, and later from 95 to 45.
+        let ahead = [(0, 0), (80, 80), (45, 95), (69, 69), (93, 93), (117, 117)];
+        check(&ahead, 126, 70, (&[0], 45));
+        check(&ahead, 126, 94, (&[0, 80], 45));
+        check(&ahead, 126, 100, (&[0, 80, 45, 69, 93], 117));
+        // From 30 to 1000, and later from 1015 to 45.
+        let far_ahead = [(0, 0), (1000, 1000), (45, 1015), (69, 69), (93, 93)];
+        check(&far_ahead, 126, 40, (&[0], 45));
+        check(&far_ahead, 126, 70, (&[0, 45, 69], 93));
+
+        /// The time of each base, and the latest one since the base before.
+        #[track_caller]
+        fn check(bases: &[(u64, u64)], end: u64, time: u64, (want, later): (&[u64], u64)) {
+            let hours = |hours| Duration::from_secs(hours * 3600);
+            let base = |&(time, latest)| {
+                let mut base = Base::default();
+                (base.time, base.latest) = (hours(time), hours(latest));
+                (base, ())
+            };
+            let mut bases: Vec<_> = bases.iter().map(base).collect();
+            assert_eq!(before(&mut bases, (hours(end), hours(200)), hours(time)), hours(later), "{time}");
+            let found: Vec<u64> = bases.iter().map(|(base, ())| base.time.as_secs() / 3600).collect();
+            assert_eq!(found, want, "{time}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Labels of a backup: which state it holds, and of which cluster.
+
+use std::fmt;
+use std::time::Duration;
+
+use chrono::DateTime;
+
+use rqlite_base::go::time::rfc3339;
+use rqlite_net::objects::{Labels, Place};
+use rqlite_storage::db::backup::BackupDigest;
+use rqlite_store::backup::State;
+
+pub(crate) const CLUSTER: &str = "rqlite-cluster";
+const INCARNATION: &str = "rqlite-incarnation";
+/// Term and index of the last entry that changed the database.
+const CHANGED: &str = "rqlite-changed";
+const SHA256: &str = "rqlite-sha256";
+const SIZE: &str = "rqlite-size";
+pub(crate) const TIME: &str = "rqlite-time";
+/// Each backup has a higher number than those that were there before, also than those of a cluster that it goes on with.
+const NUMBER: &str = "rqlite-number";
+
+/// Where an object comes from, as one cluster sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// It is a backup of this cluster, in this state.
+    Ours(State),
+    /// It is the backup that the cluster's database was loaded from.
+    Origin,
+    /// It is a backup made by rqlite, which doesn't note the cluster.
+    Rqlite,
+    /// It is a backup of another cluster, or no backup at all.
+    Foreign,
+}
+
+/// What a cluster's database was loaded from. Its text is a part of the replicated state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// SHA-256 of the file. After a recovery with a log archive, that of the whole backup beside it, which the cluster may replace.
+    pub(crate) sha256: String,
+    /// The timeline and the entry with which that log archive ended.
+    pub end: Option<(String, u64)>,
+}
+
+impl Origin {
+    pub fn parse(text: &str) -> Self {
+        let (sha256, end) = text.split_once(' ').unwrap_or((text, ""));
+        let end = end.split_once('/').and_then(|(line, index)| Some((line.into(), index.parse().ok()?)));
+        Self { sha256: sha256.into(), end }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.sha256)?;
+        self.end.iter().try_for_each(|(line, index)| write!(f, " {line}/{index}"))
+    }
+}
+
+/// Returns the labels for a backup that goes to `place`.
+pub(crate) fn labels(place: &Place, state: &State, seal: &BackupDigest, number: u64, now: Duration) -> Labels {
+    let (term, index) = state.changed;
+    let labels = [
+        (place.index_label(), index.to_string()),
+        (CLUSTER, state.cluster_id.clone()),
+        (INCARNATION, state.incarnation.clone()),
+        (CHANGED, format!("{term}-{index}")),
+        (SHA256, seal.sha256.clone()),
+        (SIZE, seal.size.to_string()),
+        (TIME, rfc3339(Some(now))),
+        (NUMBER, number.to_string()),
+    ];
+    // Some stores don't keep empty labels.
+    let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
+    labels.map(|(name, value)| (name.into(), value)).collect()
+}
+
+/// Returns the state that an object holds according to its labels, or `None` if they don't say.
+pub(crate) fn state(labels: &Labels) -> Option<State> {
+    let (term, index) = labels.get(CHANGED)?.split_once('-')?;
+    // The id may become a part of an object's name, so it must not contain a slash.
+    let cluster_id = labels.get(CLUSTER).filter(|id| id.bytes().all(|byte| byte.is_ascii_alphanumeric()))?;
+    Some(State {
+        cluster_id: cluster_id.clone(),
+        incarnation: labels.get(INCARNATION).cloned().unwrap_or_default(),
+        changed: (term.parse().ok()?, index.parse().ok()?),
+    })
+}
+
+/// Returns the number of a backup, or 0 if an older version made it.
+pub(crate) fn number(labels: &Labels) -> u64 {
+    labels.get(NUMBER).and_then(|number| number.parse().ok()).unwrap_or(0)
+}
+
+/// Returns until when everything that was written is in the backup, as time since 1970, or `None` if the labels don't say.
+pub(crate) fn time(labels: &Labels) -> Option<Duration> {
+    let time = DateTime::parse_from_rfc3339(labels.get(TIME)?).ok()?;
+    time.signed_duration_since(DateTime::UNIX_EPOCH).to_std().ok()
+}
+
+/// Returns the size and SHA-256 that the unpacked object must have, or `None` if the labels don't say.
+pub(crate) fn seal(labels: &Labels) -> Option<BackupDigest> {
+    Some(BackupDigest { sha256: labels.get(SHA256)?.clone(), size: labels.get(SIZE)?.parse().ok()? })
+}
+
+/// Describes for people what a backup is.
+pub(crate) fn describe(place: &Place, labels: &Labels) -> String {
+    let time = labels.get(TIME).map_or_else(String::new, |time| format!(", of {time}"));
+    match (state(labels), labels.get(place.index_label())) {
+        (Some(State { cluster_id, changed: (_, index), .. }), _) => {
+            format!("the state of cluster {cluster_id} after log entry {index}{time}")
+        }
+        (None, Some(index)) => format!("the state of a cluster of rqlite after log entry {index}"),
+        (None, None) => "a file that doesn't say where it comes from".into(),
+    }
+}
+
+/// Returns where an object with these labels comes from, as the cluster `cluster_id` sees it. `origin` is the text of
+/// its [`Origin`], or empty.
+pub(crate) fn whose(place: &Place, labels: &Labels, cluster_id: &str, origin: &str) -> Owner {
+    let origin = Origin::parse(origin).sha256;
+    let is_origin = !origin.is_empty() && labels.get(SHA256) == Some(&origin);
+    match state(labels) {
+        Some(state) if state.cluster_id == cluster_id => Owner::Ours(state),
+        _ if is_origin => Owner::Origin,
+        None if labels.contains_key(place.index_label()) => Owner::Rqlite,
+        _ => Owner::Foreign,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+
+    #[test]
+    fn an_object_tells_whose_it_is() {
+        let place = Place::Folder { directory: PathBuf::from("/d"), name: "n".into() };
+        let state = State { cluster_id: "c".into(), incarnation: String::new(), changed: (2, 17) };
+        let seal = BackupDigest { sha256: "ab".into(), size: 4096 };
+        let labels = labels(&place, &state, &seal, 3, Duration::from_secs(1_795_384_487));
+        assert_eq!(labels.get("id").map(String::as_str), Some("17"));
+        assert_eq!(super::seal(&labels), Some(seal));
+        assert_eq!(number(&labels), 3);
+        assert_eq!(describe(&place, &labels), "the state of cluster c after log entry 17, of 2026-11-22T21:54:47Z");
+
+        assert_eq!(whose(&place, &labels, "c", ""), Owner::Ours(state));
+        assert_eq!(whose(&place, &labels, "other", "ab"), Owner::Origin);
+        let recovered = Origin { sha256: "ab".into(), end: Some(("line".into(), 20)) };
+        assert_eq!(Origin::parse(&recovered.to_string()), recovered);
+        assert_eq!(whose(&place, &labels, "other", &recovered.to_string()), Owner::Origin);
+        assert_eq!(whose(&place, &labels, "other", "cd"), Owner::Foreign);
+        let rqlite = Labels::from([("id".into(), "17".into())]);
+        assert_eq!(whose(&place, &rqlite, "c", ""), Owner::Rqlite);
+        assert_eq!(whose(&place, &Labels::new(), "c", ""), Owner::Foreign);
+        let mut evil = labels.clone();
+        evil.insert(CLUSTER.into(), "/../x".into());
+        assert_eq!(super::state(&evil), None);
+    }
+}

@@ -1,0 +1,78 @@
+//! Automatic backups to an object store, and clusters that start from such a backup.
+//!
+//! ```text
+//! config ─► backups ─► upload ──► objects        at each interval, on the leader
+//!        ├► history ──────────────► objects        every few seconds, on the leader
+//!        └► restore ─► recovery ► objects        once, on the leader of an empty cluster
+//! ```
+//!
+//! A [`publisher`] runs the backups, and another one the history. [`publish`] writes every object. The labels of a backup say which state
+//! of which cluster it holds ([`identity`]). So an unchanged database isn't uploaded again, and no cluster overwrites another one's
+//! backups. [`home`] finds a place for them.
+
+pub mod backups;
+pub mod config;
+mod download;
+mod fetch;
+pub mod history;
+mod identity;
+pub mod moments;
+pub mod probe;
+pub mod recovery;
+pub mod restore;
+
+mod catalogue;
+mod examine;
+mod home;
+mod publish;
+mod publisher;
+mod retention;
+mod status;
+mod upload;
+
+use std::path::Path;
+
+use tokio::sync::watch;
+
+use rqlite_base::world::World;
+use rqlite_net::objects::Http;
+
+/// The configuration files of `-auto-backup` and `-auto-restore`, read and checked before the node does anything else.
+pub struct Auto {
+    pub http: Http,
+    pub backup: Option<config::Backup>,
+    pub restore: Option<config::Restore>,
+    /// Is told what the restore has recovered.
+    pub recovered: watch::Sender<Option<recovery::Recovered>>,
+}
+
+/// Why the node can't start. The texts are rqlite's.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("failed to start auto-backups: {0}")]
+    Backup(String),
+    #[error("failed to download auto-restore file: {0}")]
+    Restore(String),
+}
+
+impl Auto {
+    /// Reads the configuration files, and opens their stores once to find errors in the settings. Returns `None` if
+    /// neither file is given.
+    pub fn read(world: &World, backup: Option<&Path>, restore: Option<&Path>) -> Result<Option<Self>, Error> {
+        if backup.is_none() && restore.is_none() {
+            return Ok(None);
+        }
+        let backup = backup.map(|path| config::backup(world, path)).transpose().map_err(Error::Backup)?;
+        let restore = restore.map(|path| config::restore(world, path)).transpose().map_err(Error::Restore)?;
+        let http = Http::new(world).map_err(|error| Error::Backup(error.to_string()))?;
+        if let Some(backup) = &backup {
+            let prepared = backup.place.prepare(&http);
+            prepared.map_err(|error| Error::Backup(format!("failed to parse auto-backup file: {error}")))?;
+        }
+        if let Some(restore) = &restore {
+            let opened = restore.place.open(&http);
+            opened.map_err(|error| Error::Restore(format!("failed to parse auto-restore file: {error}")))?;
+        }
+        Ok(Some(Self { http, backup, restore, recovered: watch::Sender::new(None) }))
+    }
+}

@@ -1,0 +1,187 @@
+//! `-auto-backup-test`: finds out whether automatic backups will work, before they are needed.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+
+use super::config;
+use super::examine::{conditions, judge};
+use super::publish::probe_name;
+use rqlite_base::world::World;
+use rqlite_base::world::net::BoxFuture;
+use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Place, put};
+
+/// Content of the test object.
+const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will work, and removes it\n";
+
+/// Size of a test object that has a whole part of a multipart upload, and a little more.
+const LARGE: usize = (8 << 20) + 1024;
+
+/// What is missing without a right that many accounts lack.
+const NO_READ: &str = "the account may not read. Backups are made, but not checked, each start uploads one, and a backup of another \
+                       cluster would be replaced. The history and -auto-restore need this right";
+const NO_LIST: &str = "the account may not list objects. With timestamp, each start uploads a backup, keep removes none, and a restore \
+                       can't find the latest one. The history needs this right";
+const NO_DELETE: &str = "the account may not delete objects, so keep removes nothing. On Google's store, only backups with timestamp \
+                         can be made, because replacing an object needs this right too";
+const NO_REPLACE: &str =
+    "the account may not replace an object or upload one in parts, so only small backups with timestamp can be made";
+const NO_SWEEP: &str =
+    "the parts of an upload that a crash interrupts stay in the store, unless a lifecycle rule removes them";
+const NO_RANGES: &str = "downloads use one connection, and begin anew if it breaks";
+
+/// Does everything that backups need with a test object beside them. Reports each step to `tell`, and returns whether
+/// backups can be made.
+pub fn run<'a>(world: &'a World, path: &'a Path, tell: &'a mut (dyn FnMut(&str) + Send)) -> BoxFuture<'a, bool> {
+    Box::pin(async {
+        let done = steps(world, path, tell).await;
+        if let Err(why) = &done {
+            tell(&format!("FAILED  {why}"));
+        }
+        done.is_ok()
+    })
+}
+
+async fn steps(world: &World, path: &Path, tell: &mut (dyn FnMut(&str) + Send)) -> Result<(), String> {
+    let settings = config::backup(world, path)?;
+    let place = &settings.place;
+    tell(&format!("ok      {} is valid: {place}", path.display()));
+    let http = Http::new(world).map_err(|error| error.to_string())?;
+    place.prepare(&http).map_err(|error| error.to_string())?;
+    let mut bucket = place.open(&http).map_err(|error| error.to_string())?;
+    let probe = probe_name(place);
+    let labels = Labels::from([("rqlite-probe".into(), "1".into())]);
+
+    let mut written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
+    if written.is_err() && http.wants_checksums() {
+        // Backups have them too, once the store has asked for them.
+        bucket = place.open(&http).map_err(|error| error.to_string())?;
+        written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
+    }
+    written.map_err(|error| match error {
+        Error::Forbidden(why) => format!(
+            "write: {why}: cannot write {probe}. Check the keys. An account that may write only {} can make backups, but can't \
+             be tested",
+            place.name()
+        ),
+        error => format!("write: {error}"),
+    })?;
+    tell("ok      write");
+    let may_read = report(tell, "read", read(&*bucket, &probe, &labels).await, NO_READ)?;
+    if may_read {
+        let unencrypted = place.unencrypted().open(&http).map_err(|error| error.to_string())?;
+        match read_range(&*unencrypted, &probe).await {
+            Ok(true) => tell("ok      read a range"),
+            Ok(false) => {}
+            Err(Error::Damaged(why)) => return Err(format!("read a range: {why}")),
+            Err(error) => tell(&format!("note    read a range: {error}: {NO_RANGES}")),
+        }
+    }
+    if report(tell, "list", list(&*bucket, &probe).await, NO_LIST)? && settings.history.is_some() {
+        report(tell, "list after a name", list_after(&*bucket, place.name()).await, NO_LIST)?;
+    }
+    if matches!(place.unencrypted(), Place::S3(_)) {
+        let swept = bucket.sweep(&probe, Duration::ZERO).await;
+        report(tell, "list unfinished uploads", swept.map_err(optional), NO_SWEEP)?;
+    }
+    // A proxy in front of the store may limit the size of a request.
+    let large = put(&*bucket, &probe, &labels, Condition::None, vec![0; LARGE].into()).await;
+    let removed = remove(&*bucket, &probe).await;
+    report(tell, "write a large object", large, NO_REPLACE)?;
+    report(tell, "delete", removed, NO_DELETE)?;
+    // Without the right to read, backups have no conditions.
+    if may_read {
+        match conditions(&*bucket, &http, place).await {
+            Ok(found) => found.iter().for_each(|found| tell(&found.finding().to_string())),
+            Err(error) => _ = report(tell, "conditional and multipart writes", Err(error), NO_REPLACE)?,
+        }
+    }
+    if let Some(rules) = bucket.rules().await {
+        judge(&rules, place.name(), settings.timestamp).iter().for_each(|finding| tell(&finding.to_string()));
+    }
+    Ok(())
+}
+
+/// Reports a step. A missing right is a note, with what is lost `without` it. Returns whether the step has succeeded.
+fn report(
+    tell: &mut (dyn FnMut(&str) + Send),
+    what: &str,
+    result: Result<(), Error>,
+    without: &str,
+) -> Result<bool, String> {
+    match &result {
+        Ok(()) => tell(&format!("ok      {what}")),
+        Err(Error::Forbidden(why)) => tell(&format!("note    {what}: {why}: {without}")),
+        Err(error) => return Err(format!("{what}: {error}")),
+    }
+    Ok(result.is_ok())
+}
+
+/// Makes any failure count as a missing right, for a step that backups can do without.
+fn optional(error: Error) -> Error {
+    Error::Forbidden(error.to_string())
+}
+
+async fn read(bucket: &dyn Bucket, name: &str, labels: &Labels) -> Result<(), Error> {
+    if bucket.look(name).await?.is_none_or(|found| found.labels != *labels) {
+        return Err(Error::Failed("the store doesn't keep the metadata of objects".into()));
+    }
+    let read: Vec<_> = bucket.read(name).await?.1.try_collect().await?;
+    if read.concat() == CONTENT {
+        return Ok(());
+    }
+    Err(Error::Failed("the store returned something other than what was written".into()))
+}
+
+/// Reads a range of the present version, and of another one. Returns false if the store has no use for ranges.
+async fn read_range(bucket: &dyn Bucket, name: &str) -> Result<bool, Error> {
+    let (found, whole) = bucket.read(name).await?;
+    let whole = whole.try_collect::<Vec<_>>().await?.concat();
+    let Some(range) = bucket.read_range(name, &found.version, 3..9).await? else { return Ok(false) };
+    if Some(&range.try_collect::<Vec<_>>().await?.concat()[..]) != whole.get(3..9) {
+        return Err(Error::Damaged("the store returned other bytes than those of the range".into()));
+    }
+    match bucket.read_range(name, "1", 3..9).await {
+        Err(Error::Changed) => Ok(true),
+        Err(error) => Err(error),
+        Ok(_) => Err(Error::Failed("the store doesn't tell versions apart".into())),
+    }
+}
+
+/// Lists a directory from the middle, as the log archive does.
+async fn list_after(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
+    // Backups make this directory anyway.
+    let directory = format!("{name}.owner/");
+    let names = [1, 2].map(|number| format!("{directory}probe-{number}"));
+    let listing = async {
+        for name in &names {
+            put(bucket, name, &Labels::new(), Condition::None, CONTENT.into()).await?;
+        }
+        bucket.below(&directory, &names[0]).try_next().await
+    };
+    let first = listing.await;
+    for name in &names {
+        // A later step reports whether the account may delete.
+        let _ = bucket.remove(name).await;
+    }
+    if first?.is_some_and(|first| first.name == names[1]) {
+        return Ok(());
+    }
+    Err(Error::Failed("the list doesn't begin with the next object".into()))
+}
+
+async fn list(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
+    let is_there = bucket.names(name).await?.iter().any(|found| found == name);
+    if is_there { Ok(()) } else { Err(Error::Failed("the object that was written is missing".into())) }
+}
+
+async fn remove(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
+    bucket.remove(name).await?;
+    match bucket.look(name).await {
+        // The account may not read, so it can't know more.
+        Ok(None) | Err(Error::Forbidden(_)) => Ok(()),
+        Ok(Some(_)) => Err(Error::Failed("the object is still there".into())),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,77 @@
+//! Finds the newest whole backup.
+
+use super::text;
+use crate::catalogue::Catalogue;
+use crate::config::Restore;
+use crate::identity;
+use rqlite_net::objects::{Bucket, Error, Labels, Place};
+use rqlite_store::backup::State;
+
+pub(crate) struct WholeBackup {
+    pub name: String,
+    /// `None`: the account may not look, so nobody knows whether the backup is there.
+    pub labels: Option<Labels>,
+}
+
+impl WholeBackup {
+    pub(crate) fn state(&self) -> Option<State> {
+        identity::state(self.labels.as_ref()?)
+    }
+
+    pub(crate) fn sha256(&self) -> Option<String> {
+        Some(identity::seal(self.labels.as_ref()?)?.sha256)
+    }
+
+    pub(crate) fn describe(&self, place: &Place) -> String {
+        format!("{}, {}", self.name, identity::describe(place, &self.labels.clone().unwrap_or_default()))
+    }
+}
+
+/// Looks for the backup that the settings name, and for the newest one of those with a time in their names.
+pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Option<WholeBackup>, String> {
+    let Restore { latest, timestamp, .. } = settings;
+    if !latest
+        && !timestamp
+        && let Some(backup) = named(bucket, settings).await?
+    {
+        return Ok(Some(backup));
+    }
+    let timed = timed(bucket, settings).await;
+    // A backup without a time is from before `timestamp` was set.
+    if !latest && *timestamp && matches!(timed, Ok(None)) { named(bucket, settings).await } else { timed }
+}
+
+async fn named(bucket: &dyn Bucket, Restore { place, cluster, .. }: &Restore) -> Result<Option<WholeBackup>, String> {
+    let backup = look(bucket, place.name()).await?;
+    let is_wanted = |backup: &WholeBackup| {
+        cluster.is_empty()
+            || backup.labels.is_none()
+            || backup.state().is_some_and(|state| state.cluster_id == *cluster)
+    };
+    match backup {
+        Some(backup) if is_wanted(&backup) => Ok(Some(backup)),
+        _ if cluster.is_empty() => Ok(None),
+        // The backups of a cluster are here if another one has its name.
+        _ => Ok(look(bucket, &format!("{}.{cluster}", place.name())).await?.filter(is_wanted)),
+    }
+}
+
+async fn timed(bucket: &dyn Bucket, Restore { place, cluster, .. }: &Restore) -> Result<Option<WholeBackup>, String> {
+    let mut catalogue = Catalogue::default();
+    let unreadable = catalogue.complete_readable(bucket, place.name()).await.map_err(text)?;
+    let newest = catalogue.newest(Some(cluster.as_str()).filter(|cluster| !cluster.is_empty()))?;
+    // If the account may not look at a backup, only its name tells whether it is older.
+    if let Some(name) = unreadable.filter(|name| Some(name.as_str()) > newest) {
+        return Ok(Some(WholeBackup { name, labels: None }));
+    }
+    let Some(newest) = newest else { return Ok(None) };
+    look(bucket, newest).await
+}
+
+async fn look(bucket: &dyn Bucket, name: &str) -> Result<Option<WholeBackup>, String> {
+    match bucket.look(name).await {
+        Ok(found) => Ok(found.map(|found| WholeBackup { name: name.into(), labels: Some(found.labels) })),
+        Err(Error::Forbidden(_)) => Ok(Some(WholeBackup { name: name.into(), labels: None })),
+        Err(error) => Err(text(error)),
+    }
+}

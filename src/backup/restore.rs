@@ -1,0 +1,189 @@
+//! Starts a new cluster from a backup. Whichever node leads while the database is still empty downloads the backup and
+//! loads it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::config;
+use super::recovery::{self, Recovered};
+use rqlite_base::go;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::World;
+use rqlite_cluster as cluster;
+use rqlite_net::objects::Http;
+use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
+use rqlite_store::members::Member;
+use rqlite_store::{self as store, Store};
+
+/// How often to check whether this node leads.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// Longest wait for an answer of the leader.
+const ANSWER: Duration = Duration::from_secs(10);
+
+/// Pause before a failed download is tried again. It doubles after each failure.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Begins the message if there is no database to begin with. The text is rqlite's.
+pub const DOWNLOAD_FAILED: &str = "failed to download auto-restore file: ";
+
+/// Everything that an automatic restore needs.
+pub struct Restore {
+    pub world: World,
+    pub store: Store,
+    pub http: Http,
+    pub settings: config::Restore,
+    pub metrics: Arc<Metrics>,
+    pub client: cluster::Client,
+    pub recovered: watch::Sender<Option<Recovered>>,
+    pub node_id: String,
+}
+
+impl Restore {
+    /// Returns when the cluster has started, with the backup or without it. An error means that the restore has failed
+    /// and the settings forbid this node to go on without the backup.
+    pub async fn run(&self) -> Result<(), String> {
+        let place = &self.settings.place;
+        let mut asked = None;
+        loop {
+            if self.store.was_written() {
+                return Ok(());
+            }
+            if !self.store.has_read_lease() {
+                let leader =
+                    self.store.leader().filter(|leader| !self.store.is_leader() && asked.as_ref() != Some(&leader.id));
+                if let Some(leader) = leader {
+                    self.ask_to_lead(&leader).await;
+                    asked = Some(leader.id);
+                }
+                sleep(LOOK).await;
+                continue;
+            }
+            tracing::info!("this node is now leader, auto-restoring from {place}");
+            let (file, recovered) = match self.recover().await {
+                Ok(recovered) => recovered,
+                // Another node leads now, and restores the backup.
+                Err(_) if !self.store.is_leader() => continue,
+                Err(why) => return self.fail(&format!("{DOWNLOAD_FAILED}{why}")),
+            };
+            recovered.doubts.iter().for_each(|doubt| tracing::warn!("auto-restore: {doubt}"));
+            let origin = recovered.origin.as_ref().map(ToString::to_string);
+            self.recovered.send_replace(Some(recovered));
+            match self.store.begin_with(file, origin).await {
+                Ok(()) => {
+                    tracing::info!("node auto-restored successfully from {place}");
+                    self.metrics.store.num_auto_restores.increment();
+                    return Ok(());
+                }
+                // Either the database isn't empty any more, or the backup has to be loaded once more, maybe by another
+                // leader. The next round finds out.
+                Err(error @ (store::Error::Changed | store::Error::LoadUnknown(_))) => {
+                    tracing::warn!("auto-restore from {place}: {error}; trying again if the database is still empty");
+                    sleep(LOOK).await;
+                }
+                Err(error) if error.is_refusal() || matches!(error, store::Error::LoadAlreadyInProgress) => {
+                    sleep(LOOK).await;
+                }
+                Err(store::Error::InvalidData(why)) => {
+                    return self.fail(&format!(
+                        "failed to preload auto-restore data: {place} is not a valid SQLite file: {why}"
+                    ));
+                }
+                Err(error) => return self.fail(&format!("failed to auto-restore from {place}: {error}")),
+            }
+        }
+    }
+
+    /// Has the leader hand leadership to this node, unless it restores the backup itself.
+    async fn ask_to_lead(&self, leader: &Member) {
+        let (address, id) = (&leader.node.raft_addr, &leader.id);
+        let asking = async {
+            if !self.client.describe(address, ANSWER).await?.is_empty {
+                tracing::info!("node {id} leads, and restores the backup");
+                return Ok(());
+            }
+            tracing::info!("node {id} leads without -auto-restore; asking it to let this node lead");
+            self.client.step_down(address, Some(&self.node_id), ANSWER).await
+        };
+        if let Err(error) = asking.await {
+            tracing::warn!("node {id} may begin without the backup ({error}): start all nodes with -auto-restore");
+        }
+    }
+
+    fn fail(&self, why: &str) -> Result<(), String> {
+        self.metrics.store.num_auto_restores_failed.increment();
+        if !self.settings.continue_on_failure {
+            return Err(why.into());
+        }
+        tracing::error!("{why}; the cluster starts with an empty database, because continue_on_failure is set");
+        self.store.begin_empty();
+        Ok(())
+    }
+
+    /// Recovers the state that the settings ask for. If that fails, `continue_on_failure` prefers an older state to an empty database.
+    async fn recover(&self) -> Result<(TemporaryFile, Recovered), String> {
+        tracing::info!("auto-restore requested, initiating download");
+        let why = match self.download(&self.settings).await {
+            Err(why) if self.store.is_leader() => why,
+            downloaded => return downloaded,
+        };
+        let alternatives = recovery::alternatives(&self.world, &self.http, &self.settings).await;
+        for alternative in alternatives.iter().filter(|_| self.settings.continue_on_failure) {
+            tracing::error!(
+                "auto-restore: {why}; trying an older state, because continue_on_failure is set: {alternative}"
+            );
+            match self.download(&config::Restore { at: alternative.target.clone(), ..self.settings.clone() }).await {
+                Err(why) => tracing::warn!("auto-restore: {why}"),
+                downloaded => return downloaded,
+            }
+        }
+        Err(recovery::advise(why, &alternatives))
+    }
+
+    /// Downloads and unpacks the backup. Tries again until, for the time that the settings allow, no attempt has
+    /// received more bytes than all earlier ones.
+    async fn download(&self, settings: &config::Restore) -> Result<(TemporaryFile, Recovered), String> {
+        let (started, mut pause) = (Instant::now(), PAUSE);
+        let (mut advanced, mut furthest) = (started, 0);
+        loop {
+            let file = TemporaryFile::new(self.world.disk.clone(), self.store.temporary("backup"));
+            let mut bytes = 0;
+            let error = match self.fetch(settings, &file, &mut bytes).await {
+                Ok(recovered) => {
+                    self.metrics.downloader.num_downloads_ok.increment();
+                    self.metrics.downloader.download_bytes.add(bytes as usize);
+                    let took = go::Duration::from_std(started.elapsed());
+                    tracing::info!("auto-restore file downloaded in {took}");
+                    return Ok((file, recovered));
+                }
+                Err(error) => error,
+            };
+            self.metrics.downloader.num_downloads_fail.increment();
+            if bytes > furthest {
+                (furthest, advanced, pause) = (bytes, Instant::now(), PAUSE);
+            }
+            if advanced.elapsed() + pause >= self.settings.timeout {
+                return Err(error);
+            }
+            tracing::warn!("auto-restore: {error}; trying again");
+            sleep(pause).await;
+            pause *= 2;
+        }
+    }
+
+    async fn fetch(
+        &self,
+        settings: &config::Restore,
+        file: &TemporaryFile,
+        received: &mut u64,
+    ) -> Result<Recovered, String> {
+        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
+        let tell = &mut |line: &str| tracing::info!("auto-restore: {line}");
+        let recovered = recovery::recover(&self.world, &self.http, settings, directory.path(), received, tell).await?;
+        self.world.disk.rename(&recovered.path, file.path()).map_err(|error| error.to_string())?;
+        Ok(Recovered { path: file.path().into(), ..recovered })
+    }
+}

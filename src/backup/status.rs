@@ -1,0 +1,72 @@
+//! What /status and the metrics say about automatic backups.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::backups::Backups;
+use super::publish::Abilities;
+use rqlite_base::go;
+use rqlite_base::go::time::rfc3339;
+
+/// What the backups have shown. Times are since 1970.
+#[derive(Clone, Default)]
+pub(crate) struct Shown {
+    pub index: u64,
+    /// The name that this cluster's backups have. It is empty before the first one.
+    pub name: String,
+    pub uploaded_at: Option<Duration>,
+    pub took: Duration,
+    pub verified_at: Option<Duration>,
+    /// How long it took to download and check the backup then.
+    pub verifying: Duration,
+    /// Whether the store enforces the conditions of all kinds of writes. `None` until they have been tried.
+    pub enforces_conditions: Option<bool>,
+}
+
+impl Backups {
+    /// Returns `auto_backups` in /status: rqlite's keys, and some of our own.
+    pub fn status(&self) -> Value {
+        let (Shown { index, name, uploaded_at, took, verified_at, verifying, enforces_conditions }, standing) =
+            (self.shown().clone(), self.standing().clone());
+        let age = |at| self.since(at).map_or("never".into(), |age| go::Duration::from_std(age).to_string());
+        let mut status = json!({
+            "last_index": index.to_string(),
+            "last_upload_duration": go::Duration::from_std(took).to_string(),
+            "last_upload_time": rfc3339(uploaded_at),
+            "upload_destination": self.place.to_string(),
+            "upload_interval": go::Duration::from_std(self.own.settings.interval).to_string(),
+            "last_upload_age": age(uploaded_at),
+            "last_verified_age": age(verified_at),
+            "last_verification_duration": go::Duration::from_std(verifying).to_string(),
+            "last_error": standing.error.unwrap_or_default(),
+        });
+        if self.http.dialect().omits_conditions() || standing.abilities.is_some_and(|found| !found.is_conditional) {
+            status["conditional_writes"] = json!(false);
+        } else if standing.abilities.is_some() {
+            status["conditional_writes"] = json!(enforces_conditions != Some(false));
+        }
+        if let Some(Abilities { may_read, .. }) = standing.abilities {
+            status["may_read"] = json!(may_read);
+        }
+        if !name.is_empty() {
+            status["name"] = json!(name);
+        }
+        if let Some(archiver) = self.history() {
+            status["history"] = archiver.status();
+        }
+        status
+    }
+
+    /// Updates the metrics that are ages, in seconds. -1 means never.
+    pub fn count_ages(&self) {
+        let Shown { uploaded_at, verified_at, .. } = *self.shown();
+        let age = |at| self.since(at).map_or(-1, |age| age.as_secs() as i64);
+        self.metrics.uploader.last_upload_age_s.set(age(uploaded_at));
+        self.metrics.uploader.last_verified_age_s.set(age(verified_at));
+    }
+
+    fn since(&self, at: Option<Duration>) -> Option<Duration> {
+        at.map(|at| self.world.clock.unix_now().saturating_sub(at))
+    }
+}

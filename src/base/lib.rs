@@ -1,0 +1,13 @@
+//! The traits for everything outside a node ([`world`]), and small pieces that all crates share.
+
+pub mod escape;
+pub mod go;
+pub mod level;
+pub mod metrics;
+pub mod panics;
+pub mod reload;
+pub mod secret;
+pub mod split;
+pub mod trust;
+pub mod version;
+pub mod world;

@@ -1,0 +1,213 @@
+//! Parses `-cdc-config`: `stdout`, the endpoint's URL, or the path of a JSON file.
+//!
+//! Source: `docs/rqlite/server.md`. Besides rqlite's numbers, durations may be texts such as `250ms`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use regex_lite::Regex;
+use serde::Deserialize;
+use serde_json::Value;
+
+use rqlite_base::go::json::{duration, filled, parse};
+use rqlite_base::reload;
+use rqlite_base::secret::Secret;
+use rqlite_base::world::World;
+use rqlite_net::web::address::Address;
+
+/// Settings of change data capture.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub sink: Sink,
+    /// Added to each request.
+    pub service_id: String,
+    /// Whether to leave out the values of rows.
+    pub row_ids_only: bool,
+    /// Only changes of tables whose names match are delivered.
+    pub tables: Option<Regex>,
+    pub tls: Tls,
+    /// The most transactions in one request, and how long to wait for more of them.
+    pub batch_size: usize,
+    pub batch_delay: Duration,
+    /// How often the other nodes are told what is delivered.
+    pub mark_interval: Duration,
+    /// How long the endpoint may take to answer.
+    pub timeout: Duration,
+    /// After this many retries a batch is dropped. `None`: it never is.
+    pub retries: Option<u64>,
+    /// Pause before a retry. It doubles with each, up to `longest_pause`, if the pauses grow.
+    pub pause: Duration,
+    pub pauses_grow: bool,
+    pub longest_pause: Duration,
+    /// Bytes of disk space for changes that are not delivered yet. Not in rqlite.
+    pub disk_bytes: u64,
+}
+
+/// Where changes go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sink {
+    Stdout,
+    Endpoint(Box<Secret<Address>>),
+}
+
+/// Settings of HTTPS.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Tls {
+    #[serde(deserialize_with = "filled")]
+    pub(crate) ca_cert_file: Option<PathBuf>,
+    #[serde(deserialize_with = "filled")]
+    pub(crate) cert_file: Option<PathBuf>,
+    #[serde(deserialize_with = "filled")]
+    pub(crate) key_file: Option<PathBuf>,
+    pub(crate) insecure_skip_verify: bool,
+    #[serde(deserialize_with = "filled")]
+    pub server_name: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct File {
+    endpoint: Secret,
+    service_id: String,
+    row_ids_only: bool,
+    table_filter: String,
+    tls: Tls,
+    max_batch_size: usize,
+    max_batch_delay: Value,
+    high_watermark_interval: Value,
+    transmit_timeout: Value,
+    transmit_max_retries: Option<u64>,
+    transmit_retry_policy: Value,
+    transmit_min_backoff: Value,
+    transmit_max_backoff: Value,
+    max_disk_bytes: u64,
+}
+
+/// Reads what `given` says. The errors are rqlite's.
+pub fn read(world: &World, given: &str) -> Result<Settings, String> {
+    let is_sink = given == "stdout" || given.starts_with("http://") || given.starts_with("https://");
+    let file = match is_sink {
+        true => File { endpoint: given.into(), ..File::default() },
+        false => {
+            let failed = |why: String| format!("failed to create CDC config: {why}");
+            let text = reload::content(&*world.disk, Path::new(given)).map_err(failed)?;
+            parse(&String::from_utf8_lossy(&text)).map_err(failed)?
+        }
+    };
+    settings(file)
+}
+
+fn settings(file: File) -> Result<Settings, String> {
+    let time = |value: &Value, default| {
+        let time = duration(value).map_err(|why| format!("failed to create CDC config: {why}"))?;
+        Ok::<_, String>(time.filter(|time| !time.is_zero()).unwrap_or(default))
+    };
+    let tables = match file.table_filter.as_str() {
+        "" => None,
+        filter => Some(Regex::new(filter).map_err(|error| format!("failed to create CDC config: {error}"))?),
+    };
+    if file.tls.cert_file.is_some() != file.tls.key_file.is_some() {
+        return Err("failed to create CDC config: tls needs both cert_file and key_file, or neither".into());
+    }
+    let pauses_grow = match &file.transmit_retry_policy {
+        Value::Null => false,
+        Value::Number(number) if number.as_u64() == Some(0) => false,
+        Value::Number(number) if number.as_u64() == Some(1) => true,
+        Value::String(name) if name.eq_ignore_ascii_case("LinearRetryPolicy") => false,
+        Value::String(name) if name.eq_ignore_ascii_case("ExponentialRetryPolicy") => true,
+        other => return Err(format!("failed to create CDC config: unknown transmit_retry_policy {other}")),
+    };
+    Ok(Settings {
+        sink: sink(file.endpoint.reveal()).map_err(|why| format!("failed to create sink: cdc: {why}"))?,
+        service_id: file.service_id,
+        row_ids_only: file.row_ids_only,
+        tables,
+        tls: file.tls,
+        batch_size: if file.max_batch_size == 0 { 10 } else { file.max_batch_size },
+        batch_delay: time(&file.max_batch_delay, Duration::from_millis(200))?,
+        mark_interval: time(&file.high_watermark_interval, Duration::from_secs(1))?,
+        timeout: time(&file.transmit_timeout, Duration::from_secs(5))?,
+        retries: file.transmit_max_retries,
+        pause: time(&file.transmit_min_backoff, Duration::from_secs(1))?,
+        pauses_grow,
+        longest_pause: time(&file.transmit_max_backoff, Duration::from_secs(30))?,
+        disk_bytes: if file.max_disk_bytes == 0 { 1 << 30 } else { file.max_disk_bytes },
+    })
+}
+
+fn sink(endpoint: &str) -> Result<Sink, String> {
+    if endpoint == "stdout" {
+        return Ok(Sink::Stdout);
+    }
+    let (scheme, _) = endpoint.split_once("://").unwrap_or_default();
+    if !matches!(scheme, "http" | "https") {
+        return Err(format!("unsupported scheme {scheme:?}"));
+    }
+    let address = Address::parse(endpoint);
+    let address = address.map_err(|why| format!("{} is not a URL: {why}", Secret::from(endpoint).shown()))?;
+    Ok(Sink::Endpoint(Box::new(Secret::new(address))))
+}
+
+impl Sink {
+    /// Returns the sink as /status shows it, without a password.
+    pub fn shown(&self) -> String {
+        match self {
+            Self::Stdout => "stdout".into(),
+            Self::Endpoint(address) => address.reveal().shown().into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rqlite_os as os;
+
+    fn of(text: &str) -> Result<Settings, String> {
+        settings(parse(text)?)
+    }
+
+    #[test]
+    fn durations_may_be_numbers_or_texts() {
+        let said = of(r#"{"endpoint":"http://h:1/p","max_batch_delay":250000000,"transmit_timeout":"3s",
+            "transmit_retry_policy":1,"Transmit_Max_Retries":0,"tls":{"Insecure_Skip_Verify":true}}"#);
+        let said = said.unwrap();
+        assert_eq!((said.batch_delay, said.timeout), (Duration::from_millis(250), Duration::from_secs(3)));
+        assert_eq!((said.pauses_grow, said.retries), (true, Some(0)));
+        assert!(said.tls.insecure_skip_verify);
+        assert_eq!((said.batch_size, said.pause, said.disk_bytes), (10, Duration::from_secs(1), 1 << 30));
+    }
+
+    #[test]
+    fn what_is_wrong_is_named() {
+        check(r#"{"table_filters":"a"}"#, r#"unknown field "table_filters"; did you mean "table_filter"?"#);
+        check("{}", "failed to create sink: cdc: unsupported scheme \"\"");
+        check(r#"{"endpoint":"ftp://h"}"#, "failed to create sink: cdc: unsupported scheme \"ftp\"");
+        check(r#"{"endpoint":"stdout","table_filter":"("}"#, "failed to create CDC config: found open group");
+        check(
+            r#"{"endpoint":"stdout","transmit_retry_policy":"x"}"#,
+            "failed to create CDC config: unknown transmit_retry_policy \"x\"",
+        );
+        let missing = read(&os::world(), "/nowhere/cdc.json").unwrap_err();
+        assert_eq!(missing, "failed to create CDC config: open /nowhere/cdc.json: no such file or directory");
+
+        #[track_caller]
+        fn check(text: &str, want: &str) {
+            let error = of(text).unwrap_err();
+            assert!(error.starts_with(want), "{error}");
+        }
+    }
+
+    #[test]
+    fn an_empty_path_is_none() {
+        let said =
+            of(r#"{"endpoint":"stdout","tls":{"ca_cert_file":"","cert_file":"","key_file":"","server_name":""}}"#);
+        assert_eq!(said.unwrap().tls, Tls::default());
+    }
+
+    #[test]
+    fn status_shows_no_password() {
+        assert_eq!(sink("https://user:secret@host:8080/cdc?x=1").unwrap().shown(), "https://host:8080/cdc");
+    }
+}

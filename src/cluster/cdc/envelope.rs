@@ -1,0 +1,231 @@
+//! The JSON that the endpoint gets: recorded changes, grouped by transaction.
+//!
+//! ```text
+//! {"service_id":"…","node_id":"…","payload":[
+//!   {"index":3,"commit_timestamp":1795384003589,"events":[
+//!     {"op":"INSERT","table":"foo","new_row_id":1,"after":{"id":1,"name":"fiona"}} ]} ]}
+//! ```
+//!
+//! A transaction can have changed any number of rows. So the text is made piece by piece, and its length is found out
+//! by making it once before.
+//!
+//! Source: `docs/rqlite/server.md`.
+
+use std::io;
+
+use bytes::Bytes;
+
+use super::config::Settings;
+use rqlite_base::go::json_writer::Json;
+use rqlite_storage::changes::{Change, Kind, Operation, Position, Reader, Value};
+
+/// Number of bytes from which on a piece is returned.
+const PIECE: usize = 64 << 10;
+
+/// What one request contains.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Batch {
+    pub start: Position,
+    pub end: Position,
+    /// Length of the JSON in bytes.
+    pub length: u64,
+    pub changes: usize,
+    /// Log entry of the last change.
+    pub last_entry: u64,
+    pub transactions: usize,
+    /// Whether there is room for more transactions.
+    pub is_open: bool,
+}
+
+/// Makes the JSON of batches.
+pub(crate) struct Envelopes {
+    reader: Reader,
+    settings: Settings,
+    node_id: String,
+    /// The number of the envelope that is being made.
+    current: u64,
+    /// The most transactions that it may contain.
+    most: usize,
+    json: Json,
+    position: Position,
+    /// Log entry and number of the transaction that is being written.
+    transaction: Option<(u64, u32)>,
+    has_ended: bool,
+    transactions: usize,
+    changes: usize,
+    last_entry: u64,
+}
+
+impl Envelopes {
+    pub(crate) fn new(reader: Reader, settings: Settings, node_id: &str) -> Self {
+        Self {
+            reader,
+            settings,
+            node_id: node_id.into(),
+            current: 0,
+            most: 0,
+            json: Json::new(false),
+            position: Position::default(),
+            transaction: None,
+            has_ended: false,
+            transactions: 0,
+            changes: 0,
+            last_entry: 0,
+        }
+    }
+
+    /// Returns the position of the first change that is to be delivered, if `delivered` are.
+    pub(crate) fn find(&mut self, delivered: u64) -> io::Result<Position> {
+        self.reader.find(delivered)
+    }
+
+    /// Returns the next batch from `start` on, with `most` transactions at most. All changes of a log entry are in the same
+    /// batch, even if these are more.
+    pub(crate) fn batch(&mut self, start: Position, most: usize) -> io::Result<Batch> {
+        let number = self.begin(start, most);
+        let mut length = 0;
+        while let Some(piece) = self.piece(number, u64::MAX)? {
+            length += piece.len() as u64;
+        }
+        Ok(Batch {
+            start,
+            end: self.position,
+            length,
+            changes: self.changes,
+            last_entry: self.last_entry,
+            transactions: self.transactions,
+            is_open: self.transactions < most,
+        })
+    }
+
+    /// Begins to make an envelope with `most` transactions at most. Returns its number.
+    pub(crate) fn begin(&mut self, start: Position, most: usize) -> u64 {
+        self.current += 1;
+        (self.position, self.transaction, self.has_ended) = (start, None, false);
+        (self.transactions, self.changes, self.most) = (0, 0, most);
+        self.json = Json::new(false);
+        self.json.open(b'{');
+        if !self.settings.service_id.is_empty() {
+            self.json.key("service_id");
+            self.json.string(self.settings.service_id.as_bytes());
+        }
+        self.json.key("node_id");
+        self.json.string(self.node_id.as_bytes());
+        self.json.key("payload");
+        self.json.open(b'[');
+        self.current
+    }
+
+    /// Returns the next piece of the envelope with this number, which contains no change from the number `end` on. `None`: it
+    /// is complete.
+    ///
+    /// Errors: another envelope was begun. An endpoint may answer while it still reads, and must not get a piece of the next
+    /// request then.
+    pub(crate) fn piece(&mut self, number: u64, end: u64) -> io::Result<Option<Bytes>> {
+        if number != self.current {
+            return Err(io::Error::other("this request was given up"));
+        }
+        while self.json.buffered() < PIECE && !self.has_ended {
+            let before = self.position;
+            let next = self.reader.next(&mut self.position)?.filter(|change| change.number < end);
+            // All changes of an entry come in one request, so that the endpoint can tell by the index whether it knows
+            // them.
+            let is_full = |change: &Change| {
+                let is_other = self.transaction.is_some_and(|(index, _)| index != change.index);
+                is_other && self.is_wanted(change) && self.transactions >= self.most
+            };
+            match next.filter(|change| !is_full(change)) {
+                Some(change) if self.is_wanted(&change) => self.add(&change),
+                Some(_) => {}
+                None => {
+                    self.position = before;
+                    self.end();
+                }
+            }
+        }
+        let piece = self.json.take();
+        Ok(Some(piece).filter(|piece| !piece.is_empty()))
+    }
+
+    fn is_wanted(&self, change: &Change) -> bool {
+        self.settings.tables.as_ref().is_none_or(|tables| tables.is_match(&change.table))
+    }
+
+    fn end(&mut self) {
+        if self.transaction.take().is_some() {
+            self.json.close(b']');
+            self.json.close(b'}');
+        }
+        self.json.close(b']');
+        self.json.close(b'}');
+        self.has_ended = true;
+    }
+
+    fn add(&mut self, change: &Change) {
+        let transaction = Some((change.index, change.transaction));
+        let json = &mut self.json;
+        if self.transaction != transaction {
+            if self.transaction.is_some() {
+                json.close(b']');
+                json.close(b'}');
+            }
+            json.item();
+            json.open(b'{');
+            json.key("index");
+            json.unsigned(change.index);
+            json.key("commit_timestamp");
+            json.unsigned(change.time_ms);
+            json.key("events");
+            json.open(b'[');
+            self.transaction = transaction;
+            self.transactions += 1;
+        }
+        self.changes += 1;
+        self.last_entry = change.index;
+        json.item();
+        write(change, self.settings.row_ids_only, json);
+    }
+}
+
+fn write(change: &Change, row_ids_only: bool, json: &mut Json) {
+    json.open(b'{');
+    json.key("op");
+    json.string(match change.operation() {
+        Operation::Insert => b"INSERT",
+        Operation::Update => b"UPDATE",
+        Operation::Delete => b"DELETE",
+    });
+    json.key("table");
+    json.string(change.table.as_bytes());
+    for (key, row) in [("new_row_id", change.new_row), ("old_row_id", change.old_row)] {
+        if row != 0 {
+            json.key(key);
+            json.integer(row);
+        }
+    }
+    for (key, values) in [("before", &change.before), ("after", &change.after)] {
+        if !values.is_empty() && !row_ids_only {
+            json.key(key);
+            json.open(b'{');
+            let mut columns: Vec<_> = change.columns.iter().zip(values).collect();
+            columns.sort_by_key(|(name, _)| *name);
+            for (name, value) in columns {
+                json.key(name);
+                write_value(value, json);
+            }
+            json.close(b'}');
+        }
+    }
+    json.close(b'}');
+}
+
+fn write_value(value: &Value, json: &mut Json) {
+    match &value.kind {
+        Some(Kind::Integer(integer)) => json.integer(*integer),
+        Some(Kind::Real(real)) if real.is_finite() => json.real(*real),
+        Some(Kind::Text(text)) => json.string(text),
+        Some(Kind::Blob(blob)) => json.base64(blob),
+        // JSON has no infinite numbers.
+        None | Some(Kind::Real(_)) => json.literal("null"),
+    }
+}

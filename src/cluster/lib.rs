@@ -1,0 +1,31 @@
+//! Requests between nodes, except for Raft's own: nodes join and leave, and what only the leader can do is forwarded to
+//! it. Beside them are the two services that only add to the store: queued writes ([`queue`]) and change data capture
+//! ([`cdc`]).
+//!
+//! ```text
+//!  form ─► join, or bootstrap ─► client ═► service ─► store::members ─► Raft
+//! ```
+
+pub mod body;
+pub mod cdc;
+pub mod client;
+pub mod discovery;
+pub mod find_leader;
+pub mod form;
+pub mod forward;
+pub mod leave;
+pub mod queue;
+pub mod registry;
+pub mod service;
+
+mod bootstrap;
+mod join;
+mod promise;
+
+/// The generated protobuf messages.
+pub mod proto {
+    include!(concat!(env!("OUT_DIR"), "/rqlite.cluster.rs"));
+}
+
+pub use bootstrap::Waiting;
+pub use client::Client;

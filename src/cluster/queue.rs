@@ -1,0 +1,379 @@
+//! Queued writes. Clients needn't wait for them, and several requests are written together, as one log entry.
+//!
+//! ```text
+//!   push ─► channel (bounded) ─► batch ─┬─► store.execute, if this node leads ─┬─► clients that wait
+//!                                       └─► client.write, to the leader ───────┘
+//! ```
+//!
+//! A batch is written when it has enough requests, or when its first request has waited for long enough. All its
+//! requests come from the same user, because the leader checks who may write. After an error, the batch is tried again
+//! only if it was certainly not written. If that is unknown, the batch is given up: trying again could write it twice.
+//!
+//! Source: rqlite `queue/queue.go`, `http/service.go` `runQueue`; `docs/rqlite/http.md`.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate as cluster;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::spawn;
+use rqlite_net::auth::Credentials;
+use rqlite_storage::command::{Author, Execute, Statements};
+use rqlite_store::{self as store, Store};
+
+/// Pause before a batch is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Size from which on a batch takes no more requests, in bytes.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Maximum size of the encoded statements of one request, in bytes. A leader refuses a batch with a larger one.
+pub const REQUEST_BYTES_MAX: usize = cluster::forward::BATCH_MAX - BATCH_BYTES;
+
+/// How long another node that leads may take to receive a batch. Writing it has no limit.
+///
+/// Source: `docs/rqlite/server.md`.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a batch is tried again while the leader refuses its user. This node has let the user in, so an operator is
+/// probably changing the `-auth` files, one node after the other.
+const DISAGREEMENT: Duration = Duration::from_secs(30);
+
+/// How long a node that stops tries to write what is queued.
+const DRAIN: Duration = Duration::from_secs(2);
+
+/// The `-write-queue` flags.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Options {
+    /// Maximum number of requests that wait in the queue.
+    pub capacity: usize,
+    /// Maximum number of requests in a batch.
+    pub batch_size: usize,
+    /// How long the first request of a batch waits for others.
+    pub timeout: Duration,
+    /// Whether each batch is one transaction.
+    pub transaction: bool,
+}
+
+/// The queue of writes. `H` is a value that is kept until the request is written, such as its reserved memory.
+pub struct Queue<H> {
+    pub options: Options,
+    intake: Mutex<Intake<H>>,
+    written: Arc<AtomicI64>,
+    metrics: Arc<Metrics>,
+    runner: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// The entrance of the queue. It has one lock, so that the requests are queued in the order of their numbers.
+struct Intake<H> {
+    /// `None` once the queue is closed.
+    sender: Option<mpsc::Sender<Queued<H>>>,
+    next: i64,
+}
+
+/// A request that is queued.
+pub struct Request<H> {
+    pub statements: Statements,
+    /// Who has sent it.
+    pub credentials: Option<Credentials>,
+    pub author: Author,
+    /// Receives the outcome. Dropped if the queue ends before the request is written.
+    pub waiter: Option<oneshot::Sender<Outcome>>,
+    pub held: H,
+}
+
+struct Queued<H> {
+    request: Request<H>,
+    sequence_number: i64,
+}
+
+/// Why a batch was not written, or may not have been written.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// This node could not write the batch, or there is no leader.
+    #[error(transparent)]
+    Store(#[from] store::Error),
+    /// Another node leads, and could not write the batch or could not be reached.
+    #[error(transparent)]
+    Remote(#[from] cluster::client::Error),
+}
+
+impl Error {
+    /// Whether the batch was certainly not written.
+    fn is_refusal(&self) -> bool {
+        use cluster::client::Error as Remote;
+        match self {
+            Self::Store(error) => error.is_refusal(),
+            Self::Remote(error) => {
+                matches!(error, Remote::NotSent(_) | Remote::Moved(_) | Remote::Refused(_) | Remote::Unauthorized)
+            }
+        }
+    }
+}
+
+/// Whether a batch was written.
+pub type Outcome = Result<(), Arc<Error>>;
+
+impl<H: Send + 'static> Queue<H> {
+    /// Starts a task that writes the queued requests: to `store` if this node leads, else through `client` to the
+    /// leader. The first request gets the sequence number `first`.
+    pub fn start(store: Store, client: cluster::Client, options: Options, first: i64, metrics: Arc<Metrics>) -> Self {
+        let (sender, receiver) = mpsc::channel(options.capacity);
+        let written = Arc::new(AtomicI64::new(0));
+        let runner =
+            Runner { store, client, options: options.clone(), written: written.clone(), metrics: metrics.clone() };
+        let runner = spawn(runner.run(receiver));
+        let intake = Mutex::new(Intake { sender: Some(sender), next: first });
+        Self { options, intake, written, metrics, runner: Mutex::new(Some(runner)) }
+    }
+
+    /// Adds a request to the queue, and returns its sequence number. Returns `None` if the queue is closed, or is still
+    /// full after `patience`.
+    pub async fn push(&self, request: Request<H>, patience: Duration) -> Option<i64> {
+        let sender = self.intake().sender.clone()?;
+        let place = match sender.try_reserve() {
+            Ok(place) => place,
+            Err(_) => timeout(patience, sender.reserve()).await.ok()?.ok()?,
+        };
+        let mut intake = self.intake();
+        let sequence_number = intake.next;
+        intake.next += 1;
+        self.metrics.queue.objects_rx.increment();
+        place.send(Queued { request, sequence_number });
+        Some(sequence_number)
+    }
+
+    /// Returns the sequence number of the last request that was written, or 0.
+    pub fn written(&self) -> i64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
+    /// Closes the queue for new requests, and waits until the others are written, but not longer than [`DRAIN`].
+    pub async fn close(&self) {
+        self.intake().sender = None;
+        let runner = self.runner.lock().take();
+        if let Some(runner) = runner
+            && timeout(DRAIN, runner).await.is_err()
+        {
+            tracing::warn!(
+                "the node is stopping, and not all queued writes were written within {DRAIN:?}: the rest may be lost"
+            );
+        }
+    }
+
+    fn intake(&self) -> parking_lot::MutexGuard<'_, Intake<H>> {
+        self.intake.lock()
+    }
+}
+
+/// Requests that are written together.
+struct Batch<H> {
+    statements: Statements,
+    credentials: Option<Credentials>,
+    /// It has no address if the requests come from several.
+    author: Author,
+    waiters: Vec<oneshot::Sender<Outcome>>,
+    requests: usize,
+    last: i64,
+    _held: Vec<H>,
+}
+
+impl<H> Batch<H> {
+    fn new(first: Queued<H>) -> Self {
+        let Queued { request: Request { statements, credentials, author, waiter, held }, sequence_number } = first;
+        let waiters = waiter.into_iter().collect();
+        Self { statements, credentials, author, waiters, requests: 1, last: sequence_number, _held: vec![held] }
+    }
+
+    fn add(&mut self, Queued { request, sequence_number }: Queued<H>) {
+        assert_eq!(sequence_number, self.last + 1, "a queued write was lost or overtaken");
+        self.statements.append(request.statements);
+        if request.author.address != self.author.address {
+            self.author.address.clear();
+        }
+        self.waiters.extend(request.waiter);
+        self.requests += 1;
+        self.last = sequence_number;
+        self._held.push(request.held);
+    }
+
+    fn is_full(&self, options: &Options) -> bool {
+        self.requests >= options.batch_size || self.statements.size() >= BATCH_BYTES
+    }
+}
+
+/// When the leader first refused the user of a batch. That user was let in by this node, so the leader may only have an
+/// older `-auth` file.
+#[derive(Default)]
+struct Disagreement(Option<Instant>);
+
+impl Disagreement {
+    /// Whether `error` is another refusal of the user, and the first one is longer ago than [`DISAGREEMENT`].
+    fn lasts(&mut self, error: &Error) -> bool {
+        matches!(error, Error::Remote(cluster::client::Error::Unauthorized))
+            && self.0.get_or_insert_with(Instant::now).elapsed() > DISAGREEMENT
+    }
+}
+
+/// Writes one batch after the other, until the queue is closed and empty.
+struct Runner {
+    store: Store,
+    client: cluster::Client,
+    options: Options,
+    written: Arc<AtomicI64>,
+    metrics: Arc<Metrics>,
+}
+
+impl Runner {
+    async fn run<H>(self, mut queue: mpsc::Receiver<Queued<H>>) {
+        // A request that was taken from the queue, but comes from another user. It begins the next batch.
+        let mut left = None;
+        let mut last = None;
+        loop {
+            let Some(first) = (match left.take() {
+                Some(left) => Some(left),
+                None => queue.recv().await,
+            }) else {
+                return;
+            };
+            let follows = last.is_none_or(|last| first.sequence_number == last + 1);
+            assert!(follows, "a batch of queued writes was lost or overtaken");
+            let deadline = Instant::now() + self.options.timeout;
+            let mut batch = Batch::new(first);
+            while !batch.is_full(&self.options) {
+                // If the next request is there already, take it without starting a timer.
+                let next = match queue.recv().now_or_never() {
+                    Some(next) => Ok(next),
+                    None => timeout_at(deadline, queue.recv()).await,
+                };
+                match next {
+                    Ok(Some(next)) if next.request.credentials != batch.credentials => {
+                        left = Some(next);
+                        break;
+                    }
+                    Ok(Some(next)) => batch.add(next),
+                    Ok(None) => break,
+                    Err(_) => {
+                        self.metrics.queue.num_timeout.increment();
+                        break;
+                    }
+                }
+            }
+            last = Some(batch.last);
+            assert!(batch.waiters.len() <= batch.requests, "a batch has more waiting clients than requests");
+            self.metrics.queue.num_flush.increment();
+            self.metrics.queue.objects_tx.add(batch.requests);
+            let outcome = self
+                .write(mem::take(&mut batch.statements), batch.credentials.take(), &batch.author)
+                .await
+                .map_err(Arc::new);
+            if outcome.is_ok() {
+                self.written.store(batch.last, Ordering::Relaxed);
+            }
+            for waiter in batch.waiters {
+                // Fails if the client doesn't wait any more.
+                let _ = waiter.send(outcome.clone());
+            }
+        }
+    }
+
+    /// Writes a batch, and tries again until it is written, or until it is unknown whether it was.
+    async fn write(
+        &self,
+        statements: Statements,
+        credentials: Option<Credentials>,
+        author: &Author,
+    ) -> Result<(), Error> {
+        // A client can send a request without statements, to wait for the writes before it.
+        if statements.is_empty() {
+            return Ok(());
+        }
+        let counters = &self.metrics.http;
+        counters.queued_executions_num_stmts_tx.add(statements.len());
+        let request = Execute { statements, transaction: self.options.transaction };
+        // The last error in the log. It isn't repeated at each attempt.
+        let mut told = String::new();
+        let mut disagreement = Disagreement::default();
+        loop {
+            let error = match self.send(&request, &credentials, author).await {
+                // As in rqlite, clients don't learn which statements failed.
+                Ok(()) => {
+                    counters.queued_executions_ok.increment();
+                    return Ok(());
+                }
+                Err(error) => error,
+            };
+            counters.queued_executions_failed.increment();
+            match error {
+                Error::Store(store::Error::LeaderNotFound) => counters.queued_executions_no_leader.increment(),
+                Error::Store(store::Error::LeadershipLost) => counters.queued_executions_leadership_lost.increment(),
+                Error::Remote(cluster::client::Error::Moved(_)) => counters.queued_executions_not_leader.increment(),
+                _ => counters.queued_executions_unknown_error.increment(),
+            }
+            if disagreement.lasts(&error) {
+                let user = credentials.as_ref().map_or("", |credentials| &credentials.username);
+                tracing::error!(
+                    "queued writes are lost, because the leader doesn't let user {user:?} write: use the same -auth \
+                     file on all nodes"
+                );
+                return Err(error);
+            }
+            if !error.is_refusal() {
+                tracing::error!("queued writes may be lost, because it is unknown whether they were written: {error}");
+                return Err(error);
+            }
+            let text = error.to_string();
+            if text != told {
+                tracing::warn!("cannot write queued writes: {text}; trying again until it works");
+                told = text;
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Executes a batch on this node if it leads, else sends it to the leader.
+    async fn send(&self, request: &Execute, credentials: &Option<Credentials>, author: &Author) -> Result<(), Error> {
+        let leader = match self.store.leader() {
+            _ if self.store.is_leader() => None,
+            Some(leader) if leader.id == self.store.id() => None,
+            Some(leader) => Some(leader.node.raft_addr),
+            None => return Err(store::Error::LeaderNotFound.into()),
+        };
+        match leader {
+            None => self.store.on_behalf_of(author.clone()).execute(request.clone(), None).await.map(|_| ())?,
+            Some(address) => {
+                let (moved, request) = (self.store.wait_for_other_leader(&address, ""), request.encode_to_vec().into());
+                self.client.write(&address, credentials.clone(), author.ip(), request, LEADER_TIMEOUT, moved).await?
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_has_some_time_to_read_the_new_users() {
+        let (mut disagreement, refused) = (Disagreement::default(), cluster::client::Error::Unauthorized.into());
+        // The time before the first refusal doesn't count.
+        assert!(!disagreement.lasts(&store::Error::LeaderNotFound.into()));
+        sleep(2 * DISAGREEMENT).await;
+        assert!(!disagreement.lasts(&refused));
+        sleep(DISAGREEMENT).await;
+        assert!(!disagreement.lasts(&refused));
+        sleep(RETRY).await;
+        assert!(disagreement.lasts(&refused));
+        assert!(!disagreement.lasts(&store::Error::LeaderNotFound.into()));
+    }
+}

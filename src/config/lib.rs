@@ -1,0 +1,753 @@
+//! Turns the command line of `rqlited` into a checked [`Config`], or into a text to print.
+//!
+//! Nothing here reads a file. Whether a file exists shows later, when it is opened.
+
+pub mod doors;
+pub mod flags;
+pub mod go_flag;
+pub mod help;
+
+mod check;
+
+use std::{
+    path::{Component, Path, PathBuf},
+    time::Duration,
+};
+
+use flags::FLAGS;
+use go_flag::{Parsed, Value};
+
+use tokio::sync::Semaphore;
+
+use rqlite_base::go;
+use rqlite_base::secret::Secret;
+use rqlite_base::version;
+use rqlite_cluster as cluster;
+use rqlite_cluster::discovery;
+use rqlite_cluster::queue;
+use rqlite_net::otlp;
+use rqlite_net::tls;
+use rqlite_store::{reap, timing::Timing};
+
+/// The configuration of a node. All values have been checked.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Config {
+    /// An absolute path.
+    pub data_dir: PathBuf,
+    /// The address on which the HTTP API listens.
+    pub http_addr: String,
+    /// The address under which others reach the HTTP API.
+    pub http_adv: String,
+    pub raft_addr: String,
+    pub raft_adv: String,
+    pub node_id: String,
+
+    /// TLS for clients; without it, they use plain HTTP.
+    pub http_tls: Option<tls::Options>,
+    /// TLS between nodes.
+    pub node_tls: Option<tls::Options>,
+    /// File of users and their permissions. Without it, everybody may do everything.
+    pub auth: Option<PathBuf>,
+    /// The user as whom this node joins a cluster.
+    pub join_as: Option<String>,
+    /// Value of the header `Access-Control-Allow-Origin` in every response.
+    pub http_allow_origin: Option<String>,
+    /// More names under which clients may call this node; `*` stands for all.
+    pub http_allow_hosts: Vec<String>,
+
+    /// The cluster's default for foreign key enforcement.
+    pub foreign_keys: bool,
+    /// How many reads may run at the same time; `None`: no limit.
+    pub readers_max: Option<usize>,
+    /// Bytes of memory that the node may use; `None`: what the machine and its limits allow.
+    pub memory: Option<u64>,
+
+    pub write_queue: queue::Options,
+    pub snapshot: Snapshot,
+    /// Time between two runs of `PRAGMA optimize`; zero: never.
+    pub optimize_interval: Duration,
+    pub attest_interval: Duration,
+    /// Time between two runs of VACUUM; zero: never.
+    pub vacuum_interval: Duration,
+    pub raft: Timing,
+    pub cluster: cluster::form::Options,
+    pub reap: reap::Options,
+    pub leave: cluster::leave::Options,
+    /// Whether to stop Raft when this node is removed from its cluster.
+    pub retires: bool,
+    /// Whether snapshots are compressed on their way to other nodes.
+    pub compresses_snapshots: bool,
+    /// The longest wait for a connection to another node.
+    pub connect_timeout: Duration,
+    pub log: Log,
+    /// Indexes of log entries that are never applied.
+    pub skipped_entries: Vec<u64>,
+    /// The collector that gets the counters.
+    pub otlp: Option<otlp::Options>,
+    /// Files, directories and archives with SQLite extensions.
+    pub extensions: Vec<PathBuf>,
+    /// Where changes of rows are delivered: `stdout`, a URL, or the path of a file that says more.
+    pub cdc: Option<Secret>,
+    /// Configuration file of automatic backups.
+    pub auto_backup: Option<PathBuf>,
+    /// Configuration file that names the backup from which a new cluster starts.
+    pub auto_restore: Option<PathBuf>,
+    pub profiles: Profiles,
+}
+
+/// Files that say where the process spent its time and memory, once it has ended.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Profiles {
+    pub cpu: Option<PathBuf>,
+    pub memory: Option<PathBuf>,
+    /// When the node did what.
+    pub trace: Option<PathBuf>,
+}
+
+/// What is logged, and how.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Log {
+    pub level: tracing::Level,
+    /// Level of Raft, as given. An unknown level isn't an error.
+    pub raft_level: String,
+    /// Whether each line is a JSON object.
+    pub is_json: bool,
+    /// From this time on, a statement counts as slow. `None`: slow statements aren't logged.
+    pub slow: Option<Duration>,
+}
+
+/// When a snapshot is due.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Snapshot {
+    /// Number of log entries since the last snapshot.
+    pub entries: u64,
+    /// Size of the WAL; `None`: the size doesn't matter.
+    pub wal_bytes: Option<u64>,
+    /// How often both conditions are checked.
+    pub interval: Duration,
+}
+
+/// What the command line asks the process to do.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Outcome {
+    Run(Box<Config>),
+    /// Test the automatic backups that this configuration file describes, then exit.
+    TestBackup(PathBuf),
+    /// Show which moments can be restored, as the configuration file of automatic backups says, then exit.
+    ShowHistory {
+        config: PathBuf,
+        /// Whether to prove first that a replay has the right result.
+        prove: bool,
+        extensions: Vec<PathBuf>,
+    },
+    /// Restore the database as it was `at` a moment to `file`, then exit.
+    Restore {
+        config: PathBuf,
+        at: String,
+        file: PathBuf,
+        extensions: Vec<PathBuf>,
+    },
+    /// Recover the database from the store that the configuration file of automatic backups names, report it, then exit.
+    Drill {
+        config: PathBuf,
+        /// Files for the report, whose endings say in which format.
+        reports: Vec<PathBuf>,
+        extensions: Vec<PathBuf>,
+    },
+    /// Read a password and print its hash, then exit.
+    HashPassword,
+    /// Print the texts and exit. A text that isn't empty ends with a line break.
+    Exit {
+        code: u8,
+        stdout: String,
+        stderr: String,
+    },
+}
+
+/// Parses the arguments that follow the program's name. Relative paths start at `cwd`.
+///
+/// Source: `docs/rqlite/server.md`; rqlite `cmd/rqlited/flags.go` `Config.Validate`; v10, df4edc42.
+pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
+    if arguments.is_empty() {
+        return exit(1, "failed to parse command-line flags: missing required argument: DataPath\n");
+    }
+
+    let defined: Vec<_> = FLAGS.iter().map(|flag| (flag.name, flag.default)).collect();
+    let given = match go_flag::parse(&defined, arguments) {
+        Ok(parsed) => Given(parsed),
+        Err(go_flag::Error::Help) => return exit(0, help::usage()),
+        // The list of flags is longer than a screen, so the error stands below it once more.
+        Err(error) => return exit(2, format!("{error}\n{}\n{}\n", help::usage(), help::explain(&error))),
+    };
+    if given.flag("version") {
+        return exit(0, version::line() + "\n");
+    }
+
+    if given.has("auto-backup-test") {
+        return Outcome::TestBackup(absolute(cwd, given.text("auto-backup-test")));
+    }
+
+    if given.has("history") {
+        let (config, prove) = (absolute(cwd, given.text("history")), given.flag("prove"));
+        return Outcome::ShowHistory { config, prove, extensions: extensions(&given, cwd) };
+    }
+
+    if given.has("restore-from") {
+        let [file] = given.0.positionals.as_slice() else {
+            return exit(1, "fatal: -restore-from needs a file to write the database to, behind all flags\n");
+        };
+        if !given.has("at") {
+            return exit(1, "fatal: -restore-from needs -at; -history shows the moments that can be restored\n");
+        }
+        let (config, at) = (absolute(cwd, given.text("restore-from")), given.text("at").into());
+        return Outcome::Restore { config, at, file: absolute(cwd, file), extensions: extensions(&given, cwd) };
+    }
+
+    if given.has("drill") {
+        let files = &given.0.positionals;
+        if let Some(file) = files.iter().find(|file| !file.ends_with(".json") && !file.ends_with(".prom")) {
+            return exit(
+                1,
+                format!("fatal: the report of -drill goes to files that end with .json or .prom, not to {file}\n"),
+            );
+        }
+        let reports = files.iter().map(|file| absolute(cwd, file)).collect();
+        let (config, extensions) = (absolute(cwd, given.text("drill")), extensions(&given, cwd));
+        return Outcome::Drill { config, reports, extensions };
+    }
+
+    if given.flag("hash-password") {
+        return Outcome::HashPassword;
+    }
+
+    match config(&given, cwd) {
+        Ok(config) => Outcome::Run(Box::new(config)),
+        Err(error) => exit(1, format!("{error}\n")),
+    }
+}
+
+fn extensions(given: &Given, cwd: &Path) -> Vec<PathBuf> {
+    given.text("extensions-path").split(',').filter_map(non_empty).map(|path| absolute(cwd, path)).collect()
+}
+
+/// An error that ends the process with exit code 1.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum Error {
+    #[error("fatal: {0}")]
+    Fatal(String),
+    #[error("arguments after data directory ({0}) are not accepted ([{1}])")]
+    Surplus(String, String),
+    /// rqlite finds these errors only when it opens the store, so its text says so.
+    #[error("failed to open store: creating the raft system failed: {0}")]
+    Raft(String),
+}
+
+fn exit(code: u8, stderr: impl Into<String>) -> Outcome {
+    Outcome::Exit { code, stdout: String::new(), stderr: stderr.into() }
+}
+
+fn config(given: &Given, cwd: &Path) -> Result<Config, Error> {
+    check::reaping(given)?;
+    if let [first, surplus @ ..] = given.0.positionals.as_slice()
+        && !surplus.is_empty()
+    {
+        return Err(Error::Surplus(first.clone(), surplus.join(" ")));
+    }
+    let data_dir = given.0.positionals.first().map_or("", |path| path.trim());
+    if data_dir.is_empty() {
+        return Err(Error::Fatal("data directory path is required".to_string()));
+    }
+
+    check::certificates(given)?;
+    let addresses = check::addresses(given)?;
+    check::clustering(given, &addresses)?;
+    check::telemetry(given)?;
+    check::discovery(given)?;
+    let raft = check::raft_timing(given)?;
+    let skipped_entries = check::skipped_entries(given)?;
+
+    let cluster = cluster::form::Options {
+        join: non_empty(given.text("join")).map_or_else(Vec::new, |join| join.split(',').map(str::to_string).collect()),
+        join_attempts: u64::try_from(given.int("join-attempts")).unwrap_or(0),
+        join_interval: given.duration("join-interval").to_std(),
+        expect: usize::try_from(given.int("bootstrap-expect")).unwrap_or(0),
+        expect_timeout: given.duration("bootstrap-expect-timeout").to_std(),
+        voter: !given.flag("raft-non-voter"),
+        discovery: discovery(given, &addresses, cwd),
+    };
+    let check::Addresses { http_addr, http_adv, raft_addr, raft_adv } = addresses;
+    let node_id = non_empty(given.text("node-id")).unwrap_or(&raft_adv).to_string();
+    Ok(Config {
+        data_dir: absolute(cwd, data_dir),
+        http_addr,
+        http_adv,
+        raft_addr,
+        raft_adv,
+        node_id,
+        http_tls: tls(given, "http"),
+        node_tls: tls(given, "node").map(|tls| tls::Options {
+            no_verify: given.flag("node-no-verify"),
+            server_name: non_empty(given.text("node-verify-server-name")).map(String::from),
+            ..tls
+        }),
+        auth: non_empty(given.text("auth")).map(PathBuf::from),
+        join_as: non_empty(given.text("join-as")).map(String::from),
+        http_allow_origin: non_empty(given.text("http-allow-origin")).map(String::from),
+        http_allow_hosts: given
+            .text("http-allow-hosts")
+            .split(',')
+            .map(str::trim)
+            .filter_map(non_empty)
+            .map(String::from)
+            .collect(),
+        foreign_keys: given.flag("fk"),
+        readers_max: usize::try_from(given.int("db-max-ro-conns")).ok().filter(|max| *max > 0),
+        memory: check::memory(given)?,
+        write_queue: queue::Options {
+            capacity: at_least_one(given.int("write-queue-capacity")).min(Semaphore::MAX_PERMITS),
+            batch_size: at_least_one(given.int("write-queue-batch-size")),
+            timeout: given.duration("write-queue-timeout").to_std(),
+            transaction: given.flag("write-queue-tx"),
+        },
+        snapshot: Snapshot {
+            entries: Some(given.uint("raft-snap")).filter(|entries| *entries > 0).unwrap_or(8192),
+            wal_bytes: Some(given.uint("raft-snap-wal-size")).filter(|bytes| *bytes > 0),
+            interval: given.duration("raft-snap-int").to_std(),
+        },
+        optimize_interval: given.duration("auto-optimize-int").to_std(),
+        attest_interval: given.duration("attest-int").to_std(),
+        vacuum_interval: given.duration("auto-vacuum-int").to_std(),
+        raft,
+        cluster,
+        reap: reap::Options {
+            voters: given.duration("raft-reap-node-timeout").to_std(),
+            others: given.duration("raft-reap-read-only-node-timeout").to_std(),
+        },
+        leave: cluster::leave::Options {
+            remove: given.flag("raft-cluster-remove-shutdown"),
+            step_down: given.flag("raft-shutdown-stepdown"),
+        },
+        retires: given.flag("raft-remove-shutdown"),
+        compresses_snapshots: given.flag("compress-snap-transport"),
+        connect_timeout: given.duration("cluster-connect-timeout").to_std(),
+        log: Log {
+            level: check::log_level(given)?,
+            raft_level: given.text("raft-log-level").to_string(),
+            is_json: given.text("log-format") == "json",
+            slow: given.duration("log-slow").positive(),
+        },
+        skipped_entries,
+        otlp: non_empty(given.text("otlp-endpoint")).map(|endpoint| otlp::Options {
+            endpoint: endpoint.into(),
+            interval: given.duration("otlp-interval").to_std(),
+            insecure: given.flag("otlp-insecure"),
+            no_verify: given.flag("otlp-no-verify"),
+            authorities: non_empty(given.text("otlp-ca-cert")).map(PathBuf::from),
+            certificate: non_empty(given.text("otlp-cert")).map(PathBuf::from),
+            key: non_empty(given.text("otlp-key")).map(PathBuf::from),
+        }),
+        extensions: extensions(given, cwd),
+        cdc: non_empty(given.text("cdc-config")).map(Secret::from),
+        auto_backup: non_empty(given.text("auto-backup")).map(PathBuf::from),
+        auto_restore: non_empty(given.text("auto-restore")).map(PathBuf::from),
+        profiles: Profiles {
+            cpu: non_empty(given.text("cpu-profile")).map(PathBuf::from),
+            memory: non_empty(given.text("mem-profile")).map(PathBuf::from),
+            trace: non_empty(given.text("trace-profile")).map(PathBuf::from),
+        },
+    })
+}
+
+/// Returns what the flags for a port say about TLS. Their names begin with `port`.
+fn tls(given: &Given, port: &str) -> Option<tls::Options> {
+    let text = |name: &str| non_empty(given.text(&format!("{port}-{name}")));
+    Some(tls::Options {
+        certificate: text("cert")?.into(),
+        key: text("key")?.into(),
+        authorities: text("ca-cert").map(PathBuf::from),
+        verify_client: given.flag(&format!("{port}-verify-client")),
+        common_name: text("verify-common-name").map(String::from),
+        no_verify: false,
+        server_name: None,
+    })
+}
+
+fn discovery(given: &Given, addresses: &check::Addresses, cwd: &Path) -> Option<discovery::Options> {
+    let mode = match given.text("disco-mode") {
+        "dns" => discovery::Mode::Dns,
+        "dns-srv" => discovery::Mode::DnsSrv,
+        "consul-kv" => discovery::Mode::Consul,
+        "etcd-kv" => discovery::Mode::Etcd,
+        _ => return None,
+    };
+    let config = given.text("disco-config");
+    let (config, file) = (config.into(), Secret::new(absolute(cwd, config)));
+    let port = go::split_host_port(&addresses.raft_addr).and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
+    Some(discovery::Options { mode, config, file, key: given.text("disco-key").to_string(), port })
+}
+
+/// Returns the absolute path, without `.` and `..`. Like Go's `filepath.Abs`, this looks at the text alone: symbolic
+/// links aren't resolved.
+fn absolute(cwd: &Path, path: &str) -> PathBuf {
+    let mut absolute = PathBuf::new();
+    for component in cwd.join(path).components() {
+        match component {
+            Component::CurDir => {}
+            Component::ParentDir => drop(absolute.pop()),
+            other => absolute.push(other),
+        }
+    }
+    absolute
+}
+
+fn at_least_one(count: i64) -> usize {
+    usize::try_from(count).unwrap_or(0).max(1)
+}
+
+fn non_empty(text: &str) -> Option<&str> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+/// Looks up flags by name. A flag that wasn't given has its default value.
+struct Given(Parsed);
+
+impl Given {
+    fn value(&self, name: &str) -> Value {
+        let flag = FLAGS.iter().find(|flag| flag.name == name).unwrap_or_else(|| panic!("no flag is called -{name}"));
+        self.0.given(name).cloned().unwrap_or_else(|| flag.default.value())
+    }
+
+    fn flag(&self, name: &str) -> bool {
+        match self.value(name) {
+            Value::Bool(bool) => bool,
+            other => panic!("flag -{name} has another type: {other:?}"),
+        }
+    }
+
+    fn int(&self, name: &str) -> i64 {
+        match self.value(name) {
+            Value::Int(int) => int,
+            other => panic!("flag -{name} has another type: {other:?}"),
+        }
+    }
+
+    fn uint(&self, name: &str) -> u64 {
+        match self.value(name) {
+            Value::Uint64(uint) => uint,
+            other => panic!("flag -{name} has another type: {other:?}"),
+        }
+    }
+
+    fn duration(&self, name: &str) -> go::Duration {
+        match self.value(name) {
+            Value::Duration(duration) => duration,
+            other => panic!("flag -{name} has another type: {other:?}"),
+        }
+    }
+
+    /// Returns the text that was given for a flag, or else the default.
+    fn text(&self, name: &str) -> &str {
+        match self.0.given(name) {
+            Some(Value::Text(text)) => text,
+            Some(other) => panic!("flag -{name} has another type: {other:?}"),
+            None => match FLAGS.iter().find(|flag| flag.name == name).map(|flag| flag.default) {
+                Some(go_flag::Default::Text(text)) => text,
+                other => panic!("flag -{name} has another type: {other:?}"),
+            },
+        }
+    }
+
+    fn has(&self, name: &str) -> bool {
+        !self.text(name).is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{path::Path, time::Duration};
+
+    use super::{Config, Log, Outcome, Profiles, Snapshot, Timing, discovery, parse};
+
+    #[test]
+    fn a_bare_directory_gets_the_defaults() {
+        let want = Config {
+            data_dir: "/home/user/node.1".into(),
+            http_addr: "localhost:4001".into(),
+            http_adv: "localhost:4001".into(),
+            raft_addr: "localhost:4002".into(),
+            raft_adv: "localhost:4002".into(),
+            node_id: "localhost:4002".into(),
+            http_tls: None,
+            node_tls: None,
+            auth: None,
+            join_as: None,
+            http_allow_origin: None,
+            http_allow_hosts: Vec::new(),
+            foreign_keys: false,
+            readers_max: Some(256),
+            memory: None,
+            write_queue: rqlite_cluster::queue::Options {
+                capacity: 1024,
+                batch_size: 128,
+                timeout: Duration::from_millis(50),
+                transaction: false,
+            },
+            snapshot: Snapshot { entries: 8192, wal_bytes: Some(4_194_304), interval: Duration::from_secs(10) },
+            optimize_interval: Duration::from_secs(24 * 3600),
+            attest_interval: Duration::from_secs(24 * 3600),
+            vacuum_interval: Duration::ZERO,
+            raft: Timing {
+                heartbeat_timeout: Duration::from_secs(1),
+                election_timeout: Duration::from_secs(1),
+                leader_lease_timeout: Duration::from_millis(500),
+                commit_timeout: Duration::from_millis(50),
+                apply_timeout: Duration::from_secs(10),
+            },
+            cluster: rqlite_cluster::form::Options {
+                join: Vec::new(),
+                join_attempts: 5,
+                join_interval: Duration::from_secs(3),
+                expect: 0,
+                expect_timeout: Duration::from_secs(120),
+                voter: true,
+                discovery: None,
+            },
+            reap: Default::default(),
+            leave: rqlite_cluster::leave::Options { remove: false, step_down: true },
+            retires: false,
+            compresses_snapshots: false,
+            connect_timeout: Duration::from_secs(30),
+            log: Log { level: tracing::Level::INFO, raft_level: "WARN".into(), is_json: false, slow: None },
+            skipped_entries: Vec::new(),
+            otlp: None,
+            extensions: Vec::new(),
+            cdc: None,
+            auto_backup: None,
+            auto_restore: None,
+            profiles: Profiles::default(),
+        };
+        assert_eq!(config("node.1"), want);
+    }
+
+    #[test]
+    fn the_line_that_tools_start_nodes_with_is_taken() {
+        let config = config(
+            "-node-id 1 -http-addr 0.0.0.0:5001 -bootstrap-expect 0 -raft-addr 0.0.0.0:5002 -raft-adv-addr localhost:5002 \
+             -raft-snap 100 -raft-snap-int 100ms -raft-cluster-remove-shutdown=false -raft-non-voter=false \
+             -http-adv-addr localhost:5001 -join-interval 1s -raft-log-level INFO /data",
+        );
+        assert_eq!((config.http_addr.as_str(), config.http_adv.as_str()), ("0.0.0.0:5001", "localhost:5001"));
+        assert_eq!((config.raft_addr.as_str(), config.raft_adv.as_str()), ("0.0.0.0:5002", "localhost:5002"));
+        assert_eq!((config.node_id.as_str(), config.log.raft_level.as_str()), ("1", "INFO"));
+        assert_eq!(config.snapshot.entries, 100);
+        assert_eq!(config.snapshot.interval, Duration::from_millis(100));
+        assert_eq!(config.data_dir, Path::new("/data"));
+    }
+
+    #[test]
+    fn discovery_is_by_name_or_by_service() {
+        let found = |line: &str| config(line).cluster.discovery.unwrap();
+        let options = found("-disco-mode dns -bootstrap-expect 3 -raft-addr h:4 d");
+        assert_eq!((options.mode, options.port, options.config.is_empty()), (discovery::Mode::Dns, 4, true));
+        let options = found("-disco-mode=dns-srv -raft-non-voter -disco-config f.json d");
+        assert_eq!(
+            (options.mode, options.file.reveal().as_path()),
+            (discovery::Mode::DnsSrv, Path::new("/home/user/f.json"))
+        );
+    }
+
+    #[test]
+    fn zero_means_the_default_or_no_limit() {
+        let config = config(
+            "-raft-snap 0 -raft-snap-wal-size=0 -db-max-ro-conns 0 -skip-entry 7,9 -fk -raft-adv-addr h:1 -mem-limit 0 d",
+        );
+        assert_eq!(config.snapshot.entries, 8192);
+        assert_eq!(config.snapshot.wal_bytes, None);
+        assert_eq!((config.readers_max, config.memory), (None, None));
+        assert_eq!(config.skipped_entries, [7, 9]);
+        assert_eq!(config.node_id, "h:1");
+        assert!(config.foreign_keys);
+    }
+
+    #[test]
+    fn the_directory_is_made_absolute() {
+        check("/data", "/data");
+        check("data/", "/home/user/data");
+        check("./a/../../b//c", "/home/b/c");
+        check("../../../..", "/");
+
+        #[track_caller]
+        fn check(path: &str, want: &str) {
+            assert_eq!(config(path).data_dir, Path::new(want));
+        }
+
+        let Outcome::Run(config) = parse(&[" /blank ".to_string()], Path::new("/")) else { panic!("not run") };
+        assert_eq!(config.data_dir, Path::new("/blank"));
+    }
+
+    #[test]
+    fn syntax_errors_print_the_usage_and_exit_with_2() {
+        let Outcome::Exit { code: 2, stderr, .. } = outcome("-nosuch DIR") else { panic!("not refused") };
+        assert!(stderr.starts_with("flag provided but not defined: -nosuch\nrqlite is"), "{stderr}");
+        assert!(stderr.contains("\nUsage: rqlited [flags] <data directory>\n  -at string\n"), "{stderr}");
+
+        let Outcome::Exit { code: 2, stderr, .. } = outcome("-http-adr a:1 DIR") else { panic!("not refused") };
+        let want = "\n\nflag provided but not defined: -http-adr; did you mean -http-addr?\n";
+        assert!(stderr.ends_with(want), "{stderr}");
+    }
+
+    #[test]
+    fn help_and_version_exit_with_0() {
+        let Outcome::Exit { code: 0, stderr, stdout } = outcome("--help -nosuch") else { panic!("not helped") };
+        assert!(stderr.starts_with("rqlite is") && stdout.is_empty());
+
+        let Outcome::Exit { code: 0, stderr, stdout } = outcome("-http-cert=x -version a b") else {
+            panic!("no version")
+        };
+        assert!(stdout.is_empty());
+        let stderr = stderr.replace(rusqlite::version(), "SQLITE").replace(rqlite_base::version::RUST, "RUST");
+        let stderr = stderr.replace(rqlite_base::version::arch(), "ARCH").replace(rqlite_base::version::os(), "OS");
+        let stderr = stderr.replace(rqlite_base::version::RELEASE, "RELEASE");
+        assert_eq!(
+            stderr,
+            "rqlited 10 OS ARCH rustRUST sqliteSQLITE (commit unknown, compiler rustc) release RELEASE\n"
+        );
+    }
+
+    #[test]
+    fn what_is_refused() {
+        check("", "failed to parse command-line flags: missing required argument: DataPath");
+        check("-fk", "fatal: data directory path is required");
+        check("-raft-reap-node-timeout 0s", "fatal: -raft-reap-node-timeout must be greater than 0");
+        check(
+            "-raft-reap-read-only-node-timeout=-1s d",
+            "fatal: -raft-reap-read-only-node-timeout must be greater than 0",
+        );
+        check("d -fk e", "arguments after data directory (d) are not accepted ([-fk e])");
+        check("-fk false d", "arguments after data directory (false) are not accepted ([d])");
+
+        check("-http-cert x d", "fatal: either both -http-cert and -http-key must be set, or neither");
+        check("-node-key x d", "fatal: either both -node-cert and -node-key must be set, or neither");
+        check("-http-verify-common-name x d", "fatal: -http-verify-common-name requires -http-verify-client");
+        check("-node-verify-common-name x d", "fatal: -node-verify-common-name requires -node-verify-client");
+
+        check("-http-addr a:1 -raft-addr a:1 d", "fatal: HTTP and Raft addresses must differ");
+        let scheme = "fatal: HTTP options should not include protocol (http:// or https://)";
+        check("-http-addr http://a:1 d", scheme);
+        check("-http-adv-addr HTTPS://a:1 d", scheme);
+        check("-http-addr httpd:1 d", scheme);
+        check("-http-addr a d", "fatal: HTTP bind address not valid");
+        check("-http-adv-addr a d", "fatal: HTTP advertised HTTP address not valid");
+        let via = "specify it via -http-addr or -http-adv-addr";
+        check("-http-addr 0.0.0.0:1 d", &format!("fatal: advertised HTTP address is not routable (0.0.0.0), {via}"));
+        check("-http-addr [::]:1 d", &format!("fatal: advertised HTTP address is not routable (::), {via}"));
+        check("-raft-addr a d", "fatal: raft bind address not valid");
+        check("-raft-addr a:b d", "fatal: raft bind port not valid");
+        check("-raft-adv-addr a d", "fatal: raft advertised address not valid");
+        check(
+            "-raft-adv-addr 0.0.0.0:b d",
+            "fatal: advertised Raft address is not routable (0.0.0.0), specify it via -raft-addr or -raft-adv-addr",
+        );
+        check("-raft-adv-addr a:b d", "fatal: raft advertised port is not valid");
+        check("-http-adv-addr a:1 -raft-adv-addr a:1 d", "fatal: advertised HTTP and Raft addresses must differ");
+
+        check("-bootstrap-expect 1 -raft-non-voter d", "fatal: bootstrapping only applicable to voting nodes");
+        check("-join a:1,b d", "fatal: b is an invalid join address");
+        check("-join localhost:4002 d", "fatal: node cannot join with itself unless bootstrapping");
+        check("-join a:1 -auto-restore x d", "fatal: auto-restoring cannot be used when joining a cluster");
+        check("-join a:1 -disco-mode x d", "fatal: disco mode cannot be used when also explicitly joining a cluster");
+        check("-cdc-config x -raft-non-voter d", "fatal: CDC cannot be enabled on non-voting nodes");
+
+        check("-otlp-key x d", "fatal: either both -otlp-cert and -otlp-key must be set, or neither");
+        check("-otlp-insecure d", "fatal: OTLP options require -otlp-endpoint");
+        check("-otlp-endpoint grpc://a:1 d", "fatal: -otlp-endpoint must not include a protocol scheme");
+        check("-otlp-endpoint a d", "fatal: -otlp-endpoint is not a valid address");
+        check("-otlp-endpoint a:1 -otlp-interval 0 d", "fatal: -otlp-interval must be greater than zero");
+        check(
+            "-otlp-endpoint a:1 -otlp-insecure -otlp-no-verify d",
+            "fatal: -otlp-insecure cannot be used with other OTLP TLS options",
+        );
+        check("-disco-mode etcd-kv -bootstrap-expect 3 d", "fatal: bootstrapping not applicable when using etcd-kv");
+        check("-disco-mode dns d", "fatal: bootstrap-expect value required when using dns with a voting node");
+        check("-disco-mode x d", "fatal: disco mode must be one of consul-kv, etcd-kv, dns, or dns-srv");
+
+        check("-skip-entry 7,x d", "fatal: -skip-entry: x is not the index of a log entry");
+
+        let raft = "failed to open store: creating the raft system failed:";
+        check("-raft-heartbeat-timeout 4ms d", &format!("{raft} HeartbeatTimeout is too low"));
+        check("-raft-election-timeout=-1s d", &format!("{raft} ElectionTimeout is too low"));
+        check("-raft-commit-timeout 0 d", &format!("{raft} CommitTimeout is too low"));
+        check("-raft-snap-int 1ms d", &format!("{raft} SnapshotInterval is too low"));
+        check("-raft-leader-lease-timeout 1ns d", &format!("{raft} LeaderLeaseTimeout is too low"));
+        check(
+            "-raft-heartbeat-timeout 200ms d",
+            &format!("{raft} LeaderLeaseTimeout (500ms) cannot be larger than heartbeat timeout (200ms)"),
+        );
+        check(
+            "-raft-election-timeout 500ms d",
+            &format!("{raft} ElectionTimeout (500ms) must be equal or greater than Heartbeat Timeout (1s)"),
+        );
+    }
+
+    #[test]
+    fn a_moment_is_restored_to_a_file() {
+        let (config, extensions) = (Path::new("/c"), vec!["/x".into()]);
+        let restore = |file: &str| Outcome::Restore {
+            config: config.into(),
+            at: "a/7".into(),
+            file: file.into(),
+            extensions: Vec::new(),
+        };
+        assert_eq!(outcome("-restore-from /c -at a/7 new.db"), restore("/home/user/new.db"));
+        check(
+            "-restore-from /c -at a/7",
+            "fatal: -restore-from needs a file to write the database to, behind all flags",
+        );
+        let error = "fatal: -restore-from needs -at; -history shows the moments that can be restored";
+        check("-restore-from /c new.db", error);
+        let show = Outcome::ShowHistory { config: config.into(), prove: true, extensions };
+        assert_eq!(outcome("-history /c -prove -extensions-path /x"), show);
+    }
+
+    #[test]
+    fn a_drill_writes_its_report_to_files() {
+        let drill = |reports: &[&str]| Outcome::Drill {
+            config: "/home/user/c".into(),
+            reports: reports.iter().map(Into::into).collect(),
+            extensions: Vec::new(),
+        };
+        assert_eq!(outcome("-drill c"), drill(&[]));
+        assert_eq!(outcome("-drill c a.json /b.prom"), drill(&["/home/user/a.json", "/b.prom"]));
+        let error = "fatal: the report of -drill goes to files that end with .json or .prom, not to data";
+        check("-drill c data", error);
+    }
+
+    #[test]
+    fn values_of_all_kinds_are_taken() {
+        config("-join http://nonsense -raft-cluster-remove-shutdown=true -raft-reap-node-timeout 1h d");
+        check("-log-level loud d", "fatal: -log-level loud is unknown; use error, warn, info or debug");
+        check("-log-format xml d", "fatal: -log-format xml is unknown; use text or json");
+        check("-mem-limit 512 d", "fatal: -mem-limit is a number of bytes, and must be at least 67108864");
+        config("-auth= -write-queue-capacity 0x400 -auto-optimize-int 10m -raft-shutdown-stepdown=false d");
+        config("-http-addr :4001 -raft-addr :4002 d");
+    }
+
+    #[track_caller]
+    fn check(line: &str, want: &str) {
+        let want = Outcome::Exit { code: 1, stdout: String::new(), stderr: format!("{want}\n") };
+        assert_eq!(outcome(line), want, "{line}");
+    }
+
+    #[track_caller]
+    fn config(line: &str) -> Config {
+        match outcome(line) {
+            Outcome::Run(config) => *config,
+            other => panic!("{line}: {other:?}"),
+        }
+    }
+
+    fn outcome(line: &str) -> Outcome {
+        let arguments: Vec<String> = line.split_whitespace().map(str::to_string).collect();
+        parse(&arguments, Path::new("/home/user"))
+    }
+}

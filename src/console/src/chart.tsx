@@ -1,0 +1,84 @@
+import { createContext } from 'preact';
+import { useContext, useEffect, useRef } from 'preact/hooks';
+import uPlot from 'uplot';
+import 'uplot/dist/uPlot.min.css';
+import { useEffectEvent } from './hooks';
+
+/** Whether the page is `light` or `dark`. A chart is drawn again when that changes. */
+export const Theme = createContext('light');
+
+interface Props {
+  title: string;
+  /** Seconds since 1970. */
+  times: number[];
+  /** One line for each name, with a value for each time. */
+  lines: Record<string, (number | null)[]>;
+  format: (value: number) => string;
+}
+
+/** Writes the times of an axis, with seconds if they are close to each other. */
+function clock(times: number[]): string[] {
+  const second = times.length > 1 && times[1]! - times[0]! < 60 ? '2-digit' : undefined;
+  const format = new Intl.DateTimeFormat('en-GB', { hour: '2-digit', minute: '2-digit', second });
+  return times.map((time) => format.format(time * 1000));
+}
+
+/** Draws values over time. */
+export function Chart({ title, times, lines, format }: Props) {
+  const box = useRef<HTMLDivElement>(null);
+  const legend = useRef<HTMLElement>(null);
+  const theme = useContext(Theme);
+  const last = (values: (number | null)[]) => values.findLast((value) => value !== null);
+  const shown = Object.entries(lines).map(([name, values]) => {
+    const value = last(values);
+    return `${name} ${value === undefined || value === null ? '–' : format(value)}`;
+  });
+  const draw = useEffectEvent(() => {
+    // Canvases know nothing of the page's colours. The legend has the right ones, also after a change of the theme.
+    const colour = (element: Element) => getComputedStyle(element).color;
+    const place = box.current!;
+    const axis = { stroke: colour(place), grid: { stroke: '#8883', width: 1 }, ticks: { show: false } };
+    const series = Object.keys(lines).map((label, at) => ({
+      label,
+      stroke: colour(legend.current!.children[at]!),
+      width: 2,
+      points: { show: times.length < 3 },
+    }));
+    const plot = new uPlot(
+      {
+        width: place.clientWidth,
+        height: 150,
+        legend: { show: false },
+        cursor: { show: false },
+        scales: {
+          x: { range: () => [times[0]!, Math.max(times.at(-1)!, times[0]! + 60)] },
+          y: { range: (_, _least, most) => [0, most * 1.1 || 1] },
+        },
+        axes: [{ ...axis, space: 70, size: 30, values: (_, values) => clock(values) }, { ...axis, size: 70, values: (_, values) => values.map(format) }],
+        series: [{}, ...series],
+      },
+      [times, ...Object.values(lines)],
+      place,
+    );
+    const observer = new ResizeObserver(() => plot.setSize({ width: place.clientWidth, height: 150 }));
+    observer.observe(place);
+    return () => {
+      observer.disconnect();
+      plot.destroy();
+    };
+  });
+  useEffect(() => draw(), [times, theme]);
+  return (
+    <figure>
+      <figcaption>
+        {title}
+        <small ref={legend}>
+          {shown.map((text, at) => (
+            <span key={at}>{text}</span>
+          ))}
+        </small>
+      </figcaption>
+      <div ref={box} aria-hidden="true" />
+    </figure>
+  );
+}

@@ -1,0 +1,263 @@
+import { useEffect, useRef, useState } from 'preact/hooks';
+import { look, quote, type Result, rows, run, runAt } from './api';
+import { type Editor, type Names, SqlEditor } from './editor';
+import { type Polled, useEffectEvent, useStored } from './hooks';
+import { Banner, type Moment, MomentPicker, type View } from './moment';
+import { ResultView } from './results';
+import { TableList, type Tables } from './tables';
+
+/** What a click on Run has led to. Without a `moment`, it is about the database as it is now. */
+type Outcome = { moment?: Moment } & ({ statements: string[]; results: Result[] } | { error: string });
+
+/** Number of texts in the history. */
+const HISTORY = 100;
+
+/** Number of rows that a click on a table shows. */
+const FIRST = 100;
+
+/** How long to wait until somebody has typed the whole time, in milliseconds. Restoring a moment is much work. */
+const TYPING = 1000;
+
+/** Matches devices with a keyboard. On others, the focus would open one that hides half of the page. */
+const HAS_KEYBOARD = '(hover: hover) and (pointer: fine)';
+
+const LEVELS = {
+  weak: 'as the leader has it',
+  linearizable: 'as the leader has it, confirmed by a majority',
+  strong: 'as written to the log',
+  none: 'as this node has it',
+};
+
+interface Props {
+  hidden: boolean;
+  view: View;
+  onView: (view: View) => void;
+  /** Whether the user may see the database as it was. */
+  mayLookBack: boolean;
+}
+
+/** Runs SQL and shows the results. It stays on the page while another one is shown, and so keeps them. */
+export function Query({ hidden, view, onView, mayLookBack }: Props) {
+  const { moment } = view;
+  const [progress, setProgress] = useState('');
+  const editorRef = useRef<Editor | null>(null);
+  // Statements may contain personal data, and others may use the same computer.
+  const [isKept, setKept] = useStored('keep', false);
+  const storage = isKept ? localStorage : sessionStorage;
+  const [text, setText] = useStored('sql', 'SELECT name, sql FROM sqlite_schema;', storage);
+  const [history, setHistory] = useStored<string[]>('history', [], storage);
+  const [level, setLevel] = useStored('level', 'weak');
+  const [freshness, setFreshness] = useStored('freshness', '');
+  const [isStrict, setStrict] = useStored('strict', false);
+  const [isTransaction, setTransaction] = useStored('transaction', false);
+  const [restored, setRestored] = useState(0);
+  const [schema, setSchema] = useState<Polled<Schema> & { at?: string }>({});
+  const known = schema.at === moment?.at ? schema : {};
+  const [running, setRunning] = useState<AbortController>();
+  /** The same controller, and the moment that the statements see. */
+  const jobRef = useRef<{ controller: AbortController; at?: string }>(undefined);
+  const [latest, setOutcome] = useState<Outcome>();
+  // Nobody may take rows of the past for those of now.
+  const outcome = latest?.moment?.at === moment?.at ? latest : undefined;
+
+  const results = useRef<HTMLDivElement>(null);
+  useEffect(() => {
+    if (hidden) return;
+    let isOver = false;
+    const at = moment?.at;
+    const failed = ({ message: error }: Error) =>
+      setSchema((before) => ({ value: before.at === at ? before.value : undefined, at, error }));
+    const read = () =>
+      readSchema(at === undefined ? look : async (sql) => ({ results: await runAt(at, sql, setProgress), isOwn: false }))
+        .then((value) => isOver || setSchema({ value, at }))
+        .catch((error) => isOver || failed(error))
+        .finally(() => setProgress(''));
+    const timer = setTimeout(read, at === undefined ? 0 : TYPING);
+    return () => {
+      isOver = true;
+      clearTimeout(timer);
+    };
+  }, [hidden, outcome, moment?.at]);
+  useEffect(() => {
+    // Nobody waits for a read of another moment any more. What runs on the database of now goes on.
+    const { controller, at } = jobRef.current ?? {};
+    if (at === undefined || at === moment?.at) return;
+    controller?.abort();
+    jobRef.current = undefined;
+    setRunning(undefined);
+  }, [moment?.at]);
+  useEffect(() => {
+    if (!hidden && matchMedia(HAS_KEYBOARD).matches) editorRef.current?.focus();
+  }, [hidden, restored]);
+  useEffect(() => {
+    // On a phone, the results begin below the screen.
+    if (outcome && matchMedia('(max-width: 40rem)').matches) results.current?.scrollIntoView();
+  }, [outcome]);
+
+  const execute = async (statements: string[], source = text) => {
+    if (!statements.length || jobRef.current) return;
+    const controller = new AbortController();
+    const own = { controller, at: moment?.at };
+    jobRef.current = own;
+    setRunning(controller);
+    setHistory([source, ...history.filter((before) => before !== source)].slice(0, HISTORY));
+    const options = new URLSearchParams({ level });
+    if (level === 'none' && freshness) options.set('freshness', freshness);
+    if (level === 'none' && freshness && isStrict) options.set('freshness_strict', '');
+    if (isTransaction) options.set('transaction', '');
+    const { signal } = controller;
+    const sent = moment ? runAt(moment.at, statements, setProgress, signal) : run(statements, options.toString(), signal);
+    const failed = (error: Error) => ({ moment, error: error.name === 'AbortError' ? 'Cancelled.' : error.message });
+    const outcome = await sent.then((results) => ({ moment, statements, results }), failed);
+    if (jobRef.current !== own) return;
+    jobRef.current = undefined;
+    setOutcome(outcome);
+    setProgress('');
+    setRunning(undefined);
+  };
+  const explain = () => {
+    const isExplained = (statement: string) => /^EXPLAIN\b/i.test(statement);
+    const all = editorRef.current?.statements() ?? [];
+    execute(all.map((statement) => (isExplained(statement) ? statement : `EXPLAIN QUERY PLAN ${statement}`)));
+  };
+  const open = (table: string) => {
+    const statement = `SELECT * FROM ${quote(table)} LIMIT ${FIRST}`;
+    execute([statement], `${statement};`);
+  };
+  const openFirst = useEffectEvent(open);
+  useEffect(() => {
+    if (view.table) openFirst(view.table);
+  }, [view]);
+  const restore = (text: string) => {
+    setText(text);
+    setRestored(restored + 1);
+  };
+
+  return (
+    <main hidden={hidden} class={moment && 'past'}>
+      <h1>Query</h1>
+      {moment && <Banner moment={moment} progress={progress} onEnd={() => onView({})} />}
+      <div class="split beside">
+        <TableList polled={known}>
+          {({ name }) => (
+            <button type="button" title={`Show the first ${FIRST} rows`} onClick={() => open(name)}>
+              {name}
+            </button>
+          )}
+        </TableList>
+        <div>
+          <SqlEditor
+            key={restored}
+            editorRef={editorRef}
+            text={text}
+            names={known.value?.names ?? NO_NAMES}
+            onChange={setText}
+            onRun={execute}
+          />
+          <form
+            class="bar"
+            onSubmit={(event) => {
+              event.preventDefault();
+              execute(editorRef.current?.statements() ?? []);
+            }}
+          >
+            <button class="main" disabled={!!running} title="Ctrl+Enter">
+              Run
+            </button>
+            <button type="button" disabled={!!running} onClick={explain}>
+              Plan
+            </button>
+            {running && (
+              <button type="button" onClick={() => running.abort()}>
+                Cancel
+              </button>
+            )}
+            {mayLookBack && <MomentPicker moment={moment} onPick={(moment) => onView({ moment })} />}
+            {!moment && (
+              <>
+                <label>
+                  Read{' '}
+                  <select value={level} onChange={(event) => setLevel(event.currentTarget.value)}>
+                    {Object.entries(LEVELS).map(([level, meaning]) => (
+                      <option key={level} value={level}>
+                        {level}: {meaning}
+                      </option>
+                    ))}
+                  </select>
+                </label>
+                {level === 'none' && (
+                  <>
+                    <label>
+                      not older than{' '}
+                      <input
+                        size={6}
+                        placeholder="5s"
+                        value={freshness}
+                        onInput={(event) => setFreshness(event.currentTarget.value)}
+                      />
+                    </label>
+                    <label>
+                      <input type="checkbox" checked={isStrict} onChange={() => setStrict(!isStrict)} /> strictly
+                    </label>
+                  </>
+                )}
+                <label>
+                  <input type="checkbox" checked={isTransaction} onChange={() => setTransaction(!isTransaction)} /> All or
+                  nothing
+                </label>
+              </>
+            )}
+          </form>
+          {history.length > 0 && (
+            <details class="history">
+              <summary>History</summary>
+              <button type="button" onClick={() => setHistory([])}>
+                Clear
+              </button>
+              <label>
+                <input type="checkbox" checked={isKept} onChange={() => setKept(!isKept)} /> Keep when this tab is closed
+              </label>
+              <ul>
+                {history.map((before) => (
+                  <li key={before}>
+                    <button type="button" onClick={() => restore(before)}>
+                      {before}
+                    </button>
+                  </li>
+                ))}
+              </ul>
+            </details>
+          )}
+          <div aria-live="polite" ref={results}>
+            {outcome && 'error' in outcome && <p class="bad">{outcome.error}</p>}
+            {outcome &&
+              'results' in outcome &&
+              outcome.results.map((result, at) => (
+                <ResultView key={at} statement={outcome.statements[at]!} result={result} />
+              ))}
+          </div>
+        </div>
+      </div>
+    </main>
+  );
+}
+
+/** The tables, and the names that the editor completes. */
+type Schema = Tables<{ name: string }> & { names: Names };
+
+/** The same object each time, so that the editor doesn't configure itself again. */
+const NO_NAMES: Names = {};
+
+/** Reads the schema with `ask`, which runs statements on the database as it is or as it was. */
+async function readSchema(ask: typeof look): Promise<Schema> {
+  const isListed = "type IN ('table', 'view') AND m.name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
+  const { results, isOwn } = await ask([
+    `SELECT name FROM sqlite_schema m WHERE ${isListed} ORDER BY name`,
+    // This fails if a virtual table can't be opened. Then only the names of tables are known.
+    `SELECT m.name, c.name FROM sqlite_schema m, pragma_table_xinfo(m.name) c WHERE m.${isListed}`,
+  ]);
+  const tables = rows(results[0]).map(([name]) => ({ name: String(name) }));
+  const names: Names = Object.fromEntries(tables.map(({ name }) => [name, []]));
+  for (const [table, column] of results[1]?.values ?? []) names[String(table)]?.push(String(column));
+  return { tables, names, isOwn };
+}

@@ -1,0 +1,105 @@
+import type { Result, Value } from './api';
+import { plural } from './format';
+import { Table } from './table';
+
+/** Shows what a statement has returned. */
+export function ResultView({ statement, result }: { statement: string; result: Result }) {
+  const { columns, types, values = [], error, time, rows_affected, last_insert_id, isConverted } = result;
+  const took = time === undefined ? '' : `, ${(time * 1000).toLocaleString('en', { maximumSignificantDigits: 3 })} ms`;
+  const isPlan = /^EXPLAIN\s+QUERY\s+PLAN\b/i.test(statement);
+  // For other statements, SQLite repeats the numbers of the last one that changed rows.
+  const changesRows = /^(INSERT|REPLACE|UPDATE|DELETE|WITH)\b/i.test(statement);
+  return (
+    <section class="result">
+      <header>
+        <code title={statement}>{statement}</code>
+        {columns && !isPlan && (
+          <span>
+            {plural(values.length, 'row')}
+            {took}
+            <button type="button" onClick={() => save('result.csv', 'text/csv', csv(columns, values))}>
+              CSV
+            </button>
+            <button
+              type="button"
+              title="CSV in which no text is a formula. A spreadsheet would run texts that begin with ="
+              onClick={() => save('result.csv', 'text/csv', csv(columns, values.map((row) => row.map(withoutFormula))))}
+            >
+              CSV for spreadsheets
+            </button>
+            <button type="button" onClick={() => save('result.json', 'application/json', json(columns, values))}>
+              JSON
+            </button>
+          </span>
+        )}
+      </header>
+      {error ? (
+        <p class="bad">{error}</p>
+      ) : !columns ? (
+        <p>
+          {changesRows ? `${plural(rows_affected ?? 0, 'row')} changed` : 'Done'}
+          {took}
+          {changesRows && last_insert_id ? `, last row id ${last_insert_id}` : ''}
+          {changesRows && !!rows_affected && (
+            <>
+              . <a href="#/past">Take it back …</a>
+            </>
+          )}
+        </p>
+      ) : isPlan ? (
+        <Plan steps={values} parent={0} />
+      ) : (
+        <Table columns={columns} notes={types} rows={values} />
+      )}
+      {isConverted && <Converted />}
+    </section>
+  );
+}
+
+/** Warns of values that aren't those in the database. */
+export function Converted() {
+  return <p class="warning">Dates and booleans may differ from what is stored: the node that answered is an older one.</p>;
+}
+
+/** Shows the steps of a query plan as a tree. Each has an id, the id of the step that it belongs to, and a text. */
+function Plan({ steps, parent }: { steps: Value[][]; parent: Value }) {
+  const own = steps.filter((step) => step[1] === parent);
+  return own.length ? (
+    <ul class="plan">
+      {own.map(([id, , , text]) => (
+        <li key={String(id)}>
+          {/^SCAN (?!CONSTANT)/.test(String(text)) ? <b title="Reads all rows">{text}</b> : text}
+          <Plan steps={steps} parent={id!} />
+        </li>
+      ))}
+    </ul>
+  ) : null;
+}
+
+/** Offers a text as a file. */
+function save(name: string, type: string, text: string) {
+  const link = document.createElement('a');
+  link.href = URL.createObjectURL(new Blob([text], { type }));
+  link.download = name;
+  link.click();
+  URL.revokeObjectURL(link.href);
+}
+
+/** Makes a spreadsheet take a text for a text: see `cell` in `src/base/escape.rs`. */
+function withoutFormula(value: Value): Value {
+  return typeof value === 'string' && /^[=+\-@\t\r＝＋－＠]/.test(value) ? `'${value}` : value;
+}
+
+function csv(columns: string[], rows: Value[][]): string {
+  const cell = (value: Value) => {
+    const text = value === null ? '' : String(value);
+    return value === '' || /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
+  };
+  return [columns, ...rows].map((row) => `${row.map(cell).join(',')}\r\n`).join('');
+}
+
+function json(columns: string[], rows: Value[][]): string {
+  const value = (value: Value) => (typeof value === 'bigint' ? value.toString() : JSON.stringify(value));
+  const row = (row: Value[]) => `{${row.map((cell, at) => `${JSON.stringify(columns[at])}:${value(cell)}`).join(',')}}`;
+  return `[\n${rows.map(row).join(',\n')}\n]\n`;
+}

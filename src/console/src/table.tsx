@@ -1,0 +1,105 @@
+import type { ComponentChildren } from 'preact';
+import { useState } from 'preact/hooks';
+import type { Value } from './api';
+
+/** Number of rows that are shown at first. Browsers are slow with very long tables. */
+const FIRST = 500;
+
+/** Number of characters from which on a text may be cut off. */
+const LONG = 50;
+
+/** By which column a table is sorted. */
+export interface Order {
+  column: number;
+  isUp: boolean;
+}
+
+interface Props {
+  columns: string[];
+  /** A second line below each column's name. */
+  notes?: string[];
+  rows: Value[][];
+  /** Decides how a cell looks. By default it is shown as it is. */
+  show?: (value: Value, column: number, row: Value[]) => ComponentChildren;
+  /** If these are only some rows of a table, the caller has to sort them, because others may come first then. */
+  sorting?: { order?: Order; onSort: (order: Order) => void };
+}
+
+/** A table that can be sorted by each column. Its cells have one line, unless the user wants to see long texts. */
+export function Table({ columns, notes, rows, show = plain, sorting }: Props) {
+  const [ownOrder, setOwnOrder] = useState<Order>();
+  const [isWhole, setWhole] = useState(false);
+  const [hasLines, setLines] = useState(false);
+  const order = sorting ? sorting.order : ownOrder;
+  const sorted = ownOrder ? rows.toSorted((one, other) => compare(one, other, ownOrder.column)) : rows;
+  if (ownOrder && !ownOrder.isUp) sorted.reverse();
+  const sort = (column: number) =>
+    (sorting?.onSort ?? setOwnOrder)({ column, isUp: order?.column !== column || !order.isUp });
+  const typical = (column: number) => rows.find((row) => row[column] !== null)?.[column] ?? null;
+  const direction = (column: number) => (order?.column !== column ? 'none' : order.isUp ? 'ascending' : 'descending');
+  const shown = isWhole ? sorted : sorted.slice(0, FIRST);
+  const isLong = (value: Value) => typeof value === 'string' && (value.length > LONG || value.includes('\n'));
+  return (
+    <>
+      <div class={`scroll${hasLines ? ' lines' : ''}`} tabIndex={0} role="group" aria-label="Table">
+        <table>
+          <thead>
+            <tr>
+              {columns.map((name, column) => (
+                <th key={column} aria-sort={direction(column)} class={isNumber(typical(column)) ? 'number' : ''}>
+                  <button type="button" onClick={() => sort(column)}>
+                    {name}
+                  </button>
+                  {notes?.[column] && <small>{notes[column]}</small>}
+                </th>
+              ))}
+            </tr>
+          </thead>
+          <tbody>
+            {shown.map((row, at) => (
+              <tr key={at}>
+                {row.map((value, column) => (
+                  <td
+                    key={column}
+                    class={isNumber(value) ? 'number' : isLong(value) ? 'long' : ''}
+                    data-column={columns[column]}
+                    title={isLong(value) && !hasLines ? String(value) : undefined}
+                  >
+                    {show(value, column, row)}
+                  </td>
+                ))}
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </div>
+      {shown.some((row) => row.some(isLong)) && (
+        <label class="below">
+          <input type="checkbox" checked={hasLines} onChange={() => setLines(!hasLines)} /> Show long texts whole
+        </label>
+      )}
+      {!isWhole && rows.length > FIRST && (
+        <button type="button" onClick={() => setWhole(true)}>
+          Show all {rows.length.toLocaleString('en')} rows
+        </button>
+      )}
+    </>
+  );
+}
+
+/** Shows a value of the database. */
+export function plain(value: Value): ComponentChildren {
+  return value === null ? <i>NULL</i> : String(value);
+}
+
+function isNumber(value: Value): boolean {
+  return typeof value === 'number' || typeof value === 'bigint';
+}
+
+/** Compares rows as SQLite orders them: first NULL, then numbers, then texts. */
+function compare(one: Value[], other: Value[], column: number): number {
+  const kind = (value: Value) => (value === null ? 0 : isNumber(value) ? 1 : 2);
+  const [left, right] = [one[column] ?? null, other[column] ?? null];
+  if (kind(left) !== kind(right)) return kind(left) - kind(right);
+  return left === null || right === null || left === right ? 0 : left < right ? -1 : 1;
+}

@@ -1,0 +1,12 @@
+import { existsSync } from 'node:fs';
+import { delimiter, join } from 'node:path';
+import { type Browser, chromium } from 'playwright-core';
+
+/** Starts the `chromium` that is on the PATH. It finds no host but this machine. */
+export function launch(): Promise<Browser> {
+  const folders = process.env.PATH?.split(delimiter) ?? [];
+  const executablePath = folders.map((folder) => join(folder, 'chromium')).find(existsSync);
+  if (!executablePath) throw new Error('chromium is not on the PATH');
+  const args = ['--no-proxy-server', '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1'];
+  return chromium.launch({ executablePath, args });
+}

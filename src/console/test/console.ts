@@ -1,0 +1,289 @@
+/**
+ * Visits every page of the console with Chromium, on a cluster whose leader is killed on the way.
+ *
+ * Usage: node console.ts PROGRAM [PICTURES]. PROGRAM is rqlited, and PICTURES a folder for pictures of the pages.
+ */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { launch } from './browser.ts';
+import { execute, kill, start } from './cluster.ts';
+
+const [program, pictures] = process.argv.slice(2);
+const { nodes, stop } = await start(program!);
+const browser = await launch();
+await execute(
+  nodes[0]!.url,
+  'CREATE TABLE customers(id INTEGER PRIMARY KEY, name TEXT NOT NULL, city TEXT)',
+  'CREATE TABLE orders(id INTEGER PRIMARY KEY AUTOINCREMENT, customer INTEGER REFERENCES customers, total REAL, note)',
+  'CREATE INDEX orders_by_customer ON orders(customer)',
+  "INSERT INTO customers(name, city) VALUES('Ada', 'London'), ('Grace', 'New York'), ('Edsger', 'Rotterdam')",
+  'WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000) ' +
+    'INSERT INTO orders(customer, total) SELECT i % 3 + 1, i * 1.5 FROM n',
+  'INSERT INTO orders(customer, note) VALUES(1, 9007199254740993)',
+);
+const { node_id: leaderId } = await (await fetch(`${nodes[0]!.url}/status?key=store.leader`)).json();
+const leader = nodes.find(({ id }) => id === leaderId)!;
+const follower = nodes.find((node) => node !== leader)!;
+
+const context = await browser.newContext({ viewport: { width: 1200, height: 800 }, acceptDownloads: true });
+const page = await context.newPage();
+page.setDefaultTimeout(60_000);
+const requests: string[] = [];
+const errors: string[] = [];
+page.on('request', (request) => requests.push(request.url()));
+page.on('pageerror', (error) => errors.push(error.message));
+page.on('dialog', (dialog) => dialog.accept());
+
+/** Does a part of the visit. Each part goes on where the one before it has ended. */
+async function step(name: string, visit: () => Promise<void>): Promise<void> {
+  try {
+    await visit();
+  } catch (error) {
+    console.error(`FAILED: ${name}\n\nThe page:\n${await page.locator('body').innerText()}\n`);
+    throw error;
+  }
+  console.log(`ok: ${name}`);
+}
+
+/** Opens a page by its link. */
+async function open(name: string): Promise<void> {
+  await page.getByRole('navigation', { name: 'Pages' }).getByRole('link', { name }).click();
+  await page.getByRole('heading', { level: 1, name }).waitFor();
+}
+
+async function picture(name: string): Promise<void> {
+  if (pictures) await page.screenshot({ path: join(pictures, `${name}.png`) });
+}
+
+/** Replaces the text in the editor, and runs it with the keyboard. */
+async function run(sql: string): Promise<void> {
+  await page.getByRole('textbox', { name: 'SQL' }).fill(sql);
+  await page.keyboard.press('Control+Enter');
+}
+
+await step('the cluster page shows who leads', async () => {
+  await page.goto(`${follower.url}/`);
+  await page.getByText(`${leader.id} leads. 3 of 3 voters answer.`).waitFor();
+  assert.equal(await page.getByRole('row').filter({ hasText: 'Follower' }).count(), 2);
+  await page.getByText(/^\d+m?s ago$/).first().waitFor();
+});
+
+await step('SQL is completed, run and exported', async () => {
+  await open('Query');
+  const editor = page.getByRole('textbox', { name: 'SQL' });
+  await editor.fill('');
+  await editor.pressSequentially('select * from cust');
+  await page.getByRole('option', { name: 'customers' }).click();
+  assert.equal(await editor.innerText(), 'select * from customers');
+
+  await run("SELECT note FROM orders WHERE note NOTNULL;\nSELECT ';' AS semicolon, NULL AS missing; -- the end");
+  await page.getByRole('cell', { name: '9007199254740993' }).waitFor();
+  await page.getByRole('cell', { name: 'NULL' }).waitFor();
+  const download = page.waitForEvent('download');
+  await page.getByRole('button', { name: 'JSON', exact: true }).first().click();
+  const exported = readFileSync(await (await download).path(), 'utf8');
+  assert.equal(exported, '[\n{"note":9007199254740993}\n]\n');
+
+  await run('CREATE TRIGGER t AFTER DELETE ON orders BEGIN SELECT 1; SELECT 2; END; SELECT * FROM nowhere');
+  await page.getByText('no such table: nowhere').waitFor();
+});
+
+await step('a table is shown by a click, and its dates are those that are stored', async () => {
+  await execute(
+    follower.url,
+    'CREATE TABLE films(title TEXT, released DATE, seen BOOLEAN)',
+    "INSERT INTO films VALUES('Metropolis', 1927, 5), ('Solaris', '20.03.1972', 0)",
+  );
+  await open('Schema');
+  await open('Query');
+  await page.locator('.cm-content:focus').waitFor();
+  await page.getByRole('button', { name: 'films' }).click();
+  for (const name of ['1927', '20.03.1972', '5']) await page.getByRole('cell', { name, exact: true }).waitFor();
+});
+
+await step('a plan is a tree', async () => {
+  await page.getByRole('textbox', { name: 'SQL' }).fill(
+    'SELECT name, (SELECT sum(total) FROM orders WHERE customer = customers.id) AS spent\n' +
+      "FROM customers WHERE city = 'London'",
+  );
+  await page.getByRole('button', { name: 'Plan' }).click();
+  await page.getByText('SEARCH orders USING INDEX orders_by_customer').waitFor();
+  await page.getByTitle('Reads all rows').waitFor();
+  await picture('query');
+});
+
+await step('the schema can be looked at', async () => {
+  await open('Schema');
+  await page.getByRole('link', { name: 'orders' }).click();
+  await page.getByRole('button', { name: 'Count the rows' }).click();
+  await page.getByText('2,001 rows').waitFor();
+  await page.getByText('index orders_by_customer', { exact: true }).waitFor();
+  // The database sorts, because the page has only the first rows.
+  await page.getByRole('button', { name: 'total' }).click();
+  await page.locator('th[aria-sort=ascending]').waitFor();
+  await page.getByRole('button', { name: 'total' }).click();
+  await page.getByRole('cell', { name: '3000', exact: true }).waitFor();
+  await picture('schema');
+});
+
+/** Returns how many orders each customer has. */
+async function orders(): Promise<Record<string, number>> {
+  const query = 'SELECT customer, count(*) FROM orders GROUP BY customer';
+  const answer = await (await fetch(`${follower.url}/db/query?q=${encodeURIComponent(query)}`)).json();
+  return Object.fromEntries(answer.results[0].values);
+}
+
+await step('deleted orders are back within two minutes, and nothing that others write is lost', async () => {
+  const before = await orders();
+  await execute(follower.url, ['DELETE FROM orders WHERE customer = ?', 1]);
+  let [isOver, written] = [false, 0];
+  const others = (async () => {
+    while (!isOver) await execute(leader.url, ['INSERT INTO orders(customer, total) VALUES(2, ?)', ++written]);
+  })();
+  others.catch(() => undefined);
+  // From here on, somebody clicks who has read no guide.
+  const began = Date.now();
+  await page.goto(`${follower.url}/`);
+  await open('What happened');
+  await page.getByRole('button', { name: 'DELETE' }).click();
+  const mistake = page.getByRole('listitem').filter({ hasText: 'DELETE FROM orders' });
+  await mistake.getByText(`${before[1]} rows changed`).waitFor();
+  await mistake.getByText('from 127.0.0.1').waitFor();
+  await page.getByText('INSERT INTO orders').first().waitFor({ state: 'detached' });
+  await picture('writes');
+  await mistake.getByRole('link', { name: 'Take it back' }).click();
+  await page.getByText(`${before[1]} rows will come back.`).waitFor();
+  await picture('comparison');
+  await page.getByRole('button', { name: 'Take it back' }).click();
+  await page.getByText(`${before[1]} rows came back.`).waitFor();
+  assert.ok(Date.now() - began < 120_000, 'it took too long');
+  isOver = true;
+  await others;
+  assert.deepEqual(await orders(), { ...before, 2: before[2]! + written });
+
+  // The way back has a way back too.
+  await page.getByRole('button', { name: 'Undo this' }).click();
+  await page.getByText(`${before[1]} rows removed.`).waitFor();
+  await page.getByRole('button', { name: 'Undo this' }).click();
+  await page.getByText(`${before[1]} rows came back.`).waitFor();
+  assert.deepEqual(await orders(), { ...before, 2: before[2]! + written });
+});
+
+await step('the database can be looked at as it was, and a table restored', async () => {
+  await execute(follower.url, 'UPDATE films SET seen = 7');
+  await open('What happened');
+  await page.getByRole('searchbox', { name: 'Find in the SQL' }).fill('update films');
+  const write = page.getByRole('listitem').filter({ hasText: 'UPDATE films' });
+  await write.getByRole('button', { name: 'Look at the database before it' }).click();
+  await page.getByText('You are looking at the past').waitFor();
+  await page.getByRole('cell', { name: '5', exact: true }).waitFor();
+  await run('DELETE FROM films');
+  await page.getByText('attempt to change database via query operation').waitFor();
+  await page.getByRole('link', { name: 'Restore it' }).click();
+  await page.getByRole('checkbox', { name: 'films' }).check();
+  const button = page.getByRole('button', { name: 'Take it back' });
+  assert.equal(await button.isDisabled(), true);
+  await page.getByRole('textbox', { name: 'Type films to confirm' }).fill('films');
+  await button.click();
+  await page.getByText('2 rows changed back.').waitFor();
+  await open('Query');
+  await page.getByRole('button', { name: 'Back to now' }).click();
+  await run('SELECT seen FROM films');
+  await page.getByRole('cell', { name: '5', exact: true }).waitFor();
+  assert.equal(await page.getByText('the past').count(), 0);
+});
+
+await step('the database is compared with its automatic backup', async () => {
+  await open('Backup');
+  await page.getByRole('button', { name: 'Compare with the backup' }).click();
+  await page.getByRole('checkbox', { name: 'The whole database' }).waitFor();
+});
+
+await step('a killed leader is replaced', async () => {
+  await open('Cluster');
+  // The charts have a value for every ten seconds.
+  const end = Date.now() + (pictures ? 100_000 : 0);
+  for (let n = 0; Date.now() < end; n++) {
+    await execute(leader.url, ['UPDATE orders SET total = total + 1 WHERE id = ?', n % 2000]);
+    await fetch(`${leader.url}/db/query?q=SELECT+count(*)+FROM+orders`);
+  }
+  await picture('cluster');
+  await kill(leader.process);
+  await page.getByText(/leads\. 2 of 3 voters answer\. If one more fails, nothing can be written\./).waitFor();
+  await page.getByRole('row').filter({ hasText: leader.id }).getByText('Unreachable').waitFor();
+  await picture('failure');
+});
+
+await step('a backup can be restored', async () => {
+  await open('Backup');
+  const download = page.waitForEvent('download');
+  await page.getByRole('link', { name: 'Download' }).click();
+  const backup = readFileSync(await (await download).path());
+  assert.equal(backup.subarray(0, 15).toString(), 'SQLite format 3');
+  const count = Object.values(await orders()).reduce((sum, orders) => sum + orders);
+  await execute(follower.url, 'DELETE FROM orders');
+
+  await page.locator('input[type=file]').setInputFiles({ name: 'shop.sqlite', mimeType: '', buffer: backup });
+  await picture('backup');
+  await page.getByRole('button', { name: 'Compare, then restore' }).click();
+  await page.getByText(`${count.toLocaleString('en')} rows will come back.`).waitFor();
+  await page.getByRole('checkbox', { name: 'orders' }).check();
+  await page.getByRole('textbox', { name: 'Type orders to confirm' }).fill('orders');
+  await page.getByRole('button', { name: 'Take it back' }).click();
+  await page.getByText(`${count.toLocaleString('en')} rows came back.`).waitFor();
+
+  await execute(follower.url, 'DELETE FROM orders');
+  await open('Backup');
+  await page.locator('input[type=file]').setInputFiles({ name: 'shop.sqlite', mimeType: '', buffer: backup });
+  await page.getByRole('button', { name: 'Restore at once' }).click();
+  await page.getByText('Done. The cluster has the data of this file.').waitFor();
+  await open('Query');
+  await run('SELECT count(*) FROM orders');
+  await page.getByRole('cell', { name: `${count}`, exact: true }).waitFor();
+});
+
+await step('a dropped table is imported', async () => {
+  await open('Backup');
+  const table = Buffer.from('id;name;price\r\n1;K\xe4se;1,50\r\n2;Brot;2,25\r\n', 'latin1');
+  await page.locator('input[type=file]').setInputFiles({ name: 'products.csv', mimeType: '', buffer: table });
+  await page.getByText('decimal commas').waitFor();
+  await picture('import');
+  await page.getByRole('button', { name: 'Import 2 rows' }).click();
+  await page.getByText('Done. The table products has 2 rows more.').waitFor();
+  await open('Query');
+  await run("SELECT price FROM products WHERE name = 'Käse'");
+  await page.getByRole('cell', { name: '1.5', exact: true }).waitFor();
+});
+
+await step('the status of each node can be seen', async () => {
+  await open('Status');
+  const other = nodes.find((node) => node !== leader && node !== follower)!;
+  await page.getByRole('combobox', { name: /^Node/ }).selectOption(other.id);
+  await page.getByText('As JSON').click();
+  await page.getByText(`"node_id": "${other.id}"`).first().waitFor();
+});
+
+await step('a phone shows every page without scrolling sideways', async () => {
+  await page.setViewportSize({ width: 360, height: 740 });
+  await page.getByRole('button', { name: 'Dark' }).click();
+  for (const name of ['Query', 'Schema', 'What happened', 'Backup', 'Status', 'Cluster']) {
+    await open(name);
+    const width = await page.evaluate(() => document.documentElement.scrollWidth);
+    assert.equal(width, 360, name);
+  }
+  await picture('phone');
+  await open('Schema');
+  await page.getByRole('link', { name: 'orders' }).click();
+  assert.equal(await page.getByRole('navigation', { name: 'Tables' }).isVisible(), false);
+  await page.getByRole('link', { name: 'All tables' }).click();
+  await page.getByRole('link', { name: 'orders' }).waitFor();
+});
+
+await step('nothing comes from elsewhere, and nothing fails', async () => {
+  assert.deepEqual(requests.filter((url) => !url.startsWith(`${follower.url}/`) && !url.startsWith('blob:')), []);
+  assert.deepEqual(errors, []);
+});
+
+await browser.close();
+await stop();

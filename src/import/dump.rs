@@ -1,0 +1,361 @@
+//! Prepares SQL texts that people have exported: with `sqlite3`, with a graphical tool, or from another database.
+//!
+//! Pragmas that only say how a file is built, or that make a connection faster, are left out, since a cluster decides these
+//! things itself. What would change results stays, and SQLite refuses it by its name. SQL that only MySQL or PostgreSQL
+//! understand is recognised, because SQLite's syntax error about it doesn't help anybody.
+
+use std::io::{Read, Write};
+
+use super::foreign_keys::{self, Watch};
+use super::origin::Origin;
+use super::own_dump::{self, TextEncoding};
+use super::{Error, signs};
+use rqlite_base::split::{Splitter, tokens, words};
+
+/// Number of bytes that are read at once. For a longer statement, the pieces grow with its length.
+const PIECE: usize = 256 << 10;
+
+/// SQLite's limit on the length of a statement.
+pub const LENGTH_MAX: usize = 1_000_000_000;
+
+/// Pragmas that change neither data nor results of a cluster.
+const LEFT_OUT: &[&str] = &[
+    "analysis_limit",
+    "auto_vacuum",
+    "automatic_index",
+    "busy_timeout",
+    "cache_size",
+    "cache_spill",
+    "cell_size_check",
+    "checkpoint_fullfsync",
+    "default_cache_size",
+    "encoding",
+    "fullfsync",
+    "incremental_vacuum",
+    "journal_mode",
+    "journal_size_limit",
+    "locking_mode",
+    "max_page_count",
+    "mmap_size",
+    "page_size",
+    "read_uncommitted",
+    "secure_delete",
+    "shrink_memory",
+    "soft_heap_limit",
+    "synchronous",
+    "temp_store",
+    "temp_store_directory",
+    "threads",
+    "trusted_schema",
+    "wal_autocheckpoint",
+    "wal_checkpoint",
+];
+
+/// Commands of the `sqlite3` shell that dumps contain, and that only concern that shell.
+const SHELL_SETTINGS: &[&str] = &[".bail", ".changes", ".dbconfig", ".echo", ".headers", ".mode", ".timeout", ".timer"];
+
+/// What is in a text.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Content {
+    /// Number of statements that SQLite shall run.
+    pub statements: u64,
+    /// Number of statements that are left out.
+    pub left_out: u64,
+    /// Whether there are zero bytes between words, where SQLite would stop reading.
+    pub has_zeros: bool,
+    /// Whether the lines end as on old Macs, and SQLite would take the text behind a comment for a part of it.
+    pub has_only_returns: bool,
+    /// Whether the pragma that switches off foreign keys has to come first (see [`super::foreign_keys`]).
+    pub has_late_pragma: bool,
+    /// The encoding that the text asks for with a pragma. Only a new database can get it.
+    pub text_encoding: Option<TextEncoding>,
+    /// Whether a value would change in a database with another encoding.
+    pub depends_on_encoding: bool,
+}
+
+impl Content {
+    /// Whether SQLite can run the text as it is.
+    pub fn is_clean(&self) -> bool {
+        self.left_out == 0 && !self.has_zeros && !self.has_only_returns && !self.has_late_pragma
+    }
+}
+
+/// How a text is read.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// What an earlier look at the same text has found.
+    pub has_only_returns: bool,
+    pub has_late_pragma: bool,
+    /// Whether the cluster enforces foreign keys.
+    pub has_foreign_keys: bool,
+    /// Number of bytes that a statement may have. A statement is held in memory.
+    pub length_max: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        let [has_only_returns, has_late_pragma, has_foreign_keys] = [false; 3];
+        Options { has_only_returns, has_late_pragma, has_foreign_keys, length_max: LENGTH_MAX }
+    }
+}
+
+/// Reads a whole text, and writes what SQLite shall run to `to`, if it is there.
+pub fn clean(mut text: impl Read, options: Options, to: Option<&mut dyn Write>) -> Result<Content, Error> {
+    let mut splitter = Splitter::default();
+    let mut lines = 0;
+    let mut cleaner = Cleaner {
+        to,
+        content: Content::default(),
+        lines: 0,
+        origin: None,
+        watch: Watch::new(options.has_foreign_keys),
+        has_late_pragma: options.has_late_pragma,
+    };
+    if options.has_late_pragma {
+        cleaner.write(b"PRAGMA foreign_keys=OFF;\n")?;
+    }
+    loop {
+        let mut piece = Vec::new();
+        let length = PIECE.max(splitter.pending() / 4) as u64;
+        (&mut text).take(length).read_to_end(&mut piece).map_err(Error::reading)?;
+        if piece.is_empty() {
+            break;
+        }
+        if options.has_only_returns {
+            piece.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
+        }
+        lines += memchr::memchr_iter(b'\n', &piece).count();
+        splitter.push(&piece);
+        while let Some(statement) = splitter.next_statement() {
+            cleaner.add(statement)?;
+        }
+        if splitter.pending() > options.length_max {
+            let length = options.length_max >> 20;
+            return Err(Error::unusable(format!("the SQL text has a statement of more than {length} MiB")));
+        }
+    }
+    // If no line ends, a comment hides everything behind it.
+    let comment =
+        Some(splitter.rest()).filter(|_| lines == 0).and_then(|rest| Some(&rest[memchr::memmem::find(rest, b"--")?..]));
+    let has_only_returns = comment.is_some_and(|comment| comment.contains(&b'\r'));
+    let hides_statement = comment.is_some_and(|comment| comment.contains(&b';')) && !has_only_returns;
+    if let Some(statement) = splitter.finish() {
+        cleaner.add(statement)?;
+    } else if hides_statement {
+        return Err(Error::unusable(
+            "the SQL text is a single line, and a comment in it hides the rest; if curl sends it, use --data-binary instead \
+             of -d, which removes line breaks",
+        ));
+    }
+    let has_late_pragma = cleaner.watch.must_begin_with_pragma()?;
+    let content = Content { has_only_returns, has_late_pragma, ..cleaner.content };
+    if content == Content::default() {
+        return Err(Error::unusable("the SQL text has no statement"));
+    }
+    Ok(content)
+}
+
+/// Passes on what SQLite shall run.
+struct Cleaner<'a> {
+    to: Option<&'a mut dyn Write>,
+    content: Content,
+    /// Number of line breaks before the current statement.
+    lines: usize,
+    /// The database that the text has named at its beginning.
+    origin: Option<Origin>,
+    watch: Watch,
+    /// Whether the pragma for foreign keys was written already, so that those of the text are left out.
+    has_late_pragma: bool,
+}
+
+impl Cleaner<'_> {
+    fn add(&mut self, statement: &[u8]) -> Result<(), Error> {
+        let text = String::from_utf8_lossy(statement);
+        signs::check(&text).map_err(|error| Error::unusable(format!("line {}: {error}", self.line(&text))))?;
+        if memchr::memchr(0, statement).is_none() {
+            return self.add_clear(statement);
+        }
+        self.content.has_zeros = true;
+        let cleared: Vec<u8> = statement.iter().map(|byte| if *byte == 0 { b' ' } else { *byte }).collect();
+        self.add_clear(&cleared)
+    }
+
+    /// Returns the line in which the next statement begins.
+    fn line(&self, statement: &str) -> usize {
+        self.lines + 1 + statement[..start(statement)].matches('\n').count()
+    }
+
+    fn add_clear(&mut self, mut statement: &[u8]) -> Result<(), Error> {
+        loop {
+            let text = String::from_utf8_lossy(statement);
+            if self.content.statements == 0 && self.origin.is_none() {
+                self.origin = Origin::named(&text);
+            }
+            let line = self.line(&text);
+            match judge(&text, self.origin) {
+                Verdict::Nothing => {}
+                Verdict::Run if self.has_late_pragma && foreign_keys::pragma(&text).is_some() => {
+                    self.lines += memchr::memchr_iter(b'\n', statement).count();
+                    return Ok(());
+                }
+                Verdict::Run => {
+                    self.watch.add(line, &text);
+                    self.content.statements += 1;
+                    self.content.depends_on_encoding |= own_dump::depends_on_encoding(statement);
+                }
+                Verdict::LeaveOut => {
+                    self.content.text_encoding = self.content.text_encoding.or(TextEncoding::set_by(&text));
+                    self.content.left_out += 1;
+                    self.lines += memchr::memchr_iter(b'\n', statement).count();
+                    return Ok(());
+                }
+                Verdict::LeaveOutLines(count) => {
+                    self.content.left_out += 1;
+                    self.lines += count;
+                    let end = memchr::memchr_iter(b'\n', statement).nth(count - 1).expect("these lines are there");
+                    statement = &statement[end + 1..];
+                    continue;
+                }
+                Verdict::Foreign(origin) => {
+                    return Err(Error::Foreign(format!("line {line}: {}", origin.message())));
+                }
+                Verdict::Command(command) => {
+                    return Err(Error::unusable(format!(
+                        "line {line}: {command} is a command of a shell; .read runs texts with commands"
+                    )));
+                }
+            }
+            self.lines += memchr::memchr_iter(b'\n', statement).count();
+            return self.write(statement);
+        }
+    }
+
+    fn write(&mut self, text: &[u8]) -> Result<(), Error> {
+        match &mut self.to {
+            Some(to) => to.write_all(text).map_err(Error::Write),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns where a statement begins, after white space and comments.
+fn start(text: &str) -> usize {
+    tokens(text).take_while(|(_, is_space)| *is_space).map(|(space, _)| space.len()).sum()
+}
+
+/// What to do with a statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// There is only white space, comments and a semicolon.
+    Nothing,
+    Run,
+    /// It has no effect on a cluster.
+    LeaveOut,
+    /// These lines at the beginning are settings of the `sqlite3` shell.
+    LeaveOutLines(usize),
+    /// Another database understands it, but not SQLite.
+    Foreign(Origin),
+    /// A command of a shell.
+    Command(String),
+}
+
+/// Decides about a statement. `origin` is the database that the text has named, if any.
+pub fn judge(statement: &str, origin: Option<Origin>) -> Verdict {
+    let mut words = words(statement);
+    let Some(first) = words.next().filter(|first| *first != ";") else { return Verdict::Nothing };
+    let mut upper = |_: i32| words.next().unwrap_or_default().to_ascii_uppercase();
+    match first.to_ascii_uppercase().as_str() {
+        "PRAGMA" => {
+            let [name, dot, other] = [0; 3].map(&mut upper);
+            let name = if dot == "." { other } else { name };
+            match LEFT_OUT.iter().any(|known| known.eq_ignore_ascii_case(&name)) {
+                true => Verdict::LeaveOut,
+                false => Verdict::Run,
+            }
+        }
+        // A transaction can't contain it, and texts are loaded in one.
+        "VACUUM" if matches!(upper(0).as_str(), "" | ";") => Verdict::LeaveOut,
+        "." => judge_command(statement),
+        _ => match Origin::of(statement) {
+            Some(guess) => Verdict::Foreign(origin.unwrap_or(guess)),
+            None => Verdict::Run,
+        },
+    }
+}
+
+/// Decides about a text that begins with a command of the `sqlite3` shell. A command takes the rest of its line.
+fn judge_command(statement: &str) -> Verdict {
+    let start = start(statement);
+    let command = statement[start..].split_whitespace().next().unwrap_or_default();
+    if !SHELL_SETTINGS.contains(&command) {
+        return Verdict::Command(command.into());
+    }
+    match statement[start..].find('\n') {
+        Some(length) => Verdict::LeaveOutLines(statement[..=start + length].matches('\n').count()),
+        None => Verdict::LeaveOut,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_left_of_dumps() {
+        let recovered = ".dbconfig defensive off\nBEGIN;\nPRAGMA writable_schema = on;\nPRAGMA encoding = 'UTF-8';\n\
+                         PRAGMA page_size = '4096';\nPRAGMA user_version = '4';\nCREATE TABLE t(a);\nCOMMIT;\n";
+        check(recovered, {
+            "BEGIN;\nPRAGMA writable_schema = on;\nPRAGMA user_version = '4';\nCREATE TABLE t(a);\nCOMMIT;"
+        });
+        check("PRAGMA synchronous = OFF;\nPRAGMA main.journal_mode = MEMORY;\nBEGIN;\nEND;", "\nBEGIN;\nEND;");
+        check("INSERT INTO t VALUES('PRAGMA encoding;');\nVACUUM;\n", "INSERT INTO t VALUES('PRAGMA encoding;');");
+        check("PRAGMA case_sensitive_like=ON;", "PRAGMA case_sensitive_like=ON;");
+        check("-- old Mac\rCREATE TABLE t(a);\r", "-- old Mac\nCREATE TABLE t(a);");
+        check("ALTER TABLE a ADD b;\nPRAGMA foreign_keys=OFF;\nDROP TABLE c;\nPRAGMA foreign_keys=ON;", {
+            "PRAGMA foreign_keys=OFF;\nALTER TABLE a ADD b;\nDROP TABLE c;"
+        });
+        check("SELECT 1", "SELECT 1");
+        check("CREATE TABLE t(a);\0\nINSERT INTO t VALUES(1);\0", "CREATE TABLE t(a); \nINSERT INTO t VALUES(1); ");
+        check("INSERT INTO t VALUES('a\rb');", "INSERT INTO t VALUES('a\rb');");
+    }
+
+    #[test]
+    fn texts_that_sqlite_cannot_run() {
+        let mysql = "line 3: this is SQL of MySQL or MariaDB, which the program mysql2sqlite converts";
+        check("-- MySQL dump 10.13\n/*!40101 SET NAMES utf8 */;\nCREATE TABLE `t` (`a` int) ENGINE=InnoDB;\n", mysql);
+        check("-- phpMyAdmin SQL Dump\n\nSET SQL_MODE = \"NO_AUTO_VALUE_ON_ZERO\";", mysql);
+        let postgres = "this is SQL of PostgreSQL; the program db-to-sqlite copies the server's tables into a file that can be \
+                        loaded";
+        check("--\n-- PostgreSQL database dump\n--\n\n\\restrict x\n\nSET a = 0;", &format!("line 5: {postgres}"));
+        check("SET statement_timeout = 0;", &format!("line 1: {postgres}"));
+        check("CREATE TABLE t(a);\nCOPY t (a) FROM stdin;\n1\n", &format!("line 2: {postgres}"));
+        check("SELECT 1;\n\n.import a.csv t\n", {
+            "line 3: .import is a command of a shell; .read runs texts with commands"
+        });
+        check("-- exported on MondayCREATE TABLE crew(name);", {
+            "the SQL text is a single line, and a comment in it hides the rest; if curl sends it, use --data-binary instead of -d, \
+             which removes line breaks"
+        });
+        check("CREATE TABLE a(b);-- and nowCREATE TABLE b(c);", {
+            "the SQL text is a single line, and a comment in it hides the rest; if curl sends it, use --data-binary instead of -d, \
+             which removes line breaks"
+        });
+        check("SELECT 1;\n\nCREATE\u{a0}TABLE t(a);", {
+            "line 3: there is a no-break space, as in text from a web page; write a space instead"
+        });
+        check("-- nothing\n;\n", "the SQL text has no statement");
+        check("SELECT 1; -- done", "SELECT 1;");
+    }
+
+    #[track_caller]
+    fn check(text: &str, want: &str) {
+        let options = Options { has_foreign_keys: true, ..Options::default() };
+        let cleaned = clean(text.as_bytes(), options, None).and_then(|content| {
+            let Content { has_only_returns, has_late_pragma, .. } = content;
+            let mut to = Vec::new();
+            clean(text.as_bytes(), Options { has_only_returns, has_late_pragma, ..options }, Some(&mut to))?;
+            Ok(String::from_utf8(to).unwrap())
+        });
+        assert_eq!(cleaned.unwrap_or_else(|error| error.to_string()), want, "{text}");
+    }
+}

@@ -1,0 +1,112 @@
+//! Lets `PRAGMA foreign_keys=OFF` have its effect. A text is loaded in one transaction, where SQLite ignores the pragma, unless the
+//! text begins with it. `DROP TABLE` would then delete rows of other tables without a word.
+//!
+//! Migration tools write the pragma before they build a table anew, often after statements that add a column or an index. For those,
+//! it makes no difference whether foreign keys are enforced, so the pragma can move to the beginning. Otherwise the text is refused.
+
+use super::Error;
+use rqlite_base::split::words;
+
+/// Watches the statements of a text.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Watch {
+    /// Whether the loading transaction enforces foreign keys.
+    are_enforced: bool,
+    /// Whether the text wants that now.
+    are_wanted: bool,
+    /// Whether there were only pragmas and `BEGIN`.
+    is_beginning: bool,
+    /// The line of the first pragma that comes too late.
+    late: Option<usize>,
+    /// The line of the first statement that may need foreign keys.
+    needs_them: Option<usize>,
+}
+
+impl Watch {
+    /// `are_enforced`: whether the cluster enforces foreign keys.
+    pub(crate) fn new(are_enforced: bool) -> Watch {
+        Watch { are_enforced, are_wanted: are_enforced, is_beginning: true, late: None, needs_them: None }
+    }
+
+    pub(crate) fn add(&mut self, line: usize, statement: &str) {
+        if let Some(is_on) = pragma(statement) {
+            self.are_wanted = is_on;
+            if self.is_beginning {
+                self.are_enforced = is_on;
+            } else if self.are_enforced && !is_on {
+                self.late.get_or_insert(line);
+            }
+            return;
+        }
+        let first = words(statement).next().unwrap_or_default().to_ascii_uppercase();
+        match first.as_str() {
+            "PRAGMA" | "BEGIN" | "COMMIT" | "END" => return,
+            "ALTER" | "CREATE" | "SELECT" | ";" | "" => {}
+            _ if self.are_enforced && self.are_wanted => {
+                self.needs_them.get_or_insert(line);
+            }
+            _ => {}
+        }
+        self.is_beginning = false;
+    }
+
+    /// Whether the pragma has to move to the beginning of the text.
+    pub(crate) fn must_begin_with_pragma(&self) -> Result<bool, Error> {
+        match (self.late, self.needs_them) {
+            (None, _) => Ok(false),
+            (Some(_), None) => Ok(true),
+            (Some(late), Some(other)) => Err(Error::unusable(format!(
+                "line {late}: PRAGMA foreign_keys=OFF has no effect here, because a text is one transaction, and DROP TABLE would \
+                 delete rows of other tables. But line {other} may need foreign keys; load the two parts one after the other"
+            ))),
+        }
+    }
+}
+
+/// Returns whether a pragma switches foreign keys on or off. `None`: it is another statement.
+pub fn pragma(statement: &str) -> Option<bool> {
+    let mut words = words(statement);
+    words.next().filter(|word| word.eq_ignore_ascii_case("PRAGMA"))?;
+    let words: Vec<&str> = words.take(5).collect();
+    let words = if words.get(1) == Some(&".") { &words[2..] } else { &words[..] };
+    let [name, "=" | "(", value, ..] = words else { return None };
+    name.eq_ignore_ascii_case("foreign_keys").then(|| is_on(value.trim_matches(['\'', '"'])))
+}
+
+/// Whether a flag is on after a pragma has set it to `value`.
+///
+/// Source: SQLite's `sqlite3GetBoolean`.
+pub fn is_on(value: &str) -> bool {
+    let digits = value.bytes().take_while(u8::is_ascii_digit).count();
+    match digits {
+        0 => ["on", "yes", "true"].iter().any(|on| value.eq_ignore_ascii_case(on)),
+        _ => value[..digits].parse::<i32>().is_ok_and(|number| number as u8 != 0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn where_the_pragma_has_to_be() {
+        let rebuild = "PRAGMA foreign_keys=OFF;\nDROP TABLE users;\nPRAGMA main.foreign_keys('on');";
+        check(true, rebuild, "Ok(false)");
+        check(true, &format!("BEGIN;\nPRAGMA user_version=1;\n{rebuild}\nDELETE FROM users;"), "Ok(false)");
+        check(true, &format!("ALTER TABLE posts ADD a;\n{rebuild}\nCREATE INDEX i ON users(a);"), "Ok(true)");
+        check(true, &format!("DELETE FROM users;\n{rebuild}"), "line 2: PRAGMA foreign_keys=OFF has no effect here");
+        check(true, &format!("ALTER TABLE posts ADD a;\n{rebuild}\nDELETE FROM users;"), "line 2: PRAGMA");
+        check(false, &format!("DELETE FROM users;\n{rebuild}"), "Ok(false)");
+        check(false, &format!("PRAGMA foreign_keys=1;\nCREATE TABLE t(a);\n{rebuild}"), "Ok(true)");
+        check(true, "DELETE FROM users;\nPRAGMA foreign_keys;", "Ok(false)");
+
+        #[track_caller]
+        fn check(are_enforced: bool, text: &str, want: &str) {
+            let mut watch = Watch::new(are_enforced);
+            text.lines().enumerate().for_each(|(line, statement)| watch.add(line + 1, statement));
+            let got = watch.must_begin_with_pragma();
+            let got = got.map_or_else(|error| error.to_string(), |is_late| format!("Ok({is_late})"));
+            assert!(got.starts_with(want), "{got}");
+        }
+    }
+}

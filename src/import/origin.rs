@@ -1,0 +1,112 @@
+//! Recognises SQL that only another database understands, because SQLite's syntax error about it doesn't help anybody.
+
+use rqlite_base::split::words;
+
+/// The database that a text comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    MySql,
+    PostgreSql,
+    SqlServer,
+}
+
+impl Origin {
+    /// Recognises the database by the comments at the beginning of a dump.
+    pub fn named(text: &str) -> Option<Origin> {
+        let names = [
+            ("PostgreSQL database", Origin::PostgreSql),
+            ("MySQL dump", Origin::MySql),
+            ("MariaDB dump", Origin::MySql),
+            ("phpMyAdmin SQL Dump", Origin::MySql),
+        ];
+        let comment = text.trim_start();
+        let is_comment = comment.starts_with("--") || comment.starts_with("/*");
+        names.into_iter().find(|(name, _)| is_comment && comment.contains(name)).map(|(_, origin)| origin)
+    }
+
+    /// Recognises the database by a statement that SQLite can't run.
+    pub fn of(statement: &str) -> Option<Origin> {
+        let mut words = words(statement);
+        let first = words.next()?.to_ascii_uppercase();
+        let mut next = || words.next().unwrap_or_default().to_ascii_uppercase();
+        match first.as_str() {
+            // Commands of psql.
+            "\\" | "COPY" => Some(Origin::PostgreSql),
+            "SET" => Some(match next().as_str() {
+                "ANSI_NULLS" | "IDENTITY_INSERT" | "NOCOUNT" | "QUOTED_IDENTIFIER" => Origin::SqlServer,
+                "@" | "AUTOCOMMIT" | "CHARACTER" | "FOREIGN_KEY_CHECKS" | "GLOBAL" | "NAMES" | "SESSION"
+                | "SQL_MODE" | "TIME_ZONE" | "UNIQUE_CHECKS" => Origin::MySql,
+                _ => Origin::PostgreSql,
+            }),
+            "DELIMITER" | "LOCK" | "START" | "UNLOCK" | "USE" => Some(Origin::MySql),
+            "SELECT" => (next() == "PG_CATALOG").then_some(Origin::PostgreSql),
+            "ALTER" if next() == "TABLE" && next() == "ONLY" => Some(Origin::PostgreSql),
+            "CREATE" => match next().as_str() {
+                "DATABASE" => Some(Origin::MySql),
+                "EXTENSION" | "FUNCTION" | "SCHEMA" | "SEQUENCE" | "TYPE" => Some(Origin::PostgreSql),
+                "TABLE" if is_table_of_mysql(statement) => Some(Origin::MySql),
+                _ => is_in_public(statement).then_some(Origin::PostgreSql),
+            },
+            "ALTER" | "INSERT" => is_in_public(statement).then_some(Origin::PostgreSql),
+            _ => None,
+        }
+    }
+
+    /// Says what this text is, and what converts it.
+    pub fn message(self) -> &'static str {
+        match self {
+            Origin::MySql => "this is SQL of MySQL or MariaDB, which the program mysql2sqlite converts",
+            Origin::PostgreSql => {
+                "this is SQL of PostgreSQL; the program db-to-sqlite copies the server's tables into a file that can be loaded"
+            }
+            Origin::SqlServer => {
+                "this is SQL of Microsoft SQL Server; export its tables as CSV files, which the shell's .import reads"
+            }
+        }
+    }
+}
+
+/// Whether a table is defined with an option of MySQL after its columns, or with one that SQLite doesn't take for a part of a
+/// column's type.
+fn is_table_of_mysql(statement: &str) -> bool {
+    let options = statement.rfind(')').map_or("", |end| &statement[end + 1..]);
+    let has_engine = words(options).next().is_some_and(|word| word.eq_ignore_ascii_case("ENGINE"));
+    let mut last = "";
+    let mut follows = |word| std::mem::replace(&mut last, word).eq_ignore_ascii_case("NULL");
+    has_engine || words(statement).any(|word| follows(word) && word.eq_ignore_ascii_case("AUTO_INCREMENT"))
+}
+
+/// Whether a statement is about a table in the schema `public`. SQLite would need another database with this name.
+fn is_in_public(statement: &str) -> bool {
+    let start: Vec<&str> = words(statement).take(8).collect();
+    start.windows(3).any(|words| {
+        let is_table = ["TABLE", "INTO", "EXISTS", "VIEW"].iter().any(|before| before.eq_ignore_ascii_case(words[0]));
+        is_table && words[1].trim_matches('"').eq_ignore_ascii_case("public") && words[2] == "."
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statements_of_other_databases() {
+        for (statement, want) in [
+            ("SELECT pg_catalog.set_config('search_path', '', false);", Some(Origin::PostgreSql)),
+            ("CREATE TABLE public.crew (id integer);", Some(Origin::PostgreSql)),
+            ("INSERT INTO \"public\".\"crew\" VALUES (1);", Some(Origin::PostgreSql)),
+            ("ALTER TABLE public.crew OWNER TO postgres;", Some(Origin::PostgreSql)),
+            ("ALTER TABLE ONLY public.crew ADD CONSTRAINT k PRIMARY KEY (id);", Some(Origin::PostgreSql)),
+            ("INSERT INTO t SELECT public.a FROM public;", None),
+            ("CREATE TABLE t(a int NOT NULL AUTO_INCREMENT, PRIMARY KEY (a));", Some(Origin::MySql)),
+            ("CREATE TABLE t(a INT AUTO_INCREMENT PRIMARY KEY);", None),
+            ("CREATE TABLE t(a int) ENGINE=InnoDB;", Some(Origin::MySql)),
+            ("SET NOCOUNT ON;", Some(Origin::SqlServer)),
+            ("ALTER TABLE t ADD a;", None),
+            ("SELECT 1;", None),
+            (";", None),
+        ] {
+            assert_eq!(Origin::of(statement), want, "{statement}");
+        }
+    }
+}

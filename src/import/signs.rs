@@ -1,0 +1,57 @@
+//! Finds signs that are no SQL, but get into a text where it was saved or copied. SQLite ends a statement at a zero byte without a
+//! word, and takes a no-break space for a letter.
+
+use super::Error;
+use rqlite_base::split::tokens;
+
+const ESCAPE: char = '\u{1b}';
+const NO_BREAK_SPACE: char = '\u{a0}';
+
+/// Fails if a statement has a sign that SQLite would misunderstand. If it has zero bytes after that, these are between its words, and
+/// may be replaced by spaces.
+pub fn check(statement: &str) -> Result<(), Error> {
+    let first = tokens(statement).find(|(_, is_space)| !is_space);
+    if first.is_some_and(|(word, _)| !is_quoted(word) && word.contains(NO_BREAK_SPACE)) {
+        return Err(Error::unusable("there is a no-break space, as in text from a web page; write a space instead"));
+    }
+    if memchr::memchr2(0, ESCAPE as u8, statement.as_bytes()).is_none() {
+        return Ok(());
+    }
+    for (token, _) in tokens(statement).filter(|(_, is_space)| !is_space) {
+        if is_quoted(token) && token.contains('\0') {
+            let why = "there is a zero byte in a text, where SQLite would stop reading; write the value as CAST(x'..' AS TEXT)";
+            return Err(Error::unusable(why));
+        }
+        if token.starts_with(ESCAPE) {
+            return Err(Error::unusable("there are colours for a terminal in the text; save it again without them"));
+        }
+    }
+    Ok(())
+}
+
+fn is_quoted(token: &str) -> bool {
+    token.starts_with(['\'', '"', '`', '['])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signs_that_are_no_sql() {
+        expect("SELECT 1;", "");
+        expect("\0\0\nINSERT INTO t VALUES(1)\0;", "");
+        expect("-- a\0b\nSELECT 1;", "");
+        expect("SELECT 'a\0b';", "there is a zero byte in a text");
+        expect("CREATE\u{a0}TABLE t(a);", "there is a no-break space");
+        expect("SELECT 'a\u{a0}b', \u{a0}c FROM t;", "");
+        expect("\u{1b}[31mCREATE TABLE t(a);", "there are colours for a terminal");
+        expect("SELECT '\u{1b}[31m';", "");
+
+        #[track_caller]
+        fn expect(statement: &str, want: &str) {
+            let got = check(statement).err().map_or(String::new(), |error| error.to_string());
+            assert!(got.starts_with(want) && got.is_empty() == want.is_empty(), "{got:?}");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Reads the rows of a text with separators: CSV, TSV, and what spreadsheets make of it.
+//!
+//! The crate `csv` follows RFC 4180. People's files don't: there are spaces around quotes, lines end as on Windows or old
+//! Macs, and a message has to name the line that an editor shows.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read};
+
+use super::{COLUMNS_MAX, Cell, Row};
+use crate::Error;
+use crate::encoding::Utf8;
+
+/// Characters that separate values, with the words for a message. If two of them fit equally, the first one counts: a comma
+/// also occurs in numbers and sentences.
+pub(crate) const SEPARATORS: &[(u8, &str)] = &[(b'\t', "tabs"), (b';', "semicolons"), (b'|', "bars"), (b',', "commas")];
+
+/// Reads rows one by one.
+pub(crate) struct Rows<R> {
+    text: BufReader<Utf8<R>>,
+    separator: u8,
+    /// Number of bytes that a row may have. It must fit into memory.
+    row_max: usize,
+    /// Number of lines that were read.
+    lines: u64,
+    /// How the last line ended.
+    line_end: &'static str,
+    /// The lines of the current row, without their ends.
+    row: Vec<u8>,
+}
+
+impl<R: Read> Rows<R> {
+    pub(crate) fn new(text: Utf8<R>, separator: u8, row_max: usize) -> Rows<R> {
+        Rows { text: BufReader::new(text), separator, row_max, lines: 0, line_end: "", row: Vec::new() }
+    }
+
+    /// Returns the next row. `None`: the text has ended.
+    pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
+        self.row.clear();
+        if !self.read_line()? {
+            return Ok(None);
+        }
+        let line = self.lines;
+        let (mut cells, mut at) = (Vec::new(), 0);
+        loop {
+            let (value, end) = self.value(at, line)?;
+            let value = String::from_utf8(value).map_err(|_| Error::unusable(format!("line {line} isn't UTF-8")))?;
+            cells.push(Cell::text(value));
+            if cells.len() > COLUMNS_MAX {
+                return Err(Error::unusable(format!("line {line} has more than {COLUMNS_MAX} values")));
+            }
+            if end == self.row.len() {
+                return Ok(Some(Row { line, cells }));
+            }
+            at = end + 1;
+        }
+    }
+
+    /// Returns the value that begins at `at`, and where it ends: at a separator, or at the end of the row.
+    fn value(&mut self, at: usize, line: u64) -> Result<(Vec<u8>, usize), Error> {
+        let is_space = |byte: &&u8| **byte == b' ' || (**byte == b'\t' && self.separator != b'\t');
+        let start = at + self.row[at..].iter().take_while(is_space).count();
+        if self.row.get(start) != Some(&b'"') {
+            let end = self.end(at);
+            return Ok((self.row[at..end].trim_ascii().to_vec(), end));
+        }
+        let (mut value, mut from) = (Vec::new(), start + 1);
+        loop {
+            let Some(length) = memchr::memchr(b'"', &self.row[from..]) else {
+                value.extend_from_slice(&self.row[from..]);
+                value.extend_from_slice(self.line_end.as_bytes());
+                from = self.row.len();
+                if !self.read_line()? {
+                    return Err(Error::unusable(format!("line {line}: the quotes of a value aren't closed")));
+                }
+                continue;
+            };
+            value.extend_from_slice(&self.row[from..from + length]);
+            from += length + 1;
+            // A doubled quote stands for itself.
+            if self.row.get(from) != Some(&b'"') {
+                break;
+            }
+            value.push(b'"');
+            from += 1;
+        }
+        // Usually nothing but spaces follows.
+        let end = self.end(from);
+        value.extend_from_slice(self.row[from..end].trim_ascii_end());
+        Ok((value, end))
+    }
+
+    fn end(&self, from: usize) -> usize {
+        memchr::memchr(self.separator, &self.row[from..]).map_or(self.row.len(), |length| from + length)
+    }
+
+    /// Appends the next line to the row. Returns false at the end of the text.
+    fn read_line(&mut self) -> Result<bool, Error> {
+        let mut has_read = false;
+        loop {
+            let text = self.text.fill_buf().map_err(Error::reading)?;
+            if text.is_empty() {
+                self.line_end = "";
+                break;
+            }
+            has_read = true;
+            let end = memchr::memchr2(b'\n', b'\r', text);
+            self.row.extend_from_slice(&text[..end.unwrap_or(text.len())]);
+            let (last, length) = end.map_or((None, text.len()), |end| (Some(text[end]), end + 1));
+            self.text.consume(length);
+            if self.row.len() > self.row_max {
+                let most = self.row_max >> 20;
+                return Err(Error::unusable(format!(
+                    "line {}: a row is longer than {most} MiB; maybe the quotes of a value aren't closed",
+                    self.lines + 1
+                )));
+            }
+            self.line_end = match last {
+                None => continue,
+                Some(b'\r') if self.text.fill_buf().map_err(Error::reading)?.first() == Some(&b'\n') => {
+                    self.text.consume(1);
+                    "\r\n"
+                }
+                Some(b'\r') => "\r",
+                Some(_) => "\n",
+            };
+            break;
+        }
+        self.lines += u64::from(has_read);
+        Ok(has_read)
+    }
+}
+
+/// Finds the separator with which most rows have the same number of values. `None`: there is a single column.
+pub(crate) fn separator(start: &str) -> Option<u8> {
+    let mut best: Option<(u32, u8)> = None;
+    for (separator, _) in SEPARATORS {
+        let text = Utf8::new(start.as_bytes(), super::UTF_8);
+        let mut rows = Rows::new(text, *separator, usize::MAX);
+        let mut widths = BTreeMap::new();
+        // The last row may be cut, so an error there says nothing.
+        while let Ok(Some(row)) = rows.next() {
+            if !row.is_empty() {
+                *widths.entry(row.cells.len()).or_insert(0) += 1;
+            }
+        }
+        widths.remove(&1);
+        let most = widths.into_iter().map(|(width, rows)| (rows, width)).max();
+        if most.is_some_and(|(rows, _)| best.is_none_or(|(most, _)| rows > most)) {
+            best = most.map(|(rows, _)| (rows, *separator));
+        }
+    }
+    best.map(|(_, separator)| separator)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_and_their_lines() {
+        check("id,name\n1,Ann\n", "1: id|name\n2: 1|Ann\n");
+        check("id,name\r\n1,Ann\r\n2,Bo", "1: id|name\n2: 1|Ann\n3: 2|Bo\n");
+        check("id,name\r1,Ann\r", "1: id|name\n2: 1|Ann\n");
+        check("a,\"x\r\ny, \"\"z\"\"\"\r\nb,\r\n", "1: a|x\r\ny, \"z\"\n3: b|\n");
+        check("id, \"a, b\" ,  c  , \" d \"\n", "1: id|a, b|c| d \n");
+        check("5\" pipe,\"Big\" Bob,\"\"\n\n", "1: 5\" pipe|Big Bob|\n2: \n");
+        check("1,a\n2,\"b\n3,c\n", "1: 1|a\nline 2: the quotes of a value aren't closed");
+        check(&",".repeat(20_000), "line 1 has more than 16384 values");
+
+        #[track_caller]
+        fn check(text: &str, want: &str) {
+            let mut rows = Rows::new(Utf8::new(text.as_bytes(), crate::table::UTF_8), b',', 1 << 20);
+            let mut got = String::new();
+            loop {
+                match rows.next() {
+                    Ok(Some(Row { line, cells })) => {
+                        let cells: Vec<_> = cells.iter().map(Cell::shown).collect();
+                        got += &format!("{line}: {}\n", cells.join("|"));
+                    }
+                    Ok(None) => break,
+                    Err(error) => {
+                        got += &error.to_string();
+                        break;
+                    }
+                }
+            }
+            assert_eq!(got, want, "{text}");
+        }
+    }
+
+    #[test]
+    fn separators_are_recognised() {
+        check("id,name\n1,Ann\n", Some(b','));
+        check("id;name;price\n1;Tea;3,50\n2;Cake;4,20\n", Some(b';'));
+        check("Ann;1,5\nBo;2,5\n", Some(b';'));
+        check("id\tname\n1\tAnn, Bo\n", Some(b'\t'));
+        check("id|name\n1|Ann\n", Some(b'|'));
+        check("A title\n\nname,note\nAnn,\"a; b\"\nBo,c; d\n", Some(b','));
+        check("name\nAnn\n", None);
+
+        #[track_caller]
+        fn check(text: &str, want: Option<u8>) {
+            assert_eq!(separator(text), want, "{text}");
+        }
+    }
+}

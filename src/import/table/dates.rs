@@ -1,0 +1,104 @@
+//! Dates as people and spreadsheets write them. SQLite's functions for dates understand only `2024-01-31`.
+
+use chrono::{NaiveDate, NaiveTime};
+
+/// How dates are spelled. A column may fit several of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spelling {
+    /// `2024-01-31`, which is stored as it is.
+    Iso,
+    /// `2024/01/31` or `2024.1.31`
+    YearFirst,
+    /// `31.01.2024`, `31/1/2024` or `31-01-2024`
+    DayFirst,
+    /// `1/31/2024` or `01-31-2024`
+    MonthFirst,
+    /// `31 Jan 2024` or `January 31, 2024`
+    Name,
+}
+
+pub(crate) const SPELLINGS: &[Spelling] =
+    &[Spelling::Iso, Spelling::YearFirst, Spelling::DayFirst, Spelling::MonthFirst, Spelling::Name];
+
+/// Formats of chrono. They accept numbers with and without a leading zero, and months with and without their last letters.
+fn formats(spelling: Spelling) -> &'static [&'static str] {
+    match spelling {
+        Spelling::Iso => &["%Y-%m-%d"],
+        Spelling::YearFirst => &["%Y/%m/%d", "%Y.%m.%d"],
+        Spelling::DayFirst => &["%d.%m.%Y", "%d/%m/%Y", "%d-%m-%Y"],
+        Spelling::MonthFirst => &["%m/%d/%Y", "%m-%d-%Y"],
+        Spelling::Name => &["%d %B %Y", "%d. %B %Y", "%d-%B-%Y", "%B %d, %Y", "%B %d %Y"],
+    }
+}
+
+const TIMES: &[&str] = &["%H:%M:%S%.f", "%H:%M", "%I:%M:%S %p", "%I:%M %p"];
+
+/// Reads a date, with or without a time, and returns it as SQLite writes it: `2024-01-31` or `2024-01-31 20:15:00`.
+pub(crate) fn read(text: &str, spelling: Spelling) -> Option<String> {
+    // Most values are no dates.
+    let has_year = || text.as_bytes().windows(4).any(|digits| digits.iter().all(u8::is_ascii_digit));
+    if !(8..=40).contains(&text.len()) || !has_year() {
+        return None;
+    }
+    if spelling == Spelling::Iso {
+        let is_date = text.get(..10).is_some_and(|date| NaiveDate::parse_from_str(date, "%Y-%m-%d").is_ok());
+        return (is_date && !text[10..].starts_with(|next: char| next.is_ascii_digit())).then(|| text.into());
+    }
+    let (date, time) = match text.find(':') {
+        // The time begins after the last space before the colon.
+        Some(colon) => {
+            let (date, time) = text.split_at(text[..colon].rfind(' ')?);
+            (date.trim_end_matches(','), Some(time.trim()))
+        }
+        None => (text, None),
+    };
+    let date = formats(spelling).iter().find_map(|format| NaiveDate::parse_from_str(date, format).ok())?;
+    // `%Y` also accepts years such as 24.
+    let date = Some(date).filter(|date| *date >= NaiveDate::from_ymd_opt(1000, 1, 1).expect("it exists"))?;
+    let Some(time) = time else { return Some(date.to_string()) };
+    let time = TIMES.iter().find_map(|format| NaiveTime::parse_from_str(time, format).ok())?;
+    Some(format!("{date} {time}"))
+}
+
+/// Whether a text is a date whose year has only two digits.
+pub(crate) fn is_short(text: &str) -> bool {
+    let parts: Vec<&str> = text.split(['.', '/', '-']).collect();
+    let is_number = |part: &&str| (1..=2).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
+    let is_date = |format| NaiveDate::parse_from_str(text, format).is_ok();
+    parts.len() == 3
+        && parts.iter().all(is_number)
+        && parts[2].len() == 2
+        && ["%d.%m.%y", "%d/%m/%y", "%m/%d/%y"].into_iter().any(is_date)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_dates() {
+        for (text, want) in [
+            ("2024-01-31", "Iso 2024-01-31"),
+            ("2024-01-31T20:15:00Z", "Iso 2024-01-31T20:15:00Z"),
+            ("2024/1/31", "YearFirst 2024-01-31"),
+            ("31.01.2024", "DayFirst 2024-01-31"),
+            ("31.1.2024 20:15", "DayFirst 2024-01-31 20:15:00"),
+            ("1/31/2024, 8:15 PM", "MonthFirst 2024-01-31 20:15:00"),
+            ("01/02/2024", "DayFirst 2024-02-01, MonthFirst 2024-01-02"),
+            ("31 Jan 2024", "Name 2024-01-31"),
+            ("January 31, 2024", "Name 2024-01-31"),
+            ("31.01.24", ""),
+            ("2024-13-01", ""),
+            ("2024-01-311", ""),
+            ("10.12.1.2024", ""),
+            ("in 2024 or so", ""),
+            ("1234567890", ""),
+            ("20:15", ""),
+        ] {
+            let read = |spelling: &Spelling| Some(format!("{spelling:?} {}", read(text, *spelling)?));
+            let got: Vec<String> = SPELLINGS.iter().filter_map(read).collect();
+            assert_eq!(got.join(", "), want, "{text}");
+        }
+        assert!(is_short("31.01.24") && is_short("1/31/24") && !is_short("1.9.2024") && !is_short("99.99.99"));
+    }
+}

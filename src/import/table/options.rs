@@ -1,0 +1,149 @@
+//! What people say about a file that is read as a table. The shell and the console have the same options.
+
+use std::collections::BTreeSet;
+
+use super::dates::Spelling;
+use super::numbers::Decimal;
+use crate::Error;
+use crate::encoding::Found;
+use crate::words;
+
+/// What the user says about a file. The rest is found out.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub encoding: Option<Found>,
+    pub separator: Option<u8>,
+    /// The name of a workbook's sheet.
+    pub sheet: Option<String>,
+    /// Whether the file has the names of the columns.
+    pub has_names: bool,
+    /// Number of lines before the names.
+    pub skip: Option<u64>,
+    /// Lines that don't belong to the table.
+    pub without: BTreeSet<u64>,
+    /// Whether units and totals are rows like others.
+    pub all: bool,
+    pub decimal: Option<Decimal>,
+    pub dates: Option<Spelling>,
+    /// Whether all values are stored as they are written.
+    pub as_text: bool,
+    /// The text that stands for NULL, beside an empty one.
+    pub null: String,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options {
+            encoding: None,
+            separator: None,
+            sheet: None,
+            has_names: true,
+            skip: None,
+            without: BTreeSet::new(),
+            all: false,
+            decimal: None,
+            dates: None,
+            as_text: false,
+            null: String::new(),
+        }
+    }
+}
+
+impl Options {
+    /// Reads the options at the beginning of a text, and returns what follows them. Those of `sqlite3` are known too.
+    pub fn parse(mut self, text: &str) -> Result<(Options, &str), Error> {
+        let mut rest = text.trim();
+        while rest.starts_with('-') && rest != "-" && !rest.starts_with("- ") {
+            let (name, after) = words::first(rest);
+            rest = after;
+            let mut value = || {
+                let (value, after) = words::first(rest);
+                rest = after;
+                Some(value)
+                    .filter(|value| !value.is_empty())
+                    .ok_or_else(|| Error::unusable(format!("{name} needs a value")))
+            };
+            let unknown = |value: &str, known: &str| Error::unusable(format!("{name} {value} is unknown; use {known}"));
+            match name.trim_start_matches('-') {
+                "csv" => self.separator = Some(b','),
+                "tabs" => self.separator = Some(b'\t'),
+                "separator" => self.separator = Some(separator(&value()?)?),
+                "encoding" => self.encoding = Some(Found::named(&value()?)?),
+                "sheet" => self.sheet = Some(value()?),
+                "skip" => self.skip = Some(number(&value()?)?),
+                "without" => self.without = value()?.split(',').map(number).collect::<Result<_, _>>()?,
+                "all" => self.all = true,
+                "no-names" => self.has_names = false,
+                "text" => self.as_text = true,
+                "decimal" => {
+                    self.decimal = Some(match value()?.as_str() {
+                        "point" => Decimal::Point,
+                        "comma" => Decimal::Comma,
+                        other => return Err(unknown(other, "point or comma")),
+                    });
+                }
+                "dates" => {
+                    self.dates = Some(match value()?.as_str() {
+                        "dmy" => Spelling::DayFirst,
+                        "mdy" => Spelling::MonthFirst,
+                        other => return Err(unknown(other, "dmy or mdy")),
+                    });
+                }
+                // `sqlite3 -v` shows how many rows were imported, which happens anyway.
+                "v" => {}
+                _ => {
+                    let known = "--separator, --encoding, --skip, --no-names, --without, --all, --decimal, --dates, --text and --sheet";
+                    return Err(Error::unusable(format!("unknown option {name}; there are {known}")));
+                }
+            }
+        }
+        Ok((self, rest))
+    }
+}
+
+fn number(text: &str) -> Result<u64, Error> {
+    text.trim().parse().map_err(|_| Error::unusable(format!("'{text}' is not the number of a line")))
+}
+
+/// Reads the name of a separator.
+pub fn separator(text: &str) -> Result<u8, Error> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" | b"\t" => Ok(b'\t'),
+        [byte] if byte.is_ascii() && !byte.is_ascii_alphanumeric() && *byte != b'"' => Ok(*byte),
+        _ => Err(Error::unusable(format!("'{text}' can't separate values; use one sign, or 'tab'"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_of_people_and_of_sqlite3() {
+        check("a.csv t", "a.csv t");
+        check("- t", "- t");
+        check("--csv --skip 2 'a b.csv' t", "'a b.csv' t separator=, skip=2");
+        check("--separator ; --without 3,9 --all a.csv t", "a.csv t separator=; without=3,9 all");
+        check("--separator tab", " separator=\t");
+        check("--dates ymd a.csv t", "--dates ymd is unknown; use dmy or mdy");
+        check("--separator x a.csv t", "'x' can't separate values; use one sign, or 'tab'");
+        check("--skip", "--skip needs a value");
+        check("--skip two a.csv t", "'two' is not the number of a line");
+
+        #[track_caller]
+        fn check(text: &str, want: &str) {
+            let got = match Options::default().parse(text) {
+                Ok((options, rest)) => {
+                    let without: Vec<String> = options.without.iter().map(u64::to_string).collect();
+                    let mut text = rest.to_string();
+                    text += &options.separator.map_or(String::new(), |byte| format!(" separator={}", char::from(byte)));
+                    text += &options.skip.map_or(String::new(), |count| format!(" skip={count}"));
+                    text += &if without.is_empty() { String::new() } else { format!(" without={}", without.join(",")) };
+                    text + if options.all { " all" } else { "" }
+                }
+                Err(error) => error.to_string(),
+            };
+            assert_eq!(got, want);
+        }
+    }
+}

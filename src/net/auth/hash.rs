@@ -1,0 +1,68 @@
+//! Hashes of passwords in the `-auth` file.
+
+use argon2::Argon2;
+use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
+
+use rqlite_base::world::Entropy;
+
+/// The hash of a password. Computing it takes tens of milliseconds.
+pub struct Hash(String);
+
+impl Hash {
+    /// Parses an argon2 or bcrypt hash. Returns `None` if `text` looks like neither: then it is the password itself.
+    pub fn parse(text: &str) -> Option<Result<Self, String>> {
+        let hash = Self(text.into());
+        if text.starts_with("$argon2") {
+            return Some(PasswordHash::new(text).map(|_| hash).map_err(|error| error.to_string()));
+        }
+        let is_bcrypt = ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|version| text.starts_with(version));
+        is_bcrypt.then(|| text.parse::<bcrypt::HashParts>().map(|_| hash).map_err(|error| error.to_string()))
+    }
+
+    /// Whether this is the hash of `password`.
+    pub(crate) fn is_of(&self, password: &str) -> bool {
+        match PasswordHash::new(&self.0) {
+            Ok(hash) => Argon2::default().verify_password(password.as_bytes(), &hash).is_ok(),
+            Err(_) => bcrypt::verify(password, &self.0).unwrap_or(false),
+        }
+    }
+}
+
+/// Returns the argon2 hash of a password, as the `-auth` file has it.
+pub fn hash(password: &str, entropy: &dyn Entropy) -> String {
+    let mut salt = [0; 16];
+    entropy.fill(&mut salt);
+    let salt = SaltString::encode_b64(&salt).expect("the salt has a valid length");
+    Argon2::default().hash_password(password.as_bytes(), &salt).expect("the default parameters are valid").to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rqlite_os as os;
+
+    #[test]
+    fn hashes_of_argon2_and_bcrypt_are_recognised() {
+        check("$2b$04$ZJQ8bbgZTrlHPhOF5SjHhOhWcY3yHgXu7yiZbLbCXmPRq3rJ4l0Oe", Some(true));
+        check("$2b$04$short", Some(false));
+        check("$argon2id$v=19$m=16,t=2,p=1$c2FsdHNhbHQ$", Some(false));
+        check("$2", None);
+        check("secret", None);
+
+        #[track_caller]
+        fn check(text: &str, is_valid: Option<bool>) {
+            assert_eq!(Hash::parse(text).map(|hash| hash.is_ok()), is_valid, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_hash_matches_only_its_password() {
+        let ours = hash("sécret", &*os::world().entropy);
+        assert!(ours.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{ours}");
+        assert_ne!(ours, hash("sécret", &*os::world().entropy), "the salt must differ");
+        for text in [ours, bcrypt::hash("sécret", 4).unwrap()] {
+            let hash = Hash::parse(&text).unwrap().unwrap();
+            assert!(hash.is_of("sécret") && !hash.is_of("secret") && !hash.is_of(""), "{text}");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Computes the hashes of passwords, one at a time. By design, each takes much time and memory.
+//!
+//! Nobody can keep others waiting for long: only a few passwords wait for each user and for each address. Requests with the
+//! same password share one hash.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::SetOnce;
+
+use super::proofs::Digest;
+use super::users::Users;
+use super::{Credentials, Denied};
+use rqlite_base::world::{Lane, World};
+
+/// Number of different passwords that may wait: for one user from one address, for one user, and in all.
+const SAME_MAX: usize = 4;
+const USER_MAX: usize = 16;
+const WAITING_MAX: usize = 256;
+
+/// The passwords that wait for their hash. Cloning is cheap.
+#[derive(Clone)]
+pub(crate) struct Hashing {
+    lane: Lane<()>,
+    waiting: Arc<Mutex<Waiting>>,
+}
+
+/// By user and password.
+type Waiting = BTreeMap<(String, Digest), Password>;
+
+struct Password {
+    from: Option<IpAddr>,
+    is_right: Arc<SetOnce<bool>>,
+}
+
+impl Hashing {
+    pub(crate) fn new(world: &World) -> Self {
+        Self { lane: Lane::start(&*world.lanes, "passwords", ()), waiting: Arc::default() }
+    }
+
+    /// Whether the password is right. `digest` is the password's digest, and `from` the client's address.
+    pub(crate) async fn verify(
+        &self,
+        users: &Arc<Users>,
+        given: &Credentials,
+        digest: Digest,
+        from: Option<IpAddr>,
+    ) -> Result<bool, Denied> {
+        let is_right = self.begin(users, given, digest, from)?;
+        Ok(*is_right.wait().await)
+    }
+
+    fn begin(
+        &self,
+        users: &Arc<Users>,
+        given: &Credentials,
+        digest: Digest,
+        from: Option<IpAddr>,
+    ) -> Result<Arc<SetOnce<bool>>, Denied> {
+        let mut waiting = self.waiting.lock();
+        let key = (given.username.clone(), digest);
+        if let Some(same) = waiting.get(&key) {
+            return Ok(same.is_right.clone());
+        }
+        let of_user = || waiting.iter().filter(|((username, _), _)| *username == given.username);
+        let same = of_user().filter(|(_, password)| password.from == from).count();
+        if waiting.len() >= WAITING_MAX || of_user().count() >= USER_MAX || same >= SAME_MAX {
+            return Err(Denied::Busy);
+        }
+        let is_right = Arc::<SetOnce<bool>>::default();
+        waiting.insert(key.clone(), Password { from, is_right: is_right.clone() });
+        // The hash is computed even if the client disconnects before that. Otherwise it could let more of them wait.
+        let (all, users, given, found) = (self.waiting.clone(), users.clone(), given.clone(), is_right.clone());
+        self.lane.submit(move |()| {
+            let is_right = users.verify(&given);
+            all.lock().remove(&key);
+            assert!(found.set(is_right).is_ok(), "a hash is computed once");
+        });
+        Ok(is_right)
+    }
+}

@@ -1,0 +1,196 @@
+//! Checks users, their passwords and their permissions. They are in the `-auth` file.
+//!
+//! ```text
+//!  http: requests of clients, and those that other nodes forward ─┐                    ┌─► users, proofs
+//!                                                                 ├─► Auth::check_from ┼─► hashing ─► hash
+//!  cluster: nodes that join or leave, and queued writes ──────────┘                    └─► guesses
+//! ```
+//!
+//! Source: `docs/rqlite/server.md`.
+
+pub mod hash;
+pub(crate) mod proofs;
+pub mod users;
+
+mod guesses;
+mod hashing;
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use guesses::Guesses;
+use hashing::Hashing;
+use proofs::{Known, Proofs};
+use serde::{Deserialize, Serialize};
+use users::Users;
+
+use rqlite_base::metrics::Metrics;
+use rqlite_base::reload::Reloaded;
+use rqlite_base::world::{World, spawn};
+
+/// What a user may do. The names in the file are the same in kebab case, such as `leader-ops`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Permission {
+    /// Everything.
+    All,
+    Execute,
+    Query,
+    Backup,
+    Load,
+    Snapshot,
+    Status,
+    Ready,
+    LeaderOps,
+    Remove,
+    Join,
+    #[serde(alias = "join-read-replica")]
+    JoinReadOnly,
+    Ui,
+    /// To see what was in the database before, and what was written.
+    History,
+    /// To take the database back to an earlier state.
+    Restore,
+}
+
+/// A name and a password, as a client or another node sends them.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[prost(skip_debug)]
+pub struct Credentials {
+    #[prost(string, tag = "1")]
+    pub username: String,
+    #[prost(string, tag = "2")]
+    pub password: String,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:***", self.username)
+    }
+}
+
+/// Why somebody may not do something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denied {
+    /// The credentials are missing or wrong, or the user lacks a permission.
+    Unauthorized,
+    /// The password is wrong, and so were many others. The answer has to wait for this long.
+    Slowly(Duration),
+    /// Too many passwords wait to be checked, or too many were wrong.
+    Busy,
+}
+
+/// Checks credentials and permissions. Without an `-auth` file, everybody may do everything. Cloning is cheap.
+#[derive(Clone)]
+pub struct Auth {
+    guard: Option<Guard>,
+    metrics: Arc<Metrics>,
+}
+
+#[derive(Clone)]
+struct Guard {
+    users: Reloaded<Users>,
+    hashing: Hashing,
+    guesses: Arc<Guesses>,
+}
+
+impl Auth {
+    /// Reads the file at `path`, and again whenever it changes.
+    pub fn open(world: &World, path: Option<&Path>, metrics: Arc<Metrics>) -> Result<Self, String> {
+        let Some(path) = path else { return Ok(Self { guard: None, metrics }) };
+        let mut key = [0; 32];
+        world.entropy.fill(&mut key);
+        let proofs = Arc::new(Proofs::new(key));
+        let parse = move |contents: &[Vec<u8>]| Users::parse(&contents[0], &proofs);
+        let users = Reloaded::read(&*world.disk, vec![path.into()], parse)?;
+        spawn(users.clone().watch(world.clone()));
+        let guard = Guard { users, hashing: Hashing::new(world), guesses: Arc::default() };
+        Ok(Self { guard: Some(guard), metrics })
+    }
+
+    /// Whether there is an `-auth` file.
+    pub fn is_on(&self) -> bool {
+        self.guard.is_some()
+    }
+
+    /// Checks that somebody with these credentials has all of `permissions`. For requests that come through another node, which
+    /// has checked them too.
+    pub async fn check(&self, given: Option<&Credentials>, permissions: &[Permission]) -> Result<(), Denied> {
+        self.check_from(None, given, permissions).await
+    }
+
+    /// Does the same for a request that a client sends `from` this address.
+    pub async fn check_from(
+        &self,
+        from: Option<IpAddr>,
+        given: Option<&Credentials>,
+        permissions: &[Permission],
+    ) -> Result<(), Denied> {
+        for permission in permissions {
+            let checked = match &self.guard {
+                Some(guard) => guard.check(from, given, *permission).await,
+                None => Ok(()),
+            };
+            let counters = &self.metrics.http;
+            if checked.is_ok() { &counters.auth_ok } else { &counters.auth_fail }.increment();
+            checked?;
+        }
+        Ok(())
+    }
+
+    /// Returns the name of somebody who has passed the check of `permissions`, unless that hasn't needed a password. Then anybody can
+    /// have sent any name.
+    pub fn user<'a>(&self, given: Option<&'a Credentials>, permissions: &[Permission]) -> Option<&'a str> {
+        let users = self.guard.as_ref()?.users.get();
+        let is_checked = !permissions.iter().all(|permission| users.everybody_may(*permission));
+        given.filter(|_| is_checked).map(|given| given.username.as_str())
+    }
+
+    /// Returns the credentials of a user, for `-join-as`.
+    pub fn credentials(&self, username: &str) -> Result<Credentials, &'static str> {
+        let guard = self.guard.as_ref().ok_or("there is no -auth file")?;
+        Ok(Credentials { username: username.into(), password: guard.users.get().password(username)? })
+    }
+}
+
+impl Guard {
+    async fn check(
+        &self,
+        from: Option<IpAddr>,
+        given: Option<&Credentials>,
+        permission: Permission,
+    ) -> Result<(), Denied> {
+        let users = self.users.get();
+        if users.everybody_may(permission) {
+            return Ok(());
+        }
+        let given = given.ok_or(Denied::Unauthorized)?;
+        let is_user = users.has(&given.username);
+        if is_user && !users.may(&given.username, permission) {
+            return Err(Denied::Unauthorized);
+        }
+        // Otherwise somebody could fill the memory with names.
+        let username = if is_user { &given.username } else { "" };
+        let is_known = from.is_none_or(|from| users.knows(username, from));
+        if let Some(from) = from.filter(|from| !is_known && !self.guesses.may_try(*from, username)) {
+            tracing::debug!("{from} has sent too many wrong passwords for the user {username:?}");
+            return Err(Denied::Busy);
+        }
+        let digest = users.digest(&given.password);
+        let is_right = match users.check(username, &digest) {
+            Known::Right => true,
+            Known::Wrong => false,
+            Known::Not => self.hashing.verify(&users, given, digest, from).await?,
+        };
+        if !is_right {
+            let wait = from.map(|from| self.guesses.note(from, username, digest));
+            return Err(wait.filter(|wait| !wait.is_zero()).map_or(Denied::Unauthorized, Denied::Slowly));
+        }
+        if let Some(from) = from.filter(|_| !is_known) {
+            users.note_address(username, from);
+        }
+        Ok(())
+    }
+}

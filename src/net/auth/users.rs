@@ -1,0 +1,272 @@
+//! The `-auth` file: users, their passwords and their permissions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde::de::IntoDeserializer;
+use serde::de::value::Error;
+
+use super::hash::Hash;
+use super::proofs::{Digest, Known, Proof, Proofs};
+use super::{Credentials, Permission};
+use rqlite_base::go;
+
+/// The name that stands for everybody, with or without credentials.
+const EVERYBODY: &str = "*";
+
+/// All users of the file.
+pub struct Users {
+    by_name: BTreeMap<String, User>,
+    proofs: Arc<Proofs>,
+}
+
+struct User {
+    secret: Secret,
+    permissions: BTreeSet<Permission>,
+    proof: Arc<Proof>,
+}
+
+enum Secret {
+    Plain(String),
+    Hashed(Hash),
+}
+
+/// A user in the file. A missing field is empty. In rqlite, it has the value of the previous user in the file.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Record {
+    username: String,
+    password: String,
+    perms: Vec<String>,
+}
+
+impl Users {
+    /// Parses the file. `proofs` knows what was found out before the file changed.
+    pub fn parse(text: &[u8], proofs: &Arc<Proofs>) -> Result<Self, String> {
+        let text = String::from_utf8_lossy(text);
+        let value = serde_json::from_str(&text).map_err(|error| syntax_error(&text, &error))?;
+        let records: Vec<Record> = go::json::decode(value)?;
+        let mut hashes = Vec::with_capacity(records.len());
+        for Record { username, password, .. } in &records {
+            let hash = Hash::parse(password).transpose();
+            hashes.push(hash.map_err(|why| format!("password hash of user {username:?}: {why}"))?);
+        }
+        let known = proofs.of(records.iter().map(|record| (record.username.as_str(), record.password.as_str())));
+        let mut by_name = BTreeMap::new();
+        for ((Record { username, password, perms }, hash), proof) in records.into_iter().zip(hashes).zip(known) {
+            if password.is_empty() && username != EVERYBODY {
+                tracing::warn!("user {username:?} has no password, so everybody can log in as this user");
+            }
+            let secret = match hash {
+                Some(hash) => Secret::Hashed(hash),
+                None => {
+                    proof.note(proofs.digest(&password), true);
+                    Secret::Plain(password)
+                }
+            };
+            let permissions = perms.iter().filter_map(|name| permission(&username, name)).collect();
+            // As in rqlite, the last one of several records with the same name counts.
+            by_name.insert(username, User { secret, permissions, proof });
+        }
+        Ok(Self { by_name, proofs: proofs.clone() })
+    }
+
+    /// Whether everybody has `permission`, even without credentials.
+    pub(crate) fn everybody_may(&self, permission: Permission) -> bool {
+        self.may(EVERYBODY, permission)
+    }
+
+    /// Whether the user `username` has `permission`.
+    pub fn may(&self, username: &str, permission: Permission) -> bool {
+        let has = |user: &User| [Permission::All, permission].iter().any(|one| user.permissions.contains(one));
+        self.by_name.get(username).is_some_and(has)
+    }
+
+    /// Whether somebody can log in as `username`.
+    pub fn has(&self, username: &str) -> bool {
+        self.user(username).is_some()
+    }
+
+    /// Returns the digest of a password, for [`Users::check`].
+    pub fn digest(&self, password: &str) -> Digest {
+        self.proofs.digest(password)
+    }
+
+    /// Checks the password with this digest without computing its hash. This works as soon as the right password was given
+    /// once, so few hashes are ever computed.
+    pub fn check(&self, username: &str, digest: &Digest) -> Known {
+        self.user(username).map_or(Known::Wrong, |user| user.proof.check(digest))
+    }
+
+    /// Whether the password is right. This may take tens of milliseconds.
+    pub fn verify(&self, given: &Credentials) -> bool {
+        let digest = self.digest(&given.password);
+        match (self.check(&given.username, &digest), self.user(&given.username)) {
+            // While this request waited, another one may have given the same password.
+            (Known::Not, Some(User { secret: Secret::Hashed(hash), proof, .. })) => {
+                let is_right = hash.is_of(&given.password);
+                proof.note(digest, is_right);
+                is_right
+            }
+            (known, _) => known == Known::Right,
+        }
+    }
+
+    /// Notes that a user has logged in from `address`.
+    pub(crate) fn note_address(&self, username: &str, address: IpAddr) {
+        if let Some(user) = self.user(username) {
+            user.proof.note_address(address);
+        }
+    }
+
+    /// Whether a user has logged in from `address` before.
+    pub(crate) fn knows(&self, username: &str, address: IpAddr) -> bool {
+        self.user(username).is_some_and(|user| user.proof.knows(address))
+    }
+
+    /// Returns the password of a user. The error says why it isn't known.
+    pub(crate) fn password(&self, username: &str) -> Result<String, &'static str> {
+        match self.user(username).map(|user| &user.secret) {
+            Some(Secret::Plain(password)) => Ok(password.clone()),
+            Some(Secret::Hashed(_)) => Err("the -auth file has only a hash of the password"),
+            None => Err("the -auth file has no such user"),
+        }
+    }
+
+    /// Returns the user who can log in as `username`.
+    fn user(&self, username: &str) -> Option<&User> {
+        self.by_name.get(username).filter(|_| !username.is_empty() && username != EVERYBODY)
+    }
+}
+
+/// Reads the name of a permission. As in rqlite, an unknown one is ignored.
+fn permission(username: &str, name: &str) -> Option<Permission> {
+    let permission = Permission::deserialize(IntoDeserializer::<Error>::into_deserializer(name));
+    if permission.is_err() {
+        tracing::warn!("the permission {name:?} of user {username:?} doesn't exist, and is ignored");
+    }
+    permission.ok()
+}
+
+/// Returns the text that rqlite has for an error in the file.
+fn syntax_error(text: &str, error: &serde_json::Error) -> String {
+    match () {
+        () if text.trim().is_empty() => "EOF".into(),
+        () if error.is_eof() => "unexpected EOF".into(),
+        () => go::json::syntax_error(text, error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = r#"[
+        {"username": "admin", "password": "secret", "perms": ["all"]},
+        {"username": "app", "password": "$2b$04$HASH", "perms": ["execute", "query"]},
+        {"UserName": "none", "perms": null},
+        {"username": "replica", "password": "a:b", "perms": ["join-read-replica", "nonsense"], "_more": 1},
+        {"username": "*", "perms": ["ready", "status"]},
+        {"username": "", "perms": ["all"]}
+    ]"#;
+
+    fn users() -> Users {
+        let hash = bcrypt::hash("hashed", 4).unwrap();
+        Users::parse(FILE.replace("$2b$04$HASH", &hash).as_bytes(), &Arc::default()).unwrap()
+    }
+
+    #[test]
+    fn users_have_the_permissions_in_the_file() {
+        check("admin", &[Permission::All, Permission::Execute, Permission::JoinReadOnly, Permission::Ui], &[]);
+        check("app", &[Permission::Execute, Permission::Query], &[Permission::Load, Permission::All]);
+        // rqlite would give this user the password and the permissions of the one before.
+        check("none", &[], &[Permission::All, Permission::Execute, Permission::Query]);
+        check("replica", &[Permission::JoinReadOnly], &[Permission::Join, Permission::All]);
+        check("*", &[Permission::Ready, Permission::Status], &[Permission::Query]);
+        check("nobody", &[], &[Permission::Ready]);
+
+        #[track_caller]
+        fn check(username: &str, has: &[Permission], lacks: &[Permission]) {
+            let users = users();
+            assert!(has.iter().all(|permission| users.may(username, *permission)), "{username}");
+            assert!(!lacks.iter().any(|permission| users.may(username, *permission)), "{username}");
+        }
+    }
+
+    #[test]
+    fn passwords_are_checked() {
+        check("admin", "secret", Known::Right, true);
+        check("admin", "Secret", Known::Wrong, false);
+        check("admin", "", Known::Wrong, false);
+        check("none", "", Known::Right, true);
+        check("replica", "a:b", Known::Right, true);
+        check("nobody", "", Known::Wrong, false);
+        check("", "", Known::Wrong, false);
+        check("*", "", Known::Wrong, false);
+        check("app", "hashed", Known::Not, true);
+        check("app", "wrong", Known::Not, false);
+
+        #[track_caller]
+        fn check(username: &str, password: &str, known: Known, is_right: bool) {
+            let given = Credentials { username: username.into(), password: password.into() };
+            let users = users();
+            let found = users.check(username, &users.digest(password));
+            assert_eq!((found, users.verify(&given)), (known, is_right), "{given:?}");
+            let again = if is_right { Known::Right } else { Known::Wrong };
+            assert_eq!(users.check(username, &users.digest(password)), again, "{given:?}");
+        }
+    }
+
+    #[test]
+    fn no_hash_is_computed_once_the_password_is_known() {
+        let users = users();
+        let check = |password: &str| users.check("app", &users.digest(password));
+        assert_eq!((check("hashed"), check("wrong")), (Known::Not, Known::Not));
+        assert!(users.verify(&Credentials { username: "app".into(), password: "hashed".into() }));
+        assert_eq!((check("hashed"), check("wrong")), (Known::Right, Known::Wrong));
+    }
+
+    #[test]
+    fn a_new_file_forgets_only_passwords_that_have_changed() {
+        let proofs = Arc::new(Proofs::new([7; 32]));
+        let hashes = [1, 2].map(|_| bcrypt::hash("secret", 4).unwrap());
+        let parse = |[one, other]: [&str; 2]| {
+            let user = |name, hash| format!(r#"{{"username": "{name}", "password": "{hash}", "perms": ["all"]}}"#);
+            Users::parse(format!("[{}, {}]", user("a", one), user("b", other)).as_bytes(), &proofs).unwrap()
+        };
+        let known = |users: &Users| ["a", "b"].map(|name| users.check(name, &users.digest("secret")));
+        let users = parse([&hashes[0], &hashes[0]]);
+        for name in ["a", "b"] {
+            assert!(users.verify(&Credentials { username: name.into(), password: "secret".into() }));
+        }
+        assert_eq!(known(&users), [Known::Right; 2]);
+        assert_eq!(known(&parse([&hashes[0], &hashes[1]])), [Known::Right, Known::Not]);
+        // The users have changed their hashes.
+        assert_eq!(known(&parse([&hashes[1], &hashes[0]])), [Known::Not; 2]);
+    }
+
+    #[test]
+    fn errors_say_what_is_wrong() {
+        check("", "EOF");
+        check("[", "unexpected EOF");
+        check("[}", "invalid character '}' looking for beginning of value");
+        check(r#"[{"username": "a", "password": "$2b$x"}]"#, r#"password hash of user "a": "#);
+        check(r#"[{"user": "a"}]"#, r#"unknown field "user"; did you mean "username"?"#);
+        check(r#"[{"username": "a", "permissions": []}]"#, r#"unknown field "permissions"; did you mean "perms"?"#);
+        check(r#"[{"username": 1}]"#, "invalid type: integer `1`, expected a string");
+
+        #[track_caller]
+        fn check(text: &str, want: &str) {
+            let why = Users::parse(text.as_bytes(), &Arc::default()).err().unwrap();
+            assert!(why.starts_with(want), "{why}");
+        }
+    }
+
+    #[test]
+    fn credentials_are_not_printed() {
+        let given = Credentials { username: "a".into(), password: "secret".into() };
+        assert_eq!(format!("{given:?}"), "a:***");
+    }
+}

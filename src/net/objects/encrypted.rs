@@ -1,0 +1,234 @@
+//! Encryption with age. What is written to a store is encrypted, and what is read from there is decrypted again, so the
+//! rest of the program doesn't notice it. Objects that aren't encrypted are read as they are.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+use age::stream::StreamWriter;
+use age::x25519::{Identity, Recipient};
+use age::{DecryptError, Decryptor, Encryptor};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{AsyncReadExt, StreamExt, TryStreamExt, stream};
+
+use super::rules::Rules;
+use super::{Bucket, Condition, Content, Error, Found, Labels, Listing, Upload};
+use rqlite_base::world::Disk;
+use rqlite_base::world::disk::read_small;
+
+/// First bytes of an encrypted object.
+const MAGIC: &[u8] = b"age-encryption.org/";
+
+/// What is wrong with an encrypted object for those who don't have the key.
+pub const NO_KEY: &str = "it is encrypted, and decrypt_with isn't set";
+
+/// Bytes that are decrypted at once.
+const PIECE: usize = 64 << 10;
+
+/// Most bytes that the header of an encrypted object has for each key.
+const HEADER: u64 = 1 << 10;
+
+/// Whether an object that begins with these three or more bytes is encrypted.
+pub fn is_encrypted(head: &[u8]) -> bool {
+    head.starts_with(&MAGIC[..3])
+}
+
+/// The keys, as a configuration file names them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keys {
+    /// Public keys. Each of their owners can read what is written.
+    pub encrypt_to: Vec<String>,
+    /// File with the secret key that belongs to one of them.
+    pub decrypt_with: PathBuf,
+}
+
+/// A store whose objects are encrypted.
+pub struct Encrypted {
+    disk: Arc<dyn Disk>,
+    bucket: Box<dyn Bucket>,
+    keys: Keys,
+}
+
+struct Encrypting {
+    upload: Box<dyn Upload>,
+    /// `None` after the end.
+    writer: Option<StreamWriter<Output>>,
+    encrypted: Receiver<Bytes>,
+}
+
+/// Passes on what is encrypted.
+struct Output(Sender<Bytes>);
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send(Bytes::copy_from_slice(bytes)).map_err(io::Error::other)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Encrypted {
+    pub fn new(disk: Arc<dyn Disk>, bucket: Box<dyn Bucket>, keys: &Keys) -> Self {
+        Self { disk, bucket, keys: keys.clone() }
+    }
+
+    /// Checks that what is written could be read again.
+    pub fn check(&self) -> Result<(), Error> {
+        let (recipients, identities) = (self.recipients()?, self.identities()?);
+        if identities.iter().any(|identity| recipients.contains(&identity.to_public())) {
+            return Ok(());
+        }
+        Err(self.failed("encrypt_to lacks the public key of this file, so no backup could be read back"))
+    }
+
+    /// Returns the secret keys. They are read each time, so a node needs them only when it reads something.
+    fn identities(&self) -> Result<Vec<Identity>, Error> {
+        let text = read_small(&*self.disk, &self.keys.decrypt_with).map_err(|error| self.failed(&error.to_string()))?;
+        let text = String::from_utf8(text.ok_or_else(|| self.failed("no such file"))?).unwrap_or_default();
+        let secret = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let identities = secret.map(str::parse).collect::<Result<Vec<Identity>, _>>();
+        identities.map_err(|_| self.failed("this is no secret key of age, as age-keygen makes it"))
+    }
+
+    fn recipients(&self) -> Result<Vec<Recipient>, Error> {
+        // The text must not show the key, which may be a secret one by mistake.
+        let parse = |(at, key): (usize, &String)| {
+            let wrong = || format!("encrypt_to: key {} is no public key of age, such as age1…", at + 1);
+            key.parse().map_err(|_| Error::Failed(wrong()))
+        };
+        self.keys.encrypt_to.iter().enumerate().map(parse).collect()
+    }
+
+    fn failed(&self, why: &str) -> Error {
+        Error::Failed(format!("decrypt_with, {}: {why}", self.keys.decrypt_with.display()))
+    }
+}
+
+/// Returns the error of the store behind `error`. Otherwise the object is damaged.
+fn broken(name: &str, error: io::Error) -> Error {
+    error.downcast().unwrap_or_else(|error| Error::Damaged(format!("{name} can't be decrypted: {error}")))
+}
+
+#[async_trait]
+impl Bucket for Encrypted {
+    async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
+        self.bucket.look(name).await
+    }
+
+    async fn look_at(&self, names: &[String]) -> Result<Vec<Option<Found>>, Error> {
+        self.bucket.look_at(names).await
+    }
+
+    async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
+        let (found, mut content) = self.bucket.read(name).await?;
+        let mut head = Vec::new();
+        while head.len() < MAGIC.len()
+            && let Some(bytes) = content.next().await
+        {
+            head.extend_from_slice(&bytes?);
+        }
+        let is_encrypted = head.starts_with(MAGIC);
+        let content = stream::iter([Ok(Bytes::from(head))]).chain(content).boxed();
+        if !is_encrypted {
+            return Ok((found, content));
+        }
+        let failed = |error| match error {
+            DecryptError::Io(error) => broken(name, error),
+            error => broken(name, io::Error::other(error.to_string())),
+        };
+        let encrypted = content.map_err(io::Error::other).into_async_read();
+        let decryptor = Decryptor::new_async_buffered(encrypted).await.map_err(failed)?;
+        let identities = self.identities()?;
+        let identities = identities.iter().map(|identity| identity as &dyn age::Identity);
+        let reader = decryptor.decrypt_async(identities).map_err(failed)?;
+        let content = stream::try_unfold((reader, name.to_string()), async |(mut reader, name)| {
+            let mut bytes = vec![0; PIECE];
+            let length = reader.read(&mut bytes).await.map_err(|error| broken(&name, error))?;
+            bytes.truncate(length);
+            Ok((length > 0).then(|| (Bytes::from(bytes), (reader, name))))
+        });
+        Ok((found, content.boxed()))
+    }
+
+    async fn rules(&self) -> Option<Rules> {
+        self.bucket.rules().await
+    }
+
+    async fn write(
+        &self,
+        name: &str,
+        labels: &Labels,
+        condition: Condition,
+        size: u64,
+    ) -> Result<Box<dyn Upload>, Error> {
+        let recipients = self.recipients()?;
+        let all = recipients.iter().map(|recipient| recipient as &dyn age::Recipient);
+        let encryptor = Encryptor::with_recipients(all).map_err(|error| Error::Failed(error.to_string()))?;
+        let (output, encrypted) = channel();
+        let writer = encryptor.wrap_output(Output(output)).map_err(|error| broken(name, error))?;
+        // Each piece gets a checksum of 16 bytes.
+        let most = size + size / 4096 + HEADER * (1 + recipients.len() as u64);
+        let upload = self.bucket.write(name, labels, condition, most).await?;
+        Ok(Box::new(Encrypting { upload, writer: Some(writer), encrypted }))
+    }
+
+    async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        self.bucket.names(prefix).await
+    }
+
+    fn below(&self, directory: &str, after: &str) -> Listing {
+        self.bucket.below(directory, after)
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Error> {
+        self.bucket.remove(name).await
+    }
+
+    async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error> {
+        self.bucket.sweep(name, now).await
+    }
+}
+
+impl Encrypting {
+    async fn send(&mut self) -> Result<(), Error> {
+        while let Ok(bytes) = self.encrypted.try_recv() {
+            self.upload.push(bytes).await?;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Upload for Encrypting {
+    async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
+        let writer = self.writer.as_mut().expect("nothing is pushed after the end");
+        writer.write_all(&bytes).map_err(|error| Error::Failed(error.to_string()))?;
+        self.send().await
+    }
+
+    async fn finish(&mut self) -> Result<(), Error> {
+        if let Some(writer) = self.writer.take() {
+            writer.finish().map_err(|error| Error::Failed(error.to_string()))?;
+            self.send().await?;
+        }
+        self.upload.finish().await
+    }
+
+    async fn wait_for_retry(&mut self) -> bool {
+        self.upload.wait_for_retry().await
+    }
+
+    fn force_multipart(&mut self) -> bool {
+        self.upload.force_multipart()
+    }
+
+    async fn abort(&mut self) {
+        self.upload.abort().await;
+    }
+}

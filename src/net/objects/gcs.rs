@@ -1,0 +1,414 @@
+//! Google Cloud Storage, through its JSON API. `object_store` only gets the credentials: it uses the XML API, which
+//! can't write large objects conditionally.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use chrono::{DateTime, Utc};
+use futures::future::ready;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use hyper::header::{AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, HeaderName, LOCATION, RANGE};
+use hyper::{Method, StatusCode, Uri};
+use object_store::client::{HttpRequest, HttpRequestBody, HttpResponse, HttpService};
+use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorage, GoogleCloudStorageBuilder};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::download::Open;
+use super::http::{collected, reason};
+use super::retry::{Failed, PAUSE, TRIES, Transfer, is_transient};
+use super::rules::{self, Rules};
+use super::{Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, warn_once, with_scheme};
+use rqlite_base::secret::Secret;
+use rqlite_base::world::disk::read_small;
+
+const GOOGLE: &str = "https://storage.googleapis.com";
+
+/// Bytes that are sent at once. Google wants a multiple of 256 KiB, except for the last piece.
+const PIECE: usize = 8 << 20;
+
+/// Status of an answer that asks for the rest of an upload.
+const INCOMPLETE: StatusCode = StatusCode::PERMANENT_REDIRECT;
+
+/// Characters that must be escaped in a path or a query.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The `sub` section of a configuration file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// URL of the store. Empty for Google's own.
+    pub endpoint: Secret,
+    pub project_id: String,
+    pub bucket: String,
+    /// The object's name.
+    pub name: String,
+    /// File with the key of a service account. If empty, the machine's own credentials are used.
+    pub credentials_path: PathBuf,
+    /// `timeout` of the file, if the store is opened for a restore.
+    #[serde(skip)]
+    pub restore_timeout: Option<Duration>,
+}
+
+#[derive(Clone)]
+pub struct Gcs {
+    http: Http,
+    credentials: GcpCredentialProvider,
+    endpoint: String,
+    bucket: String,
+}
+
+/// A resumable upload, which sends an object in pieces.
+struct Pieces {
+    gcs: Gcs,
+    /// URL that the bytes are sent to.
+    session: String,
+    /// Number of bytes that the store has taken.
+    sent: u64,
+    waiting: BytesMut,
+    /// `None` as long as the upload is small.
+    transfer: Option<Transfer>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Object {
+    name: String,
+    generation: String,
+    size: String,
+    #[serde(default)]
+    metadata: Labels,
+    time_created: DateTime<Utc>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct List {
+    #[serde(default)]
+    items: Vec<Object>,
+    next_page_token: Option<String>,
+}
+
+impl Gcs {
+    pub fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
+        let failed = |error: object_store::Error| Error::Failed(reason(&error));
+        let builder =
+            || GoogleCloudStorageBuilder::new().with_bucket_name(&settings.bucket).with_http_connector(http.clone());
+        let with_key = |path: &Path| -> Result<GoogleCloudStorage, Error> {
+            let key = read_small(&*http.world().disk, path);
+            let key = key.map_err(|error| Error::Failed(format!("open {}: {error}", path.display())))?;
+            let missing = || Error::Failed(format!("open {}: no such file or directory", path.display()));
+            let key = service_account(path, &key.ok_or_else(missing)?)?;
+            builder().with_service_account_key(key).build().map_err(failed)
+        };
+        let given = http.world().host.env("GOOGLE_APPLICATION_CREDENTIALS").filter(|path| !path.is_empty());
+        let store = if settings.credentials_path != Path::new("") {
+            with_key(&settings.credentials_path)?
+        } else {
+            // The variable may be there for other programs, which can use more kinds of files.
+            let ignored = |error: &Error| {
+                warn_once(format!(
+                    "GOOGLE_APPLICATION_CREDENTIALS is ignored, and the account of the machine is used instead: {error}"
+                ));
+            };
+            match given.and_then(|path| with_key(Path::new(&path)).inspect_err(ignored).ok()) {
+                Some(store) => store,
+                None => builder().build().map_err(failed)?,
+            }
+        };
+        let endpoint =
+            if settings.endpoint.is_empty() { GOOGLE.into() } else { with_scheme(settings.endpoint.reveal())? };
+        let credentials = store.credentials().clone();
+        Ok(Self {
+            http: http.for_bucket(settings.restore_timeout),
+            credentials,
+            endpoint,
+            bucket: settings.bucket.clone(),
+        })
+    }
+
+    fn object(&self, name: &str) -> String {
+        format!("{}/storage/v1/b/{}/o/{}", self.endpoint, self.bucket, utf8_percent_encode(name, ENCODED))
+    }
+
+    /// Sends a request. Tries again if the store doesn't answer, or answers that it has a temporary problem.
+    async fn ask(
+        &self,
+        method: Method,
+        url: &str,
+        headers: &[(HeaderName, String)],
+        body: Bytes,
+    ) -> Result<HttpResponse, Error> {
+        Ok(self.http.retries.run(|| self.attempt(method.clone(), url, headers, body.clone())).await?)
+    }
+
+    /// Sends a request once. Fails if the store has a temporary problem; the caller judges all other answers.
+    async fn attempt(
+        &self,
+        method: Method,
+        url: &str,
+        headers: &[(HeaderName, String)],
+        body: Bytes,
+    ) -> Result<HttpResponse, Failed> {
+        let invalid = |why| Failed::lasting(Error::Failed(why));
+        let uri = url.parse::<Uri>().map_err(|error| invalid(format!("{url}: {error}")))?;
+        let credential = self.credentials.get_credential().await;
+        let credential = credential.map_err(|error| Failed { error: Error::Failed(reason(&error)), ..error.into() })?;
+        let mut request = HttpRequest::new(HttpRequestBody::from(body));
+        (*request.method_mut(), *request.uri_mut()) = (method, uri);
+        for (name, value) in headers.iter().chain([&(AUTHORIZATION, format!("Bearer {}", credential.bearer))]) {
+            let value = value.parse().map_err(|_| invalid(format!("the header {name} has an invalid value")))?;
+            request.headers_mut().insert(name, value);
+        }
+        let answer = self.http.call(request).await.map_err(|error| Failed::unanswered(reason(&error)))?;
+        let status = answer.status();
+        if is_transient(status.as_u16()) {
+            return Err(Failed { error: Error::Failed(status.to_string()), status: Some(status.as_u16()) });
+        }
+        Ok(answer)
+    }
+
+    fn media(&self, name: &str, generation: &str) -> String {
+        format!("{}?alt=media&generation={generation}", self.object(name))
+    }
+
+    /// Returns what reads ranges of one `generation` of an object.
+    fn ranges(&self, name: &str, generation: &str) -> Open {
+        let (gcs, url) = (self.clone(), self.media(name, generation));
+        Arc::new(move |range| {
+            let (gcs, url) = (gcs.clone(), url.clone());
+            let reading = async move {
+                let headers = [(RANGE, format!("bytes={}-{}", range.start, range.end - 1))];
+                let answer = gcs.attempt(Method::GET, &url, &headers, Bytes::new()).await?;
+                if answer.status() == StatusCode::NOT_FOUND {
+                    return Err(Failed::lasting(Error::Changed));
+                }
+                let answer = succeeded(answer).await.map_err(Failed::lasting)?;
+                if range.start > 0 && answer.status() != StatusCode::PARTIAL_CONTENT {
+                    return Err(Failed::lasting(Error::Failed("the store can't send a part of an object".into())));
+                }
+                Ok(stream_of(answer))
+            };
+            reading.boxed()
+        })
+    }
+
+    /// Returns all objects whose names begin with `prefix`. `options` are more parameters for the store.
+    fn list(&self, prefix: &str, options: &str) -> Listing {
+        let prefix = utf8_percent_encode(prefix, ENCODED);
+        let url = format!("{}/storage/v1/b/{}/o?prefix={prefix}{options}", self.endpoint, self.bucket);
+        let pages = stream::try_unfold((self.clone(), Some(String::new())), move |(gcs, page)| {
+            let url = page.map(|page| format!("{url}{page}"));
+            async move {
+                let Some(url) = url else { return Ok::<_, Error>(None) };
+                let list: Option<List> = gcs.get(&url).await?;
+                let list = list.ok_or_else(|| Error::Failed(format!("there is no bucket {}", gcs.bucket)))?;
+                let next =
+                    list.next_page_token.map(|next| format!("&pageToken={}", utf8_percent_encode(&next, ENCODED)));
+                Ok(Some((stream::iter(list.items.into_iter().map(Ok)), (gcs, next))))
+            }
+        });
+        let listed = pages.try_flatten().map_ok(|object: Object| Listed {
+            name: object.name,
+            size: object.size.parse().unwrap_or(0),
+            written: object.time_created.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
+        });
+        listed.boxed()
+    }
+
+    /// Gets JSON. Returns `None` if the store answers 404.
+    async fn get<T: for<'a> Deserialize<'a>>(&self, url: &str) -> Result<Option<T>, Error> {
+        let answer = self.ask(Method::GET, url, &[], Bytes::new()).await?;
+        if answer.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let body = collected(succeeded(answer).await?.into_body()).await?;
+        serde_json::from_slice(&body).map(Some).map_err(|error| Error::Failed(error.to_string()))
+    }
+}
+
+/// Returns the content of a file with credentials, if it is the key of a service account.
+fn service_account(path: &Path, content: &[u8]) -> Result<String, Error> {
+    let text = String::from_utf8_lossy(content).into_owned();
+    let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    match json["type"].as_str() {
+        None | Some("service_account") => Ok(text),
+        Some(other) => Err(Error::Failed(format!(
+            "{}: credentials of the type {other} aren't supported; use the key of a service account, or run on a machine that \
+             has an account",
+            path.display()
+        ))),
+    }
+}
+
+fn stream_of(answer: HttpResponse) -> Content {
+    answer.into_body().bytes_stream().map_err(|error| Error::Failed(reason(&error))).boxed()
+}
+
+async fn succeeded(answer: HttpResponse) -> Result<HttpResponse, Error> {
+    let status = answer.status();
+    if status.is_success() {
+        return Ok(answer);
+    }
+    if status == StatusCode::PRECONDITION_FAILED {
+        return Err(Error::Changed);
+    }
+    let body = collected(answer.into_body()).await.unwrap_or_default();
+    let said: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let message = said["error"]["message"].as_str().map_or_else(String::new, |message| format!(": {message}"));
+    let text = format!("{status}{message}");
+    Err(if status == StatusCode::FORBIDDEN { Error::Forbidden(text) } else { Error::Failed(text) })
+}
+
+#[async_trait]
+impl Bucket for Gcs {
+    async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
+        let object: Option<Object> = self.get(&self.object(name)).await?;
+        Ok(object.map(|object| Found {
+            size: object.size.parse().unwrap_or(0),
+            labels: object.metadata,
+            version: object.generation,
+        }))
+    }
+
+    async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
+        let found = self.look(name).await?.ok_or_else(|| Error::Missing(format!("there is no object {name}")))?;
+        let answer = self.ask(Method::GET, &self.media(name, &found.version), &[], Bytes::new()).await?;
+        let content = stream_of(succeeded(answer).await?);
+        let content = self.http.download(found.size, content, self.ranges(name, &found.version));
+        Ok((found, content))
+    }
+
+    async fn read_range(&self, name: &str, version: &str, range: Range<u64>) -> Result<Option<Content>, Error> {
+        let open = self.ranges(name, version);
+        Ok(Some(self.http.retries.run(|| open(range.clone())).await?))
+    }
+
+    async fn rules(&self) -> Option<Rules> {
+        let bucket = self.get(&format!("{}/storage/v1/b/{}", self.endpoint, self.bucket)).await;
+        Some(bucket.ok().flatten().map_or_else(Rules::default, |bucket| rules::of_google(&bucket)))
+    }
+
+    async fn write(
+        &self,
+        name: &str,
+        labels: &Labels,
+        condition: Condition,
+        size: u64,
+    ) -> Result<Box<dyn Upload>, Error> {
+        let transfer = (size > 2 * PIECE as u64).then(|| self.http.retries.begin_transfer());
+        let condition = match condition {
+            Condition::None => String::new(),
+            Condition::Absent => "&ifGenerationMatch=0".into(),
+            Condition::Still(version) => format!("&ifGenerationMatch={version}"),
+        };
+        let (endpoint, bucket, encoded) = (&self.endpoint, &self.bucket, utf8_percent_encode(name, ENCODED));
+        let url = format!("{endpoint}/upload/storage/v1/b/{bucket}/o?uploadType=resumable&name={encoded}{condition}");
+        let about = json!({"name": name, "metadata": labels, "contentType": "application/octet-stream"}).to_string();
+        let headers = [(CONTENT_TYPE, "application/json".into())];
+        let answer = succeeded(self.ask(Method::POST, &url, &headers, about.into()).await?).await?;
+        let session = answer.headers().get(LOCATION).and_then(|session| session.to_str().ok());
+        let session = session.ok_or_else(|| Error::Failed("the store didn't say where to upload to".into()))?;
+        Ok(Box::new(Pieces { gcs: self.clone(), session: session.into(), sent: 0, waiting: BytesMut::new(), transfer }))
+    }
+
+    async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        self.list(prefix, "&delimiter=/").map_ok(|object| object.name).try_collect().await
+    }
+
+    fn below(&self, directory: &str, after: &str) -> Listing {
+        let from = format!("&startOffset={}", utf8_percent_encode(after, ENCODED));
+        let after = after.to_string();
+        // The store begins with this name, not behind it.
+        self.list(directory, &from).try_filter(move |object| ready(object.name > after)).boxed()
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Error> {
+        let answer = self.ask(Method::DELETE, &self.object(name), &[], Bytes::new()).await?;
+        if answer.status() == StatusCode::NOT_FOUND { Ok(()) } else { succeeded(answer).await.map(drop) }
+    }
+
+    /// Does nothing, because the store removes unfinished uploads itself.
+    async fn sweep(&self, _name: &str, _now: Duration) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+impl Pieces {
+    /// Sends the first `length` waiting bytes. `total` is the size of the object, if these are its last bytes.
+    async fn send(&mut self, length: usize, total: Option<u64>) -> Result<(), Error> {
+        let mut piece = self.waiting.split_to(length).freeze();
+        let total = total.map_or_else(|| "*".into(), |total| total.to_string());
+        let mut tries = 0;
+        loop {
+            let range = match piece.len() as u64 {
+                0 => format!("bytes */{total}"),
+                length => format!("bytes {}-{}/{total}", self.sent, self.sent + length - 1),
+            };
+            let answer = self.gcs.ask(Method::PUT, &self.session, &[(CONTENT_RANGE, range)], piece.clone()).await?;
+            if answer.status() != INCOMPLETE {
+                self.sent += piece.len() as u64;
+                return succeeded(answer).await.map(drop);
+            }
+            // The store may have taken only a part of the piece.
+            let taken = answer.headers().get(RANGE).and_then(|range| range.to_str().ok()?.rsplit_once('-'));
+            let taken = taken.and_then(|(_, last)| last.parse::<u64>().ok()).map_or(0, |last| last + 1);
+            let new = taken.checked_sub(self.sent).filter(|new| *new <= piece.len() as u64 && tries < TRIES);
+            let new = new.ok_or_else(|| Error::Failed("the store has lost a part of the upload".into()))?;
+            if new == 0 {
+                // It has taken nothing, and wants all of it again.
+                tries += 1;
+                sleep(PAUSE * 2_u32.pow(tries)).await;
+                continue;
+            }
+            self.sent = taken;
+            piece = piece.split_off(new as usize);
+            if piece.is_empty() && total == "*" {
+                return Ok(());
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Upload for Pieces {
+    async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
+        self.waiting.extend_from_slice(&bytes);
+        // Keep at least one byte for `finish`: the last piece may have any length, but mustn't be empty.
+        while self.waiting.len() > PIECE {
+            self.transfer.get_or_insert_with(|| self.gcs.http.retries.begin_transfer());
+            self.send(PIECE, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> Result<(), Error> {
+        let length = self.waiting.len();
+        self.send(length, Some(self.sent + length as u64)).await
+    }
+
+    async fn abort(&mut self) {
+        let retries = self.gcs.http.retries.separate();
+        // If this fails, the store removes the upload after a week.
+        let _ = retries.run(|| self.gcs.attempt(Method::DELETE, &self.session, &[], Bytes::new())).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_tells_when_an_object_was_written() {
+        let text =
+            r#"{"items": [{"name": "a", "generation": "1", "size": "3", "timeCreated": "2026-12-21T14:03:00.5Z"}]}"#;
+        let list: List = serde_json::from_str(text).unwrap();
+        assert_eq!(list.items[0].time_created.timestamp_millis(), 1_797_861_780_500);
+    }
+}

@@ -1,0 +1,243 @@
+//! The HTTP client for object stores. It uses the node's network, and TLS if the address asks for it.
+
+use std::error::Error as StdError;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Incoming;
+use hyper::header::{HeaderName, HeaderValue};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
+    HttpService,
+};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::dialect::Dialect;
+use super::download::{Open, download};
+use super::retry::{Failed, Retries, RetryPolicy, Transfer};
+use super::{Content, Error};
+use crate::web;
+use rqlite_base::reload;
+use rqlite_base::trust;
+use rqlite_base::world::World;
+
+/// Longest wait for an answer, and between two parts of its body.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Slowest upload that doesn't time out, in bytes per second.
+const UPLOAD_RATE_MIN: u64 = 50_000;
+
+/// For how long a transfer waits for the store if nobody sets a policy.
+const RETRY_FOR: Duration = Duration::from_secs(60);
+
+/// The client. Clones share its connections.
+#[derive(Clone)]
+pub struct Http {
+    world: World,
+    client: web::Client<HttpRequestBody>,
+    /// Header that makes the end of a multipart upload conditional. `object_store` has no option for it.
+    condition: Arc<Mutex<Option<(HeaderName, HeaderValue)>>>,
+    /// Whether a store has asked for checksums.
+    checksums: Arc<AtomicBool>,
+    dialect: Arc<Dialect>,
+    /// Whether downloads use only one connection; see [`download`].
+    is_serial: Arc<AtomicBool>,
+    pub(super) retries: Retries,
+    /// For a restore, all its objects together are one transfer, which begins with the first download.
+    restore: Option<Arc<OnceLock<Transfer>>>,
+}
+
+impl Http {
+    /// Returns a client that trusts the certificate authorities in `AWS_CA_BUNDLE`, or else those that the machine
+    /// trusts.
+    pub fn new(world: &World) -> Result<Self, Error> {
+        let trusted = match world.host.env("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) {
+            Some(path) => {
+                let bundle = reload::content(&*world.disk, Path::new(&path));
+                let trusted = bundle.and_then(|bundle| trust::certificates(&bundle));
+                trusted.map_err(|why| Error::Failed(format!("AWS_CA_BUNDLE={path}: {why}")))?
+            }
+            None => world.host.authorities(),
+        };
+        let config = trust::client(trusted, false, None).map_err(Error::Failed)?;
+        let client = web::proxied_client(world, config);
+        Ok(Self {
+            world: world.clone(),
+            client,
+            condition: Arc::default(),
+            checksums: Arc::default(),
+            dialect: Arc::default(),
+            is_serial: Arc::default(),
+            retries: Retries::new(Arc::new(RETRY_FOR)),
+            restore: None,
+        })
+    }
+
+    /// Returns a client whose transfers get through outages as `policy` says.
+    pub fn with_policy(&self, policy: Arc<dyn RetryPolicy>) -> Self {
+        Self { retries: Retries::new(policy), ..self.clone() }
+    }
+
+    /// Returns a client for one bucket. It shares the connections and what is known about the store, but not the condition and
+    /// the transfers.
+    pub(super) fn for_bucket(&self, restore_timeout: Option<Duration>) -> Self {
+        let retries =
+            restore_timeout.map_or_else(|| self.retries.separate(), |timeout| Retries::new(Arc::new(timeout)));
+        Self { condition: Arc::default(), retries, restore: restore_timeout.map(|_| Arc::default()), ..self.clone() }
+    }
+
+    /// Returns the `size` bytes of an object, of which `content` has the first ones at least.
+    pub(super) fn download(&self, size: u64, content: Content, open: Open) -> Content {
+        if let Some(restore) = &self.restore {
+            restore.get_or_init(|| self.retries.begin_transfer());
+        }
+        download(size, content, open, &self.retries, &self.is_serial)
+    }
+
+    pub fn dialect(&self) -> &Dialect {
+        &self.dialect
+    }
+
+    pub fn world(&self) -> &World {
+        &self.world
+    }
+
+    /// Whether writes need checksums. Buckets whose objects are locked want them, but some stores refuse them.
+    pub fn wants_checksums(&self) -> bool {
+        self.checksums.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a store has refused a write because it had no checksum.
+    pub(crate) fn want_checksums(&self) {
+        self.checksums.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets the header that makes the end of a multipart upload conditional. It must be set right before the upload is
+    /// completed, and removed afterwards.
+    pub(crate) fn set_condition(&self, condition: Option<(HeaderName, HeaderValue)>) {
+        *self.condition.lock() = condition;
+    }
+}
+
+#[async_trait]
+impl HttpService for Http {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let ends_upload = request.method() == hyper::Method::POST
+            && request.uri().query().is_some_and(|query| query.contains("uploadId="));
+        let condition = self.condition.lock().clone();
+        if let Some((name, value)) = condition.filter(|_| ends_upload) {
+            request.headers_mut().insert(name, value);
+        }
+        // Every answer but an object's content is read into memory as a whole, so its size is limited.
+        let query = request.uri().query().unwrap_or_default();
+        let is_object = request.method() == hyper::Method::GET && !LISTS.iter().any(|list| query.contains(list));
+        let patience = RESPONSE_TIMEOUT + Duration::from_secs(request.body().content_length() as u64 / UPLOAD_RATE_MIN);
+        let answer = timeout(patience, self.client.request(request)).await.map_err(|_| silent())?;
+        let answer = answer.map_err(|error| {
+            let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
+            HttpError::new(kind, error)
+        })?;
+        let (head, body) = answer.into_parts();
+        let most = if is_object && head.status.is_success() { usize::MAX } else { SHORT_MAX };
+        let frames = stream::unfold((body, most), |(mut body, mut most): (Incoming, usize)| async move {
+            let frame = match timeout(RESPONSE_TIMEOUT, body.frame()).await {
+                Ok(frame) => frame?.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)),
+                Err(_) => Err(silent()),
+            };
+            let length = frame.as_ref().ok().and_then(|frame| frame.data_ref()).map_or(0, Bytes::len);
+            let too_long = || HttpError::new(HttpErrorKind::Decode, io::Error::other("the store's answer is too long"));
+            let frame = if length > most { Err(too_long()) } else { frame };
+            most -= length.min(most);
+            Some((frame, (body, most)))
+        });
+        let frames = frames.fuse();
+        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(StreamBody::new(frames))))
+    }
+}
+
+fn silent() -> HttpError {
+    HttpError::new(HttpErrorKind::Timeout, io::Error::new(io::ErrorKind::TimedOut, "the store does not answer"))
+}
+
+impl HttpConnector for Http {
+    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl std::fmt::Debug for Http {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Http")
+    }
+}
+
+/// Returns the HTTP status behind an error. `object_store` only has it in the error's text.
+pub(super) fn status(error: &(dyn StdError + 'static)) -> Option<u16> {
+    web::cause(error).split_once(ANSWERED)?.1.get(..3)?.parse().ok()
+}
+
+/// Maximum size of an answer that isn't an object's content, in bytes. A list of a thousand objects is much shorter.
+const SHORT_MAX: usize = 16 << 20;
+
+/// Parameters of GET requests whose answer is a list, or the settings of the bucket.
+const LISTS: [&str; 4] = ["list-type=", "uploads", "versioning", "lifecycle"];
+
+/// Text that `object_store` writes before the status.
+const ANSWERED: &str = "status code: ";
+
+/// Returns the original cause of an error in short, such as `403 Forbidden: SignatureDoesNotMatch: …`.
+pub(super) fn reason(error: &(dyn StdError + 'static)) -> String {
+    let said = web::cause(error);
+    if said.contains("InvalidContentType") {
+        // The text of the TLS library: `received corrupt message of type InvalidContentType`.
+        return "the store doesn't speak TLS; if it is meant to be without encryption, begin the endpoint with http://"
+            .into();
+    }
+    let Some((_, answer)) = said.split_once(ANSWERED) else { return said };
+    let status = answer.split_once(": ").map_or(answer, |(status, _)| status);
+    let between = |tag: &str| {
+        let (_, text) = answer.split_once(&format!("<{tag}>"))?;
+        text.split_once(&format!("</{tag}>")).map(|(text, _)| text)
+    };
+    let parts = [Some(status.trim_end_matches(':')), between("Code"), between("Message")];
+    parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+}
+
+/// Reads the whole body of a short answer.
+pub(super) async fn collected(body: HttpResponseBody) -> Result<Bytes, Failed> {
+    body.bytes().await.map_err(|error| Failed::unanswered(reason(&error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("Generic S3 error")]
+    struct Outer(#[source] io::Error);
+
+    #[test]
+    fn errors_tell_the_cause() {
+        let body = "<?xml version=\"1.0\"?><Error><Code>AccessDenied</Code><Message>No.</Message></Error>";
+        check(
+            &format!("Server returned non-2xx status code: 403 Forbidden: {body}"),
+            "403 Forbidden: AccessDenied: No.",
+        );
+        check("Server returned non-2xx status code: 404 Not Found: ", "404 Not Found");
+        check("invalid peer certificate: UnknownIssuer", "invalid peer certificate: UnknownIssuer");
+
+        #[track_caller]
+        fn check(text: &str, want: &str) {
+            assert_eq!(reason(&Outer(io::Error::other(text.to_string()))), want);
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Object stores: S3, Google Cloud Storage, and directories that serve as one.
+//!
+//! ```text
+//! Bucket ─┬─ s3 ──────► object_store ──┐
+//!         ├─ gcs ─────► its JSON API ──┴─► http ──► World's network, TLS
+//!         └─ folder ──► World's disk
+//! ```
+//!
+//! [`encrypted`] can be around each of them.
+//!
+//! An object is replaced whole or not at all, and only if a condition is met. Stores differ in how they want conditions ([`dialect`]).
+//! Large uploads and downloads outlast outages ([`retry`]).
+
+pub(crate) mod aws;
+pub mod dialect;
+mod download;
+pub mod encrypted;
+pub mod folder;
+pub mod gcs;
+pub mod http;
+mod metadata;
+mod parts;
+pub mod place;
+mod profile;
+pub mod retry;
+pub mod rules;
+pub mod s3;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::stream::BoxStream;
+use parking_lot::Mutex;
+
+pub use http::Http;
+pub use place::Place;
+use rules::Rules;
+
+use rqlite_base::secret;
+
+/// Metadata of an object, by name.
+pub type Labels = BTreeMap<String, String>;
+
+/// An unfinished upload that was begun this long ago will never be finished.
+const ABANDONED: Duration = Duration::from_secs(24 * 3600);
+
+/// Number of digits of a time in a name: `20261122215447_db.gz`.
+pub const TIME_DIGITS: usize = 14;
+
+/// Number of objects that are looked at together.
+const AT_ONCE: usize = 16;
+
+/// The bytes of an object, as a stream.
+pub type Content = BoxStream<'static, Result<Bytes, Error>>;
+
+/// A list of objects, as a stream.
+pub type Listing = BoxStream<'static, Result<Listed, Error>>;
+
+/// Splits a name into its directory, including the slash, and its last part.
+pub fn split(name: &str) -> (&str, &str) {
+    name.split_at(name.rfind('/').map_or(0, |slash| slash + 1))
+}
+
+/// Whether `found` is `name` with a time before its last part: `a/20261122215447_db.gz` for `a/db.gz`.
+pub fn has_time(name: &str, found: &str) -> bool {
+    let (directory, last) = split(name);
+    let timed = found.strip_prefix(directory).and_then(|found| found.split_at_checked(TIME_DIGITS));
+    timed.is_some_and(|(time, rest)| {
+        time.bytes().all(|byte| byte.is_ascii_digit()) && rest.strip_prefix('_') == Some(last)
+    })
+}
+
+/// Completes the address of a store. Without a scheme, it gets `https://`.
+pub fn with_scheme(endpoint: &str) -> Result<String, Error> {
+    let endpoint = endpoint.trim_end_matches('/');
+    let Some((scheme, rest)) = endpoint.split_once("://") else { return Ok(format!("https://{endpoint}")) };
+    match scheme.to_ascii_lowercase() {
+        scheme if scheme == "https" || scheme == "http" => Ok(format!("{scheme}://{rest}")),
+        _ => {
+            let endpoint = secret::hide_passwords(endpoint);
+            Err(Error::Failed(format!("endpoint {endpoint}: use https://, or http:// for a store without encryption")))
+        }
+    }
+}
+
+/// Logs a warning about the settings of a store, but only once: stores are opened again for each backup.
+fn warn_once(text: String) {
+    static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if LOGGED.lock().insert(text.clone()) {
+        tracing::warn!("{text}");
+    }
+}
+
+/// Properties of an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    pub size: u64,
+    pub labels: Labels,
+    /// Changes each time the object is replaced.
+    pub version: String,
+}
+
+/// An object in a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub name: String,
+    pub size: u64,
+    /// When the object was written, by the store's clock, as time since 1970.
+    pub written: Duration,
+}
+
+/// Condition for writing an object. Some stores ignore it, or can't be told.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// No object has this name.
+    Absent,
+    /// The object still has this version.
+    Still(String),
+    /// No condition.
+    None,
+}
+
+impl Condition {
+    /// Returns the condition that the object is still as it was `found`, or still doesn't exist.
+    pub fn unchanged(found: Option<&Found>) -> Self {
+        found.map_or(Self::Absent, |found| Self::Still(found.version.clone()))
+    }
+}
+
+/// Why a store has refused a request or failed. The texts are for operators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The condition of a write isn't met.
+    #[error("another program has changed the object meanwhile")]
+    Changed,
+    /// The store denies access. S3 also answers this if an object doesn't exist and the account may not list objects.
+    #[error("{0}")]
+    Forbidden(String),
+    /// The object that is to be read doesn't exist.
+    #[error("{0}")]
+    Missing(String),
+    /// The object isn't what was written.
+    #[error("{0}")]
+    Damaged(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// The objects in one bucket or directory.
+#[async_trait]
+pub trait Bucket: Send + Sync {
+    /// Returns the properties of an object, or `None` if it doesn't exist.
+    async fn look(&self, name: &str) -> Result<Option<Found>, Error>;
+
+    /// Returns the properties of several objects, in the same order.
+    async fn look_at(&self, names: &[String]) -> Result<Vec<Option<Found>>, Error> {
+        let mut found = Vec::with_capacity(names.len());
+        for names in names.chunks(AT_ONCE) {
+            for looked in join_all(names.iter().map(|name| self.look(name))).await {
+                found.push(looked?);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads an object. Also returns the properties of the version that is read.
+    async fn read(&self, name: &str) -> Result<(Found, Content), Error>;
+
+    /// Reads a range of this `version` as downloads do, but without decrypting it. Returns `None` if the store has no use for ranges.
+    /// Fails with [`Error::Changed`] if the version is gone.
+    async fn read_range(&self, _name: &str, _version: &str, _range: Range<u64>) -> Result<Option<Content>, Error> {
+        Ok(None)
+    }
+
+    /// Returns what the store does to objects by itself, or `None` if it has no such settings.
+    async fn rules(&self) -> Option<Rules> {
+        None
+    }
+
+    /// Begins to write an object of at most `size` bytes. Nobody sees any of it before [`Upload::finish`].
+    async fn write(
+        &self,
+        name: &str,
+        labels: &Labels,
+        condition: Condition,
+        size: u64,
+    ) -> Result<Box<dyn Upload>, Error>;
+
+    /// Returns the names of all objects that begin with `prefix`, sorted.
+    async fn names(&self, prefix: &str) -> Result<Vec<String>, Error>;
+
+    /// Returns the objects below `directory`, which ends with a slash, sorted by name. Begins behind the name `after`.
+    fn below(&self, directory: &str, after: &str) -> Listing;
+
+    /// Removes an object. Succeeds if it doesn't exist.
+    async fn remove(&self, name: &str) -> Result<(), Error>;
+
+    /// Removes what is left of unfinished uploads to `name`. Also removes what is left of uploads to `name` with a time
+    /// in it, if they began more than a day ago. `now` is the time since 1970. If `name` ends with a slash, all uploads below it
+    /// count that began more than a day ago.
+    async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error>;
+}
+
+/// Writes a small object.
+pub async fn put(
+    bucket: &dyn Bucket,
+    name: &str,
+    labels: &Labels,
+    condition: Condition,
+    content: Bytes,
+) -> Result<(), Error> {
+    let mut upload = bucket.write(name, labels, condition, content.len() as u64).await?;
+    let written = match upload.push(content).await {
+        Ok(()) => upload.finish().await,
+        failed => failed,
+    };
+    if written.is_err() {
+        upload.abort().await;
+    }
+    written
+}
+
+/// An object that is being written. If this is dropped before [`Upload::finish`], the old object stays.
+#[async_trait]
+pub trait Upload: Send {
+    /// Appends bytes to the object.
+    async fn push(&mut self, bytes: Bytes) -> Result<(), Error>;
+
+    /// Completes the object and makes it visible. After [`Error::Failed`], the object may or may not have been
+    /// replaced.
+    async fn finish(&mut self) -> Result<(), Error>;
+
+    /// Waits after [`Upload::finish`] has failed. Returns whether to call it again, because the store has an outage. The caller
+    /// may check first that nobody else has written the object meanwhile.
+    async fn wait_for_retry(&mut self) -> bool {
+        false
+    }
+
+    /// Makes this upload go the way of large objects, whatever its size, to test that way. Returns false if there is only one way.
+    fn force_multipart(&mut self) -> bool {
+        false
+    }
+
+    /// Gives the upload up, and removes what the store has received.
+    async fn abort(&mut self);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_time_may_be_before_the_name() {
+        for (name, found, want) in [
+            ("a/db.gz", "a/20261122215447_db.gz", true),
+            ("db.gz", "20261122215447_db.gz", true),
+            ("a/db.gz", "a/db.gz", false),
+            ("a/db.gz", "20261122215447_db.gz", false),
+            ("a/db.gz", "a/20261122215447_db", false),
+            ("db.gz", "other/20261122215447_db.gz", false),
+            ("db.gz", "other/big_db.gz", false),
+            ("db.gz", "big_db.gz", false),
+            ("db.gz", "2026112221544x_db.gz", false),
+            ("db.gz", "\u{e9}", false),
+        ] {
+            assert_eq!(has_time(name, found), want, "{found}");
+        }
+    }
+
+    #[test]
+    fn an_endpoint_is_encrypted_unless_it_says_http() {
+        assert_eq!(with_scheme("s3.example.com/"), Ok("https://s3.example.com".into()));
+        assert_eq!(with_scheme("HTTPS://s3.example.com"), Ok("https://s3.example.com".into()));
+        assert_eq!(with_scheme("http://localhost:9000"), Ok("http://localhost:9000".into()));
+        for other in ["s3://s3.example.com", "ftp://x", "://x"] {
+            assert!(with_scheme(other).is_err(), "{other}");
+        }
+    }
+}

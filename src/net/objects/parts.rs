@@ -1,0 +1,276 @@
+//! An upload to S3: in one request, or in parts if the object is large.
+
+use std::collections::VecDeque;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::TryFutureExt;
+use hyper::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use object_store::multipart::{MultipartStore, PartId};
+use object_store::path::Path;
+use object_store::{Attributes, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, UpdateVersion};
+use tokio::time::sleep;
+
+use super::dialect::{Form, Kind};
+use super::retry::{Backoff, Failed, InFlight, PAUSE, Transfer};
+use super::s3::{S3, bare};
+use super::{Bucket, Condition, Error, Upload};
+
+/// Smallest size of a part, except for the last one. S3 wants at least 5 MiB.
+const PART: u64 = 8 << 20;
+
+/// Largest number of parts to plan for. S3 allows 10,000, but gzip may make data a little larger if it can't compress
+/// it.
+const PARTS_MAX: u64 = 9_000;
+
+/// Number of parts that are sent at the same time.
+const SENDING: usize = 2;
+
+/// An upload. Bytes are collected until there are enough for a part. An object that is shorter than one part is sent in
+/// one request.
+pub(crate) struct Parts {
+    s3: S3,
+    name: Path,
+    attributes: Attributes,
+    condition: Condition,
+    part: usize,
+    waiting: VecDeque<Bytes>,
+    length: usize,
+    is_multipart: bool,
+    multipart: Option<Multipart>,
+    /// Why the last call of `finish` has failed, if the store has an outage.
+    outage: Option<Failed>,
+    backoff: Backoff,
+}
+
+/// An upload in parts that has begun.
+struct Multipart {
+    id: String,
+    arrived: Vec<PartId>,
+    sending: VecDeque<InFlight<PartId>>,
+    _transfer: Option<Transfer>,
+}
+
+impl Multipart {
+    /// Waits until no more than `most` parts are being sent.
+    async fn wait_for_parts(&mut self, most: usize) -> Result<(), Failed> {
+        while self.sending.len() > most {
+            let oldest = self.sending.pop_front().expect("parts are being sent");
+            self.arrived.push(oldest.outcome().await?);
+        }
+        Ok(())
+    }
+}
+
+impl Parts {
+    pub(crate) fn new(s3: S3, name: Path, attributes: Attributes, condition: Condition, size: u64) -> Self {
+        Self {
+            backoff: s3.http.retries.backoff(),
+            s3,
+            name,
+            attributes,
+            condition,
+            part: PART.max((size / PARTS_MAX).next_multiple_of(1 << 20)) as usize,
+            waiting: VecDeque::new(),
+            length: 0,
+            is_multipart: false,
+            multipart: None,
+            outage: None,
+        }
+    }
+
+    /// Takes the first `length` waiting bytes.
+    fn take(&mut self, length: usize) -> PutPayload {
+        let mut payload = Vec::new();
+        let mut left = length;
+        while left > 0 {
+            let mut bytes = self.waiting.pop_front().expect("`length` bytes are waiting");
+            if bytes.len() > left {
+                self.waiting.push_front(bytes.split_off(left));
+            }
+            left -= bytes.len();
+            payload.push(bytes);
+        }
+        self.length -= length;
+        payload.into_iter().collect()
+    }
+
+    async fn begin(&self) -> Result<Multipart, Failed> {
+        let S3 { http, store, .. } = &self.s3;
+        // A test of the store has nothing to lose.
+        let transfer = (self.length >= self.part).then(|| http.retries.begin_transfer());
+        let options = PutMultipartOptions { attributes: self.attributes.clone(), ..PutMultipartOptions::default() };
+        let id = http.retries.run(|| store.create_multipart_opts(&self.name, options.clone()).err_into()).await?;
+        Ok(Multipart { id, arrived: Vec::new(), sending: VecDeque::new(), _transfer: transfer })
+    }
+
+    /// Sends the first `length` waiting bytes as a part.
+    async fn send(&mut self, length: usize) -> Result<(), Failed> {
+        if self.multipart.is_none() {
+            self.multipart = Some(self.begin().await?);
+            self.is_multipart = true;
+        }
+        let payload = self.take(length);
+        let multipart = self.multipart.as_mut().expect("begun above");
+        multipart.wait_for_parts(SENDING - 1).await?;
+        let index = multipart.arrived.len() + multipart.sending.len();
+        let (s3, name, id) = (self.s3.clone(), self.name.clone(), multipart.id.clone());
+        multipart.sending.push_back(InFlight::start(async move {
+            s3.http.retries.run(|| s3.store.put_part(&name, &id, index, payload.clone()).err_into()).await
+        }));
+        Ok(())
+    }
+
+    /// Sends all parts that haven't arrived yet.
+    async fn send_rest(&mut self) -> Result<(), Failed> {
+        if self.length > 0 {
+            self.send(self.length).await?;
+        }
+        match &mut self.multipart {
+            Some(multipart) => multipart.wait_for_parts(0).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Makes the object visible, with its condition in a form that the store takes.
+    async fn publish(&self) -> Result<(), Failed> {
+        if self.condition == Condition::None {
+            return self.commit(Form::Omitted).await;
+        }
+        let dialect = self.s3.http.dialect();
+        let kind = Kind { replaces: self.condition != Condition::Absent, is_multipart: self.multipart.is_some() };
+        loop {
+            let form = dialect.form(kind);
+            let Err(failed) = self.commit(form).await else {
+                dialect.note_success(kind, form);
+                return Ok(());
+            };
+            let is_proven = dialect.is_proven(kind);
+            match failed.status {
+                Some(400 | 412 | 501) if form == Form::Omitted => {
+                    dialect.note_other_cause(kind);
+                    return Err(failed);
+                }
+                Some(501) => dialect.note_unsupported(kind, form),
+                Some(400) if !wants_checksum(&failed) && !failed.is_transient() => {
+                    dialect.note_refusal(kind, form);
+                    if is_proven {
+                        return Err(failed);
+                    }
+                }
+                Some(304 | 412) if self.condition_holds().await => {
+                    dialect.note_refusal(kind, form);
+                    if is_proven {
+                        return Err(Failed::lasting(Error::Changed));
+                    }
+                }
+                Some(304 | 409 | 412) => return Err(Failed::lasting(Error::Changed)),
+                // S3 answers this to `If-Match` if the object is gone.
+                Some(404) if kind.replaces && !kind.is_multipart => return Err(Failed::lasting(Error::Changed)),
+                _ => return Err(failed),
+            }
+            sleep(PAUSE / 2).await;
+        }
+    }
+
+    /// Whether a look at the object shows that the condition is met.
+    async fn condition_holds(&self) -> bool {
+        let found = self.s3.look(self.name.as_ref()).await;
+        found.is_ok_and(|found| Condition::unchanged(found.as_ref()) == self.condition)
+    }
+
+    /// Sends the request that makes the object visible. It doesn't wait for the end of an outage: a store that ignores the
+    /// condition could get a newer object meanwhile.
+    async fn commit(&self, form: Form) -> Result<(), Failed> {
+        let S3 { http, store, .. } = &self.s3;
+        let retries = http.retries.separate();
+        let condition = match (&self.condition, form) {
+            (_, Form::Omitted) => Condition::None,
+            (Condition::Still(etag), Form::Standard) => Condition::Still(format!("\"{}\"", bare(etag))),
+            (Condition::Still(etag), Form::Bare) => Condition::Still(bare(etag).into()),
+            (condition, _) => condition.clone(),
+        };
+        let Some(Multipart { id, arrived, .. }) = &self.multipart else {
+            let mode = match condition {
+                Condition::None => PutMode::Overwrite,
+                Condition::Absent => PutMode::Create,
+                Condition::Still(etag) => PutMode::Update(UpdateVersion { e_tag: Some(etag), version: None }),
+            };
+            let options = PutOptions { mode, attributes: self.attributes.clone(), ..PutOptions::default() };
+            let payload: PutPayload = self.waiting.iter().cloned().collect();
+            return retries
+                .run(|| store.put_opts(&self.name, payload.clone(), options.clone()).err_into())
+                .await
+                .map(drop);
+        };
+        http.set_condition(match condition {
+            Condition::None => None,
+            Condition::Absent => Some((IF_NONE_MATCH, HeaderValue::from_static("*"))),
+            Condition::Still(etag) => {
+                let invalid = |_| Failed::lasting(Error::Failed(format!("the store has sent the invalid ETag {etag}")));
+                Some((IF_MATCH, HeaderValue::from_str(&etag).map_err(invalid)?))
+            }
+        });
+        let completed = retries.run(|| store.complete_multipart(&self.name, id, arrived.clone()).err_into()).await;
+        http.set_condition(None);
+        completed.map(drop)
+    }
+
+    /// Returns the error of a write. If the store wants a checksum, the next write has one.
+    fn refused(&self, failed: Failed) -> Error {
+        if wants_checksum(&failed) {
+            self.s3.http.want_checksums();
+        }
+        failed.error
+    }
+}
+
+fn wants_checksum(failed: &Failed) -> bool {
+    failed.error.to_string().contains("Content-MD5")
+}
+
+#[async_trait]
+impl Upload for Parts {
+    async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
+        if !bytes.is_empty() {
+            self.length += bytes.len();
+            self.waiting.push_back(bytes);
+        }
+        while self.length >= self.part {
+            self.send(self.part).await.map_err(|failed| self.refused(failed))?;
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> Result<(), Error> {
+        if self.is_multipart {
+            self.send_rest().await.map_err(|failed| self.refused(failed))?;
+        }
+        match self.publish().await {
+            Ok(()) => {
+                self.backoff.reset();
+                self.multipart = None;
+                Ok(())
+            }
+            Err(failed) if failed.is_transient() => Err(self.outage.insert(failed).error.clone()),
+            Err(failed) => Err(self.refused(failed)),
+        }
+    }
+
+    async fn wait_for_retry(&mut self) -> bool {
+        let Some(failed) = self.outage.take() else { return false };
+        self.backoff.wait_longer(failed).await.is_ok()
+    }
+
+    fn force_multipart(&mut self) -> bool {
+        self.is_multipart = true;
+        true
+    }
+
+    async fn abort(&mut self) {
+        let Some(id) = self.multipart.take().map(|multipart| multipart.id) else { return };
+        let S3 { http, store, .. } = &self.s3;
+        // If this fails, a later upload removes the parts.
+        let _ = http.retries.separate().run(|| store.abort_multipart(&self.name, &id).err_into()).await;
+    }
+}

@@ -1,0 +1,233 @@
+//! Decides whether a failed request is sent again.
+//!
+//! A request is tried for a few seconds. After that it is cheaper for the caller to begin anew. But while a large transfer is under way,
+//! every request of that bucket waits for the end of an outage, for as long as the [`RetryPolicy`] says.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::Error;
+use rqlite_base::go;
+use rqlite_base::world::spawn;
+
+/// Number of attempts that every request gets. The pauses between them begin at [`PAUSE`] and double up to [`PAUSE_MAX`].
+pub(super) const TRIES: u32 = 5;
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// Failures that last this long are an outage.
+const OUTAGE: Duration = Duration::from_secs(3);
+
+/// How a transfer gets through an outage of the store.
+pub trait RetryPolicy: Send + Sync {
+    /// Returns for how long one request may fail.
+    fn limit(&self) -> Duration;
+
+    /// Whether the transfer is still wanted.
+    fn is_wanted(&self) -> bool {
+        true
+    }
+
+    /// Reports an outage. It is called after each failed attempt, and `is_first` unless the outage was reported before.
+    fn waiting(&self, error: &Error, is_first: bool) {
+        if is_first {
+            let limit = go::Duration::from_std(self.limit());
+            tracing::warn!("the object store is unavailable: {error}; retrying for up to {limit}");
+        }
+    }
+
+    /// Reports that an outage is over.
+    fn recovered(&self) {}
+}
+
+impl RetryPolicy for Duration {
+    fn limit(&self) -> Duration {
+        *self
+    }
+}
+
+/// The failure of one attempt.
+#[derive(Debug)]
+pub(super) struct Failed {
+    pub error: Error,
+    /// HTTP status of the answer. `None` if no whole answer came.
+    pub status: Option<u16>,
+}
+
+impl Failed {
+    pub(crate) fn unanswered(why: String) -> Self {
+        Self { error: Error::Failed(why), status: None }
+    }
+
+    /// Returns a failure that another attempt doesn't mend, although the store's status doesn't say so.
+    pub(crate) fn lasting(error: Error) -> Self {
+        Self { error, status: Some(200) }
+    }
+
+    /// Whether the same request may succeed later.
+    pub(crate) fn is_transient(&self) -> bool {
+        // S3 answers 400 if the body of a request stalls.
+        let has_stalled = self.status == Some(400) && self.error.to_string().contains("RequestTimeout");
+        has_stalled || self.status.is_none_or(is_transient)
+    }
+}
+
+impl From<Failed> for Error {
+    fn from(failed: Failed) -> Self {
+        failed.error
+    }
+}
+
+pub(super) fn is_transient(status: u16) -> bool {
+    matches!(status, 408 | 429 | 500 | 502..)
+}
+
+/// The retries of one bucket. Clones know of each other's transfers.
+#[derive(Clone)]
+pub(super) struct Retries {
+    policy: Arc<dyn RetryPolicy>,
+    transfers: Arc<AtomicUsize>,
+    /// Lives as long as a request waits for the end of an outage.
+    outage: Arc<Mutex<Weak<()>>>,
+}
+
+/// A transfer that would be lost if a request failed. It ends when this is dropped.
+pub(super) struct Transfer(Arc<AtomicUsize>);
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Retries {
+    pub(crate) fn new(policy: Arc<dyn RetryPolicy>) -> Self {
+        Self { policy, transfers: Arc::default(), outage: Arc::default() }
+    }
+
+    /// Returns retries with the same policy that know of no transfer.
+    pub(crate) fn separate(&self) -> Self {
+        Self::new(self.policy.clone())
+    }
+
+    pub(crate) fn begin_transfer(&self) -> Transfer {
+        self.transfers.fetch_add(1, Ordering::Relaxed);
+        Transfer(self.transfers.clone())
+    }
+
+    pub(crate) fn backoff(&self) -> Backoff {
+        Backoff { retries: self.clone(), tries: 0, since: None, outage: None }
+    }
+
+    /// Makes an `attempt` until it succeeds, fails for good, or has failed for too long.
+    pub(crate) async fn run<T, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T, Failed>
+    where
+        F: Future<Output = Result<T, Failed>>,
+    {
+        let mut backoff = self.backoff();
+        loop {
+            match attempt().await {
+                Err(failed) if failed.is_transient() => backoff.wait(failed).await?,
+                answered => {
+                    backoff.reset();
+                    return answered;
+                }
+            }
+        }
+    }
+}
+
+/// The failed attempts of one request.
+pub(super) struct Backoff {
+    retries: Retries,
+    tries: u32,
+    /// When the first one failed.
+    since: Option<Instant>,
+    outage: Option<Arc<()>>,
+}
+
+impl Backoff {
+    /// Waits until the next attempt is due. Returns the failure if there is none.
+    pub(crate) async fn wait(&mut self, failed: Failed) -> Result<(), Failed> {
+        let failing = self.since.get_or_insert_with(Instant::now).elapsed();
+        let policy = &self.retries.policy;
+        let has_transfer = self.retries.transfers.load(Ordering::Relaxed) > 0;
+        self.tries += 1;
+        if self.tries >= TRIES && (!has_transfer || failing >= policy.limit()) {
+            return Err(failed);
+        }
+        let is_outage = has_transfer && (self.tries >= TRIES || failing >= OUTAGE);
+        if is_outage {
+            let mut shared = self.retries.outage.lock();
+            let known = shared.upgrade();
+            policy.waiting(&failed.error, known.is_none());
+            *shared = Arc::downgrade(self.outage.insert(known.unwrap_or_default()));
+        }
+        sleep(PAUSE_MAX.min(PAUSE * (1 << self.tries.min(TRIES + 1)) / 2)).await;
+        if is_outage && !policy.is_wanted() { Err(failed) } else { Ok(()) }
+    }
+
+    /// Does the same for a request that has had its first [`TRIES`] elsewhere.
+    pub(crate) async fn wait_longer(&mut self, failed: Failed) -> Result<(), Failed> {
+        self.tries = self.tries.max(TRIES);
+        self.wait(failed).await
+    }
+
+    /// Notes that the store has answered. The outage is over when it has answered all requests that waited.
+    pub(crate) fn reset(&mut self) {
+        if self.outage.take().and_then(Arc::into_inner).is_some() {
+            self.retries.policy.recovered();
+        }
+        (self.tries, self.since) = (0, None);
+    }
+}
+
+/// A request that goes on in the background. It ends when this is dropped, because its retries could take a day.
+pub(super) struct InFlight<T>(JoinHandle<Result<T, Failed>>);
+
+impl<T: Send + 'static> InFlight<T> {
+    pub(crate) fn start(request: impl Future<Output = Result<T, Failed>> + Send + 'static) -> Self {
+        Self(spawn(request))
+    }
+
+    pub(crate) async fn outcome(mut self) -> Result<T, Failed> {
+        (&mut self.0).await.unwrap_or_else(|_| Err(Failed::unanswered("the node is stopping".into())))
+    }
+}
+
+impl<T> Drop for InFlight<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_transfer_waits_for_the_end_of_an_outage() {
+        let retries = Retries::new(Arc::new(Duration::from_secs(3600)));
+        let seconds = async |status| {
+            let began = Instant::now();
+            let failing = retries.run(|| async { Err::<(), _>(Failed { error: Error::Changed, status }) });
+            assert!(failing.await.is_err());
+            began.elapsed().as_secs()
+        };
+        assert_eq!(seconds(Some(503)).await, 3);
+        let transfer = retries.begin_transfer();
+        for status in [None, Some(429), Some(503)] {
+            assert!((3600..3605).contains(&seconds(status).await), "{status:?}");
+        }
+        for status in [400, 403, 404, 412, 501] {
+            assert_eq!(seconds(Some(status)).await, 0, "{status}");
+        }
+        drop(transfer);
+        assert_eq!(seconds(None).await, 3);
+    }
+}

@@ -1,0 +1,384 @@
+//! Amazon S3, and the many stores that have the same API.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use chrono::{DateTime, Utc};
+use futures::future::ready;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
+use hyper::{Method, StatusCode, Uri};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, Checksum};
+use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
+use object_store::multipart::MultipartStore;
+use object_store::path::Path;
+use object_store::{
+    Attribute, AttributeValue, Attributes, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, RetryConfig,
+};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::aws::{Aws, partition};
+use super::download::Open;
+use super::http::{collected, reason, status};
+use super::parts::Parts;
+use super::retry::Failed;
+use super::rules::{Rules, S3Lifecycle, S3Versioning};
+use super::{
+    ABANDONED, Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, has_time, split,
+    with_scheme,
+};
+use rqlite_base::secret::Secret;
+
+/// The `sub` section of a configuration file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// URL of the store. Empty for AWS.
+    pub endpoint: Secret,
+    pub region: String,
+    /// If both keys are empty, they come from where AWS's own tools look for them.
+    pub access_key_id: String,
+    pub secret_access_key: Secret,
+    pub bucket: String,
+    /// The object's name.
+    pub path: String,
+    pub force_path_style: bool,
+    /// `timeout` of the file, if the store is opened for a restore.
+    #[serde(skip)]
+    pub restore_timeout: Option<Duration>,
+}
+
+#[derive(Clone)]
+pub struct S3 {
+    pub(super) http: Http,
+    pub(super) store: AmazonS3,
+    region: String,
+    /// URL of the bucket.
+    url: String,
+}
+
+/// The answer to `GET /?uploads`, reduced to the fields that are needed.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Unfinished {
+    #[serde(rename = "Upload")]
+    uploads: Vec<UnfinishedUpload>,
+}
+
+/// A page of the answer to `GET /?list-type=2`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Page {
+    contents: Vec<ListedObject>,
+    next_continuation_token: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListedObject {
+    key: String,
+    size: u64,
+    last_modified: DateTime<Utc>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct UnfinishedUpload {
+    key: String,
+    upload_id: String,
+    initiated: DateTime<Utc>,
+}
+
+impl S3 {
+    pub fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
+        // Uploads to two objects may end at the same time, each with its own condition.
+        let http = &http.for_bucket(settings.restore_timeout);
+        let aws = Aws::read(http.world())?;
+        let region = Some(settings.region.clone()).filter(|region| !region.is_empty());
+        let region = region.or_else(|| aws.region()).unwrap_or_else(|| "us-east-1".into());
+        let endpoint = Some(settings.endpoint.reveal().clone()).filter(|endpoint| !endpoint.is_empty());
+        let endpoint = endpoint.or_else(|| aws.endpoint()).map(|endpoint| with_scheme(&endpoint)).transpose()?;
+        let url = address(endpoint.as_deref(), &region, &settings.bucket, settings.force_path_style)?;
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(&settings.bucket)
+            .with_region(&region)
+            // The URL already contains the bucket, in the host name or in the path.
+            .with_virtual_hosted_style_request(true)
+            .with_endpoint(&url)
+            .with_allow_http(true)
+            // Some stores can't remove several objects with one request.
+            .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true")
+            // The module `retry` decides that.
+            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
+            .with_http_connector(http.clone());
+        if http.wants_checksums() {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        builder = match (settings.access_key_id.as_str(), settings.secret_access_key.reveal().as_str()) {
+            ("", "") => aws.credentials(builder, &region),
+            (id, secret) => builder.with_access_key_id(id).with_secret_access_key(secret),
+        };
+        let store = builder.build().map_err(|error| failed(&error))?;
+        Ok(Self { http: http.clone(), store, region, url })
+    }
+
+    /// Asks the store for a list, with these parameters. `object_store` has no call for some lists, and its others end at the first
+    /// name that it doesn't understand, such as `a//b`.
+    async fn list<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Error> {
+        self.ask(parameters).await.map_err(|failed| match failed.error {
+            Error::Forbidden(why) => Error::Forbidden(format!("{why}: the account may not list objects")),
+            error => error,
+        })
+    }
+
+    /// Sends a GET request with these parameters to the bucket, and reads the answer.
+    async fn ask<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Failed> {
+        let invalid = |why: String| Failed::lasting(Error::Failed(why));
+        let uri = format!("{}/?{parameters}", self.url).parse::<Uri>().map_err(|error| invalid(error.to_string()))?;
+        let asking = self.http.retries.run(|| async {
+            let mut request = HttpRequest::new(HttpRequestBody::empty());
+            (*request.method_mut(), *request.uri_mut()) = (Method::GET, uri.clone());
+            let credential = self.store.credentials().get_credential().await?;
+            AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
+            let answer = self.http.call(request).await.map_err(|error| Failed::unanswered(reason(&error)))?;
+            let error = match answer.status() {
+                status if status.is_success() => return collected(answer.into_body()).await,
+                status @ StatusCode::FORBIDDEN => Error::Forbidden(status.to_string()),
+                status => Error::Failed(status.to_string()),
+            };
+            Err(Failed { error, status: Some(answer.status().as_u16()) })
+        });
+        quick_xml::de::from_reader(&asking.await?[..]).map_err(|error| invalid(error.to_string()))
+    }
+
+    /// Returns what reads ranges of one `version` of an object. It compares the ETag of each answer: stores differ in how they want
+    /// `If-Match`, and some ignore it.
+    fn ranges(&self, path: Path, version: &str) -> Open {
+        let (store, version) = (self.store.clone(), bare(version).to_string());
+        Arc::new(move |range| {
+            let (store, path, version) = (store.clone(), path.clone(), version.clone());
+            let reading = async move {
+                let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
+                match store.get_opts(&path, options).await.map_err(Failed::from) {
+                    Ok(answer) if bare(&found(&answer).version) == version => Ok(stream_of(answer)),
+                    Ok(_) | Err(Failed { status: Some(404 | 416), .. }) => Err(Failed::lasting(Error::Changed)),
+                    // `object_store` says so only in its text.
+                    Err(failed) if failed.error.to_string().contains("non-partial response") => {
+                        Err(Failed::lasting(Error::Failed("the store can't send a part of an object".into())))
+                    }
+                    Err(failed) => Err(failed),
+                }
+            };
+            reading.boxed()
+        })
+    }
+
+    /// Returns the objects whose names begin with `prefix` and come after `after`, in the order of the store. `options` are more
+    /// parameters.
+    fn objects(&self, prefix: &str, after: &str, options: &str) -> Listing {
+        let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        let mut parameters = format!("list-type=2&prefix={}{options}", encoded(prefix));
+        if !after.is_empty() {
+            parameters += &format!("&start-after={}", encoded(after));
+        }
+        let pages = stream::try_unfold((self.clone(), Some(String::new())), move |(s3, page)| {
+            let parameters = page.map(|page| format!("{parameters}{page}"));
+            async move {
+                let Some(parameters) = parameters else { return Ok::<_, Error>(None) };
+                let Page { contents, next_continuation_token } = s3.list(&parameters).await?;
+                // Some stores end with an empty one.
+                let next = next_continuation_token
+                    .filter(|next| !next.is_empty())
+                    .map(|next| format!("&continuation-token={}", utf8_percent_encode(&next, NON_ALPHANUMERIC)));
+                Ok(Some((stream::iter(contents.into_iter().map(Ok)), (s3, next))))
+            }
+        });
+        let listed = pages.try_flatten().map_ok(|object: ListedObject| Listed {
+            name: object.key,
+            size: object.size,
+            written: object.last_modified.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
+        });
+        listed.boxed()
+    }
+}
+
+/// Returns the URL of the bucket. The bucket is a part of the host name, or of the path if the host name can't contain
+/// it or `force_path_style` is set.
+fn address(endpoint: Option<&str>, region: &str, bucket: &str, force_path_style: bool) -> Result<String, Error> {
+    let aws = format!("https://s3.{region}.{}", partition(region));
+    let endpoint = endpoint.unwrap_or(&aws);
+    let uri = endpoint
+        .parse::<Uri>()
+        .map_err(|error| Error::Failed(format!("{}: {error}", Secret::from(endpoint).shown())))?;
+    let (scheme, host) = (uri.scheme_str().unwrap_or("https"), uri.host().unwrap_or_default());
+    let is_domain = host.contains('.') && host.parse::<std::net::Ipv4Addr>().is_err() && !host.starts_with('[');
+    // A wildcard certificate (`*.s3.…`) isn't valid for a bucket with a dot in its name.
+    if force_path_style || !is_domain || bucket.contains('.') {
+        return Ok(format!("{endpoint}/{bucket}"));
+    }
+    let authority = uri.authority().expect("a URL with a host has an authority");
+    Ok(format!("{scheme}://{bucket}.{authority}{}", uri.path().trim_end_matches('/')))
+}
+
+fn found(answer: &GetResult) -> Found {
+    let label = |(key, value): (&Attribute, &AttributeValue)| match key {
+        Attribute::Metadata(name) => Some((name.to_lowercase(), value.to_string())),
+        _ => None,
+    };
+    let labels = answer.attributes.iter().filter_map(label).collect();
+    Found { size: answer.meta.size, labels, version: answer.meta.e_tag.clone().unwrap_or_default() }
+}
+
+/// Returns an ETag without its quotes, and without the mark of a weak one, which proxies add.
+pub(super) fn bare(etag: &str) -> &str {
+    etag.trim_start_matches("W/").trim_matches('"')
+}
+
+fn stream_of(answer: GetResult) -> Content {
+    answer.into_stream().map_err(|error| failed(&error)).boxed()
+}
+
+fn path(name: &str) -> Result<Path, Error> {
+    Path::parse(name).map_err(|error| failed(&error.into()))
+}
+
+fn failed(error: &object_store::Error) -> Error {
+    match status(error) {
+        Some(403) => Error::Forbidden(reason(error)),
+        _ => Error::Failed(reason(error)),
+    }
+}
+
+impl From<object_store::Error> for Failed {
+    fn from(error: object_store::Error) -> Self {
+        Self { error: failed(&error), status: status(&error) }
+    }
+}
+
+#[async_trait]
+impl Bucket for S3 {
+    async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
+        let (path, options) = (path(name)?, GetOptions { head: true, ..GetOptions::default() });
+        match self.http.retries.run(|| self.store.get_opts(&path, options.clone()).err_into()).await {
+            Ok(answer) => Ok(Some(found(&answer))),
+            Err(Failed { status: Some(404), .. }) => Ok(None),
+            Err(failed) => Err(failed.error),
+        }
+    }
+
+    async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
+        let path = path(name)?;
+        let answer = match self.http.retries.run(|| self.store.get(&path).err_into()).await {
+            Err(Failed { error, status: Some(404) }) => return Err(Error::Missing(error.to_string())),
+            answer => answer?,
+        };
+        let found = found(&answer);
+        let content = self.http.download(found.size, stream_of(answer), self.ranges(path, &found.version));
+        Ok((found, content))
+    }
+
+    async fn read_range(&self, name: &str, version: &str, range: Range<u64>) -> Result<Option<Content>, Error> {
+        let open = self.ranges(path(name)?, version);
+        Ok(Some(self.http.retries.run(|| open(range.clone())).await?))
+    }
+
+    async fn rules(&self) -> Option<Rules> {
+        let versioning = self.ask::<S3Versioning>("versioning=").await;
+        let lifecycle = match self.ask::<S3Lifecycle>("lifecycle=").await {
+            Ok(lifecycle) => Some(lifecycle.rules()),
+            Err(Failed { status: Some(404), .. }) => Some(Vec::new()),
+            Err(_) => None,
+        };
+        Some(Rules { is_versioned: versioning.ok().map(|versioning| versioning.status == "Enabled"), lifecycle })
+    }
+
+    async fn write(
+        &self,
+        name: &str,
+        labels: &Labels,
+        condition: Condition,
+        size: u64,
+    ) -> Result<Box<dyn Upload>, Error> {
+        let mut attributes = Attributes::new();
+        attributes.insert(Attribute::ContentType, "application/octet-stream".into());
+        for (name, value) in labels {
+            attributes.insert(Attribute::Metadata(name.clone().into()), value.clone().into());
+        }
+        Ok(Box::new(Parts::new(self.clone(), path(name)?, attributes, condition, size)))
+    }
+
+    async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        let names = self.objects(prefix, "", "&delimiter=%2F").map_ok(|object| object.name);
+        let mut names: Vec<String> = names.try_collect().await?;
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    fn below(&self, directory: &str, after: &str) -> Listing {
+        let (after, mut last) = (after.to_string(), String::new());
+        let listed = self.objects(directory, &after, "");
+        // Some stores list everything.
+        let listed = listed.try_filter(move |object| ready(object.name > after));
+        let listed = listed.map(move |object| {
+            let object = object?;
+            if object.name <= last {
+                return Err(Error::Failed(format!("the store's list isn't sorted: {} follows {last}", object.name)));
+            }
+            last.clone_from(&object.name);
+            Ok(object)
+        });
+        listed.boxed()
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Error> {
+        let path = path(name)?;
+        match self.http.retries.run(|| self.store.delete(&path).err_into()).await {
+            Err(failed) if failed.status != Some(404) => Err(failed.error),
+            _ => Ok(()),
+        }
+    }
+
+    async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error> {
+        let prefix = utf8_percent_encode(split(name).0, NON_ALPHANUMERIC);
+        let Unfinished { uploads } = self.list(&format!("prefix={prefix}&uploads=")).await?;
+        for UnfinishedUpload { key, upload_id, initiated } in uploads {
+            let is_old = (now.as_secs() as i64) > initiated.timestamp() + ABANDONED.as_secs() as i64;
+            // Anything else belongs to other programs. `name` may be a directory of ours.
+            let is_ours = has_time(name, &key) || name.ends_with('/') && key.starts_with(name);
+            if key == name || is_old && is_ours {
+                let path = path(&key)?;
+                self.http.retries.run(|| self.store.abort_multipart(&path, &upload_id).err_into()).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{address, with_scheme};
+
+    #[test]
+    fn the_bucket_is_in_the_host_where_it_can_be() {
+        check(None, "db", false, "https://db.s3.eu-west-1.amazonaws.com");
+        check(None, "db", true, "https://s3.eu-west-1.amazonaws.com/db");
+        check(None, "my.db", false, "https://s3.eu-west-1.amazonaws.com/my.db");
+        check(Some("https://s3.wasabisys.com"), "db", false, "https://db.s3.wasabisys.com");
+        check(Some("http://minio.local:9000/"), "db", true, "http://minio.local:9000/db");
+        check(Some("http://127.0.0.1:9000"), "db", false, "http://127.0.0.1:9000/db");
+        check(Some("http://localhost:9000"), "db", false, "http://localhost:9000/db");
+        check(Some("http://[::1]:9000"), "db", false, "http://[::1]:9000/db");
+        check(Some("s3.example.com"), "db", true, "https://s3.example.com/db");
+
+        #[track_caller]
+        fn check(endpoint: Option<&str>, bucket: &str, force_path_style: bool, want: &str) {
+            let endpoint = endpoint.map(|endpoint| with_scheme(endpoint).unwrap());
+            assert_eq!(address(endpoint.as_deref(), "eu-west-1", bucket, force_path_style), Ok(want.into()));
+        }
+        let china = address(None, "cn-north-1", "db", false);
+        assert_eq!(china, Ok("https://db.s3.cn-north-1.amazonaws.com.cn".into()));
+    }
+}

@@ -1,0 +1,181 @@
+//! What a collector answers to a report.
+//!
+//! Source: <https://opentelemetry.io/docs/specs/otlp/>, <https://grpc.github.io/grpc/core/status_8h_source.html>.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::alphabet;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use hyper::HeaderMap;
+use percent_encoding::percent_decode_str;
+use prost::Message;
+
+use super::proto::{ExportMetricsServiceResponse, RetryInfo, Status};
+use crate::web::refusal;
+
+/// The names of gRPC's status codes, from 0 on.
+const NAMES: [&str; 17] = [
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+];
+
+/// After these, the same report may succeed. The first one is only among them if the collector says when.
+const EXHAUSTED: &str = "RESOURCE_EXHAUSTED";
+const PASSING: [&str; 6] = ["CANCELLED", "DEADLINE_EXCEEDED", "ABORTED", "OUT_OF_RANGE", "UNAVAILABLE", "DATA_LOSS"];
+
+/// HTTP statuses of a proxy before the collector which mean the same.
+const PASSING_OF_HTTP: [u16; 4] = [429, 502, 503, 504];
+
+/// The engine for binary values among gRPC's headers, which may lack their padding.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+/// Why a report has failed.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Failure {
+    pub why: String,
+    pub retry: Retry,
+}
+
+/// Whether it helps to report again soon.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Retry {
+    Never,
+    Soon,
+    /// The collector wants to be left alone for so long.
+    After(Duration),
+}
+
+/// What a collector has left out of a report that it took.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Rejected {
+    pub(crate) points: usize,
+    /// Why. A text without rejected points is a warning.
+    pub why: String,
+}
+
+impl Failure {
+    /// Returns the failure to get any answer.
+    pub(crate) fn silence(why: impl Into<String>) -> Self {
+        Self { why: why.into(), retry: Retry::Soon }
+    }
+}
+
+/// Reads an answer: its HTTP status, its headers and trailers, and its body. `now` is the time since 1970.
+pub(crate) fn read(
+    status: u16,
+    headers: &HeaderMap,
+    trailers: &HeaderMap,
+    body: &[u8],
+    now: Duration,
+) -> Result<Rejected, Failure> {
+    // An error without a message has no body, and its status is among the headers.
+    let text = |name: &str| {
+        let value = trailers.get(name).or_else(|| headers.get(name));
+        value.map(|value| {
+            percent_decode_str(&String::from_utf8_lossy(value.as_bytes())).decode_utf8_lossy().into_owned()
+        })
+    };
+    let Some(code) = text("grpc-status") else {
+        let retry = match PASSING_OF_HTTP.contains(&status) {
+            true => refusal::wanted_wait(headers, now).map_or(Retry::Soon, Retry::After),
+            false => Retry::Never,
+        };
+        return Err(Failure { why: format!("no gRPC answer, but HTTP status {status}"), retry });
+    };
+    if code == "0" {
+        return Ok(rejected(body));
+    }
+    let name = code.parse().ok().and_then(|code: usize| NAMES.get(code)).copied().unwrap_or_default();
+    let wait = text("grpc-status-details-bin").and_then(|details| wanted_wait(&details));
+    let retry = match wait {
+        Some(wait) if name == EXHAUSTED || PASSING.contains(&name) => Retry::After(wait),
+        None if PASSING.contains(&name) => Retry::Soon,
+        _ => Retry::Never,
+    };
+    let message = text("grpc-message").filter(|message| !message.is_empty());
+    let message = message.map_or_else(String::new, |message| format!(": {message}"));
+    Err(Failure { why: format!("gRPC status {code} {name}").trim_end().to_string() + &message, retry })
+}
+
+/// Reads the message of a success. The first five bytes are gRPC's frame.
+fn rejected(body: &[u8]) -> Rejected {
+    let message = body.get(5..).map(ExportMetricsServiceResponse::decode).and_then(Result::ok);
+    let partial = message.and_then(|message| message.partial_success).unwrap_or_default();
+    Rejected { points: partial.rejected_data_points.try_into().unwrap_or(0), why: partial.error_message }
+}
+
+/// Returns how long the details of an error ask to wait.
+fn wanted_wait(details: &str) -> Option<Duration> {
+    let status = Status::decode(&*BASE64.decode(details).ok()?).ok()?;
+    let info = status.details.iter().find(|detail| detail.type_url.ends_with("/google.rpc.RetryInfo"))?;
+    let delay = RetryInfo::decode(&*info.value).ok()?.retry_delay?;
+    let delay = Duration::new(delay.seconds.try_into().ok()?, delay.nanos.try_into().ok()?);
+    Some(delay).filter(|delay| !delay.is_zero())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::super::proto::{Any, ExportMetricsPartialSuccess, RetryDelay};
+    use super::*;
+
+    #[test]
+    fn failures_say_whether_to_try_again() {
+        check(
+            &[("grpc-status", "16"), ("grpc-message", "no%20key")],
+            "gRPC status 16 UNAUTHENTICATED: no key",
+            Retry::Never,
+        );
+        check(&[("grpc-status", "14")], "gRPC status 14 UNAVAILABLE", Retry::Soon);
+        check(&[("grpc-status", "8")], "gRPC status 8 RESOURCE_EXHAUSTED", Retry::Never);
+        check(&[("grpc-status", "77")], "gRPC status 77", Retry::Never);
+        let seven = Retry::After(Duration::from_secs(7));
+        check(&[("retry-after", "7")], "no gRPC answer, but HTTP status 503", seven);
+
+        let delay = RetryInfo { retry_delay: Some(RetryDelay { seconds: 2, nanos: 500_000_000 }) };
+        let type_url = "type.googleapis.com/google.rpc.RetryInfo".to_string();
+        let status = Status { details: vec![Any { type_url, value: delay.encode_to_vec().into() }] };
+        let details = BASE64.encode(status.encode_to_vec());
+        let wait = Retry::After(Duration::from_millis(2500));
+        let details = details.trim_end_matches('=');
+        check(&[("grpc-status", "8"), ("grpc-status-details-bin", details)], "gRPC status 8 RESOURCE_EXHAUSTED", wait);
+
+        #[track_caller]
+        fn check(headers: &[(&'static str, &str)], why: &str, retry: Retry) {
+            let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+            let got = read(503, &headers, &HeaderMap::new(), b"", Duration::ZERO);
+            assert_eq!(got, Err(Failure { why: why.into(), retry }));
+        }
+    }
+
+    #[test]
+    fn a_success_may_leave_something_out() {
+        let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), "0".parse().unwrap())]);
+        let read = |body: &[u8]| read(200, &HeaderMap::new(), &trailers, body, Duration::ZERO).unwrap();
+        assert_eq!(read(&[0; 5]), Rejected::default());
+        let partial = ExportMetricsPartialSuccess { rejected_data_points: 3, error_message: "too old".into() };
+        let message = ExportMetricsServiceResponse { partial_success: Some(partial) }.encode_to_vec();
+        let body: Bytes = [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat().into();
+        assert_eq!(read(&body), Rejected { points: 3, why: "too old".into() });
+    }
+}

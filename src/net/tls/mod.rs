@@ -1,0 +1,97 @@
+//! TLS on the HTTP port and between nodes. The files are read again when they change.
+//!
+//! ```text
+//!  clients, other nodes ═► Port ─► handshake ─► http, peer::server
+//!  peer::client ─► Encrypted::connect ─► handshake ═► other nodes
+//! ```
+
+mod clients;
+mod port;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clients::Clients;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::server::{NoClientAuth, WebPkiClientVerifier};
+use tokio_rustls::rustls::{ClientConfig, ServerConfig};
+
+pub use port::{Encrypted, Port};
+
+use rqlite_base::reload::Reloaded;
+use rqlite_base::trust::{self, Identity};
+use rqlite_base::world::{World, spawn};
+
+/// The protocols that clients can choose, the best one first.
+pub const PROTOCOLS: [&str; 2] = ["h2", "http/1.1"];
+
+/// TLS settings of a port, from the command line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Options {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    /// File with the authorities that this node trusts. Without it, the node trusts those that the machine trusts.
+    pub authorities: Option<PathBuf>,
+    /// Whether clients of the port have to show a certificate.
+    pub verify_client: bool,
+    /// The common name that a client's certificate must have.
+    pub common_name: Option<String>,
+    /// Whether this node accepts any certificate when it calls another one.
+    pub no_verify: bool,
+    /// The name in the certificates of other nodes, if it isn't their host name.
+    pub server_name: Option<String>,
+}
+
+/// The configurations for connections to a port, and for connections from this node to others.
+pub struct Configs {
+    server: Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
+}
+
+/// Reads the certificates and keys of a port, and reads them again whenever they change.
+pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, String> {
+    let files = [Some(&options.certificate), Some(&options.key), options.authorities.as_ref()];
+    let files = files.into_iter().flatten().cloned().collect();
+    let system = if options.authorities.is_none() { world.host.authorities() } else { Vec::new() };
+    if options.verify_client && options.authorities.is_none() && options.common_name.is_none() {
+        tracing::warn!(
+            "the port with the certificate {} accepts clients with a certificate of any authority that this machine \
+             trusts; set -http-ca-cert or -node-ca-cert to your own authority",
+            options.certificate.display()
+        );
+    }
+    let options = options.clone();
+    let parse = move |contents: &[Vec<u8>]| {
+        let trusted = contents.get(2).map_or_else(|| Ok(system.clone()), |bundle| trust::certificates(bundle))?;
+        configs(&options, &contents[0], &contents[1], trusted)
+    };
+    let configs = Reloaded::read(&*world.disk, files, parse)?;
+    spawn(configs.clone().watch(world.clone()));
+    Ok(configs)
+}
+
+fn configs(
+    options: &Options,
+    certificate: &[u8],
+    key: &[u8],
+    trusted: Vec<CertificateDer<'static>>,
+) -> Result<Configs, String> {
+    let Identity { chain, key } = Identity::parse(certificate, key)?;
+    let mut clients: Arc<dyn ClientCertVerifier> = Arc::new(NoClientAuth);
+    if options.verify_client {
+        let roots = Arc::new(trust::roots(&trusted));
+        let signed = WebPkiClientVerifier::builder_with_provider(roots, trust::provider()).build();
+        let signed = signed.map_err(|error| error.to_string())?;
+        clients = Arc::new(Clients { signed, trusted: trusted.clone(), common_name: options.common_name.clone() });
+    }
+    let mut server = ServerConfig::builder_with_provider(trust::provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_client_cert_verifier(clients)
+        .with_single_cert(chain.clone(), key.clone_key())
+        .map_err(|error| trust::describe(&error))?;
+    server.alpn_protocols = PROTOCOLS.map(|protocol| protocol.as_bytes().to_vec()).to_vec();
+    let client = trust::client(trusted, options.no_verify, Some(Identity { chain, key }))?;
+    Ok(Configs { server: Arc::new(server), client: Arc::new(client) })
+}

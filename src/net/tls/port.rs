@@ -1,0 +1,252 @@
+//! Encrypted ports and connections. They look like unencrypted ones to the code above.
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
+use tokio::time::{Instant, timeout};
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::Configs;
+use rqlite_base::go::split_host_port;
+use rqlite_base::reload::Reloaded;
+use rqlite_base::world::net::BoxFuture;
+use rqlite_base::world::{Listener, Net, Stream};
+
+/// How long the other side may take for the handshake.
+const HANDSHAKE: Duration = Duration::from_secs(30);
+
+/// Within this time, each reason for failed handshakes is logged only once, and at most [`REASONS_MAX`] reasons are
+/// logged.
+const QUIET: Duration = Duration::from_secs(60);
+const REASONS_MAX: usize = 8;
+
+/// Maximum number of bytes to read after a handshake has failed.
+const LINGER_MAX: u64 = 1 << 20;
+
+/// The first byte of every TLS connection: it begins a record of the handshake.
+const TLS: u8 = 22;
+
+/// An open port with TLS.
+pub struct Port {
+    port: Box<dyn Listener>,
+    configs: Reloaded<Configs>,
+    /// The answer to clients that don't use TLS.
+    plain_answer: Arc<[u8]>,
+    /// Called for each handshake.
+    count: Arc<dyn Fn() + Send + Sync>,
+    told: Arc<Mutex<Told>>,
+}
+
+impl Port {
+    pub fn new(
+        port: Box<dyn Listener>,
+        configs: Reloaded<Configs>,
+        plain_answer: &[u8],
+        count: Arc<dyn Fn() + Send + Sync>,
+    ) -> Self {
+        Self { port, configs, plain_answer: plain_answer.into(), count, told: Arc::default() }
+    }
+}
+
+impl Listener for Port {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
+        Box::pin(async move {
+            let (stream, from) = self.port.accept().await?;
+            let (config, answer) = (self.configs.get().server.clone(), self.plain_answer.clone());
+            let (count, told) = (self.count.clone(), self.told.clone());
+            // The handshake begins when the connection is used, so that it doesn't delay other connections.
+            let shaking = async move {
+                count();
+                let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake takes too long");
+                let shaken = timeout(HANDSHAKE, shake(stream, config, &answer)).await.map_err(late).flatten();
+                if let Err(error) = &shaken
+                    && error.kind() == io::ErrorKind::InvalidData
+                {
+                    tell(&told, from, error);
+                }
+                shaken
+            };
+            Ok((Box::new(Shaking::During(Box::pin(shaking))) as Box<dyn Stream>, from))
+        })
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.port.local_addr()
+    }
+}
+
+/// What was logged about failed handshakes.
+#[derive(Default)]
+struct Told {
+    since: Option<Instant>,
+    reasons: BTreeSet<String>,
+}
+
+/// Logs why a handshake failed, within the limits of [`QUIET`]: anybody can make handshakes fail, and must not fill the
+/// log.
+fn tell(told: &Mutex<Told>, from: SocketAddr, error: &io::Error) {
+    let mut told = told.lock();
+    if told.since.is_none_or(|since| since.elapsed() > QUIET) {
+        *told = Told { since: Some(Instant::now()), reasons: BTreeSet::new() };
+    }
+    if told.reasons.len() < REASONS_MAX && told.reasons.insert(error.to_string()) {
+        tracing::warn!("refused a connection from {from}: {error}");
+    }
+}
+
+async fn shake(stream: Box<dyn Stream>, config: Arc<ServerConfig>, answer: &[u8]) -> io::Result<Box<dyn Stream>> {
+    let mut stream = BufReader::new(stream);
+    match stream.fill_buf().await?.first() {
+        Some(&TLS) => match TlsAcceptor::from(config).accept(stream).into_fallible().await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err((error, stream)) => {
+                linger(stream).await;
+                Err(error)
+            }
+        },
+        Some(_) => {
+            stream.write_all(answer).await?;
+            linger(stream).await;
+            // An error of this kind isn't logged, because the other side was told the reason.
+            Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the other side doesn't use TLS"))
+        }
+        None => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+/// Reads what the other side still sends, so that it gets the last answer. If a connection is closed while there is
+/// unread data, the other side may lose the answer.
+async fn linger(mut stream: BufReader<Box<dyn Stream>>) {
+    if stream.shutdown().await.is_ok() {
+        let _ = tokio::io::copy(&mut stream.take(LINGER_MAX), &mut tokio::io::sink()).await;
+    }
+}
+
+/// A running handshake, which returns the encrypted connection.
+type Handshake = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + Sync>>;
+
+/// A connection whose handshake may not be complete yet.
+enum Shaking {
+    During(Handshake),
+    Done(Box<dyn Stream>),
+    Failed,
+}
+
+impl Shaking {
+    /// Completes the handshake.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Stream>>> {
+        if let Self::During(shaking) = self {
+            *self = match ready!(shaking.as_mut().poll(cx)) {
+                Ok(stream) => Self::Done(stream),
+                Err(error) => {
+                    *self = Self::Failed;
+                    return Poll::Ready(Err(error));
+                }
+            };
+        }
+        Poll::Ready(match self {
+            Self::Done(stream) => Ok(Pin::new(&mut **stream)),
+            _ => Err(io::ErrorKind::BrokenPipe.into()),
+        })
+    }
+}
+
+impl AsyncRead for Shaking {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll(cx))?.poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Shaking {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll(cx))?.poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll(cx))?.poll_write_vectored(cx, pieces)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll(cx))?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &mut *self {
+            // Nobody has used the connection yet, so the other side expects nothing.
+            Self::During(_) | Self::Failed => Poll::Ready(Ok(())),
+            Self::Done(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+}
+
+/// The network between nodes, with TLS on every connection.
+pub struct Encrypted {
+    pub net: Arc<dyn Net>,
+    pub configs: Reloaded<Configs>,
+    /// The name in the certificates of other nodes, if it isn't their host name.
+    pub server_name: Option<String>,
+    /// The answer to nodes that don't use TLS.
+    pub plain_answer: Vec<u8>,
+    pub count: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl Net for Encrypted {
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async move {
+            let port = self.net.listen(address).await?;
+            let port = Port::new(port, self.configs.clone(), &self.plain_answer, self.count.clone());
+            Ok(Box::new(port) as Box<dyn Listener>)
+        })
+    }
+
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        Box::pin(async move {
+            let host = split_host_port(address).map_or(address, |(host, _)| host);
+            let name = self.server_name.as_deref().unwrap_or(host);
+            let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
+            let stream = self.net.connect(address).await?;
+            let connected = TlsConnector::from(self.configs.get().client.clone()).connect(name, stream).await;
+            Ok(Box::new(connected.map_err(explain)?) as Box<dyn Stream>)
+        })
+    }
+
+    fn is_listening<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+        self.net.is_listening(address)
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        self.net.resolve(address)
+    }
+
+    fn services<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
+        self.net.services(name)
+    }
+}
+
+/// Says what a broken handshake probably means.
+fn explain(error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => {
+            io::Error::new(error.kind(), "the other node ended the TLS handshake; does it use TLS (-node-cert)?")
+        }
+        _ => error,
+    }
+}

@@ -1,0 +1,187 @@
+//! The client for HTTP servers outside of the cluster. It uses the node's network, and TLS if the address asks for it.
+
+pub mod address;
+pub mod refusal;
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper::Uri;
+use hyper::body::Body;
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tower_service::Service;
+
+use rqlite_base::world::net::BoxFuture;
+use rqlite_base::world::runtime::Executor;
+use rqlite_base::world::{Net, Stream, World};
+
+/// Longest wait for a connection.
+const CONNECT: Duration = Duration::from_secs(10);
+
+/// A connection that was idle for longer isn't used again.
+const IDLE: Duration = Duration::from_secs(20);
+
+/// What a request calls this program. Some servers refuse requests that don't say it.
+pub const USER_AGENT: &str = concat!("rqlited/", env!("CARGO_PKG_VERSION"));
+
+/// This machine, which a proxy can't reach.
+const LOCAL: &str = "localhost,127.0.0.0/8,::1";
+
+/// The client, for requests with bodies of type `B`. Clones share its connections.
+pub type Client<B> = legacy::Client<Connector, B>;
+
+/// Connects to the servers.
+#[derive(Clone)]
+pub struct Connector {
+    net: Arc<dyn Net>,
+    tls: TlsConnector,
+    server_name: Option<String>,
+    /// The proxies for servers with TLS.
+    proxies: Option<Arc<Matcher>>,
+}
+
+/// Adapts a connection to hyper's traits.
+pub struct Wire(TokioIo<Box<dyn Stream>>);
+
+/// Returns a client. The certificates of servers must have the name `server_name`, or else the name in the address.
+pub fn client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig, server_name: Option<String>) -> Client<B> {
+    let tls = TlsConnector::from(Arc::new(tls));
+    client_of(Connector { net: world.net.clone(), tls, server_name, proxies: None })
+}
+
+/// Returns a client that uses the [`proxies`] which the environment names.
+pub(crate) fn proxied_client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig) -> Client<B> {
+    let tls = TlsConnector::from(Arc::new(tls));
+    client_of(Connector { net: world.net.clone(), tls, server_name: None, proxies: Some(proxies(world, "")) })
+}
+
+/// Returns the proxies that the environment names for servers with TLS: `HTTPS_PROXY` or `ALL_PROXY`, but not for the
+/// servers in `NO_PROXY` and `others`.
+fn proxies(world: &World, others: &str) -> Arc<Matcher> {
+    let given = |name: &str| {
+        let value = world.host.env(name).or_else(|| world.host.env(&name.to_lowercase()));
+        value.unwrap_or_default()
+    };
+    let direct = format!("{},{others}", given("NO_PROXY"));
+    let proxies = Matcher::builder().all(given("ALL_PROXY")).https(given("HTTPS_PROXY")).no(direct).build();
+    Arc::new(proxies)
+}
+
+fn client_of<B: Body<Data: Send> + Send>(connector: Connector) -> Client<B> {
+    legacy::Client::builder(Executor)
+        .timer(TokioTimer::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE)
+        .build(connector)
+}
+
+/// Returns a client that speaks only HTTP/2, as gRPC needs. Like gRPC's own clients, it uses the [`proxies`] which the
+/// environment names.
+pub(crate) fn http2_client<B>(world: &World, mut tls: ClientConfig) -> Client<B>
+where
+    B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + Unpin + 'static,
+{
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    let tls = TlsConnector::from(Arc::new(tls));
+    let proxies = Some(proxies(world, LOCAL));
+    let connector = Connector { net: world.net.clone(), tls, server_name: None, proxies };
+    legacy::Client::builder(Executor)
+        .http2_only(true)
+        .timer(TokioTimer::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE)
+        .build(connector)
+}
+
+/// Returns the first cause of an error, which says more than the error itself.
+pub fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), cause)
+}
+
+impl Service<Uri> for Connector {
+    type Response = Wire;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Wire>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let Self { net, tls, server_name, proxies } = self.clone();
+        Box::pin(async move {
+            let host = uri.host().unwrap_or_default();
+            let is_encrypted = uri.scheme_str() == Some("https");
+            let port = uri.port_u16().unwrap_or(if is_encrypted { 443 } else { 80 });
+            let address = format!("{host}:{port}");
+            let connecting = async {
+                let proxy = proxies.filter(|_| is_encrypted).and_then(|proxies| proxies.intercept(&uri));
+                // Those with other protocols, such as SOCKS, are ignored.
+                let proxy =
+                    proxy.filter(|proxy| proxy.uri().scheme_str().is_some_and(|scheme| scheme.starts_with("http")));
+                let stream = match proxy {
+                    None => net.connect(&address).await?,
+                    Some(proxy) => {
+                        let direct = Self { net, tls: tls.clone(), server_name: None, proxies: None };
+                        let mut tunnel = Tunnel::new(proxy.uri().clone(), direct);
+                        if let Some(credentials) = proxy.basic_auth() {
+                            tunnel = tunnel.with_auth(credentials.clone());
+                        }
+                        let Wire(stream) = tunnel.call(uri.clone()).await.map_err(io::Error::other)?;
+                        stream.into_inner()
+                    }
+                };
+                if !is_encrypted {
+                    return Ok(stream);
+                }
+                let name = server_name.unwrap_or_else(|| host.trim_matches(['[', ']']).into());
+                let name = ServerName::try_from(name).map_err(io::Error::other)?;
+                Ok(Box::new(tls.connect(name, stream).await?) as Box<dyn Stream>)
+            };
+            let late = || io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer"));
+            let stream = timeout(CONNECT, connecting).await.unwrap_or_else(|_| Err(late()))?;
+            Ok(Wire(TokioIo::new(stream)))
+        })
+    }
+}
+
+impl Connection for Wire {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl hyper::rt::Read for Wire {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: hyper::rt::ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer)
+    }
+}
+
+impl hyper::rt::Write for Wire {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,330 @@
+//! Gives each lane a thread, and all serial queues together a few.
+//!
+//! ```text
+//!   submit ────────────────────────────────────────────────► the lane's thread
+//!   submit_quick ─► the lane was busy or slow lately? ─ yes ──►─┘
+//!                                                     └─ no ──► the tokio thread that submits the job
+//! ```
+//!
+//! Two threads that wake each other cost more than a small write does. So a write that comes alone stays on the tokio
+//! thread that its request is on: the log's sync and SQLite's work run there, as soon as the task that asks for them
+//! waits. Jobs go to the lane's thread if there is more to do, or if recent jobs took long.
+//!
+//! Nobody knows how long a job takes before it runs. So only one job at a time may take a tokio thread, there are at
+//! least two of those, and the lane's thread keeps watch: if the job takes long, it wakes another tokio thread, which
+//! then waits for the network and for timers in place of the busy one.
+//!
+//! If the system refuses another thread, a lane becomes a serial queue. Its work may take longer then, but it is done.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use super::serial_queues::Pool;
+use rqlite_base::world::lanes::{Job, Jobs, Lanes};
+use rqlite_base::world::stack;
+
+/// A job that takes longer than this is slow: handing it to another thread costs little in comparison.
+pub(crate) const SLOW: Duration = Duration::from_millis(1);
+
+/// After this many jobs that were neither slow nor queued, the next quick job may run on a tokio thread.
+pub(crate) const CALM: u32 = 16;
+
+/// How often a lane's thread looks whether a tokio thread is held up by one of its jobs.
+const WATCH: Duration = Duration::from_millis(5);
+
+/// The watch ends when no job has taken a tokio thread for this long.
+const UNUSED: Duration = Duration::from_secs(1);
+
+/// How much less of a busy processor a lane for background work gets (its `nice` value): about a tenth of what another thread
+/// gets.
+const NICE: libc::c_int = 10;
+
+/// Starts the runtime for a node. Its threads can run a lane's jobs.
+pub fn runtime() -> std::io::Result<Runtime> {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(cores.max(2)).thread_stack_size(stack::BYTES).on_thread_start(stack::begin);
+    builder.enable_all().build()
+}
+
+/// Starts lanes as threads.
+pub(crate) struct Threads {
+    serial_queues: Arc<Pool>,
+    /// Whether a job has taken a tokio thread.
+    is_taken: Arc<AtomicBool>,
+}
+
+/// Handle of a lane that has a thread. The thread ends after the handle is dropped.
+struct Thread(Arc<Queue>);
+
+/// What a lane's thread and the tasks share.
+struct Queue {
+    state: Mutex<State>,
+    /// Wakes the lane's thread.
+    called: Condvar,
+    is_taken: Arc<AtomicBool>,
+}
+
+struct State {
+    jobs: VecDeque<Job>,
+    runner: Runner,
+    /// Number of jobs since the last one that was slow or had to wait, up to [`CALM`].
+    calm: u32,
+    /// When a job last took a tokio thread, while the lane's thread keeps watch.
+    watched: Option<Instant>,
+    is_closed: bool,
+}
+
+/// Who runs the lane's jobs.
+enum Runner {
+    Nobody,
+    Thread,
+    /// A task on a thread of this runtime, since then.
+    Task(Handle, Instant),
+}
+
+impl Threads {
+    /// Serial queues use half of the cores, and leave the others to everything else.
+    pub(crate) fn new() -> Self {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let is_taken = Arc::default();
+        Self { serial_queues: Pool::new(cores.div_ceil(2), Arc::clone(&is_taken)), is_taken }
+    }
+}
+
+impl Threads {
+    /// Starts a lane whose thread first calls `begin`.
+    fn start_thread(&self, name: &str, begin: fn()) -> Arc<dyn Jobs> {
+        self.serial_queues.begin();
+        let state = State { jobs: VecDeque::new(), runner: Runner::Nobody, calm: 0, watched: None, is_closed: false };
+        let queue =
+            Arc::new(Queue { state: Mutex::new(state), called: Condvar::new(), is_taken: self.is_taken.clone() });
+        let thread = thread::Builder::new().name(name.into()).stack_size(stack::BYTES);
+        let own = queue.clone();
+        let spawned = thread.spawn(move || {
+            stack::begin();
+            begin();
+            own.run();
+        });
+        match spawned {
+            Ok(_) => Arc::new(Thread(queue)),
+            Err(error) => {
+                tracing::warn!(
+                    "cannot start a thread for {name}: {error}; it now shares the threads of reads; raise the limit on \
+                     threads (`ulimit -u`, or that of the container)"
+                );
+                self.serial_queues.serial_queue()
+            }
+        }
+    }
+}
+
+impl Lanes for Threads {
+    fn start(&self, name: &str) -> Arc<dyn Jobs> {
+        self.start_thread(name, || {})
+    }
+
+    fn start_background(&self, name: &str) -> Arc<dyn Jobs> {
+        self.start_thread(name, || {
+            // SAFETY: the call takes no pointers. On Linux it concerns only the calling thread. If it fails, the work is done all
+            // the same.
+            unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
+        })
+    }
+
+    fn cores(&self) -> usize {
+        thread::available_parallelism().map_or(1, usize::from)
+    }
+
+    fn serial_queue(&self, _name: &str) -> Arc<dyn Jobs> {
+        self.serial_queues.serial_queue()
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.serial_queues.close();
+    }
+}
+
+impl Jobs for Thread {
+    fn submit(&self, job: Job) {
+        let mut state = self.0.state();
+        state.jobs.push_back(job);
+        match state.runner {
+            Runner::Nobody => self.0.call(state),
+            Runner::Thread | Runner::Task(..) => state.calm = 0,
+        }
+    }
+
+    fn submit_quick(&self, job: Job) {
+        let runtime = Handle::try_current();
+        let mut state = self.0.state();
+        let is_alone = matches!(state.runner, Runner::Nobody) && state.calm == CALM;
+        let Some(runtime) = runtime.ok().filter(|_| is_alone && !self.0.is_taken.swap(true, Ordering::AcqRel)) else {
+            drop(state);
+            return self.submit(job);
+        };
+        state.jobs.push_back(job);
+        let now = Instant::now();
+        state.runner = Runner::Task(runtime.clone(), now);
+        if state.watched.replace(now).is_none() {
+            self.0.called.notify_one();
+        }
+        drop(state);
+        let turn = Turn(self.0.clone());
+        // Tokio runs this next on the same thread, as soon as the current task waits.
+        runtime.spawn(async move { turn.0.run_next() });
+    }
+}
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        self.0.state().is_closed = true;
+        self.0.called.notify_one();
+    }
+}
+
+/// A task's turn to run the lane's next job. However it ends, the lane's thread does what is left.
+struct Turn(Arc<Queue>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.is_taken.store(false, Ordering::Release);
+        let mut state = self.0.state();
+        state.runner = Runner::Nobody;
+        if !state.jobs.is_empty() {
+            self.0.call(state);
+        }
+    }
+}
+
+impl Queue {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Lets the lane's thread run the jobs.
+    fn call(&self, mut state: MutexGuard<'_, State>) {
+        state.runner = Runner::Thread;
+        // Release the lock, because the thread that wakes up needs it at once.
+        drop(state);
+        self.called.notify_one();
+    }
+
+    /// Runs the next job, and notes whether it was slow.
+    fn run_next(&self) {
+        let Some(job) = self.state().jobs.pop_front() else { return };
+        let began = Instant::now();
+        job();
+        let mut state = self.state();
+        state.calm = if began.elapsed() > SLOW { 0 } else { (state.calm + 1).min(CALM) };
+    }
+
+    /// The lane's thread: runs jobs when it is called, and otherwise keeps watch.
+    fn run(&self) {
+        loop {
+            let mut state = self.state();
+            if let Runner::Thread = state.runner {
+                if !state.jobs.is_empty() {
+                    drop(state);
+                    self.run_next();
+                    continue;
+                }
+                state.runner = Runner::Nobody;
+            }
+            match &state.runner {
+                Runner::Task(runtime, began) if began.elapsed() >= WATCH => drop(runtime.spawn(async {})),
+                Runner::Nobody if state.is_closed => return,
+                _ => {}
+            }
+            state.watched = state.watched.filter(|last| last.elapsed() < UNUSED);
+            if state.watched.is_some() {
+                self.called.wait_for(&mut state, WATCH);
+            } else {
+                self.called.wait(&mut state);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use rqlite_base::world::Lane;
+
+    type Numbers = Lane<Vec<u32>>;
+
+    /// Runs `test` on a tokio thread, once with a lane that has a thread, and once with a serial queue.
+    fn run<F: Future<Output = ()> + Send + 'static>(test: impl Fn(Numbers) -> F) {
+        let (runtime, threads) = (runtime().unwrap(), Threads::new());
+        for start in [Lane::start, Lane::serial_queue] {
+            runtime.block_on(runtime.spawn(test(start(&threads, "lane", Vec::new())))).unwrap();
+        }
+    }
+
+    /// Whether the next quick job runs on a tokio thread.
+    async fn is_on_tokio(lane: &Numbers) -> bool {
+        lane.begin_quick(|_| thread::current().name().unwrap().starts_with("tokio")).await.unwrap()
+    }
+
+    /// Runs short jobs until one of them runs on a tokio thread.
+    async fn calm(lane: &Numbers) {
+        while !is_on_tokio(lane).await {}
+    }
+
+    #[test]
+    fn a_slow_job_sends_the_next_ones_to_the_lanes_thread() {
+        run(async |lane| {
+            calm(&lane).await;
+            let began = Instant::now();
+            lane.begin_quick(move |_| while began.elapsed() <= SLOW * 2 {}).await.unwrap();
+            for _ in 0..CALM {
+                assert!(!is_on_tokio(&lane).await);
+            }
+            calm(&lane).await;
+        });
+    }
+
+    #[test]
+    fn jobs_run_in_order_on_whichever_thread() {
+        run(async |lane| {
+            for round in 0..100 {
+                calm(&lane).await;
+                for number in 0..9 {
+                    match number % 3 {
+                        0 => lane.submit_quick(move |numbers| numbers.push(number)),
+                        _ => lane.submit(move |numbers| numbers.push(number)),
+                    }
+                }
+                let numbers = lane.begin_quick(std::mem::take).await.unwrap();
+                assert!(numbers.into_iter().eq(0..9), "round {round}");
+            }
+        });
+    }
+
+    /// The job waits for a timer. So another thread must wait for timers while the job keeps the one that did so.
+    #[test]
+    fn a_long_job_doesnt_hold_up_timers() {
+        run(async |lane| {
+            for _ in 0..20 {
+                calm(&lane).await;
+                let (release, released) = mpsc::channel();
+                let job = lane.begin_quick(move |_| released.recv().unwrap());
+                let timer = async {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                    release.send(()).unwrap();
+                };
+                tokio::join!(job, timer).0.unwrap();
+            }
+        });
+    }
+}

@@ -1,0 +1,57 @@
+//! Profiles of this process, in the format of `pprof`: compressed protobuf.
+
+use std::io::Write;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use rpprof::protos::Message;
+use rpprof::{ProfilerGuard, ProfilerGuardBuilder};
+use rustfs_mimalloc_profiling::{MimallocConfig, Profiler};
+
+use rqlite_base::world::host::{Profile, Recording};
+
+/// How often a signal stops the process to look at what it does, for each second of processor time. It isn't a round number,
+/// so that it doesn't keep in step with timers.
+const FREQUENCY: i32 = 99;
+
+/// An allocation is recorded after this many bytes on average, as in Go.
+const SAMPLE_BYTES: u64 = 512 << 10;
+
+pub(crate) fn record(profile: Profile) -> Result<Box<dyn Recording>, String> {
+    Ok(match profile {
+        Profile::Cpu => {
+            let guard = ProfilerGuardBuilder::default().frequency(FREQUENCY).build();
+            Box::new(Cpu(guard.map_err(|error| error.to_string())?))
+        }
+        Profile::Memory => {
+            let config = MimallocConfig {
+                sample_interval_bytes: SAMPLE_BYTES,
+                live_heap_tracking: true,
+                ..MimallocConfig::default()
+            };
+            Box::new(Memory(Profiler::start(config).map_err(|error| error.to_string())?))
+        }
+    })
+}
+
+struct Cpu(ProfilerGuard<'static>);
+
+impl Recording for Cpu {
+    fn finish(self: Box<Self>) -> Result<Vec<u8>, String> {
+        let profile = self.0.report().build().and_then(|report| report.pprof());
+        Ok(compress(&profile.map_err(|error| error.to_string())?.encode_to_vec()))
+    }
+}
+
+struct Memory(Profiler);
+
+impl Recording for Memory {
+    fn finish(mut self: Box<Self>) -> Result<Vec<u8>, String> {
+        Ok(compress(&self.0.report().map_err(|error| error.to_string())?))
+    }
+}
+
+fn compress(profile: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(profile).and_then(|()| encoder.finish()).expect("writing to memory can't fail")
+}

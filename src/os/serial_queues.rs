@@ -1,0 +1,373 @@
+//! Serial queues: lanes that share a few threads. They are for short jobs on many lanes.
+//!
+//! ```text
+//!   submit ─► the lane's queue ─► queues that are ready ─► a thread runs all jobs of a queue
+//!                                          ▲
+//!                   watch: replaces a thread while a long job keeps it busy
+//!
+//!   submit_quick ─► the same, or the tokio thread that submits the job (`lanes` says when, and why)
+//! ```
+//!
+//! If each reader had its own thread, each read would have to wake one. With 64 readers on two cores, that costs more
+//! than the read. A few shared threads are mostly awake when there is much to do.
+//!
+//! The first thread and the watch run from the start. If the system refuses more threads, jobs wait for those that
+//! exist.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::runtime::Handle;
+
+use super::lanes::{CALM, SLOW};
+use rqlite_base::world::lanes::{Job, Jobs};
+use rqlite_base::world::stack;
+
+/// A thread that works on one queue for longer than this no longer counts against the limit on threads, until it is
+/// done with the queue. Also the interval at which the watch looks for such threads.
+const LONG: Duration = Duration::from_millis(5);
+
+/// A thread that has had nothing to do for this long ends. The watch pauses after the same time.
+const UNUSED: Duration = Duration::from_secs(5);
+
+/// The threads of all serial queues.
+pub(crate) struct Pool {
+    /// Number of threads that may be busy at once, not counting those that were replaced.
+    most: usize,
+    state: Mutex<State>,
+    /// Wakes threads that wait for work.
+    work: Condvar,
+    /// Wakes the watch from its pause.
+    runs: Condvar,
+    /// Whether a job has taken a tokio thread.
+    is_taken: Arc<AtomicBool>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Queues that have jobs, and no thread that runs them.
+    ready: VecDeque<Arc<Mutex<Queue>>>,
+    /// The busy threads that count against the limit. A thread's work on one queue is a run; this is the run's number,
+    /// and when it began.
+    counted: Vec<(u64, Instant)>,
+    /// Number of threads that wait for work.
+    idle: usize,
+    /// Number of threads that were woken or started, and haven't begun to work yet.
+    called: usize,
+    /// Number of runs so far.
+    runs: u64,
+    /// The runtime of which a run has taken a thread, and since when.
+    taken: Option<(Handle, Instant)>,
+    /// Number of runs since the last slow one, up to [`CALM`].
+    calm: u32,
+    /// Whether the watch is active, and not in its pause.
+    is_watched: bool,
+    /// Whether the system refused the last thread.
+    is_short: bool,
+    /// Whether the first thread and the watch were started.
+    has_begun: bool,
+    /// Whether all threads may end.
+    is_closed: bool,
+}
+
+/// One serial queue, as a lane.
+struct SerialQueue {
+    pool: Arc<Pool>,
+    queue: Arc<Mutex<Queue>>,
+}
+
+#[derive(Default)]
+struct Queue {
+    jobs: VecDeque<Job>,
+    /// Whether the queue is in [`State::ready`], or a thread runs its jobs.
+    is_ready: bool,
+}
+
+impl Pool {
+    /// Returns a pool that hasn't started any thread.
+    pub(crate) fn new(most: usize, is_taken: Arc<AtomicBool>) -> Arc<Self> {
+        Arc::new(Self { most, state: Mutex::default(), work: Condvar::new(), runs: Condvar::new(), is_taken })
+    }
+
+    /// Starts the first thread and the watch, if this wasn't done before. They stay until [`Pool::close`], because the
+    /// system may refuse new threads later.
+    pub(crate) fn begin(self: &Arc<Self>) {
+        if std::mem::replace(&mut self.state().has_begun, true) {
+            return;
+        }
+        let started = self.spawn("reader", Self::stay).and_then(|()| self.spawn("reader-watch", Self::keep_watch));
+        started.expect("the system has enough threads at the start");
+    }
+
+    /// Lets all threads end when they have nothing to do.
+    pub(crate) fn close(&self) {
+        self.state().is_closed = true;
+    }
+
+    /// Returns a new lane that uses these threads.
+    pub(crate) fn serial_queue(self: &Arc<Self>) -> Arc<dyn Jobs> {
+        self.begin();
+        Arc::new(SerialQueue { pool: self.clone(), queue: Arc::default() })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Lets a thread run the jobs of a queue.
+    fn run_soon(self: &Arc<Self>, mut state: MutexGuard<'_, State>, queue: &Arc<Mutex<Queue>>) {
+        state.ready.push_back(queue.clone());
+        self.call(state);
+    }
+
+    /// Wakes or starts a thread, if a queue is ready and there may be one more busy thread.
+    fn call(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.ready.len() <= state.called || state.counted.len() + state.called >= self.most {
+            return;
+        }
+        // Of the idle threads, `called` are already waking up.
+        let waits = state.idle > state.called;
+        state.called += 1;
+        let is_watched = std::mem::replace(&mut state.is_watched, true);
+        // Release the lock, because the thread that wakes up needs it at once.
+        drop(state);
+        if waits {
+            self.work.notify_one();
+        } else {
+            self.add_thread();
+        }
+        if !is_watched {
+            self.runs.notify_one();
+        }
+    }
+
+    fn add_thread(self: &Arc<Self>) {
+        let spawned = self.spawn("reader", Self::run);
+        let mut state = self.state();
+        let was_short = std::mem::replace(&mut state.is_short, spawned.is_err());
+        if let Err(error) = spawned {
+            // The new thread doesn't come, so it is no longer called. Another thread may have begun to work in its
+            // place: then this cancels the call of a third one, and the watch repeats that call.
+            state.called = state.called.saturating_sub(1);
+            if !was_short {
+                tracing::warn!(
+                    "cannot start another thread for reads, which now wait for each other: {error}; raise the limit on \
+                     threads (`ulimit -u`, or that of the container)"
+                );
+            }
+        }
+    }
+
+    fn spawn(self: &Arc<Self>, name: &str, body: fn(&Arc<Self>)) -> io::Result<()> {
+        let pool = self.clone();
+        let thread = thread::Builder::new().name(name.into()).stack_size(stack::BYTES);
+        thread.spawn(move || {
+            stack::begin();
+            body(&pool);
+        })?;
+        Ok(())
+    }
+
+    fn stay(self: &Arc<Self>) {
+        while !self.state().is_closed {
+            self.run();
+        }
+    }
+
+    fn keep_watch(self: &Arc<Self>) {
+        loop {
+            let mut state = self.state();
+            self.runs.wait_while_for(&mut state, |state| !state.is_watched, UNUSED);
+            if state.is_watched {
+                drop(state);
+                self.watch();
+            } else if state.is_closed {
+                return;
+            }
+        }
+    }
+
+    /// Runs queues whenever there are some, and returns after [`UNUSED`] without work. When a thread is called, any of
+    /// the idle ones may come.
+    fn run(self: &Arc<Self>) {
+        let mut state = self.state();
+        loop {
+            state.idle += 1;
+            self.work.wait_while_for(&mut state, |state| state.called == 0, UNUSED);
+            state.idle -= 1;
+            if state.called == 0 {
+                return;
+            }
+            state.called -= 1;
+            while state.counted.len() + state.called < self.most
+                && let Some(serial_queue) = state.ready.pop_front()
+            {
+                state.runs += 1;
+                let (run, began) = (state.runs, Instant::now());
+                state.counted.push((run, began));
+                drop(state);
+                run_all(&serial_queue, || false);
+                state = self.state();
+                state.counted.retain(|(other, _)| *other != run);
+                state.end_run(began);
+            }
+        }
+    }
+
+    /// Replaces threads that are busy for long, until there were no runs for [`UNUSED`].
+    fn watch(self: &Arc<Self>) {
+        let (mut runs, mut since) = (0, Instant::now());
+        loop {
+            thread::sleep(LONG);
+            let mut state = self.state();
+            state.counted.retain(|(_, began)| began.elapsed() < LONG);
+            if let Some((runtime, began)) = &state.taken
+                && began.elapsed() >= LONG
+            {
+                // This wakes another tokio thread, which then waits for the network and for timers.
+                drop(runtime.spawn(async {}));
+            }
+            if state.runs != runs || !state.counted.is_empty() {
+                (runs, since) = (state.runs, Instant::now());
+            }
+            let is_over = since.elapsed() > UNUSED;
+            state.is_watched = !is_over;
+            self.call(state);
+            if is_over {
+                return;
+            }
+        }
+    }
+}
+
+impl State {
+    /// Notes whether a run that `began` then was slow.
+    fn end_run(&mut self, began: Instant) {
+        self.calm = if began.elapsed() > SLOW { 0 } else { (self.calm + 1).min(CALM) };
+    }
+}
+
+/// Runs the jobs of a queue until it is empty, or until `is_over`. Returns whether it is empty.
+fn run_all(serial_queue: &Mutex<Queue>, is_over: impl Fn() -> bool) -> bool {
+    loop {
+        let mut queue = serial_queue.lock();
+        let Some(job) = queue.jobs.pop_front_if(|_| !is_over()) else {
+            queue.is_ready = !queue.jobs.is_empty();
+            return !queue.is_ready;
+        };
+        drop(queue);
+        job();
+    }
+}
+
+impl SerialQueue {
+    /// Adds a job. Returns whether nobody runs the queue yet; then the caller has to see to that.
+    fn push(&self, job: Job) -> bool {
+        let mut queue = self.queue.lock();
+        queue.jobs.push_back(job);
+        !std::mem::replace(&mut queue.is_ready, true)
+    }
+}
+
+impl Jobs for SerialQueue {
+    fn submit(&self, job: Job) {
+        if self.push(job) {
+            self.pool.run_soon(self.pool.state(), &self.queue);
+        }
+    }
+
+    fn submit_quick(&self, job: Job) {
+        if !self.push(job) {
+            return;
+        }
+        let mut state = self.pool.state();
+        let runtime = Handle::try_current().ok().filter(|_| state.calm == CALM);
+        let Some(runtime) = runtime.filter(|_| !self.pool.is_taken.swap(true, Ordering::AcqRel)) else {
+            return self.pool.run_soon(state, &self.queue);
+        };
+        state.runs += 1;
+        state.taken = Some((runtime.clone(), Instant::now()));
+        let is_watched = std::mem::replace(&mut state.is_watched, true);
+        drop(state);
+        if !is_watched {
+            self.pool.runs.notify_one();
+        }
+        let mut turn = Turn { pool: self.pool.clone(), queue: self.queue.clone(), is_done: false };
+        // Tokio runs this next on the same thread, as soon as the current task waits.
+        runtime.spawn(async move { turn.run() });
+    }
+}
+
+/// A task's turn to run the jobs of a queue. However it ends, the pool's threads do what is left.
+struct Turn {
+    pool: Arc<Pool>,
+    queue: Arc<Mutex<Queue>>,
+    is_done: bool,
+}
+
+impl Turn {
+    fn run(&mut self) {
+        let began = Instant::now();
+        self.is_done = run_all(&self.queue, || began.elapsed() > SLOW);
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut state = self.pool.state();
+        if let Some((_, began)) = state.taken.take() {
+            state.end_run(began);
+        }
+        self.pool.is_taken.store(false, Ordering::Release);
+        if !self.is_done {
+            self.pool.run_soon(state, &self.queue);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn jobs_of_a_strand_run_in_order() {
+        let pool = Pool::new(2, Arc::default());
+        let (done, all_done) = mpsc::channel();
+        let serial_queues: Vec<_> = (0..8).map(|_| pool.serial_queue()).collect();
+        for number in 0..1000 {
+            for (name, serial_queue) in serial_queues.iter().enumerate() {
+                let done = done.clone();
+                serial_queue.submit(Box::new(move || done.send((name, number)).unwrap()));
+            }
+        }
+        let mut next = [0; 8];
+        for (name, number) in all_done.into_iter().take(8000) {
+            assert_eq!(number, next[name]);
+            next[name] += 1;
+        }
+    }
+
+    #[test]
+    fn long_jobs_dont_keep_the_others_waiting() {
+        let pool = Pool::new(1, Arc::default());
+        let (release, released) = mpsc::channel::<()>();
+        let released = Arc::new(Mutex::new(released));
+        let long: Vec<_> = (0..4).map(|_| pool.serial_queue()).collect();
+        for serial_queue in &long {
+            let released = released.clone();
+            serial_queue.submit(Box::new(move || released.lock().recv().unwrap_or_default()));
+        }
+        let (done, is_done) = mpsc::channel();
+        pool.serial_queue().submit(Box::new(move || done.send(()).unwrap()));
+        // The long jobs keep their threads until this job has run.
+        is_done.recv().unwrap();
+        drop(release);
+    }
+}

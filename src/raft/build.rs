@@ -1,0 +1,16 @@
+//! Compiles the protobuf files without `protoc`.
+
+fn main() {
+    let files = ["raft.proto", "rpc.proto"];
+    for file in files {
+        println!("cargo::rerun-if-changed={file}");
+    }
+    let descriptors = protox::compile(files, ["."]).expect("the protobuf files are valid");
+    prost_build::Config::new()
+        // Fields of type `bytes` become `Bytes`, which share the buffer that they were read into instead of copying it.
+        .bytes(["."])
+        // This field is large. Without a box, every request would take as much memory as one with this field.
+        .boxed(".rqlite.raft.InstallSnapshot.applied")
+        .compile_fds(descriptors)
+        .expect("the protobuf files compile");
+}

@@ -1,0 +1,220 @@
+//! The shell `rqlite`: reads statements and commands, sends HTTP requests, and prints the answers.
+//!
+//! It uses only the server's HTTP API. Of the server's modules, it uses those that check database files and write values
+//! as SQL. It never holds a whole database or result in memory, and never leaves an incomplete file under the name that
+//! the user gave.
+//!
+//! ```text
+//!   input ─► session ─┬► script ─► sql ─┬─────────────────────► client ⇒ server
+//!   (lines)           │                 └► transaction ► hrana ► client ⇒ server   (answers before COMMIT)
+//!                     └► command ─┬► backup, restore ──────────► client ⇒ server   (streamed, with progress)
+//!                                 └► settings          │
+//!                 results ◄────────────────┘ ─► render ─► standard output, or the file that .output names
+//! ```
+//!
+//! Source: `docs/rqlite/shell.md`.
+// The shell is no part of a node, so it may use clocks, files and sockets directly.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod args;
+mod backup;
+mod client;
+mod cluster;
+mod command;
+mod compare;
+mod completion;
+mod editor;
+mod error;
+mod export;
+mod highlight;
+mod hrana;
+mod import;
+mod input;
+mod interrupt;
+mod log;
+mod measure;
+mod names;
+mod past;
+mod pending;
+mod progress;
+mod render;
+mod restore;
+mod results;
+mod script;
+mod session;
+mod settings;
+mod source_file;
+mod sql;
+mod sysdump;
+mod target_file;
+mod transaction;
+mod tree;
+
+use std::io::{IsTerminal, Write};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+pub use args::command_line;
+use args::{Credentials, Options, Outcome};
+use client::{Client, Request};
+use editor::Editor;
+use error::Error;
+use input::{Input, Next};
+use interrupt::Interrupts;
+use session::{Manner, Session, Source};
+use settings::Mode;
+
+use rqlite_os as os;
+
+/// Runs the shell with the arguments that follow the program's name.
+///
+/// The exit code is 1 if the command line is wrong, or if anything fails while nobody is typing at a terminal. If a
+/// signal ends the shell, the code is 128 plus the signal's number.
+pub fn main(arguments: &[String]) -> ExitCode {
+    let mut options = match args::parse(arguments, |name| std::env::var(name).ok()) {
+        Ok(Outcome::Run(options)) => options,
+        Ok(Outcome::Print(text)) => {
+            let printed = std::io::stdout().write_all(text.as_bytes());
+            return if printed.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        }
+        Err(error) => {
+            eprintln!("{error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    if let Some(Credentials { password: Some(password), .. }) = &options.credentials
+        && !password.is_empty()
+    {
+        let hide = |argument: &String| argument.replace(password, "***");
+        os::show_arguments(|arguments| arguments.iter().map(hide).collect());
+    }
+    if let Some(Credentials { user, password: password @ None }) = &mut options.credentials {
+        match rpassword::prompt_password(format!("Password of {user}: ")) {
+            Ok(typed) => *password = Some(typed),
+            Err(error) => {
+                eprintln!(
+                    "ERR! cannot ask for the password of {user}: {error}; use -u {user}:PASSWORD or RQLITE_PASSWORD"
+                );
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    let client = match Client::new(&options) {
+        Ok(client) => client,
+        Err(error) => {
+            eprintln!("ERR! {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    // With a second thread, signals and idle connections are handled while this one prints results or waits for a key.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = match runtime {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            eprintln!("ERR! {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let code = runtime.block_on(run(client, options));
+    // Tasks that are still running needn't be waited for.
+    runtime.shutdown_background();
+    match code {
+        Ok(code) => code,
+        // Usually nobody reads the output any more, as in `rqlite | head`, so the error can't be shown either.
+        Err(Error::Output(_)) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("ERR! {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(client: Client, options: Options) -> Result<ExitCode, Error> {
+    let is_interactive = options.sql.is_empty() && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+    let interrupts = Arc::new(Interrupts::default());
+    interrupt::listen(&interrupts, is_interactive)?;
+    let stops_at_errors = !is_interactive && !options.keeps_going;
+    let manner = Manner { is_interactive, asks: is_interactive && !options.yes, stops_at_errors };
+    let mut session = Session::new(client, interrupts.clone(), manner);
+    if is_interactive {
+        session.settings.mode = Mode::Box;
+    } else if options.sql.is_empty() {
+        session.sources.push(Source::default());
+    }
+
+    let editor = if is_interactive { Editor::open(session.client.clone()) } else { None };
+    let mut input = match editor {
+        Some(editor) => Input::Terminal(Box::new(editor)),
+        None if options.sql.is_empty() => Input::pipe(),
+        None => Input::Given(options.sql.into_iter()),
+    };
+    if is_interactive {
+        let greeted = tokio::select! {
+            biased;
+            code = interrupts.wait() => return Ok(ExitCode::from(code)),
+            greeted = greet(&mut session) => greeted,
+        };
+        if let Err(error) = greeted {
+            session.report(error)?;
+            return Ok(ExitCode::FAILURE);
+        }
+    }
+
+    let mut has_ended = false;
+    while !has_ended && !session.is_over() {
+        let prompt = session.prompt();
+        let next = tokio::select! {
+            biased;
+            code = interrupts.wait(), if !is_interactive => return Ok(ExitCode::from(code)),
+            next = input.next(&prompt) => next?,
+        };
+        interrupts.clear();
+        let run = async {
+            match &next {
+                Next::Text(text) => session.run(text).await,
+                Next::Dropped => Ok(()),
+                Next::End => session.run_rest().await,
+            }
+        };
+        let ran = tokio::select! {
+            biased;
+            code = interrupts.wait() => {
+                if !is_interactive {
+                    return Ok(ExitCode::from(code));
+                }
+                Err(Error::Interrupted)
+            }
+            ran = run => ran,
+        };
+        if let Err(error) = ran {
+            session.report(error)?;
+            session.drop_input();
+            while is_interactive && !session.sources.is_empty() {
+                sql::end_source(&mut session).await?;
+            }
+            has_ended = !is_interactive;
+        }
+        has_ended |= matches!(next, Next::End);
+    }
+    while !session.sources.is_empty() {
+        sql::end_source(&mut session).await?;
+    }
+    session.finish().await?;
+    if is_interactive {
+        session.print("bye~\n")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    Ok(if session.has_failed() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Sends the first request and prints the welcome text. Any answer is accepted, even if this user may not see /status.
+async fn greet(session: &mut Session) -> Result<(), Error> {
+    let answer = session.client.send(Request::get("status")).await?;
+    let version = answer.version.clone().unwrap_or_else(|| "unknown".to_string());
+    // The body must be read to its end, so that the connection can be used again.
+    answer.collect().await?;
+    let url = session.client.url(session.client.host());
+    session.print(&format!(
+        "Welcome to the rqlite CLI.\nEnter \".help\" for usage hints.\nConnected to {url} running version {version}\n"
+    ))
+}

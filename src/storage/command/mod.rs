@@ -1,0 +1,96 @@
+//! The content of log entries: the generated protobuf messages, and their encoding. This module knows neither Raft nor
+//! SQLite.
+
+pub mod writes;
+
+mod statements;
+
+#[allow(unreachable_pub, reason = "generated")]
+mod generated {
+    include!(concat!(env!("OUT_DIR"), "/rqlite.command.rs"));
+}
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+
+pub use generated::{
+    Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
+    LoadContent, Parameter, Recompute, Settings, Statement, Step, Transaction,
+};
+pub use generated::{Vacuum, VacuumPlace, command::Kind, parameter::Value};
+pub use statements::{Borrowed, Execute, Statements};
+
+/// Maximum size in bytes of a request's body with SQL statements. It is here because limits in several modules depend
+/// on it: on memory (`http/memory`), on batches of queued writes (`cluster/forward`) and on log entries
+/// (`raft/log/record`).
+pub const BODY_MAX: usize = 256 << 20;
+
+/// Field numbers of `Command`: the first one that belongs to a kind, and those of [`Recompute`] and [`Distrust`].
+const FIRST_KIND: u32 = 10;
+const CHOICES: [u32; 2] = [20, 21];
+
+/// Whether the encoded `command` is a [`Recompute`] or a [`Distrust`], which say whose database counts. This is much faster
+/// than decoding the command.
+pub fn is_choice(mut command: &[u8]) -> bool {
+    while let Ok((field, wire_type)) = decode_key(&mut command) {
+        if field >= FIRST_KIND {
+            return CHOICES.contains(&field);
+        }
+        if skip_field(wire_type, field, &mut command, DecodeContext::default()).is_err() {
+            break;
+        }
+    }
+    false
+}
+
+impl Command {
+    /// Encodes the command, as the log stores it and nodes send it to each other.
+    pub fn to_bytes(&self) -> Bytes {
+        self.encode_to_vec().into()
+    }
+}
+
+impl Author {
+    pub fn new(user: Option<&str>, address: Option<IpAddr>) -> Self {
+        let address = match address.map(|address| address.to_canonical()) {
+            Some(IpAddr::V4(address)) => Bytes::copy_from_slice(&address.octets()),
+            Some(IpAddr::V6(address)) => Bytes::copy_from_slice(&address.octets()),
+            None => Bytes::new(),
+        };
+        Self { user: user.unwrap_or_default().into(), address }
+    }
+
+    /// Returns the client's address, if it is known.
+    pub fn ip(&self) -> Option<IpAddr> {
+        let bytes = &self.address[..];
+        <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_kept_in_their_usual_form() {
+        let kept = |address: &str| Author::new(None, address.parse().ok()).ip().map(|ip| ip.to_string());
+        let found = ["10.0.0.7", "::ffff:10.0.0.7", "2001:db8::1", ""].map(|address| kept(address).unwrap_or_default());
+        assert_eq!(found, ["10.0.0.7", "10.0.0.7", "2001:db8::1", ""]);
+    }
+
+    #[test]
+    fn a_choice_is_recognised_without_decoding() {
+        let bytes = |kind| {
+            Command { time_ms: 7, seed: vec![1; 16].into(), limits: Some(Limits::default()), author: None, kind }
+                .to_bytes()
+        };
+        assert!(is_choice(&bytes(Some(Kind::Recompute(Recompute::default())))));
+        assert!(is_choice(&bytes(Some(Kind::Distrust(Distrust::default())))));
+        assert!(!is_choice(&bytes(Some(Kind::Barrier(Barrier {})))));
+        assert!(!is_choice(&bytes(None)));
+        assert!(!is_choice(b"\xff\xff"));
+    }
+}

@@ -1,0 +1,557 @@
+//! Decides what a client's SQL may do, by allow lists, and finds out what kind of statement it is. SQLite reports both
+//! while it prepares a statement.
+//!
+//! Functions and built-in tables are refused with `not authorized` if their value differs from node to node, and
+//! pragmas if their effect would last longer than the request (`docs/design/hazards.md#h3` and `#h11`). Tools send
+//! pragmas that tune their connection. Here no connection belongs to a client, so these have no effect.
+//!
+//! While a statement runs, SQLite itself prepares others: VACUUM attaches a database, and FTS5 reads its shadow tables.
+//! Of these, only what a client can choose is checked: pragmas, because a pragma's table function prepares the pragma
+//! itself; the file of a VACUUM; and the table from which an FTS5 table takes its content.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use rusqlite::{Connection, ffi};
+
+use super::extensions;
+
+/// What a connection is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Applies entries.
+    Writer,
+    /// Runs statements in a private view. Later, they may become an entry.
+    View,
+    /// Serves reads.
+    Reader,
+    /// Runs only our own statements.
+    Internal,
+}
+
+impl Role {
+    /// Whether the connection runs what is in log entries, or may get there.
+    pub(super) fn runs_entries(self) -> bool {
+        matches!(self, Role::Writer | Role::View)
+    }
+}
+
+/// What SQLite reported while it prepared a statement, as bits.
+pub(crate) mod seen {
+    pub(crate) const PRAGMA: u32 = 1;
+    /// `PRAGMA optimize`, which is replaced by our own form.
+    pub(crate) const OPTIMIZE: u32 = 1 << 2;
+    pub(crate) const INSERT: u32 = 1 << 3;
+    /// The statement may change the schema, so statements that were prepared before are stale.
+    pub(crate) const SCHEMA: u32 = 1 << 4;
+    /// The statement writes to the planner's statistics directly.
+    pub(crate) const STATISTICS: u32 = 1 << 5;
+    /// The statement is an INSERT, UPDATE or DELETE, or DDL, which writes to the schema's table.
+    pub(crate) const WRITE: u32 = 1 << 6;
+    pub(crate) const ALTER: u32 = 1 << 7;
+    pub(crate) const BEGIN: u32 = 1 << 8;
+    pub(crate) const COMMIT: u32 = 1 << 9;
+    pub(crate) const ROLLBACK: u32 = 1 << 10;
+    /// `PRAGMA writable_schema`, which only a load may use.
+    pub(crate) const WRITABLE_SCHEMA: u32 = 1 << 11;
+    /// A pragma that changes later statements on a reader.
+    pub(crate) const READER_SETTING: u32 = 1 << 12;
+    /// SAVEPOINT, RELEASE or ROLLBACK TO.
+    pub(crate) const SAVEPOINT: u32 = 1 << 13;
+    /// The statement changes more of the schema than ordinary tables, indexes, views and triggers, or changes them in
+    /// another way than by CREATE and DROP.
+    pub(crate) const UNUSUAL_SCHEMA: u32 = 1 << 14;
+    /// The statement itself is a DELETE or a DROP, and not only one of its triggers. It is only for people who look at the log.
+    pub(crate) const DELETE: u32 = 1 << 15;
+}
+
+const TEMPORARY: &str = "not authorized: nothing temporary outlasts its request; use an ordinary table";
+
+/// State that a connection shares with its authorizer callback.
+pub(super) struct Authorizer {
+    role: Role,
+    /// Our own statements are running; they aren't checked.
+    internal: AtomicBool,
+    stepping: AtomicBool,
+    /// SQL text is being loaded.
+    loading: AtomicBool,
+    /// The running statement is an ALTER TABLE.
+    altering: AtomicBool,
+    seen: AtomicU32,
+    /// Like `seen`, but since the request began.
+    seen_in_request: AtomicU32,
+    /// Why something was refused while the last statement was prepared.
+    refusal: Mutex<Option<String>>,
+    /// What the last statement with [`seen::SAVEPOINT`] does.
+    savepoint: Mutex<Option<Savepoint>>,
+    /// The value that the last `PRAGMA foreign_keys` sets.
+    foreign_keys: Mutex<Option<String>>,
+}
+
+/// What a statement does with a savepoint.
+pub(super) struct Savepoint {
+    /// `BEGIN`, `RELEASE` or `ROLLBACK`.
+    pub operation: String,
+    pub name: String,
+}
+
+/// What happens with an action.
+#[derive(Clone, Copy, PartialEq)]
+enum Verdict {
+    Allow,
+    /// The statement does nothing.
+    Ignore,
+    Deny,
+}
+
+impl Authorizer {
+    /// Installs the authorizer for a connection with the role `role`. [`Authorizer::remove`] must be called before the
+    /// connection is dropped.
+    pub(crate) fn install(connection: &Connection, role: Role) -> Arc<Self> {
+        let authorizer = Arc::new(Self {
+            role,
+            internal: AtomicBool::new(false),
+            stepping: AtomicBool::new(false),
+            loading: AtomicBool::new(false),
+            altering: AtomicBool::new(false),
+            seen: AtomicU32::new(0),
+            seen_in_request: AtomicU32::new(0),
+            refusal: Mutex::default(),
+            savepoint: Mutex::default(),
+            foreign_keys: Mutex::default(),
+        });
+        // SAFETY: the connection is open. The authorizer is stored next to the connection, and is removed before either
+        // of them is dropped.
+        unsafe {
+            let context = Arc::as_ptr(&authorizer).cast_mut().cast::<c_void>();
+            ffi::sqlite3_set_authorizer(connection.handle(), Some(authorize), context);
+        }
+        authorizer
+    }
+
+    /// Removes the authorizer from `connection`.
+    pub(crate) fn remove(connection: &Connection) {
+        // SAFETY: the connection is open.
+        unsafe { ffi::sqlite3_set_authorizer(connection.handle(), None, std::ptr::null_mut()) };
+    }
+
+    /// Runs `work`, whose statements are our own and aren't checked.
+    pub(crate) fn internally<R>(&self, work: impl FnOnce() -> R) -> R {
+        let before = self.internal.swap(true, Ordering::Relaxed);
+        let result = work();
+        self.internal.store(before, Ordering::Relaxed);
+        result
+    }
+
+    /// Runs `work`, which steps a prepared statement. `seen` is what the authorizer saw while the statement was
+    /// prepared.
+    pub(crate) fn stepping<R>(&self, seen: u32, work: impl FnOnce() -> R) -> R {
+        self.stepping.store(true, Ordering::Relaxed);
+        self.altering.store(seen & seen::ALTER != 0, Ordering::Relaxed);
+        let result = work();
+        self.stepping.store(false, Ordering::Relaxed);
+        self.altering.store(false, Ordering::Relaxed);
+        result
+    }
+
+    /// Sets whether the statements that follow belong to a loaded SQL text.
+    pub(crate) fn set_loading(&self, loading: bool) {
+        self.loading.store(loading, Ordering::Relaxed);
+    }
+
+    /// Returns and clears what was seen since the last call, as bits of [`seen`].
+    pub(crate) fn take_seen(&self) -> u32 {
+        self.seen.swap(0, Ordering::Relaxed)
+    }
+
+    /// Returns why something was refused since the last call, if SQLite's own message doesn't say enough.
+    pub(crate) fn take_refusal(&self) -> Option<String> {
+        self.refusal.lock().take()
+    }
+
+    /// Returns what the last statement with [`seen::SAVEPOINT`] does.
+    pub(crate) fn take_savepoint(&self) -> Option<Savepoint> {
+        self.savepoint.lock().take()
+    }
+
+    /// Returns the value that a `PRAGMA foreign_keys` sets, if there was one since the last call.
+    pub(crate) fn take_foreign_keys(&self) -> Option<String> {
+        self.foreign_keys.lock().take()
+    }
+
+    fn refuse(&self, why: impl Into<String>) -> bool {
+        *self.refusal.lock() = Some(why.into());
+        false
+    }
+
+    /// Returns what was seen in this request so far.
+    pub(crate) fn seen_in_request(&self) -> u32 {
+        self.seen_in_request.load(Ordering::Relaxed)
+    }
+
+    /// Returns and clears what was seen in this request. This includes statements that couldn't be prepared completely.
+    pub(crate) fn take_seen_in_request(&self) -> u32 {
+        self.seen_in_request.swap(0, Ordering::Relaxed)
+    }
+
+    fn see(&self, bits: u32) {
+        self.seen.fetch_or(bits, Ordering::Relaxed);
+        self.seen_in_request.fetch_or(bits, Ordering::Relaxed);
+    }
+
+    fn judge(&self, action: &Action<'_>) -> Verdict {
+        let is_statement = action.code == ffi::SQLITE_PRAGMA && !self.stepping.load(Ordering::Relaxed);
+        match self.allows(action) {
+            true => Verdict::Allow,
+            false if is_statement => self.judge_pragma(action.first, action.second.is_some()),
+            false => Verdict::Deny,
+        }
+    }
+
+    /// Decides about a pragma whose value must not get into the data, but which may be a statement of its own.
+    fn judge_pragma(&self, name: &str, has_value: bool) -> Verdict {
+        let is_in = |list: &[&str]| list.iter().any(|known| known.eq_ignore_ascii_case(name));
+        let is_reader = self.role == Role::Reader;
+        if !is_pragma(name) || (is_in(TUNING_PRAGMAS) && (has_value || !is_reader)) {
+            return Verdict::Ignore;
+        }
+        if is_reader && has_value && is_in(READER_SETTINGS) {
+            self.see(seen::READER_SETTING);
+            return Verdict::Allow;
+        }
+        if is_reader && !has_value && !is_in(ACTING_PRAGMAS) {
+            return Verdict::Allow;
+        }
+        let instead = if name.eq_ignore_ascii_case("optimize") { "; send it to /db/execute" } else { "" };
+        self.refuse(format!("PRAGMA {} is refused: it would change a single node{instead}", name.to_ascii_lowercase()));
+        Verdict::Deny
+    }
+
+    fn allows(&self, action: &Action<'_>) -> bool {
+        if self.internal.load(Ordering::Relaxed) || self.role == Role::Internal {
+            return true;
+        }
+        let stepping = self.stepping.load(Ordering::Relaxed);
+        let Action { code, first, second, database } = *action;
+        match code {
+            ffi::SQLITE_PRAGMA => {
+                if !stepping {
+                    self.see_pragma(first, second);
+                }
+                self.allows_pragma(first, second.is_some())
+            }
+            ffi::SQLITE_READ => self.allows_table(first),
+            // VACUUM attaches a temporary file; this is the only sign of a VACUUM. VACUUM INTO attaches a file that the
+            // client has chosen. It is refused, because whether it succeeds depends on the node.
+            ffi::SQLITE_ATTACH if stepping => {
+                self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA);
+                first.is_empty()
+            }
+            _ if stepping => true,
+            ffi::SQLITE_ATTACH | ffi::SQLITE_DETACH => self.refuse("not authorized: a cluster has one database"),
+            ffi::SQLITE_CREATE_TEMP_INDEX
+            | ffi::SQLITE_CREATE_TEMP_TABLE
+            | ffi::SQLITE_CREATE_TEMP_TRIGGER
+            | ffi::SQLITE_CREATE_TEMP_VIEW => self.refuse(TEMPORARY),
+            ffi::SQLITE_FUNCTION => is_function_allowed(second.unwrap_or_default()),
+            ffi::SQLITE_TRANSACTION => {
+                self.see(match first {
+                    "BEGIN" => seen::BEGIN,
+                    "COMMIT" => seen::COMMIT,
+                    _ => seen::ROLLBACK,
+                });
+                true
+            }
+            ffi::SQLITE_SAVEPOINT => {
+                self.see(seen::SAVEPOINT);
+                let (operation, name) = (first.into(), second.unwrap_or_default().into());
+                *self.savepoint.lock() = Some(Savepoint { operation, name });
+                true
+            }
+            ffi::SQLITE_SELECT | ffi::SQLITE_RECURSIVE => true,
+            // ALTER TABLE also updates the temporary schema's table. Clients can't do that: SQLite refuses their writes
+            // to the tables of a schema.
+            ffi::SQLITE_UPDATE if first.starts_with("sqlite_temp_") => true,
+            // SQLite reports `CREATE TABLE temp.x` as CREATE_TABLE in the database `temp`, not as CREATE_TEMP_TABLE.
+            _ if database == Some("temp") => self.refuse(TEMPORARY),
+            ffi::SQLITE_INSERT => {
+                self.see(seen::INSERT | seen::WRITE | written(first));
+                true
+            }
+            // SQLite reports a statement before its triggers.
+            ffi::SQLITE_DELETE if self.seen.load(Ordering::Relaxed) & seen::WRITE == 0 => {
+                self.see(seen::DELETE | seen::WRITE | written(first));
+                true
+            }
+            ffi::SQLITE_UPDATE | ffi::SQLITE_DELETE => {
+                self.see(seen::WRITE | written(first));
+                true
+            }
+            ffi::SQLITE_ALTER_TABLE => {
+                self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA | seen::ALTER);
+                true
+            }
+            ffi::SQLITE_CREATE_VTABLE => {
+                self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA);
+                self.allows_table(second.unwrap_or_default())
+            }
+            ffi::SQLITE_CREATE_TABLE
+            | ffi::SQLITE_CREATE_INDEX
+            | ffi::SQLITE_CREATE_VIEW
+            | ffi::SQLITE_CREATE_TRIGGER
+            | ffi::SQLITE_DROP_TABLE
+            | ffi::SQLITE_DROP_INDEX
+            | ffi::SQLITE_DROP_VIEW
+            | ffi::SQLITE_DROP_TRIGGER
+            // Part of a CREATE INDEX, too.
+            | ffi::SQLITE_REINDEX => {
+                self.see(seen::SCHEMA);
+                true
+            }
+            // ANALYZE, the end of a virtual table, and anything that a later SQLite adds.
+            _ => {
+                self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA);
+                true
+            }
+        }
+    }
+
+    fn see_pragma(&self, name: &str, value: Option<&str>) {
+        if name.eq_ignore_ascii_case("foreign_keys") {
+            *self.foreign_keys.lock() = value.map(str::to_owned);
+        }
+        let more = match name.to_ascii_lowercase().as_str() {
+            "optimize" => seen::OPTIMIZE,
+            "writable_schema" => seen::WRITABLE_SCHEMA,
+            _ => 0,
+        };
+        self.see(seen::PRAGMA | more);
+    }
+
+    fn allows_pragma(&self, name: &str, has_value: bool) -> bool {
+        let rule = |list: &[(&str, Value)]| {
+            list.iter()
+                .find(|(known, _)| known.eq_ignore_ascii_case(name))
+                .is_some_and(|(_, value)| *value == Value::Any || !has_value)
+        };
+        // ALTER TABLE ADD COLUMN runs a quick_check of the existing rows. No statement of a client is prepared while it
+        // runs.
+        let is_sqlites_own = self.altering.load(Ordering::Relaxed) && name.eq_ignore_ascii_case("quick_check");
+        // Dumps of virtual tables write to the schema's table. The database is checked after such a load.
+        let is_loaders = self.loading.load(Ordering::Relaxed) && name.eq_ignore_ascii_case("writable_schema");
+        rule(PRAGMAS)
+            || is_loaders
+            || (self.role == Role::Reader && rule(READER_PRAGMAS))
+            || (self.role.runs_entries() && rule(WRITER_PRAGMAS))
+            || is_sqlites_own
+    }
+
+    /// Whether a table may be read. SQLite also reports the table functions of pragmas (`pragma_...`) and `dbstat` as
+    /// tables.
+    fn allows_table(&self, name: &str) -> bool {
+        if self.role.runs_entries() && name.eq_ignore_ascii_case("dbstat") {
+            return false;
+        }
+        match name.get(..7) {
+            Some(prefix) if prefix.eq_ignore_ascii_case("pragma_") => {
+                let pragma = &name[7..];
+                // FTS5 itself uses data_version while it runs. As a table, it would let a client store a counter that
+                // differs from node to node. `pragma_optimize` would choose its tables by what the connection has
+                // planned before.
+                let is_pragma_only = ["data_version", "optimize"].iter().any(|name| name.eq_ignore_ascii_case(pragma));
+                let is_sqlites_own =
+                    self.seen.load(Ordering::Relaxed) & seen::ALTER != 0 && pragma.eq_ignore_ascii_case("quick_check");
+                (!is_pragma_only && self.allows_pragma(pragma, false)) || is_sqlites_own || !is_pragma(pragma)
+            }
+            _ => true,
+        }
+    }
+}
+
+/// An action that SQLite asks the authorizer about.
+///
+/// Source: <https://sqlite.org/c3ref/c_alter_table.html>, which lists the meaning of the texts for each code.
+struct Action<'a> {
+    code: c_int,
+    first: &'a str,
+    second: Option<&'a str>,
+    database: Option<&'a str>,
+}
+
+/// The callback for SQLite. rusqlite's own one panics if a name isn't UTF-8, and a loaded file can contain such names.
+unsafe extern "C" fn authorize(
+    context: *mut c_void,
+    code: c_int,
+    first: *const c_char,
+    second: *const c_char,
+    database: *const c_char,
+    _trigger: *const c_char,
+) -> c_int {
+    // SAFETY: `install` passed an authorizer that lives as long as its connection.
+    let authorizer = unsafe { &*context.cast::<Authorizer>() };
+    // SAFETY: SQLite passes NULL, or strings that end with a zero byte and outlive the call.
+    let text = |text: *const c_char| (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_string_lossy());
+    let (first, second, database) = (text(first), text(second), text(database));
+    let action = Action {
+        code,
+        first: first.as_deref().unwrap_or_default(),
+        second: second.as_deref(),
+        database: database.as_deref(),
+    };
+    match authorizer.judge(&action) {
+        Verdict::Allow => ffi::SQLITE_OK,
+        Verdict::Ignore => ffi::SQLITE_IGNORE,
+        Verdict::Deny => ffi::SQLITE_DENY,
+    }
+}
+
+fn written(table: &str) -> u32 {
+    if table.get(..11).is_some_and(|prefix| prefix.eq_ignore_ascii_case("sqlite_stat")) { seen::STATISTICS } else { 0 }
+}
+
+/// Whether a pragma may be used with a value or argument, or only without.
+#[derive(Clone, Copy, PartialEq)]
+enum Value {
+    Any,
+    No,
+}
+
+/// Pragmas that are allowed on writers and readers.
+const PRAGMAS: &[(&str, Value)] = &[
+    ("application_id", Value::Any),
+    // FTS3 and FTS5 use some of these themselves.
+    ("data_version", Value::No),
+    ("foreign_key_check", Value::Any),
+    ("foreign_key_list", Value::Any),
+    ("foreign_keys", Value::No),
+    ("index_info", Value::Any),
+    ("index_list", Value::Any),
+    ("index_xinfo", Value::Any),
+    ("page_size", Value::No),
+    ("recursive_triggers", Value::No),
+    ("table_info", Value::Any),
+    ("table_list", Value::Any),
+    ("table_xinfo", Value::Any),
+    ("user_version", Value::Any),
+];
+
+const WRITER_PRAGMAS: &[(&str, Value)] = &[
+    ("defer_foreign_keys", Value::Any),
+    ("foreign_keys", Value::Any),
+    ("legacy_alter_table", Value::Any),
+    ("optimize", Value::Any),
+    ("recursive_triggers", Value::Any),
+];
+
+const READER_PRAGMAS: &[(&str, Value)] = &[
+    ("auto_vacuum", Value::No),
+    ("cache_size", Value::No),
+    ("collation_list", Value::No),
+    ("compile_options", Value::No),
+    ("database_list", Value::No),
+    ("encoding", Value::No),
+    ("freelist_count", Value::No),
+    ("function_list", Value::No),
+    ("integrity_check", Value::Any),
+    ("journal_mode", Value::No),
+    ("max_page_count", Value::No),
+    ("module_list", Value::No),
+    ("page_count", Value::No),
+    ("pragma_list", Value::No),
+    ("query_only", Value::No),
+    ("quick_check", Value::Any),
+    ("schema_version", Value::No),
+    ("secure_delete", Value::No),
+    ("synchronous", Value::No),
+    ("wal_autocheckpoint", Value::No),
+];
+
+/// Pragmas that make a connection faster or smaller, or that guard it. They have no effect here. Readers answer them if
+/// they only ask for the value.
+const TUNING_PRAGMAS: &[&str] = &[
+    "analysis_limit",
+    "automatic_index",
+    "busy_timeout",
+    "cache_size",
+    "cache_spill",
+    "cell_size_check",
+    "checkpoint_fullfsync",
+    "default_cache_size",
+    "fullfsync",
+    "hard_heap_limit",
+    "journal_size_limit",
+    "mmap_size",
+    "read_uncommitted",
+    "shrink_memory",
+    "soft_heap_limit",
+    "temp_store",
+    "temp_store_directory",
+    "threads",
+    "trusted_schema",
+];
+
+/// Pragmas that change later statements. On a reader they hold for the request: its connection is closed afterwards.
+const READER_SETTINGS: &[&str] = &[
+    "case_sensitive_like",
+    "count_changes",
+    "defer_foreign_keys",
+    "empty_result_callbacks",
+    "foreign_keys",
+    "full_column_names",
+    "ignore_check_constraints",
+    "legacy_alter_table",
+    "recursive_triggers",
+    "reverse_unordered_selects",
+    "short_column_names",
+];
+
+/// Pragmas that do something even without a value.
+const ACTING_PRAGMAS: &[&str] = &["incremental_vacuum", "optimize", "wal_checkpoint"];
+
+/// Whether this version of SQLite has a pragma `name`. If not, the name `pragma_...` belongs to an ordinary table.
+fn is_pragma(name: &str) -> bool {
+    pragma_names().iter().any(|known| known.eq_ignore_ascii_case(name))
+}
+
+fn pragma_names() -> &'static [String] {
+    static NAMES: OnceLock<Vec<String>> = OnceLock::new();
+    NAMES.get_or_init(|| {
+        let list = || -> rusqlite::Result<Vec<String>> {
+            let connection = Connection::open_in_memory()?;
+            let mut statement = connection.prepare("PRAGMA pragma_list")?;
+            statement.query_map([], |row| row.get(0))?.collect()
+        };
+        list().expect("SQLite can list its pragmas")
+    })
+}
+
+fn is_function_allowed(name: &str) -> bool {
+    FUNCTIONS.binary_search(&name.to_ascii_lowercase().as_str()).is_ok() || extensions::has_function(name)
+}
+
+/// SQLite's functions whose value depends only on the database, the arguments and the log entry. Not in the list:
+/// `load_extension`, `sqlite_log`, and `fts3_tokenizer`, which returns a memory address. `sqlite_rename_table` and
+/// similar functions belong to ALTER TABLE; SQLite doesn't let clients call them.
+const FUNCTIONS: &[&str] = include!("functions.in");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A new version of SQLite has new functions. Each of them must be added to the list, or left out on purpose,
+    /// before that version is used.
+    #[test]
+    fn every_function_of_this_sqlite_is_classified() {
+        crate::db::engine::initialize(&std::env::temp_dir());
+        let connection = Connection::open_in_memory().unwrap();
+        let mut statement = connection.prepare("SELECT DISTINCT name FROM pragma_function_list").unwrap();
+        let names = statement.query_map([], |row| row.get::<_, String>(0)).unwrap();
+        let unknown: Vec<_> = names.map(Result::unwrap).filter(|name| !is_function_allowed(name)).collect();
+        let mut unknown: Vec<_> = unknown.iter().map(String::as_str).collect();
+        unknown.sort();
+        assert_eq!(unknown, ["fts3_tokenizer", "load_extension", "sqlite_log"]);
+        assert!(FUNCTIONS.is_sorted());
+    }
+}

@@ -1,0 +1,231 @@
+//! Produces the bytes of a backup, piece by piece, from a leased file. `store/backup` uses it for `/db/backup` and for
+//! automatic backups.
+//!
+//! A binary backup is read directly from the lease, and so is a SQL dump, with SQLite in between (`db/leased_file`). For a
+//! VACUUM, SQLite works on a copy in `tmp/`, which is made at the disk's speed. So neither a dump nor a slow client keeps a
+//! checkpoint waiting (`docs/design/hazards.md#h15`).
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+use super::SqlError;
+use super::authorizer::Role;
+use super::connection::Connection;
+use super::dump::Dump;
+use super::lease::{COPY_FREE_MIN, Lease};
+use super::leased_file;
+use super::query::Progress;
+use super::temporary::TemporaryFile;
+use rqlite_base::world::{Disk, File, Open};
+
+/// Size of a piece in bytes.
+const PIECE: usize = 256 << 10;
+
+/// Position in a database's header of the two bytes for the journal mode. 1: rollback journal, 2: WAL.
+///
+/// Source: <https://sqlite.org/fileformat2.html#file_format_version_numbers>.
+const FORMAT_VERSIONS: std::ops::Range<usize> = 18..20;
+
+/// Format of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// The database file as it is, in WAL mode.
+    Binary,
+    /// The database file, but with a header for a rollback journal, for programs that can't read WAL mode.
+    Delete,
+    /// The database file after a VACUUM.
+    Vacuumed,
+    /// SQL text. If `tables` isn't empty, it contains only these tables, with their indexes and triggers.
+    Sql { tables: Vec<String> },
+}
+
+/// A backup in progress, before compression. It has its own lane.
+pub struct Producer(Source);
+
+enum Source {
+    Lease { lease: Arc<Lease>, sent: u64, is_delete: bool },
+    File { spool: Spool, sent: u64 },
+    Dump { dump: Box<Dump>, lease: Arc<Lease>, tables: Vec<String> },
+}
+
+/// A backup in a temporary file, which is removed on drop.
+pub struct Spool {
+    file: Box<dyn File>,
+    size: u64,
+    disk: Arc<dyn Disk>,
+    temporary: TemporaryFile,
+}
+
+/// Checksum and size of a backup before compression.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupDigest {
+    /// In hexadecimal digits.
+    pub sha256: String,
+    pub size: u64,
+}
+
+/// The next bytes of a backup.
+pub struct Piece {
+    pub bytes: Vec<u8>,
+    /// Whether this is the last piece.
+    pub is_last: bool,
+}
+
+impl Producer {
+    /// Starts a backup of the leased file. If the format needs a copy of the file, it is created at the path `copy`.
+    pub fn start(lease: Arc<Lease>, format: &Format, disk: &Arc<dyn Disk>, copy: PathBuf) -> io::Result<Self> {
+        Ok(Self(match format {
+            Format::Binary => Source::Lease { lease, sent: 0, is_delete: false },
+            Format::Delete => Source::Lease { lease, sent: 0, is_delete: true },
+            Format::Vacuumed => Source::File { spool: vacuumed(&lease, disk, copy)?, sent: 0 },
+            Format::Sql { tables } => Source::Dump { dump: dump(&lease, tables)?, lease, tables: tables.clone() },
+        }))
+    }
+
+    /// Returns the size of the backup in bytes, if it is known without reading the backup.
+    pub fn size(&self) -> Option<u64> {
+        match &self.0 {
+            Source::Lease { lease, .. } => Some(lease.size),
+            Source::File { spool, .. } => Some(spool.size),
+            Source::Dump { .. } => None,
+        }
+    }
+
+    /// Reads the whole backup once, before the first piece is sent, and returns its checksum and size.
+    pub fn seal(&mut self) -> io::Result<BackupDigest> {
+        let (mut sha256, mut size) = (Sha256::new(), 0);
+        self.read_twice();
+        loop {
+            let piece = self.next_piece()?;
+            sha256.update(&piece.bytes);
+            size += piece.bytes.len() as u64;
+            if piece.is_last {
+                break;
+            }
+        }
+        self.rewind()?;
+        Ok(BackupDigest { sha256: format!("{:x}", sha256.finalize()), size })
+    }
+
+    /// Announces a call of [`Producer::rewind`]. To be called before the first piece.
+    pub fn read_twice(&self) {
+        if let Source::Lease { lease, .. } = &self.0 {
+            lease.read_twice();
+        }
+    }
+
+    /// Goes back to the beginning. The same pieces come again.
+    pub fn rewind(&mut self) -> io::Result<()> {
+        match &mut self.0 {
+            Source::Lease { lease, sent, .. } => {
+                lease.rewind();
+                *sent = 0;
+            }
+            Source::File { sent, .. } => *sent = 0,
+            Source::Dump { dump: finished, lease, tables } => *finished = dump(lease, tables)?,
+        }
+        Ok(())
+    }
+
+    /// Returns the next bytes. After an error, what was already sent is not a valid backup.
+    pub fn next_piece(&mut self) -> io::Result<Piece> {
+        match &mut self.0 {
+            Source::Lease { lease, sent, is_delete } => {
+                let mut bytes = lease.read(PIECE)?;
+                if *is_delete && *sent == 0 {
+                    bytes[FORMAT_VERSIONS].fill(1);
+                }
+                *sent += bytes.len() as u64;
+                Ok(Piece { bytes, is_last: *sent == lease.size })
+            }
+            Source::File { spool: Spool { file, size, .. }, sent } => {
+                let mut bytes = vec![0; PIECE.min((*size - *sent) as usize)];
+                if file.read_at(&mut bytes, *sent)? < bytes.len() {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                *sent += bytes.len() as u64;
+                Ok(Piece { bytes, is_last: sent == size })
+            }
+            Source::Dump { dump, lease, .. } => {
+                let mut bytes = Vec::with_capacity(PIECE);
+                let advanced = dump.advance(&mut bytes, PIECE);
+                // SQLite only knows that a page can't be read.
+                let progress = advanced.map_err(|error| lease.lost().unwrap_or_else(|| sql(error)))?;
+                Ok(Piece { bytes, is_last: progress == Progress::Finished })
+            }
+        }
+    }
+}
+
+impl From<Spool> for Producer {
+    fn from(spool: Spool) -> Self {
+        Self(Source::File { spool, sent: 0 })
+    }
+}
+
+impl Spool {
+    /// Creates an empty file at `path`.
+    pub fn create(disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Self> {
+        let temporary = TemporaryFile::new(disk.clone(), path);
+        let file = disk.open(temporary.path(), Open::CreateNew)?;
+        Ok(Self { file, size: 0, disk: disk.clone(), temporary })
+    }
+
+    /// Appends `bytes`. Fails before writes to the database would run out of disk space.
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.disk.free_space(self.temporary.path())? < COPY_FREE_MIN {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.file.write_at(bytes, self.size)?;
+        self.file.begin_write(self.size, bytes.len() as u64);
+        self.size += bytes.len() as u64;
+        Ok(())
+    }
+}
+
+fn dump(lease: &Arc<Lease>, tables: &[String]) -> io::Result<Box<Dump>> {
+    let connection = leased_file::open(lease).map_err(sql)?;
+    Ok(Box::new(Dump::new(connection, tables).map_err(sql)?))
+}
+
+/// Copies the leased file to `path`, and vacuums the copy. Once it is copied, the lease doesn't keep checkpoints waiting.
+fn vacuumed(lease: &Lease, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
+    let mut copy = Spool::create(disk, path)?;
+    while copy.size < lease.size {
+        copy.append(&lease.read(PIECE)?)?;
+    }
+    let Spool { file, disk, temporary, .. } = copy;
+    drop(file);
+    vacuum(&*disk, temporary.path())?;
+    let file = disk.open(temporary.path(), Open::Read)?;
+    Ok(Spool { size: file.len()?, file, disk, temporary })
+}
+
+/// Vacuums a database that isn't in use. Afterwards it isn't in WAL mode any more.
+fn vacuum(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let connection = Connection::open(path, disk.sqlite_vfs(), Role::Internal).map_err(sql)?;
+    leave_wal_mode(&connection)?;
+    connection.raw.execute_batch("VACUUM").map_err(|error| sql(error.into()))
+}
+
+/// Switches the copy to a rollback journal. Otherwise VACUUM would write to a WAL, which isn't part of the backup. If
+/// SQLite can't leave WAL mode, the row that the pragma returns says so. If the change can't be committed, there is an
+/// error after that row, so all rows are read.
+fn leave_wal_mode(connection: &Connection) -> io::Result<()> {
+    let left = || -> rusqlite::Result<String> {
+        let mut statement = connection.raw.prepare("PRAGMA journal_mode=delete")?;
+        let modes = statement.query_map([], |row| row.get::<_, String>(0))?;
+        modes.collect()
+    };
+    match left().map_err(|error| sql(error.into()))?.as_str() {
+        "delete" => Ok(()),
+        mode => Err(io::Error::other(format!("the copy can't leave WAL mode: its journal mode is {mode}"))),
+    }
+}
+
+fn sql(error: SqlError) -> io::Error {
+    io::Error::other(error.message)
+}

@@ -1,0 +1,292 @@
+//! Checks whether a file is a database that this node can load. This happens before the load is proposed to the
+//! cluster.
+//!
+//! The check finds what SQLite's `integrity_check` finds. It tells damage from what another version of SQLite computes differently,
+//! which [`rebuild`] repairs.
+//!
+//! The file may be malicious: the check only reads it, with `trusted_schema=OFF` and in defensive mode.
+
+mod derived;
+mod parts;
+mod rebuild;
+mod structure;
+
+use std::collections::BTreeSet;
+use std::ffi::CStr;
+use std::path::Path;
+
+pub use parts::check_on_lanes;
+pub use rebuild::rebuild;
+use rusqlite::config::DbConfig;
+use rusqlite::scans::Item;
+use rusqlite::{Connection as Raw, OpenFlags, ffi};
+pub(super) use structure::run_check;
+
+use super::authorizer::Role;
+use super::connection::Connection;
+use super::{SqlError, fault, main_file, text_functions};
+use rqlite_base::world::{Disk, File};
+
+/// The beginning of every SQLite file. rqlite checks only these 13 bytes.
+pub const MAGIC: &[u8; 13] = b"SQLite format";
+
+/// Why a file was refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckError {
+    /// The file can't be loaded. The text is one line for the client.
+    Invalid(String),
+    /// This node could not read the file, which says nothing about the file's content.
+    Unreadable(String),
+}
+
+/// What a check has found in a file that isn't damaged.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// Sentences about constraints that don't hold in this SQLite.
+    pub warnings: Vec<String>,
+    /// Indexes and columns for which this SQLite computes other values.
+    stale: Vec<Item>,
+    /// What the schema uses, but this program doesn't have.
+    collations: BTreeSet<String>,
+    functions: BTreeSet<String>,
+    /// Virtual tables, each with the reason.
+    unusable: Vec<String>,
+}
+
+/// Checks the whole file at `path`, on this thread. The file is never changed, so it passes if a load would have to [`rebuild`]
+/// something.
+pub fn check(disk: &dyn Disk, path: &Path) -> Result<(), CheckError> {
+    parts::check_here(disk, path).map(drop)
+}
+
+impl Findings {
+    /// Whether the file may be used only after [`rebuild`].
+    pub fn needs_rebuild(&self) -> bool {
+        !self.stale.is_empty()
+    }
+
+    /// Fails if something is still stale after a rebuild, such as an index on an extension's function that isn't deterministic.
+    pub fn refuse_stale(&self) -> Result<(), CheckError> {
+        let Some(Item { table, name, .. }) = self.stale.first() else { return Ok(()) };
+        let (table, name) = (shown(table), shown(name));
+        Err(CheckError::Invalid(format!(
+            "{name} doesn't match the rows of table {table}, even after a rebuild; drop it"
+        )))
+    }
+
+    /// Logs what the schema needs, but this program doesn't have.
+    pub fn log_missing(&self) {
+        let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
+        let (collations, functions) = (list(&self.collations), list(&self.functions));
+        if !collations.is_empty() {
+            tracing::warn!("the database uses collations that rqlited doesn't have; queries may fail: {collations}");
+        }
+        if !functions.is_empty() {
+            tracing::warn!(
+                "the database uses functions that rqlited doesn't have; writes to their tables will fail: {functions}"
+            );
+        }
+        for table in &self.unusable {
+            tracing::warn!("the database contains {table}");
+        }
+    }
+
+    /// Notes the function or collation that SQLite's message `why` says is missing. Returns false for any other message.
+    fn note_missing(&mut self, why: &str) -> bool {
+        let function = structure::missing_function(why);
+        let collation = why.strip_prefix("no such collation sequence: ");
+        self.functions.extend(function.map(String::from));
+        self.collations.extend(collation.map(String::from));
+        function.or(collation).is_some()
+    }
+
+    fn and(mut self, other: Self) -> Self {
+        self.warnings.extend(other.warnings);
+        self.stale.extend(other.stale);
+        self.collations.extend(other.collations);
+        self.functions.extend(other.functions);
+        self.unusable.extend(other.unusable);
+        self
+    }
+}
+
+/// Prepares a checked file to become the next generation of the database: it is in WAL mode, complete without its WAL,
+/// and synced.
+pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), SqlError> {
+    let connection = Connection::open(path, disk.sqlite_vfs(), Role::Writer)?;
+    let schema = connection.raw.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
+    schema.map_err(SqlError::from)?;
+    super::checkpoint::checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE).map_err(failed)?;
+    let synced = main_file::MainFile::of(&connection).sync();
+    drop(connection);
+    let mut wal = path.as_os_str().to_owned();
+    wal.push("-wal");
+    // The WAL is empty, because the checkpoint has copied everything to the file.
+    let removed = synced.and_then(|()| match disk.remove(Path::new(&wal)) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    });
+    removed.map_err(failed)
+}
+
+/// Runs `PRAGMA quick_check` on a database that isn't open.
+pub(super) fn quick_check(path: &Path, vfs: &str) -> Result<(), String> {
+    let connection = Connection::open(path, vfs, Role::Internal).map_err(|error| error.to_string())?;
+    structure::check(&connection.raw).map(drop)
+}
+
+fn unreadable(error: impl ToString) -> CheckError {
+    CheckError::Unreadable(one_line(&error.to_string()))
+}
+
+fn failed(error: impl ToString) -> SqlError {
+    SqlError { code: rusqlite::ffi::SQLITE_IOERR, message: error.to_string() }
+}
+
+/// Checks the header and the size of the file. SQLite would notice errors there only late, or would repair them
+/// silently.
+fn check_header(file: &dyn File) -> Result<(), CheckError> {
+    let invalid = |why: String| Err(CheckError::Invalid(why));
+    let mut header = [0; 100];
+    if file.read_at(&mut header, 0).map_err(unreadable)? < header.len() {
+        return invalid("file is shorter than a database header".into());
+    }
+    if &header[..16] != b"SQLite format 3\0" {
+        return invalid("file is not a database".into());
+    }
+    let page_size = main_file::page_size(&header);
+    if !page_size.is_power_of_two() {
+        return invalid(format!("page size {page_size} is not a power of two"));
+    }
+    // SQLite opens such a file, but can't write to it.
+    let version = header[18];
+    if version > 2 {
+        return invalid(format!("file can only be written by a newer SQLite (its write version is {version})"));
+    }
+    let number = |at: usize| u32::from_be_bytes(header[at..at + 4].try_into().expect("four bytes"));
+    let (size, pages) = (file.len().map_err(unreadable)?, number(28) as u64);
+    // The page count in the header is valid only if the change counter (at 24) is equal to its copy (at 92), which is
+    // written together with the page count.
+    if number(24) == number(92) && pages > 0 && size < pages * page_size as u64 {
+        return invalid(format!("file is truncated: it has {size} bytes instead of {}", pages * page_size as u64));
+    }
+    if size % page_size as u64 != 0 {
+        return invalid(format!("file size {size} is not a multiple of the page size {page_size}"));
+    }
+    Ok(())
+}
+
+/// Runs `work`, whose error says what is wrong with the file. If a page can't be read, SQLite also reports the file as damaged.
+fn watch_faults<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, CheckError> {
+    fault::clear();
+    let result = work();
+    match fault::take() {
+        Some(fault) => Err(CheckError::Unreadable(fault)),
+        None => result.map_err(CheckError::Invalid),
+    }
+}
+
+fn open_hostile(path: &Path, vfs: &str) -> Result<Raw, String> {
+    let open = || {
+        // A file in WAL mode needs a WAL index even for reads, so the file is opened as writable. Nothing writes to it.
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let connection = Raw::open_with_flags_and_vfs(path, flags, vfs)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
+        connection.execute_batch("PRAGMA query_only=ON")?;
+        text_functions::install(&connection)?;
+        Ok(connection)
+    };
+    open().map_err(|error: SqlError| one_line(&error.message))
+}
+
+/// Whether an expression of the schema has failed, as opposed to reading the file.
+fn is_of_expression(error: &rusqlite::Error) -> bool {
+    error.sqlite_error().is_some_and(|error| error.extended_code & 0xff == ffi::SQLITE_ERROR)
+}
+
+fn describe(error: rusqlite::Error) -> String {
+    one_line(&SqlError::from(error).message)
+}
+
+/// Returns a name for a message.
+fn shown(name: &CStr) -> String {
+    one_line(&name.to_string_lossy())
+}
+
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods)]
+mod tests {
+    use rusqlite::functions::FunctionFlags;
+
+    use super::*;
+    use crate::db::engine;
+    use rqlite_os as os;
+
+    #[test]
+    fn rows_outside_a_full_text_index_are_no_damage() {
+        engine::initialize(&std::env::temp_dir());
+        let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
+        let path = directory.path().join("a.sqlite");
+        let sql = "CREATE TABLE t(a); CREATE VIRTUAL TABLE f USING fts4(a, content='t'); INSERT INTO t VALUES('hello')";
+        Raw::open(&path).unwrap().execute_batch(sql).unwrap();
+        assert_eq!(check(&*disk, &path), Ok(()));
+        // A start after a crash checks the file like this.
+        assert_eq!(quick_check(&path, disk.sqlite_vfs()), Ok(()));
+    }
+
+    /// A load accepts such a file, so a start after a crash must do so too.
+    #[test]
+    fn a_start_tolerates_the_constraints_that_a_load_does() {
+        engine::initialize(&std::env::temp_dir());
+        let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
+        for (name, constraint, is_accepted) in [("computed", "round(a, 2) > 2.67", true), ("plain", "a > 3", false)] {
+            let path = directory.path().join(name);
+            let sql = format!("CREATE TABLE t(a CHECK({constraint})); PRAGMA ignore_check_constraints=ON");
+            Raw::open(&path).unwrap().execute_batch(&format!("{sql}; INSERT INTO t VALUES(2.675)")).unwrap();
+            assert_eq!(check(&*disk, &path).is_ok(), is_accepted, "{name}");
+            assert_eq!(quick_check(&path, disk.sqlite_vfs()).is_ok(), is_accepted, "{name}");
+        }
+    }
+
+    /// Applications register functions of their own, and the `sqlite3` shell has REGEXP.
+    #[test]
+    fn a_schema_may_use_functions_that_are_missing_here() {
+        engine::initialize(&std::env::temp_dir());
+        let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
+        for (number, sql) in [
+            "CREATE TABLE t(a TEXT CHECK(a REGEXP '@'))",
+            "CREATE TABLE t(a TEXT); CREATE INDEX i ON t(slug(a))",
+            "CREATE TABLE t(a TEXT); CREATE UNIQUE INDEX i ON t(a) WHERE slug(a) > 'a'",
+            "CREATE TABLE t(a TEXT, b TEXT NOT NULL AS (slug(regexp(a, 'b'))) VIRTUAL, CHECK(b > ''))",
+        ]
+        .iter()
+        .enumerate()
+        {
+            let path = directory.path().join(number.to_string());
+            let connection = Raw::open(&path).unwrap();
+            let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
+            connection.create_scalar_function("regexp", 2, flags, |_| Ok(1)).unwrap();
+            connection.create_scalar_function("slug", 1, flags, |_| Ok("b")).unwrap();
+            connection.execute_batch(&format!("{sql}; INSERT INTO t(a) VALUES('A@B'), ('C')")).unwrap();
+            drop(connection);
+            assert_eq!(check(&*disk, &path), Ok(()), "{sql}");
+            assert_eq!(quick_check(&path, disk.sqlite_vfs()), Ok(()), "{sql}");
+            // Damage is still found.
+            let length = std::fs::metadata(&path).unwrap().len() as usize;
+            let mut bytes = std::fs::read(&path).unwrap();
+            bytes[length - 4096..length - 4000].fill(0xff);
+            std::fs::write(&path, bytes).unwrap();
+            assert!(check(&*disk, &path).is_err(), "{sql}");
+        }
+    }
+}

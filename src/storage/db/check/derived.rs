@@ -1,0 +1,115 @@
+//! Compares what is derived from the rows of a table with these rows: indexes, stored generated columns and full-text indexes.
+//!
+//! `integrity_check` looks up each row in each index, which reads pages in random order. Here a table and its index are each read
+//! once, in their own order. If the index is in order, and has the entries that the rows should have, each look-up would succeed.
+
+use std::hash::RandomState;
+
+use rusqlite::scans::{self, Item, Kind};
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, ffi};
+
+use super::structure::each_complaint;
+use super::{Findings, describe, is_of_expression, quoted, shown};
+use crate::db::engine::sqlite_version;
+
+/// Whether [`check`] has anything to do for this item.
+pub(crate) fn needs_check(item: &Item) -> bool {
+    !matches!(item.kind, Kind::Check | Kind::VirtualColumn)
+}
+
+/// Checks one item. It is skipped if it needs a function or a collation that this program doesn't have.
+pub(crate) fn check(connection: &Connection, item: &Item) -> Result<Findings, String> {
+    let mut findings = Findings::default();
+    let differs = match item.kind {
+        Kind::Index | Kind::PrimaryKey => index_differs(connection, item),
+        Kind::StoredColumn => scans::is_violated(connection, item),
+        Kind::FullText => Ok(full_text_differs(connection, item).unwrap_or(false)),
+        Kind::Check | Kind::VirtualColumn => Ok(false),
+    };
+    match differs {
+        Ok(false) => {}
+        Ok(true) if item.is_computed => findings.stale.push(item.clone()),
+        Ok(true) => return Err(damage(connection, item)),
+        Err(error) if is_of_expression(&error) => {
+            let why = describe(error);
+            // A stored column whose expression fails keeps its values, because an update of the row fails too.
+            if !findings.note_missing(&why) && item.kind != Kind::StoredColumn {
+                return Err(format!(
+                    "SQLite {} can't compute index {} ({why}), so REINDEX is impossible; drop the index or correct the rows with \
+                     the program that wrote the file",
+                    sqlite_version(),
+                    shown(&item.name)
+                ));
+            }
+        }
+        Err(error) if item.kind != Kind::StoredColumn && is_corrupt(&error) => return Err(damage(connection, item)),
+        Err(error) => return Err(describe(error)),
+    }
+    Ok(findings)
+}
+
+fn index_differs(connection: &Connection, index: &Item) -> rusqlite::Result<bool> {
+    // With a key that the file's author doesn't know, different entries have the same sum once in 2^64 times.
+    let key = RandomState::new();
+    let entries = scans::sum_entries(connection, index, &key)?;
+    if index.kind == Kind::PrimaryKey {
+        return Ok(false);
+    }
+    let rows = scans::sum_rows(connection, index, &key)?;
+    if entries == rows || index.is_computed || entries.count != rows.count {
+        return Ok(entries != rows);
+    }
+    // The sums are stricter than SQLite, to which it is the same whether a primary key with NOCASE is in upper or lower case here.
+    Ok(each_complaint(connection, &integrity_check(index), Err).is_err())
+}
+
+/// Versions of SQLite find different words in a floating-point number, and in a text with a zero byte. Checking a full-text index takes
+/// as long as building it, so this is done only if the table has such a value. An error means that the table can't be used here, for
+/// example for lack of its tokenizer.
+fn full_text_differs(connection: &Connection, table: &Item) -> rusqlite::Result<bool> {
+    let name = table.name.to_str()?;
+    let mut content = connection.prepare(&format!("SELECT * FROM {}", quoted(&format!("{name}_content"))))?;
+    let columns = content.column_count();
+    let mut rows = content.raw_query();
+    while let Some(row) = rows.next()? {
+        if (0..columns).any(|column| depends_on_version(row.get_ref_unwrap(column))) {
+            let sql = format!("PRAGMA integrity_check({})", quoted(name));
+            return connection.query_row(&sql, [], |row| Ok(row.get::<_, String>(0)? != "ok"));
+        }
+    }
+    Ok(false)
+}
+
+fn depends_on_version(value: ValueRef) -> bool {
+    match value {
+        ValueRef::Real(_) => true,
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.contains(&0),
+        ValueRef::Null | ValueRef::Integer(_) => false,
+    }
+}
+
+fn is_corrupt(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ffi::ErrorCode::DatabaseCorrupt)
+}
+
+/// Describes what is wrong with an index, in SQLite's words if it has some.
+fn damage(connection: &Connection, index: &Item) -> String {
+    let (table, name) = (shown(&index.table), shown(&index.name));
+    if index.kind == Kind::PrimaryKey {
+        return format!("row not in PRIMARY KEY order for {table}");
+    }
+    let (ending, mut found) = (format!(" index {name}"), None);
+    let _ = each_complaint(connection, &integrity_check(index), |complaint| {
+        if complaint.ends_with(&ending) {
+            found = Some(complaint);
+            return Err("found".into());
+        }
+        Ok(())
+    });
+    found.unwrap_or_else(|| format!("index {name} doesn't match the rows of table {table}"))
+}
+
+fn integrity_check(index: &Item) -> String {
+    format!("integrity_check({})", quoted(&index.table.to_string_lossy()))
+}

@@ -1,0 +1,140 @@
+//! Divides the check of a file into parts, which several lanes can do at the same time.
+//!
+//! ```text
+//!   lane 1:  structure ─────────────────► index c ──►
+//!   lane 2:  index a ──────► index b ──────► …           each lane has a connection, and takes the next part
+//! ```
+//!
+//! The result doesn't depend on the number of lanes, or on their speed: the first part that fails gives the reason.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use rusqlite::Connection;
+use rusqlite::scans::{self, Item};
+
+use super::{CheckError, Findings, check_header, derived, describe, open_hostile, structure, unreadable, watch_faults};
+use crate::db::auto_vacuum;
+use rqlite_base::world::{Disk, File, Lane, Open, World};
+
+/// Most lanes of one check. Each takes two file descriptors and a cache of 2 MiB, and the structure can't be divided anyway.
+const LANES_MAX: usize = 4;
+
+/// Number of SQLite's steps after which a scan looks whether it should stop.
+const STOP_STEPS: i32 = 10_000;
+
+/// The number of a part, and its result.
+type Outcome = (usize, Result<Findings, CheckError>);
+
+struct Parts {
+    path: PathBuf,
+    vfs: String,
+    /// For part 0, the structure. The connection stays open, so the other ones needn't set up the index of a WAL.
+    first: Mutex<(Connection, Box<dyn File>)>,
+    /// The parts from 1 on.
+    items: Vec<Item>,
+    next: AtomicUsize,
+    /// Whether the structure is damaged. Scans must stop then: pages that refer to each other can keep them going for years.
+    is_broken: Arc<AtomicBool>,
+}
+
+/// Checks the file at `path` on this thread.
+pub(crate) fn check_here(disk: &dyn Disk, path: &Path) -> Result<Findings, CheckError> {
+    combine(Parts::new(disk, path)?.work())
+}
+
+/// Checks the file at `path` on background lanes. `permit` is held until they have ended, even if the caller gives up before that.
+pub async fn check_on_lanes(
+    world: &World,
+    path: &Path,
+    permit: impl Clone + Send + 'static,
+) -> Result<Findings, CheckError> {
+    let start = || Lane::background(&*world.lanes, "check", permit.clone());
+    let (disk, path, mut lanes) = (world.disk.clone(), path.to_path_buf(), vec![start()]);
+    let parts = Arc::new(lanes[0].call(move |_| Parts::new(&*disk, &path)).await?);
+    lanes.resize_with(world.lanes.cores().min(parts.items.len() + 1).clamp(1, LANES_MAX), start);
+    let shares = vec![parts; lanes.len()];
+    let working = lanes.iter().zip(shares).map(|(lane, parts)| lane.call(move |_| parts.work()));
+    combine(join_all(working).await.into_iter().flatten().collect())
+}
+
+impl Parts {
+    fn new(disk: &dyn Disk, path: &Path) -> Result<Self, CheckError> {
+        let file = disk.open(path, Open::Read).map_err(unreadable)?;
+        check_header(&*file)?;
+        let (connection, mut items) = watch_faults(|| {
+            let connection = open_hostile(path, disk.sqlite_vfs())?;
+            let items = scans::items(&connection).map_err(describe)?;
+            Ok((connection, items))
+        })?;
+        items.retain(derived::needs_check);
+        Ok(Self {
+            path: path.into(),
+            vfs: disk.sqlite_vfs().into(),
+            first: Mutex::new((connection, file)),
+            items,
+            next: AtomicUsize::new(0),
+            is_broken: Arc::default(),
+        })
+    }
+
+    /// Does parts until none is left, or one has failed.
+    fn work(&self) -> Vec<Outcome> {
+        let (mut outcomes, mut connection) = (Vec::new(), None);
+        loop {
+            let number = self.next.fetch_add(1, Ordering::Relaxed);
+            let result = match number.checked_sub(1).map(|at| self.items.get(at)) {
+                None => self.check_structure().inspect_err(|_| self.is_broken.store(true, Ordering::Relaxed)),
+                Some(Some(item)) => watch_faults(|| derived::check(self.connect(&mut connection)?, item)),
+                Some(None) => return outcomes,
+            };
+            if result.is_err() {
+                self.next.store(self.items.len() + 1, Ordering::Relaxed);
+            }
+            outcomes.push((number, result));
+        }
+    }
+
+    fn check_structure(&self) -> Result<Findings, CheckError> {
+        let (connection, file) = &*self.first.lock();
+        let mut findings = watch_faults(|| structure::check(connection))?;
+        if !auto_vacuum::is_sound(&**file, connection).map_err(unreadable)? {
+            let why = "auto-vacuum data is damaged; load a copy that was made with VACUUM INTO";
+            return Err(CheckError::Invalid(why.into()));
+        }
+        findings.unusable = unusable_tables(connection).map_err(|error| CheckError::Invalid(describe(error)))?;
+        Ok(findings)
+    }
+
+    /// Returns the lane's own connection, which is opened for its first item.
+    fn connect<'a>(&self, own: &'a mut Option<Connection>) -> Result<&'a Connection, String> {
+        if let Some(connection) = own {
+            return Ok(connection);
+        }
+        let mut connection = open_hostile(&self.path, &self.vfs)?;
+        let is_broken = self.is_broken.clone();
+        connection.progress_handler(STOP_STEPS, Some(move || is_broken.load(Ordering::Relaxed))).map_err(describe)?;
+        Ok(own.insert(connection))
+    }
+}
+
+fn combine(mut outcomes: Vec<Outcome>) -> Result<Findings, CheckError> {
+    outcomes.sort_by_key(|(number, _)| *number);
+    outcomes.into_iter().try_fold(Findings::default(), |all, (_, findings)| Ok(all.and(findings?)))
+}
+
+/// Returns which virtual tables can't be used, and why. Usually this program doesn't have their module.
+fn unusable_tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
+    let mut statement = connection.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage = 0")?;
+    let (mut names, mut unusable) = (statement.query([])?, Vec::new());
+    while let Some(row) = names.next()? {
+        let name: String = row.get(0)?;
+        if let Err(error) = connection.prepare(&format!("SELECT 1 FROM {}", super::quoted(&name))) {
+            unusable.push(format!("table {name}, which can't be used: {error}"));
+        }
+    }
+    Ok(unusable)
+}

@@ -1,0 +1,122 @@
+//! Rebuilds what another SQLite has derived differently from the rows of a file.
+//!
+//! Versions differ in how they round, convert between numbers and text, and compute dates. An index with the entries of another
+//! version misses rows in queries, and makes writes fail.
+
+use std::ffi::CStr;
+use std::path::Path;
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+use rusqlite::scans::{self, Item, Kind};
+
+use super::{CheckError, Findings, describe, one_line, open_hostile, shown, watch_faults};
+use crate::db::SqlError;
+use crate::db::connection::CACHE_BYTES;
+use crate::db::digest::quoted;
+use crate::db::engine::sqlite_version;
+use crate::db::statement::Statement;
+use rqlite_base::world::Disk;
+
+/// Rebuilds what the check has found stale in the file at `path`, and returns a sentence about each. The file must be a temporary
+/// copy: after an error it is damaged.
+pub fn rebuild(disk: &dyn Disk, path: &Path, findings: &Findings) -> Result<Vec<String>, CheckError> {
+    watch_faults(|| {
+        let connection = open_hostile(path, disk.sqlite_vfs())?;
+        allow_writes(&connection).map_err(describe)?;
+        let mut stale: Vec<&Item> = findings.stale.iter().collect();
+        // An update of a row fails if an index lacks the row's entry, so columns come last. One update recomputes all of a table.
+        stale.sort_by_key(|item| (item.kind == Kind::StoredColumn, &item.table, &item.name));
+        stale.dedup_by(|a, b| a.kind == Kind::StoredColumn && b.kind == a.kind && b.table == a.table);
+        stale.into_iter().map(|item| rebuild_item(&connection, item)).collect()
+    })
+}
+
+fn allow_writes(connection: &Connection) -> rusqlite::Result<()> {
+    // Defensive mode would keep the journal on.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
+    connection.execute_batch("PRAGMA query_only=OFF; PRAGMA synchronous=OFF; PRAGMA ignore_check_constraints=ON")?;
+    connection.pragma_update(None, "journal_mode", "off")?;
+    connection.pragma_update(None, "cache_size", -CACHE_BYTES / 1024)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
+    Ok(())
+}
+
+fn rebuild_item(connection: &Connection, item: &Item) -> Result<String, String> {
+    let (table, name, version) = (shown(&item.table), shown(&item.name), sqlite_version());
+    let (what, remedy, rebuilt) = match item.kind {
+        Kind::StoredColumn => (
+            format!("the stored generated columns of table {table}"),
+            "correct the rows, or drop the indexes on these columns,",
+            recompute(connection, &item.table),
+        ),
+        Kind::FullText => {
+            let name = quoted(item.name.to_bytes());
+            let sql = [b"INSERT INTO ", &name[..], b"(", &name, b") VALUES('rebuild')"].concat();
+            (format!("the full-text index of table {table}"), "create the table again", run(connection, &sql))
+        }
+        _ => (
+            format!("index {name} of table {table}"),
+            "correct the rows so that REINDEX succeeds in this version, or drop the index,",
+            reindex(connection, &item.name),
+        ),
+    };
+    match rebuilt {
+        Ok(()) => Ok(format!("rebuilt {what}, for which SQLite {version} computes other values than the file had")),
+        Err(error) => Err(format!(
+            "cannot rebuild {what}, for which SQLite {version} computes other values than the file has: {}; {remedy} with the \
+             program that wrote the file",
+            one_line(&error.message)
+        )),
+    }
+}
+
+fn reindex(connection: &Connection, index: &CStr) -> Result<(), SqlError> {
+    run(connection, &[b"REINDEX main.", &quoted(index.to_bytes())[..]].concat())
+}
+
+/// Recomputes the stored generated columns of a table. Any update of a row would do that, but SQLite then changes only the indexes on
+/// the columns that the update names, and so would damage the other ones.
+fn recompute(connection: &Connection, table: &CStr) -> Result<(), SqlError> {
+    let name = quoted(table.to_bytes());
+    // This list leaves out generated columns.
+    let mut column = Vec::new();
+    each_row(connection, &[b"PRAGMA table_info(", &name[..], b")"].concat(), |row| {
+        column = quoted(row.value(1).as_bytes().unwrap_or_default());
+    })?;
+    let before = count_orphans(connection);
+    run(connection, &[b"UPDATE OR ABORT ", &name[..], b" SET ", &column, b" = ", &column].concat())?;
+    for item in scans::items(connection)? {
+        if item.kind == Kind::Index && item.is_computed && *item.table == *table {
+            reindex(connection, &item.name)?;
+        }
+    }
+    if count_orphans(connection) > before {
+        return Err(SqlError::of_text("FOREIGN KEY constraint failed"));
+    }
+    Ok(())
+}
+
+/// Returns how many rows violate foreign keys. `None`: a foreign key is defined so that SQLite can't tell.
+fn count_orphans(connection: &Connection) -> Option<u64> {
+    let mut count = 0;
+    each_row(connection, b"PRAGMA foreign_key_check", |_| count += 1).ok().map(|()| count)
+}
+
+fn run(connection: &Connection, sql: &[u8]) -> Result<(), SqlError> {
+    each_row(connection, sql, |_| {})
+}
+
+/// Runs a statement. It is a text of bytes, because names in a loaded file may not be UTF-8.
+fn each_row(connection: &Connection, sql: &[u8], mut row: impl FnMut(&Statement)) -> Result<(), SqlError> {
+    // SAFETY: the connection is open, and the statement is dropped before this function returns.
+    let prepared = unsafe { Statement::prepare(connection.handle(), sql, 0) }?;
+    let mut statement = prepared.statement.expect("the text contains a statement");
+    while statement.step()? {
+        row(&statement);
+    }
+    Ok(())
+}

@@ -1,0 +1,209 @@
+//! Checks everything except the content of indexes: pages, records, the types of values, and constraints. SQLite's `quick_check`
+//! does most of it.
+
+use std::collections::BTreeSet;
+use std::ffi::{c_char, c_int, c_void};
+
+use rusqlite::functions::FunctionFlags;
+use rusqlite::scans::{self, Item, Kind};
+use rusqlite::{Connection, PrepFlags, ffi};
+
+use super::{Findings, describe, one_line, quoted, shown};
+use crate::db::engine::sqlite_version;
+
+/// How SQLite complains about a text that it would have stored as a number.
+const TEXT_FOR_NUMBER: &str = "TEXT value in ";
+
+/// Checks the database. A sound one is accepted even if its schema needs a collation or a function that this program doesn't have,
+/// or if this SQLite computes a constraint differently. The connection is of no other use afterwards.
+pub(crate) fn check(connection: &Connection) -> Result<Findings, String> {
+    // SAFETY: the connection is open, and the callback needs no context.
+    unsafe {
+        ffi::sqlite3_collation_needed(connection.handle(), std::ptr::null_mut(), Some(add_placeholder_collation));
+    }
+    let mut findings = Findings::default();
+    if run_check(connection, "quick_check").is_ok() {
+        return Ok(findings);
+    }
+    // SQLite doesn't say which CHECK constraint has failed, so each one is evaluated by itself.
+    connection.execute_batch("PRAGMA ignore_check_constraints=ON").map_err(describe)?;
+    let items = scans::items(connection).map_err(describe)?;
+    check_without_constraints(connection, &items, &mut findings)?;
+    for item in items.iter().filter(|item| item.kind == Kind::Check) {
+        check_constraint(connection, item, &mut findings)?;
+    }
+    Ok(findings)
+}
+
+/// Runs SQLite's `integrity_check` or `quick_check`. Virtual tables aren't asked (`sqlite/changes.rs`), but the tables in
+/// which they keep their data are checked like others.
+pub(crate) fn run_check(connection: &Connection, pragma: &str) -> Result<(), String> {
+    // This reads the schema first: if it can't be read, the error is SQLite's own text.
+    connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(())).map_err(describe)?;
+    // SQLite 3.54 leaves out the list of free pages if a view happens to come first in its list of tables. It always
+    // checks that list together with the schema's own table.
+    for scope in ["1", "sqlite_schema"] {
+        each_complaint(connection, &format!("{pragma}({scope})"), Err)?;
+    }
+    Ok(())
+}
+
+/// Runs a pragma that checks the database, until `judge` fails for one of its complaints.
+pub(crate) fn each_complaint(
+    connection: &Connection,
+    pragma: &str,
+    mut judge: impl FnMut(String) -> Result<(), String>,
+) -> Result<(), String> {
+    let sql = format!("PRAGMA {pragma}");
+    let mut statement = connection.prepare_with_flags(&sql, PrepFlags::SQLITE_PREPARE_NO_VTAB).map_err(describe)?;
+    let mut answers = statement.raw_query();
+    while let Some(answer) = answers.next().map_err(describe)? {
+        let answer = String::from_utf8_lossy(answer.get_ref_unwrap(0).as_bytes().unwrap_or_default());
+        if answer == "ok" {
+            break;
+        }
+        judge(one_line(&answer))?;
+    }
+    Ok(())
+}
+
+/// Applications and the `sqlite3` shell have functions of their own, such as REGEXP. If a generated column uses one, SQLite can
+/// prepare the check of its table only with a placeholder.
+fn check_without_constraints(connection: &Connection, items: &[Item], findings: &mut Findings) -> Result<(), String> {
+    let generated = items.iter().filter(|item| item.kind == Kind::VirtualColumn && item.is_computed);
+    let excused = generated.map(|column| format!("NULL value in {}.{}", shown(&column.table), shown(&column.name)));
+    let excused = excused.collect();
+    let mut placeholders = Vec::<String>::new();
+    let complaints = loop {
+        let why = match excused_complaints(connection, &excused) {
+            Ok(complaints) => break complaints,
+            Err(why) => why,
+        };
+        let name = missing_function(&why).filter(|name| !placeholders.iter().any(|known| known == name));
+        let Some(name) = name else { return Err(why) };
+        let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC | FunctionFlags::SQLITE_INNOCUOUS;
+        connection.create_scalar_function(name, -1, flags, |_| Ok(None::<i64>)).map_err(describe)?;
+        placeholders.push(name.into());
+    };
+    let version = sqlite_version();
+    for complaint in complaints {
+        if let Some(column) = complaint.strip_prefix(TEXT_FOR_NUMBER) {
+            findings.warnings.push(explain_text(connection, column).map_err(describe)?.ok_or(complaint.clone())?);
+        } else if placeholders.is_empty() {
+            // A placeholder returns NULL, which says nothing about the column.
+            findings.warnings.push(format!(
+                "{complaint}: SQLite {version} computes NULL for this NOT NULL column; the rows were kept, but must be corrected \
+                 before they can be updated"
+            ));
+        }
+    }
+    for name in placeholders {
+        connection.remove_function(name.as_str(), -1).map_err(describe)?;
+        findings.functions.insert(name);
+    }
+    Ok(())
+}
+
+/// Runs `quick_check`, and returns its complaints if they are all `excused`, or about [`TEXT_FOR_NUMBER`].
+fn excused_complaints(connection: &Connection, excused: &BTreeSet<String>) -> Result<BTreeSet<String>, String> {
+    let mut found = BTreeSet::new();
+    // SQLite collects its complaints about pages in memory. They come first, so the limit is lifted only if there are none.
+    for scope in ["sqlite_schema", "1", "2147483647"] {
+        if scope == "2147483647" && found.is_empty() {
+            break;
+        }
+        each_complaint(connection, &format!("quick_check({scope})"), |complaint| {
+            if !excused.contains(&complaint) && !complaint.starts_with(TEXT_FOR_NUMBER) {
+                return Err(complaint);
+            }
+            found.insert(complaint);
+            Ok(())
+        })?;
+    }
+    Ok(found)
+}
+
+/// This SQLite takes a text for a number if it is one up to its first zero byte. Older versions stored it as a text. Returns a warning
+/// if that explains all such texts in `column`, which is given as TABLE.COLUMN.
+fn explain_text(connection: &Connection, column: &str) -> rusqlite::Result<Option<String>> {
+    let sql = "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_xinfo(t.name) c
+               WHERE t.type = 'table' AND t.rootpage > 0 AND t.name || '.' || c.name = ?";
+    let mut statement = connection.prepare(sql)?;
+    let mut names = statement.query([column])?;
+    let mut warning = None;
+    while let Some(row) = names.next()? {
+        let (table, name) = (quoted(&row.get::<_, String>(0)?), quoted(&row.get::<_, String>(1)?));
+        let unexplained = format!(
+            "SELECT 1 FROM {table} NOT INDEXED
+             WHERE typeof({name}) = 'text' AND instr({name}, char(0)) = 0 AND {name} || '' = CAST({name} AS NUMERIC)"
+        );
+        if connection.prepare(&unexplained)?.exists([])? {
+            return Ok(None);
+        }
+        warning = Some(format!(
+            "column {column} has texts with a zero byte that SQLite {} takes for numbers; they were kept, but convert them before \
+             other updates damage an index: UPDATE {table} SET {name} = {name}",
+            sqlite_version()
+        ));
+    }
+    Ok(warning)
+}
+
+fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut Findings) -> Result<(), String> {
+    let (table, name) = (shown(&constraint.table), shown(&constraint.name));
+    let how = match scans::is_violated(connection, constraint) {
+        Ok(false) => return Ok(()),
+        Ok(true) if !constraint.is_computed => return Err(format!("CHECK constraint failed in {table}")),
+        Ok(true) => "fails for some rows".into(),
+        Err(error) => {
+            let is_of_expression = super::is_of_expression(&error);
+            let why = describe(error);
+            if findings.note_missing(&why) {
+                return Ok(());
+            } else if !is_of_expression {
+                return Err(why);
+            }
+            format!("can't be evaluated for some rows ({why})")
+        }
+    };
+    findings.warnings.push(format!(
+        "CHECK constraint {name} of table {table} {how} in SQLite {}; the rows were kept, but updates of them, and the load of a \
+         dump, may fail until they are corrected",
+        sqlite_version()
+    ));
+    Ok(())
+}
+
+/// Returns the name of the function that a statement lacks, from SQLite's message. There is no code for that.
+pub(crate) fn missing_function(why: &str) -> Option<&str> {
+    let name = why.strip_prefix("unknown function: ").or_else(|| why.strip_prefix("no such function: "))?;
+    Some(name.strip_suffix("()").unwrap_or(name))
+}
+
+/// Registers a replacement for a missing collation. Without one, SQLite can't read an index at all.
+unsafe extern "C" fn add_placeholder_collation(
+    _context: *mut c_void,
+    db: *mut ffi::sqlite3,
+    _encoding: c_int,
+    name: *const c_char,
+) {
+    unsafe extern "C" fn compare(
+        _: *mut c_void,
+        a: c_int,
+        left: *const c_void,
+        b: c_int,
+        right: *const c_void,
+    ) -> c_int {
+        // SAFETY: SQLite passes two texts with their lengths.
+        let (left, right) = unsafe {
+            let bytes = |text: *const c_void, length: c_int| match length {
+                0 => &[],
+                length => std::slice::from_raw_parts(text.cast::<u8>(), length as usize),
+            };
+            (bytes(left, a), bytes(right, b))
+        };
+        left.cmp(right) as c_int
+    }
+    // SAFETY: SQLite passes its open connection, and a name that ends with a zero byte.
+    unsafe { ffi::sqlite3_create_collation_v2(db, name, ffi::SQLITE_UTF8, std::ptr::null_mut(), Some(compare), None) };
+}

@@ -1,0 +1,306 @@
+//! Checkpoints: they copy the WAL into the main file, which moves it from one applied state to the next.
+//!
+//! Between checkpoints the main file doesn't change. Every write goes to the WAL, which nobody syncs: after a crash its
+//! content is discarded, and the log is replayed from the last checkpoint. A checkpoint to the applied state T runs in
+//! these steps (`docs/design/hazards.md#h1` and `#h2` say what goes wrong without them):
+//!
+//! ```text
+//! F = frames of the WAL; sync WAL; sync db/      everything up to T is durable, in the WAL
+//! db.state = checkpointing(T, F)                 from here on, a start after a crash completes the checkpoint
+//! wal_checkpoint(TRUNCATE), synchronous=FULL     copies frames into the main file, and syncs it
+//! db.state = clean(T)                            only if every frame was copied; otherwise it is tried again
+//! ```
+//!
+//! If there is much to copy, most of it is copied in the background while the writer goes on. After the first two
+//! steps, a second connection runs `wal_checkpoint(PASSIVE)`, and an open read transaction keeps it from copying
+//! anything beyond frame F. The main file then contains no consistent state, because SQLite skips each page that was
+//! written again after F. So the steps above run once more for the rest, in a short pause. If a long statement was applied
+//! meanwhile, the rest is large, and is copied in the background too (`raft/machine/steps`).
+//!
+//! Some file systems take a second to give back the space of 1 GB. So a long WAL is first used again from its beginning
+//! ([`Database::checkpoint_keeping_wal`]), and then shortened in steps ([`Database::cut_wal`]).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rusqlite::ffi;
+
+use super::authorizer::Role;
+use super::connection::Connection;
+use super::database::{Database, Fault};
+use super::main_file::MainFile;
+use super::state::{self, Checkpointing, State};
+use super::wal;
+use rqlite_base::world::{File, Open};
+
+/// `SQLITE_CHECKPOINT_NOOP`: copies nothing, and only returns the numbers of frames.
+const NOOP: i32 = -1;
+
+/// Outcome of a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The main file contains the applied state.
+    Clean,
+    /// Readers of an older state kept the checkpoint from completing. Nothing is lost; try again.
+    Busy,
+    /// A lease still reads the main file. Copy the rest to a spool file first ([`super::lease::Leases::spool`]).
+    Leased,
+    /// A background checkpoint is running, or has failed.
+    Running,
+}
+
+/// Number of frames in the WAL, and how many of them were copied to the main file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Frames {
+    pub log: u64,
+    pub checkpointed: u64,
+}
+
+impl Frames {
+    /// Whether the main file is complete without the WAL.
+    pub(crate) fn all_checkpointed(self) -> bool {
+        self.log == self.checkpointed
+    }
+}
+
+impl Database {
+    /// Brings the main file to the applied state, and empties the WAL. `applied` is the replicated state that belongs to
+    /// it.
+    pub fn checkpoint(&mut self, applied: &[u8]) -> Result<Outcome, Fault> {
+        self.copy_rest(applied, ffi::SQLITE_CHECKPOINT_TRUNCATE)
+    }
+
+    /// Does the same as [`Database::checkpoint`], but the WAL's file keeps its length. SQLite writes to it from the
+    /// beginning again.
+    pub fn checkpoint_keeping_wal(&mut self, applied: &[u8]) -> Result<Outcome, Fault> {
+        self.copy_rest(applied, ffi::SQLITE_CHECKPOINT_RESTART)
+    }
+
+    fn copy_rest(&mut self, applied: &[u8], mode: i32) -> Result<Outcome, Fault> {
+        if self.is_copying() {
+            return Ok(Outcome::Running);
+        }
+        if self.leases.any_reads_main_file() {
+            return Ok(Outcome::Leased);
+        }
+        self.check_main_file()?;
+        let frames = self.frames()?;
+        if frames.all_checkpointed() && self.state.checkpointing.is_none() {
+            let empties = mode == ffi::SQLITE_CHECKPOINT_TRUNCATE;
+            if empties && frames.log == 0 && !self.open_wal()?.is_empty().map_err(Fault::io("checkpoint"))? {
+                // A transaction that was rolled back has left its pages in the WAL. They are worthless, but take up
+                // space.
+                checkpoint(&self.writer.connection, ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
+            }
+            return self.write_clean(applied.to_vec()).map(|()| Outcome::Clean);
+        }
+        self.write_checkpointing(applied.to_vec(), frames.log)?;
+        let frames = checkpoint(&self.writer.connection, mode)?;
+        if !frames.all_checkpointed() {
+            self.draw_wal_salt()?;
+            return Ok(Outcome::Busy);
+        }
+        self.write_clean(applied.to_vec())?;
+        if frames.log > 0 {
+            // Everything was copied, but SQLite hasn't started the WAL again from the beginning: because of `mode`, or of a
+            // reader. If no reader is left now, `draw_wal_salt` starts it. This must not happen before `db.state` says that
+            // the WAL's old content isn't needed any more.
+            self.draw_wal_salt()?;
+        }
+        Ok(Outcome::Clean)
+    }
+
+    /// Begins a background checkpoint; the writer pauses for this call. `None`: there is nothing to copy, a background
+    /// checkpoint is running, or a lease reads the main file. `db.state` stays `checkpointing` until
+    /// [`Database::end_background`] or, if the returned value is dropped instead, until the next checkpoint.
+    pub fn begin_background(&mut self, applied: &[u8]) -> Result<Option<Background>, Fault> {
+        let frames = self.frames()?;
+        if self.is_copying() || frames.all_checkpointed() || self.leases.any_reads_main_file() {
+            return Ok(None);
+        }
+        self.check_main_file()?;
+        self.write_checkpointing(applied.to_vec(), frames.log)?;
+        let open = |role| Connection::open(&self.main_path(), self.vfs(), role).map_err(Fault::of);
+        let pin = open(Role::Reader)?;
+        pin.run("BEGIN; SELECT count(*) FROM sqlite_schema").map_err(Fault::of)?;
+        // This appends a frame to the WAL. `pin` now reads a state before the WAL's end, so SQLite can't start the WAL
+        // again from the beginning while the copy runs.
+        self.draw_wal_salt()?;
+        let copier = open(Role::Internal)?;
+        let wal = self.open_wal()?;
+        self.copy_failed = Arc::default();
+        Ok(Some(Background { _pin: pin, copier, wal, frames: frames.log, failed: self.copy_failed.clone() }))
+    }
+
+    /// Whether a background checkpoint is running, or has failed. After a failed sync, a later one that succeeds
+    /// doesn't prove that the data is on the disk.
+    fn is_copying(&self) -> bool {
+        Arc::strong_count(&self.copy_failed) > 1 || self.copy_failed.load(Ordering::Acquire)
+    }
+
+    /// Ends a background checkpoint; the writer pauses for this call. It copies what was written since
+    /// [`Database::begin_background`], and the pages that the background copy skipped.
+    pub fn end_background(&mut self, background: Background, applied: &[u8]) -> Result<Outcome, Fault> {
+        drop(background);
+        self.checkpoint(applied)
+    }
+
+    /// Gives back up to `most` bytes at the end of the WAL, if SQLite doesn't use them any more. Returns whether there are
+    /// more of them.
+    pub fn cut_wal(&mut self, most: u64) -> Result<bool, Fault> {
+        let fault = Fault::io("shortening the WAL");
+        let wal = self.open_wal()?;
+        let length = wal.len().map_err(fault)?;
+        let used = wal::end(&*wal, self.frames()?.log).map_err(fault)?;
+        let wanted = used.max(length.saturating_sub(most));
+        if wanted < length {
+            wal.set_len(wanted).map_err(fault)?;
+        }
+        Ok(wanted > used)
+    }
+
+    /// Returns the size of the WAL's file in bytes. A part of it may not be in use.
+    pub fn wal_length(&self) -> Result<u64, Fault> {
+        self.open_wal()?.len().map_err(Fault::io("checkpoint"))
+    }
+
+    /// Returns the number of frames that are in the WAL now.
+    pub fn frames(&self) -> Result<Frames, Fault> {
+        checkpoint(&self.writer.connection, NOOP)
+    }
+
+    /// Opens the WAL, so that another lane can sync it before a checkpoint pauses the writer. The sync during the pause
+    /// is short then.
+    pub fn open_wal(&self) -> Result<Box<dyn File>, Fault> {
+        self.disk().open(&self.wal_path(), Open::Write).map_err(Fault::io("checkpoint"))
+    }
+
+    /// Makes SQLite choose the salt of the next WAL now, while no entry is applied, by writing `user_version` with its
+    /// old value. If a checkpoint couldn't start the WAL again from the beginning, SQLite does so at the next write,
+    /// and draws the salt from its random generator. During an entry, that would change the random numbers that the
+    /// entry's statements get.
+    pub(super) fn draw_wal_salt(&self) -> Result<(), Fault> {
+        let connection = &self.writer.connection;
+        let version = connection.pragma("user_version").map_err(Fault::of)?.unwrap_or_default();
+        connection.pragma(&format!("user_version={version}")).map_err(Fault::of)?;
+        Ok(())
+    }
+
+    fn write_checkpointing(&mut self, applied: Vec<u8>, frames: u64) -> Result<(), Fault> {
+        let fault = Fault::io("checkpoint");
+        let wal = self.open_wal()?;
+        wal.sync().map_err(fault)?;
+        self.disk().sync_dir(&self.paths.directory()).map_err(fault)?;
+        let position = wal::position(&*wal, frames).map_err(fault)?;
+        let state = State {
+            applied: applied.into(),
+            checkpointing: Some(Checkpointing {
+                frames,
+                salt1: position.salts.0,
+                salt2: position.salts.1,
+                checksum1: position.checksum.0,
+                checksum2: position.checksum.1,
+                pages: position.pages,
+            }),
+            ..self.state.clone()
+        };
+        self.write_state(state)
+    }
+
+    pub(super) fn write_clean(&mut self, applied: Vec<u8>) -> Result<(), Fault> {
+        let main_file = MainFile::of(&self.writer.connection)
+            .identity(self.disk(), &self.main_path())
+            .map_err(Fault::io("checkpoint"))?;
+        let state =
+            State { applied: applied.into(), main_file: Some(main_file), checkpointing: None, ..self.state.clone() };
+        self.write_state(state)
+    }
+
+    pub(super) fn write_state(&mut self, state: State) -> Result<(), Fault> {
+        state::write(self.disk(), &self.paths.state(), &state).map_err(Fault::io("writing db.state"))?;
+        self.state = state;
+        Ok(())
+    }
+
+    /// Fails if another program has written to the main file.
+    pub(super) fn check_main_file(&self) -> Result<(), Fault> {
+        let (Some(recorded), None) = (&self.state.main_file, &self.state.checkpointing) else {
+            return Ok(());
+        };
+        let found = MainFile::of(&self.writer.connection)
+            .identity(self.disk(), &self.main_path())
+            .map_err(Fault::io("checkpoint"))?;
+        let field = if found.size != recorded.size {
+            "size"
+        } else if found.page1_crc32c != recorded.page1_crc32c {
+            "first page"
+        } else if found.inode != recorded.inode {
+            "inode"
+        } else if found.mtime_ns != recorded.mtime_ns {
+            "modification time"
+        } else {
+            return Ok(());
+        };
+        let path = self.main_path();
+        Err(Fault(format!(
+            "another program changed {}: its {field} is not what the last checkpoint left",
+            path.display()
+        )))
+    }
+}
+
+/// A background checkpoint: it copies while the writer goes on. Dropping it ends it.
+pub struct Background {
+    /// An open read transaction. SQLite copies no frame that is newer than it.
+    _pin: Connection,
+    copier: Connection,
+    wal: Box<dyn File>,
+    /// Number of frames that were in the WAL at the beginning.
+    frames: u64,
+    /// Whether the copy has failed. The database has a second reference, and knows by their count whether this
+    /// checkpoint still exists.
+    failed: Arc<AtomicBool>,
+}
+
+impl Background {
+    /// Copies the frames into the main file, and syncs that file and the WAL, so that little is left to do while the
+    /// writer pauses.
+    pub fn copy(&self) -> Result<(), Fault> {
+        let copied = checkpoint(&self.copier, ffi::SQLITE_CHECKPOINT_PASSIVE).and_then(|_| {
+            let synced = MainFile::of(&self.copier).sync().and_then(|()| self.wal.sync());
+            synced.map_err(Fault::io("checkpoint"))
+        });
+        self.failed.store(copied.is_err(), Ordering::Release);
+        copied
+    }
+
+    /// Returns the number of frames that [`Background::copy`] could not copy, because somebody reads an older state.
+    pub fn frames_left(&self) -> Result<u64, Fault> {
+        Ok(self.frames.saturating_sub(checkpoint(&self.copier, NOOP)?.checkpointed))
+    }
+}
+
+/// Runs a checkpoint on `connection`. It syncs the files, unless `mode` only asks for the numbers of frames. BUSY is
+/// not an error, because the returned numbers show what was copied.
+pub(super) fn checkpoint(connection: &Connection, mode: i32) -> Result<Frames, Fault> {
+    super::fault::clear();
+    if mode != NOOP {
+        connection.pragma("synchronous=FULL").map_err(Fault::of)?;
+    }
+    let (mut log, mut checkpointed) = (0, 0);
+    // SAFETY: the connection is open, and the outputs are our own variables.
+    let code = unsafe {
+        ffi::sqlite3_wal_checkpoint_v2(connection.handle(), c"main".as_ptr(), mode, &mut log, &mut checkpointed)
+    };
+    // SAFETY: the connection is open.
+    let error = unsafe { super::SqlError::of(connection.handle(), code) };
+    if mode != NOOP {
+        connection.pragma("synchronous=OFF").map_err(Fault::of)?;
+    }
+    match error.primary() {
+        ffi::SQLITE_OK | ffi::SQLITE_BUSY => {
+            Ok(Frames { log: log.max(0) as u64, checkpointed: checkpointed.max(0) as u64 })
+        }
+        _ => Err(Fault::of(error)),
+    }
+}

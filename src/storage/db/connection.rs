@@ -1,0 +1,300 @@
+//! A connection to SQLite. All connections are set up here, in the way that checkpoints and determinism need.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use rusqlite::OpenFlags;
+use rusqlite::config::DbConfig;
+use rusqlite::ffi;
+use rusqlite::hooks::Wal;
+use rusqlite::types::FromSql;
+
+use super::authorizer::{Authorizer, Role, seen};
+use super::budget::Budget;
+use super::cache::StatementCache;
+use super::statement::{Prepared, Statement};
+use super::{SqlError, determinism, entry, text_functions};
+use rqlite_import::own_dump::TextEncoding;
+
+/// Version of our own rules; a part of the engine's fingerprint. To be raised with every change that lets an entry
+/// compute something else (functions, authorizer, the limits and pragmas below, and `depth.c` and `changes.rs` in
+/// `sqlite/`, which SQLite's own version doesn't cover, and `vacuum`). The text of an error doesn't count.
+///
+/// An entry of older rules must still have its result, since a node may have to apply it again with this program: see
+/// [`fingerprint::is_defensive`](super::fingerprint::is_defensive).
+pub(crate) const RULES_VERSION: u32 = 8;
+
+/// Size in bytes of a connection's page cache.
+pub(super) const CACHE_BYTES: i64 = 8 << 20;
+
+/// Number of prepared statements that are cached on the writer, and on each of the readers, of which there are many.
+const WRITER_STATEMENTS: usize = 256;
+const READER_STATEMENTS: usize = 32;
+
+/// All of SQLite's limits. They are set explicitly, so that the defaults of a build can't decide whether a statement
+/// succeeds. ATTACHED isn't 0 because VACUUM attaches a database. LIKE compares the whole pattern at each character of
+/// the text, and nothing can interrupt it, so long patterns are refused. Statements within these limits must fit into a
+/// thread's stack: see `world::stack`.
+const LIMITS: &[(i32, i32)] = &[
+    (ffi::SQLITE_LIMIT_LENGTH, determinism::LENGTH_MAX as i32),
+    (ffi::SQLITE_LIMIT_SQL_LENGTH, 1_000_000_000),
+    (ffi::SQLITE_LIMIT_COLUMN, 2_000),
+    (ffi::SQLITE_LIMIT_EXPR_DEPTH, 1_000),
+    (ffi::SQLITE_LIMIT_PARSER_DEPTH, 2_500),
+    (ffi::SQLITE_LIMIT_COMPOUND_SELECT, 500),
+    (ffi::SQLITE_LIMIT_VDBE_OP, 250_000_000),
+    (ffi::SQLITE_LIMIT_FUNCTION_ARG, 1_000),
+    (ffi::SQLITE_LIMIT_ATTACHED, 10),
+    (ffi::SQLITE_LIMIT_LIKE_PATTERN_LENGTH, 4_096),
+    (ffi::SQLITE_LIMIT_VARIABLE_NUMBER, 32_766),
+    (ffi::SQLITE_LIMIT_TRIGGER_DEPTH, 1_000),
+    (ffi::SQLITE_LIMIT_TRIGGER_STEPS, 65_000),
+    (ffi::SQLITE_LIMIT_SCHEMA, 10_000_000),
+    (ffi::SQLITE_LIMIT_WORKER_THREADS, 0),
+];
+
+/// A connection and its prepared statements. The statements are dropped before the connection.
+pub struct Connection {
+    pub(super) statements: StatementCache,
+    pub(super) raw: rusqlite::Connection,
+    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) budget: Arc<Budget>,
+    /// The value of `sqlite3_total_changes64` at the start of the request.
+    pub(super) total_before: Arc<AtomicI64>,
+    /// Number of transactions that a writer has committed.
+    pub(super) commits: Arc<AtomicU64>,
+}
+
+impl Connection {
+    /// Opens the file at `path` through the VFS named `vfs`. A writer creates the file if it doesn't exist, and sets
+    /// WAL mode. A reader is read-only.
+    pub fn open(path: &Path, vfs: &str, role: Role) -> Result<Self, SqlError> {
+        let flags = match role {
+            Role::Writer => OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
+            Role::Internal | Role::View => OpenFlags::SQLITE_OPEN_READ_WRITE,
+            Role::Reader => OpenFlags::SQLITE_OPEN_READ_ONLY,
+        };
+        // FTS5 draws a random header for its locale blobs when a connection opens. They can be stored in tables, so the
+        // header must be the same on every node (`docs/design/hazards.md#h8`).
+        let mut raw = entry::scope(0, b"connection", || {
+            rusqlite::Connection::open_with_flags_and_vfs(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX, vfs)
+        })?;
+        // Only `checkpoint` may write to the main file, so closing a connection must not (`docs/design/hazards.md#h3`).
+        raw.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        // The bundled SQLite enforces foreign keys by default. Here the replicated state decides.
+        raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
+        // SQLite never waits for a lock: other processes are locked out, and the simulation must not block.
+        raw.busy_timeout(std::time::Duration::ZERO)?;
+        raw.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, role != Role::Internal)?;
+        for &(limit, value) in LIMITS {
+            // SAFETY: the connection is open.
+            unsafe { ffi::sqlite3_limit(raw.handle(), limit, value) };
+        }
+        text_functions::install(&raw)?;
+        // Read to the end and not only the first row: `PRAGMA journal_mode` returns its row before it commits, and the
+        // commit can fail.
+        let set = |pragma: &str| -> Result<Option<String>, SqlError> {
+            let mut statement = raw.prepare(&format!("PRAGMA {pragma}"))?;
+            let mut rows = statement.raw_query();
+            let mut answer = None;
+            while let Some(row) = rows.next()? {
+                answer = row.get_ref(0)?.as_str().ok().map(String::from);
+            }
+            Ok(answer)
+        };
+        set(&format!("cache_size={}", -CACHE_BYTES / 1024))?;
+        set("wal_autocheckpoint=0")?;
+        if role == Role::Writer {
+            // This comes first: a file that isn't in WAL mode yet would otherwise be synced several times. Whoever opens such a
+            // file syncs it when it is complete.
+            set("synchronous=OFF")?;
+            let mode = set("journal_mode=wal")?;
+            if mode.as_deref() != Some("wal") {
+                return Err(SqlError {
+                    code: ffi::SQLITE_ERROR,
+                    message: format!("cannot switch the database to WAL mode: its journal mode is {mode:?}"),
+                });
+            }
+            // With this, the files of two nodes are equal to the byte, except for the change counters.
+            set("secure_delete=ON")?;
+        }
+        if role == Role::View {
+            // The journal only undoes statements that fail.
+            set("journal_mode=memory")?;
+            set("synchronous=OFF")?;
+        }
+        let total_before = Arc::new(AtomicI64::new(0));
+        let commits = Arc::<AtomicU64>::default();
+        if role.runs_entries() {
+            determinism::install(&raw, &total_before)?;
+        }
+        if role == Role::Writer {
+            let counted = commits.clone();
+            raw.wal_hook(Some(move |_: &mut Wal, _| {
+                counted.fetch_add(1, Ordering::Relaxed);
+                Ok(())
+            }))?;
+        }
+        let authorizer = Authorizer::install(&raw, role);
+        let budget = Budget::install(&mut raw)?;
+        let statements = StatementCache::new(if role == Role::Writer { WRITER_STATEMENTS } else { READER_STATEMENTS });
+        Ok(Self { statements, raw, authorizer, budget, total_before, commits })
+    }
+
+    /// Returns SQLite's handle, for calls that rusqlite doesn't offer.
+    pub(super) fn handle(&self) -> *mut ffi::sqlite3 {
+        // SAFETY: the handle is used only while `self` is borrowed, on the lane that owns it.
+        unsafe { self.raw.handle() }
+    }
+
+    /// Runs statements of our own without asking the authorizer.
+    pub(super) fn run(&self, sql: &str) -> Result<(), SqlError> {
+        Ok(self.authorizer.internally(|| self.raw.execute_batch(sql))?)
+    }
+
+    /// Runs a query of our own without asking the authorizer. Returns its only value.
+    pub(super) fn value<T: FromSql>(&self, sql: &str) -> Result<T, SqlError> {
+        Ok(self.authorizer.internally(|| self.raw.query_row(sql, [], |row| row.get(0)))?)
+    }
+
+    /// Runs a pragma of our own without asking the authorizer. Returns its value, if that is a number.
+    pub(super) fn pragma(&self, pragma: &str) -> Result<Option<i64>, SqlError> {
+        self.authorizer.internally(|| {
+            let mut statement = self.raw.prepare(&format!("PRAGMA {pragma}"))?;
+            let mut rows = statement.raw_query();
+            let value = rows.next()?.and_then(|row| row.get(0).ok());
+            // The pragma commits its change only after the last row.
+            while rows.next()?.is_some() {}
+            Ok(value)
+        })
+    }
+
+    /// Returns the encoding in which the database stores its texts.
+    pub(super) fn encoding(&self) -> Result<TextEncoding, SqlError> {
+        // SQLite knows it only after it has read the schema.
+        self.run("SELECT 1 FROM sqlite_schema WHERE 0")?;
+        Ok(TextEncoding::named(&self.value::<String>("PRAGMA encoding")?).expect("SQLite has three encodings"))
+    }
+
+    /// Whether foreign keys are enforced.
+    pub fn foreign_keys(&self) -> Result<bool, SqlError> {
+        Ok(self.raw.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?)
+    }
+
+    /// Sets whether foreign keys are enforced.
+    pub fn set_foreign_keys(&self, on: bool) -> Result<(), SqlError> {
+        self.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, on)?;
+        Ok(())
+    }
+
+    /// Whether SQLite refuses statements that could damage the database. A client could otherwise write to the tables in which
+    /// a virtual table keeps its data, such as the index of a full-text search.
+    pub(crate) fn is_defensive(&self) -> Result<bool, SqlError> {
+        Ok(self.raw.db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE)?)
+    }
+
+    /// Sets whether SQLite refuses such statements.
+    pub fn set_defensive(&self, on: bool) -> Result<(), SqlError> {
+        self.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, on)?;
+        Ok(())
+    }
+
+    /// Prepares the first statement of `sql`. Also returns what the authorizer saw (bits of
+    /// [`super::authorizer::seen`]).
+    pub(super) fn prepare(&self, sql: &str, flags: u32) -> Result<(Prepared, u32), SqlError> {
+        self.prepare_bytes(sql.as_bytes(), flags)
+    }
+
+    /// Does the same as [`Connection::prepare`] for text that may not be UTF-8: the literals in a dump contain whatever
+    /// the database contained.
+    pub(super) fn prepare_bytes(&self, sql: &[u8], flags: u32) -> Result<(Prepared, u32), SqlError> {
+        self.authorizer.take_seen();
+        // SAFETY: the connection is open. Statements are dropped before it: those in the cache because of the order of
+        // the fields, others by their owners (see `Cursor`).
+        let prepared = unsafe { Statement::prepare(self.handle(), sql, flags) };
+        let prepared = prepared.map_err(|error| match self.authorizer.take_refusal() {
+            Some(message) => SqlError { message, ..error },
+            None => error,
+        });
+        Ok((prepared?, self.authorizer.take_seen()))
+    }
+
+    /// Whether a read has changed how this connection runs later statements.
+    pub(super) fn has_reader_settings(&self) -> bool {
+        self.authorizer.seen_in_request() & seen::READER_SETTING != 0
+    }
+
+    /// Marks the start of a request: `changes()`, `total_changes()` and `last_insert_rowid()` count from here
+    /// (`docs/design/hazards.md#h11`).
+    pub(super) fn begin_request(&self) {
+        self.authorizer.take_seen_in_request();
+        rusqlite::forget_changes(&self.raw);
+        // SAFETY: the connection is open.
+        unsafe {
+            let db = self.handle();
+            ffi::sqlite3_set_last_insert_rowid(db, determinism::NO_ROWID);
+            self.total_before.store(ffi::sqlite3_total_changes64(db), Ordering::Relaxed);
+        }
+    }
+
+    /// What `total_changes()` and `last_insert_rowid()` return now.
+    pub(super) fn counts(&self) -> [i64; 2] {
+        // SAFETY: the connection is open.
+        let (changes, rowid) = unsafe {
+            let db = self.handle();
+            (ffi::sqlite3_total_changes64(db), ffi::sqlite3_last_insert_rowid(db))
+        };
+        let rowid = if rowid == determinism::NO_ROWID { 0 } else { rowid };
+        [changes - self.total_before.load(Ordering::Relaxed), rowid]
+    }
+
+    /// Returns what [`Connection::deleted_since`] needs after a statement in which the authorizer has `seen` this.
+    pub(super) fn begin_deletion(&self, seen: u32) -> Option<i64> {
+        (seen & seen::DELETE != 0).then(|| self.counts()[0])
+    }
+
+    /// Returns how many rows a statement has changed, if it is a DELETE.
+    pub(super) fn deleted_since(&self, deletion: Option<i64>) -> u64 {
+        deletion.map_or(0, |before| (self.counts()[0] - before).max(0) as u64)
+    }
+
+    /// Empties the page cache.
+    pub(super) fn release_memory(&self) {
+        // SAFETY: the connection is open.
+        unsafe { ffi::sqlite3_db_release_memory(self.handle()) };
+    }
+
+    /// Returns a handle with which another thread can interrupt the connection's statement.
+    pub(crate) fn interrupt_handle(&self) -> rusqlite::InterruptHandle {
+        self.raw.get_interrupt_handle()
+    }
+
+    /// Whether no transaction is open.
+    pub fn is_autocommit(&self) -> bool {
+        self.raw.is_autocommit()
+    }
+
+    /// Lets the simulation inspect the content without the authorizer: see [`rqlite_base::world::Chaos::applied`].
+    pub fn look<R>(&self, look: impl FnOnce(&rusqlite::Connection) -> R) -> R {
+        self.authorizer.internally(|| look(&self.raw))
+    }
+
+    /// Whether the open transaction can't be committed now because it violates deferred foreign keys.
+    pub(super) fn has_deferred_violations(&self) -> bool {
+        let (mut current, mut highest) = (0, 0);
+        // SAFETY: the connection is open, and both numbers outlive the call.
+        let code = unsafe {
+            ffi::sqlite3_db_status(self.handle(), ffi::SQLITE_DBSTATUS_DEFERRED_FKS, &mut current, &mut highest, 0)
+        };
+        assert_eq!(code, ffi::SQLITE_OK, "the status of an open connection can be read");
+        current != 0
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.statements.clear();
+        Authorizer::remove(&self.raw);
+    }
+}

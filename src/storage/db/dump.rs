@@ -1,0 +1,162 @@
+//! Writes a SQL dump: SQL text that creates the database again.
+//!
+//! The text is the same as rqlite's, to the byte, wherever rqlite's dump restores the same database. Elsewhere it differs as
+//! little as it can. Each row is written as soon as it is read, from a file that doesn't change, and the same file always
+//! gives the same text.
+//!
+//! Source: rqlite `db/db.go` `Dump`; v10, df4edc42; `docs/rqlite/backup-restore.md`. Virtual tables: `.dump` of the
+//! sqlite3 shell.
+
+mod counters;
+mod literal;
+mod rows;
+mod schema;
+mod selection;
+
+use std::collections::VecDeque;
+
+use rusqlite::ffi;
+
+use self::counters::Counters;
+use self::literal::write_text;
+pub use self::literal::write_value;
+use self::rows::{Rows, Table};
+use self::schema::{Kind, Object};
+use super::SqlError;
+use super::connection::Connection;
+use super::query::Progress;
+use rqlite_import::own_dump::{HEADER, TextEncoding};
+
+/// A dump in progress.
+pub struct Dump {
+    /// Dropped before the connection.
+    rows: Option<Rows>,
+    steps: VecDeque<Step>,
+    encoding: TextEncoding,
+    connection: Connection,
+}
+
+/// A part of the dump that is still to be written.
+enum Step {
+    /// Names and SQL text are bytes here, because SQLite doesn't check that they are UTF-8.
+    Text(Vec<u8>),
+    Rows(Table),
+}
+
+impl Dump {
+    /// Plans a dump of the database that `connection` has open. If `tables` isn't empty, the dump contains only these
+    /// tables and views, and what belongs to them.
+    ///
+    /// Errors: a table can't be read.
+    pub fn new(connection: Connection, tables: &[String]) -> Result<Self, SqlError> {
+        let encoding = connection.encoding()?;
+        let steps = connection.authorizer.internally(|| plan(&connection, tables, encoding))?;
+        Ok(Self { rows: None, steps: steps.into(), encoding, connection })
+    }
+
+    /// Continues until `out` contains `enough` bytes, or the dump is complete.
+    pub fn advance(&mut self, out: &mut Vec<u8>, enough: usize) -> Result<Progress, SqlError> {
+        while out.len() < enough {
+            if let Some(rows) = &mut self.rows {
+                if !rows.write(out)? {
+                    self.rows = None;
+                }
+                continue;
+            }
+            match self.steps.pop_front() {
+                None => return Ok(Progress::Finished),
+                Some(Step::Text(text)) => out.extend(text),
+                Some(Step::Rows(table)) => self.rows = Some(table.rows(&self.connection, self.encoding)?),
+            }
+        }
+        Ok(Progress::Paused)
+    }
+}
+
+impl Step {
+    fn text(text: impl Into<Vec<u8>>) -> Step {
+        Step::Text(text.into())
+    }
+}
+
+fn plan(connection: &Connection, named: &[String], encoding: TextEncoding) -> Result<Vec<Step>, SqlError> {
+    let mut objects = schema::objects(connection)?;
+    let counters = Counters::read(connection, &objects)?;
+    // Other tables, views and search indexes may refer to rowids. A lone table gets rqlite's text, which numbers its rows anew.
+    let keeps_rowids = objects.len() > 1;
+    let mut steps = vec![Step::text(HEADER)];
+    // The pragma also tells a load that bytes which aren't UTF-8 are meant as they are.
+    if encoding != TextEncoding::Utf8 || objects.iter().any(|object| str::from_utf8(&object.sql).is_err()) {
+        steps.push(Step::text(encoding.pragma()));
+    }
+    if named.is_empty() {
+        for name in ["application_id", "user_version"] {
+            if let Some(value) = connection.pragma(name)?.filter(|value| *value != 0) {
+                steps.push(Step::text(format!("PRAGMA {name}={value};\n")));
+            }
+        }
+    } else {
+        objects = selection::select(connection, objects, named)?;
+    }
+
+    let writes_schema = objects.iter().any(|object| matches!(object.kind, Kind::Virtual | Kind::Reserved));
+    if writes_schema {
+        steps.push(Step::text("PRAGMA writable_schema=ON;\n"));
+    }
+    let (others, mut tables): (Vec<_>, Vec<_>) =
+        objects.into_iter().partition(|object| matches!(object.kind, Kind::View | Kind::IndexOrTrigger));
+    tables.sort_by(|one, other| one.name.cmp(&other.name));
+    let (place, counters) = counters.plan(connection, &tables)?;
+    let (before, after) = tables.split_at(place);
+    plan_tables(connection, before, encoding, keeps_rowids, &mut steps)?;
+    steps.extend(counters);
+    plan_tables(connection, after, encoding, keeps_rowids, &mut steps)?;
+    // The order of creation decides in which order triggers fire.
+    steps.extend(others.iter().map(|object| Step::Text(object.statement())));
+    if writes_schema {
+        steps.push(Step::text("PRAGMA writable_schema=OFF;\n"));
+    }
+    steps.push(Step::text("COMMIT;\n"));
+    Ok(steps)
+}
+
+fn plan_tables(
+    connection: &Connection,
+    tables: &[Object],
+    encoding: TextEncoding,
+    keeps_rowids: bool,
+    steps: &mut Vec<Step>,
+) -> Result<(), SqlError> {
+    for object in tables {
+        match object.kind {
+            Kind::Table | Kind::Reserved => {
+                let table = Table::read(connection, &object.name)?;
+                let table = if keeps_rowids { table } else { table.without_rowids() };
+                // If the table can't be read, the dump fails before its first byte, when the client still gets the reason.
+                table.rows(connection, encoding)?;
+                steps.extend([Step::Text(object.statement()), Step::Rows(table)]);
+            }
+            // CREATE VIRTUAL TABLE would create and fill the shadow tables, which are dumped like any other.
+            Kind::Virtual => {
+                let mut text = b"INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table',".to_vec();
+                for (value, end) in [(&object.name, ","), (&object.name, ",0,"), (&object.sql, ");\n")] {
+                    write_text(value, &mut text);
+                    text.extend(end.bytes());
+                }
+                steps.push(Step::Text(text));
+            }
+            // Quirk: there are two semicolons, as in rqlite's dump.
+            Kind::Statistics => steps.extend([
+                Step::text("ANALYZE \"sqlite_master\";;\n"),
+                Step::Rows(Table::read(connection, &object.name)?.without_rowids()),
+            ]),
+            Kind::Sequence | Kind::View | Kind::IndexOrTrigger => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the error for a dump that wouldn't restore what the client asked for.
+fn refusal(message: String) -> SqlError {
+    SqlError { code: ffi::SQLITE_ERROR, message }
+}

@@ -1,0 +1,103 @@
+//! Restores the counters of AUTOINCREMENT.
+//!
+//! SQLite creates their table, `sqlite_sequence`, together with the first table that needs it. Each INSERT of a load then raises
+//! the counter of its table to the rowid.
+
+use std::collections::BTreeMap;
+
+use super::Step;
+use super::literal::{identifier, write_text, write_value};
+use super::rows::Table;
+use super::schema::{Kind, Object, bytes, pragma, query};
+use crate::db::SqlError;
+use crate::db::connection::Connection;
+use crate::db::value::Value;
+use rqlite_base::split::words;
+
+/// Makes SQLite create `sqlite_sequence` if no table of the dump does.
+const CREATE: &str = "CREATE TABLE rqlite_needs_sqlite_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT);\n\
+                      DROP TABLE rqlite_needs_sqlite_sequence;\n";
+
+/// The counters of a database, by the names of their tables.
+pub(crate) struct Counters(BTreeMap<Vec<u8>, Value>);
+
+/// A table with AUTOINCREMENT.
+struct Counted<'a> {
+    /// Its place among the tables of the dump.
+    place: usize,
+    name: &'a [u8],
+    counter: Option<&'a Value>,
+    /// The counter that the rows alone would leave. `None`: there are no rows.
+    implied: Option<i64>,
+}
+
+impl Counters {
+    pub(crate) fn read(connection: &Connection, objects: &[Object]) -> Result<Counters, SqlError> {
+        if !objects.iter().any(|object| object.kind == Kind::Sequence) {
+            return Ok(Counters(BTreeMap::new()));
+        }
+        // If a name is there twice, the first row counts.
+        let rows = query(connection, b"SELECT name, seq FROM sqlite_sequence ORDER BY rowid DESC")?;
+        Ok(Counters(rows.into_iter().map(|row| (bytes(&row[0]).to_vec(), row[1].clone())).collect()))
+    }
+
+    /// Returns the steps that set the counters, and the number of `tables` that come before them.
+    pub(crate) fn plan(&self, connection: &Connection, tables: &[Object]) -> Result<(usize, Vec<Step>), SqlError> {
+        let mut counted = Vec::new();
+        for (place, table) in tables.iter().enumerate().filter(|(_, table)| has_autoincrement(table)) {
+            let implied = implied(connection, &table.name)?;
+            counted.push(Counted { place, name: &table.name, counter: self.0.get(&table.name), implied });
+        }
+        let Some(place) = tables.iter().position(|table| table.kind == Kind::Sequence) else {
+            return Ok((tables.len(), counted.iter().filter_map(Counted::correction).collect()));
+        };
+        if counted.is_empty() && self.0.is_empty() {
+            return Ok((place, Vec::new()));
+        }
+
+        let mut steps = Vec::from_iter(counted.is_empty().then(|| Step::text(CREATE)));
+        // Quirk: there are two semicolons, as in rqlite's dump.
+        steps.push(Step::text("DELETE FROM \"sqlite_sequence\";;\n"));
+        steps.push(Step::Rows(Table::read(connection, &tables[place].name)?.without_rowids()));
+        // rqlite writes `sqlite_sequence` in its alphabetical place, even if it doesn't exist yet, or later rows change it.
+        let fits = counted.iter().any(|table| table.place < place)
+            && counted.iter().all(|table| table.place < place || !table.is_raised_by_rows());
+        Ok((if fits { place } else { tables.len() }, steps))
+    }
+}
+
+impl Counted<'_> {
+    fn is_raised_by_rows(&self) -> bool {
+        self.implied
+            .is_some_and(|implied| !matches!(self.counter, Some(Value::Integer(counter)) if *counter >= implied))
+    }
+
+    /// Sets this counter alone, if the rows don't. A dump of some tables must leave the counters of others as they are.
+    fn correction(&self) -> Option<Step> {
+        if self.counter == self.implied.map(Value::Integer).as_ref() {
+            return None;
+        }
+        let mut name = Vec::new();
+        write_text(self.name, &mut name);
+        let mut text = [b"DELETE FROM \"sqlite_sequence\" WHERE name=", &name[..], b";\n"].concat();
+        if let Some(counter) = self.counter {
+            text.extend([b"INSERT INTO \"sqlite_sequence\" VALUES(", &name[..], b","].concat());
+            write_value(counter.borrow(), &mut text);
+            text.extend(b");\n");
+        }
+        Some(Step::Text(text))
+    }
+}
+
+/// Without quotes, the word can't be a name.
+fn has_autoincrement(table: &Object) -> bool {
+    matches!(table.kind, Kind::Table | Kind::Reserved)
+        && words(&String::from_utf8_lossy(&table.sql)).any(|word| word.eq_ignore_ascii_case("AUTOINCREMENT"))
+}
+
+fn implied(connection: &Connection, table: &[u8]) -> Result<Option<i64>, SqlError> {
+    let columns = pragma(connection, "table_info", table)?;
+    let Some(key) = columns.iter().find(|row| row[5] == Value::Integer(1)) else { return Ok(None) };
+    let sql = [b"SELECT max(", &identifier(bytes(&key[1]))[..], b") FROM ", &identifier(table)].concat();
+    Ok(query(connection, &sql)?[0][0].borrow().as_i64().ok().map(|highest| highest.max(0)))
+}

@@ -1,0 +1,111 @@
+//! Writes values and names as SQL text from which SQLite reads the same again.
+
+use std::ffi::CStr;
+
+use rusqlite::ffi;
+
+use super::refusal;
+use crate::db::SqlError;
+use crate::db::value::ValueRef;
+use rqlite_import::own_dump::{NONCHARACTERS, TextEncoding};
+
+/// Writes a value like SQLite's `quote()`, wherever that gives the value back. A text that isn't UTF-8 is written as its
+/// bytes, which mean the same only in a UTF-8 database.
+pub fn write_value(value: ValueRef<'_>, out: &mut Vec<u8>) {
+    match value {
+        ValueRef::Null => out.extend_from_slice(b"NULL"),
+        ValueRef::Integer(integer) => out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes()),
+        ValueRef::Real(real) => write_real(real, out),
+        ValueRef::Text(text) if str::from_utf8(text).is_ok() => write_text(text, out),
+        ValueRef::Text(text) => write_cast(text, out),
+        ValueRef::Blob(blob) => write_blob(blob, out),
+    }
+}
+
+/// Writes a text of a UTF-16 database, given as it is stored. What SQLite would change on the way through UTF-8, such as half
+/// of a surrogate pair, is written as bytes.
+pub(crate) fn write_utf16(stored: &[u8], encoding: TextEncoding, out: &mut Vec<u8>) -> Result<(), SqlError> {
+    let (units, []) = stored.as_chunks() else {
+        return Err(refusal("a UTF-16 text has an odd number of bytes, which no SQL text can restore".into()));
+    };
+    let unit = if encoding == TextEncoding::Utf16Be { u16::from_be_bytes } else { u16::from_le_bytes };
+    match char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>() {
+        Ok(text) if !text.contains(NONCHARACTERS) => write_text(text.as_bytes(), out),
+        _ => write_cast(stored, out),
+    }
+    Ok(())
+}
+
+/// Writes a text in a form that means the same in a database of any encoding.
+///
+/// SQLite stops reading at a zero byte, and the sqlite3 shell drops the CR of a CR LF. So these are escaped with a backslash,
+/// and put back by `replace()`. A chain of `||` would exceed SQLite's limit on the depth of an expression.
+pub(crate) fn write_text(text: &[u8], out: &mut Vec<u8>) {
+    const ESCAPES: [(u8, &str, &str); 3] = [(0, r"\0", "char(0)"), (b'\r', r"\r", "char(13)"), (b'\\', r"\b", r"'\'")];
+
+    if memchr::memchr2(0, b'\r', text).is_none() || !(text.contains(&0) || text.windows(2).any(|two| two == b"\r\n")) {
+        return write_quoted(text, b'\'', out);
+    }
+    let escapes: Vec<_> = ESCAPES.into_iter().filter(|(byte, ..)| text.contains(byte)).collect();
+    out.extend("replace(".repeat(escapes.len()).bytes());
+    out.push(b'\'');
+    for &byte in text {
+        match escapes.iter().find(|(escaped, ..)| *escaped == byte) {
+            Some((_, escape, _)) => out.extend(escape.bytes()),
+            None if byte == b'\'' => out.extend(b"''"),
+            None => out.push(byte),
+        }
+    }
+    out.push(b'\'');
+    for (_, escape, original) in escapes {
+        out.extend(format!(",'{escape}',{original})").bytes());
+    }
+}
+
+/// Returns the name in double quotes.
+pub(crate) fn identifier(name: &[u8]) -> Vec<u8> {
+    let mut quoted = Vec::new();
+    write_quoted(name, b'"', &mut quoted);
+    quoted
+}
+
+fn write_quoted(text: &[u8], quote: u8, out: &mut Vec<u8>) {
+    out.push(quote);
+    for part in text.split_inclusive(|&byte| byte == quote) {
+        out.extend_from_slice(part);
+        if part.ends_with(&[quote]) {
+            out.push(quote);
+        }
+    }
+    out.push(quote);
+}
+
+fn write_cast(stored: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(b"CAST(");
+    write_blob(stored, out);
+    out.extend_from_slice(b" AS TEXT)");
+}
+
+fn write_blob(blob: &[u8], out: &mut Vec<u8>) {
+    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+    out.extend_from_slice(b"X'");
+    for byte in blob {
+        out.extend([DIGITS[(byte >> 4) as usize], DIGITS[(byte & 15) as usize]]);
+    }
+    out.push(b'\'');
+}
+
+/// Writes a number like SQLite's `quote()`: with enough digits to read the same number back, and infinity as a number
+/// that overflows. Unlike there, minus zero keeps its sign.
+fn write_real(real: f64, out: &mut Vec<u8>) {
+    if real.is_sign_negative() {
+        out.push(b'-');
+    }
+    // SAFETY: the format takes one double. SQLite returns NULL or a string, which we must free once.
+    unsafe {
+        let text = ffi::sqlite3_mprintf(c"%!0.17g".as_ptr(), real.abs());
+        assert!(!text.is_null(), "out of memory");
+        out.extend_from_slice(CStr::from_ptr(text).to_bytes());
+        ffi::sqlite3_free(text.cast());
+    }
+}

@@ -1,0 +1,119 @@
+//! Decides what a dump of some tables contains: the tables with their indexes and triggers, and wherever a virtual table keeps
+//! its rows. Names are compared as SQLite does, without the case of ASCII letters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::schema::{Kind, Object, bytes, query};
+use crate::db::SqlError;
+use crate::db::connection::Connection;
+use rqlite_base::split::tokens;
+
+/// SQLite's own modules, for which it can tell all shadow tables.
+const MODULES: &[&str] =
+    &["dbstat", "fts3", "fts3tokenize", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"];
+
+/// Returns those of all `objects` that belong to the tables and views that are `named`.
+pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[String]) -> Result<Vec<Object>, SqlError> {
+    let tables = objects.iter().filter(|object| object.kind != Kind::IndexOrTrigger);
+    let tables: BTreeMap<String, &Object> = tables.map(|object| (key(&object.name), object)).collect();
+    let mut selected = BTreeSet::new();
+    let mut needed = Vec::new();
+    for name in named {
+        let key = key(name.as_bytes());
+        match tables.get(&key).map(|object| object.kind) {
+            // Quirk: as in rqlite, the dump succeeds. Scripts may name a table that was dropped.
+            None => tracing::warn!("a dump was asked for table {name:?}, which doesn't exist; it is left out"),
+            Some(Kind::Virtual) => needed.push(key),
+            Some(_) => drop(selected.insert(key)),
+        }
+    }
+
+    let shadows = if needed.is_empty() { BTreeSet::new() } else { shadows(connection)? };
+    let mut followed = BTreeSet::new();
+    while let Some(name) = needed.pop() {
+        let Some(object) = tables.get(&name).filter(|_| followed.insert(name.clone())) else { continue };
+        match object.kind {
+            Kind::Virtual => {
+                let words = names(&object.sql);
+                let (module, arguments) = module(&words);
+                needed.extend(source(module, arguments).cloned());
+                let is_shadow = |table: &&String| {
+                    let suffix = table.strip_prefix(&name).and_then(|rest| rest.strip_prefix('_'));
+                    // The module of an extension may keep its data in any table that begins with the name.
+                    suffix.is_some_and(|suffix| {
+                        !MODULES.contains(&module) || (shadows.contains(*table) && !suffix.contains('_'))
+                    })
+                };
+                selected.extend(tables.keys().filter(is_shadow).cloned());
+            }
+            // A search index takes its content from this view, which takes it from other tables.
+            Kind::View => needed.extend(possible_tables(&names(&object.sql)).cloned()),
+            _ => {}
+        }
+    }
+    selected.append(&mut followed);
+    Ok(objects.into_iter().filter(|object| selected.contains(&key(&object.table))).collect())
+}
+
+fn key(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).to_ascii_lowercase()
+}
+
+fn shadows(connection: &Connection) -> Result<BTreeSet<String>, SqlError> {
+    let tables = query(connection, b"PRAGMA main.table_list")?;
+    Ok(tables.iter().filter(|row| bytes(&row[2]) == b"shadow").map(|row| key(bytes(&row[1]))).collect())
+}
+
+/// Returns the module of a virtual table and the words that follow it. SQLite stores the statement as `CREATE VIRTUAL TABLE name
+/// USING module(...)`.
+fn module(words: &[String]) -> (&str, &[String]) {
+    match words {
+        [_, _, _, _, _, module, arguments @ ..] => (module, arguments),
+        _ => ("", &[]),
+    }
+}
+
+/// Returns the table or view whose rows a virtual table shows.
+fn source<'a>(module: &str, arguments: &'a [String]) -> Option<&'a String> {
+    match (module, arguments) {
+        ("fts4" | "fts5", _) => arguments.windows(3).find_map(|words| {
+            // FTS5 also takes the beginning of an option's name.
+            let is_content = "content".starts_with(&words[0]) && words[1] == "=" && !words[2].is_empty();
+            is_content.then_some(&words[2])
+        }),
+        ("fts4aux", [.., table, _]) | ("fts5vocab", [.., table, _, _, _]) => Some(table),
+        _ => None,
+    }
+}
+
+/// Returns the words of a query that stand where the name of a table can. Some may be columns.
+fn possible_tables(words: &[String]) -> impl Iterator<Item = &String> {
+    let first = words.iter().position(|word| word == "from" || word == "in").unwrap_or(words.len());
+    (first + 1..words.len()).filter_map(move |at| {
+        let is_table = match words[at - 1].as_str() {
+            "." => words[at - 2] == "main",
+            before => ["from", "join", "in", ",", "("].contains(&before),
+        };
+        is_table.then_some(&words[at])
+    })
+}
+
+/// Returns the words and signs of a statement, in lower case and without their quotes.
+fn names(sql: &[u8]) -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    let mut last_quote = None;
+    for (token, is_space) in tokens(&key(sql)) {
+        let quote = token.chars().next().filter(|first| "'\"`[".contains(*first));
+        let name = quote.and_then(|_| token.get(1..token.len() - 1)).unwrap_or(token);
+        match (quote, names.last_mut()) {
+            // A doubled quote ends one token and begins the next.
+            (Some(quote), Some(last)) if last_quote == Some(quote) && quote != '[' => {
+                *last += &format!("{quote}{name}")
+            }
+            _ if is_space => {}
+            _ => names.push(name.into()),
+        }
+        last_quote = quote;
+    }
+    names
+}

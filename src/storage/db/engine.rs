@@ -1,0 +1,190 @@
+//! Sets up SQLite once per process, before the first connection is opened.
+//!
+//! - SQLite has one random generator for the whole process. It decides rowids once 2^63-1 is taken, and some column
+//!   names of `CREATE TABLE AS`, so these must come from the log entry. This module wraps SQLite's mutex functions:
+//!   each time a thread takes the generator's mutex, the generator is reset. SQLite then seeds it again with
+//!   `xRandomness` *on that thread*, which returns random numbers of the entry that the thread applies
+//!   (`docs/design/hazards.md#h8`).
+//! - The allocator records failures (`docs/design/hazards.md#h5`). It also refuses memory to a statement that has used
+//!   up its budget, which is a result, or its thread's stack, which is a fault (`world::stack`).
+//! - `'localtime'` is UTC, whatever time zone the machine has (`docs/design/hazards.md#h11`).
+
+use std::cell::Cell;
+use std::ffi::{c_int, c_void};
+use std::path::Path;
+use std::sync::OnceLock;
+
+use rusqlite::ffi;
+
+use super::{budget, fault, read_memory, vfs};
+use rqlite_base::world::stack;
+
+/// `SQLITE_MUTEX_STATIC_PRNG`.
+const PRNG_MUTEX_ID: c_int = 5;
+
+struct Originals {
+    mutex: ffi::sqlite3_mutex_methods,
+    memory: ffi::sqlite3_mem_methods,
+    prng_mutex: *mut ffi::sqlite3_mutex,
+}
+
+// SAFETY: function pointers and the address of a static mutex, written once.
+unsafe impl Send for Originals {}
+unsafe impl Sync for Originals {}
+
+static ORIGINALS: OnceLock<Originals> = OnceLock::new();
+
+thread_local! {
+    static IS_RESEEDING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Sets up SQLite. SQLite's temporary files go to the directory `temporary`, which must exist before the first
+/// statement runs. Later calls do nothing, even with another directory.
+///
+/// This stops and restarts SQLite, so no thread may use SQLite before the first call has returned.
+pub fn initialize(temporary: &Path) {
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    ONCE.call_once(|| {
+        // SAFETY: nothing else in the process has used SQLite yet, because this function is called before each
+        // connection is opened. The method tables are read through pointers to structs of the right type, and
+        // everything that is installed is static and stays valid.
+        unsafe {
+            let mut mutex: ffi::sqlite3_mutex_methods = std::mem::zeroed();
+            let mut memory: ffi::sqlite3_mem_methods = std::mem::zeroed();
+            // SQLite chooses its methods when it is first started, and returns them only while it is stopped.
+            assert_eq!(ffi::sqlite3_initialize(), ffi::SQLITE_OK);
+            assert_eq!(ffi::sqlite3_shutdown(), ffi::SQLITE_OK);
+            assert_eq!(ffi::sqlite3_config(ffi::SQLITE_CONFIG_GETMUTEX, &raw mut mutex), ffi::SQLITE_OK);
+            assert_eq!(ffi::sqlite3_config(ffi::SQLITE_CONFIG_GETMALLOC, &raw mut memory), ffi::SQLITE_OK);
+            let prng_mutex = mutex.xMutexAlloc.expect("SQLite is built with threads")(PRNG_MUTEX_ID);
+            let originals = ORIGINALS.get_or_init(|| Originals { mutex, memory, prng_mutex });
+
+            let mut wrapped = originals.mutex;
+            wrapped.xMutexEnter = Some(enter);
+            wrapped.xMutexLeave = Some(leave);
+            assert_eq!(ffi::sqlite3_config(ffi::SQLITE_CONFIG_MUTEX, &raw const wrapped), ffi::SQLITE_OK);
+            let mut wrapped = originals.memory;
+            wrapped.xMalloc = Some(allocate);
+            wrapped.xRealloc = Some(reallocate);
+            wrapped.xFree = Some(free);
+            assert_eq!(ffi::sqlite3_config(ffi::SQLITE_CONFIG_MALLOC, &raw const wrapped), ffi::SQLITE_OK);
+            // SQLite would count its memory under one mutex, and hold it during each allocation. No thread could free anything while
+            // another one waits for memory.
+            assert_eq!(ffi::sqlite3_config(ffi::SQLITE_CONFIG_MEMSTATUS, 0 as c_int), ffi::SQLITE_OK);
+            assert_eq!(ffi::sqlite3_initialize(), ffi::SQLITE_OK);
+            let utc: unsafe extern "C" fn(*const c_void, *mut c_void) -> c_int = utc;
+            ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, 2 as c_int, utc);
+        }
+        vfs::register(temporary);
+    });
+}
+
+/// Returns SQLite's version, such as `3.54.1`.
+pub fn sqlite_version() -> &'static str {
+    rusqlite::version()
+}
+
+fn originals() -> &'static Originals {
+    ORIGINALS.get().expect("the original methods are saved before the hooks are installed")
+}
+
+unsafe extern "C" fn enter(mutex: *mut ffi::sqlite3_mutex) {
+    let originals = originals();
+    let is_prng = mutex == originals.prng_mutex;
+    if is_prng && IS_RESEEDING.get() {
+        return;
+    }
+    // SAFETY: the original method with the mutex that SQLite passed.
+    unsafe { originals.mutex.xMutexEnter.expect("checked by SQLite")(mutex) };
+    if is_prng {
+        IS_RESEEDING.set(true);
+        // SAFETY: this call resets the generator. It takes and releases the same mutex, which `IS_RESEEDING` turns into
+        // no-ops.
+        unsafe { ffi::sqlite3_randomness(0, std::ptr::null_mut()) };
+        IS_RESEEDING.set(false);
+    }
+}
+
+unsafe extern "C" fn leave(mutex: *mut ffi::sqlite3_mutex) {
+    let originals = originals();
+    if mutex == originals.prng_mutex && IS_RESEEDING.get() {
+        return;
+    }
+    // SAFETY: the original method with the mutex that SQLite passed.
+    unsafe { originals.mutex.xMutexLeave.expect("checked by SQLite")(mutex) }
+}
+
+/// Decides whether SQLite may allocate `bytes`.
+fn is_allowed(bytes: c_int) -> bool {
+    if stack::is_low() {
+        // Another build may need less stack for the same statement, so this isn't a result.
+        fault::record(|| "SQLite needs more stack than its limits should allow".into());
+        return false;
+    }
+    // The first one has a limit for entries, which ends a statement on every node or on none.
+    budget::allows(bytes) && read_memory::allows(bytes)
+}
+
+unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
+    // The allocator rounds up anyway. Budgets of log entries count these bytes, so each build has to count the same.
+    let bytes = (bytes + 7) & !7;
+    if !is_allowed(bytes) {
+        return std::ptr::null_mut();
+    }
+    // SAFETY: the original method with SQLite's own argument.
+    let memory = read_memory::insist(|| unsafe { originals().memory.xMalloc.expect("checked by SQLite")(bytes) });
+    if memory.is_null() {
+        fault::record(|| format!("out of memory: {bytes} bytes"));
+        read_memory::failed();
+    } else {
+        record_block(memory, bytes);
+    }
+    memory
+}
+
+unsafe extern "C" fn reallocate(old: *mut c_void, bytes: c_int) -> *mut c_void {
+    if !is_allowed(bytes) {
+        return std::ptr::null_mut();
+    }
+    // Another thread may get the old block at once, so it has to be forgotten before that.
+    // SAFETY: the original method with a block of SQLite's.
+    let held = read_memory::freed(old.addr(), unsafe { size(old) });
+    // SAFETY: the original method with SQLite's own arguments. If it fails, the old block stays as it is.
+    let memory = read_memory::insist(|| unsafe { originals().memory.xRealloc.expect("checked by SQLite")(old, bytes) });
+    if memory.is_null() {
+        fault::record(|| format!("out of memory: {bytes} bytes"));
+        read_memory::failed();
+        read_memory::keep(old.addr(), held);
+    } else {
+        budget::record_free(old.addr());
+        record_block(memory, bytes);
+    }
+    memory
+}
+
+unsafe extern "C" fn free(memory: *mut c_void) {
+    budget::record_free(memory.addr());
+    // SAFETY: the original methods with SQLite's own argument.
+    unsafe {
+        read_memory::freed(memory.addr(), size(memory));
+        originals().memory.xFree.expect("checked by SQLite")(memory);
+    }
+}
+
+/// Returns the size of a block that SQLite has allocated.
+unsafe fn size(memory: *mut c_void) -> c_int {
+    // SAFETY: the original method with a block of the original allocator.
+    unsafe { originals().memory.xSize.expect("checked by SQLite")(memory) }
+}
+
+fn record_block(memory: *mut c_void, bytes: c_int) {
+    budget::took(memory.addr(), bytes);
+    read_memory::took(memory.addr(), bytes);
+}
+
+/// Replaces `localtime_r`.
+unsafe extern "C" fn utc(time: *const c_void, broken_down: *mut c_void) -> c_int {
+    // SAFETY: SQLite passes a `time_t` and a `struct tm`, as it does to `localtime_r`.
+    let done = unsafe { libc::gmtime_r(time.cast(), broken_down.cast()) };
+    done.is_null() as c_int
+}

@@ -1,0 +1,264 @@
+//! Runs SQL text from a load: all of it or nothing.
+//!
+//! The text runs in one transaction of our own, from its first statement to its last. The text's own outermost BEGIN and
+//! COMMIT are ignored, an outermost ROLLBACK makes the load fail, and savepoints work. `writable_schema` is allowed only
+//! here, because dumps of virtual tables need it; the database is then checked before the commit.
+//!
+//! Most dumps begin with `PRAGMA foreign_keys=OFF`, which SQLite ignores inside a transaction. So this module sets the
+//! flag itself, for the rest of the load. The other pragmas of a text belong to the transaction. Outside of it, a load that
+//! fails would leave `user_version` behind, and `defer_foreign_keys` would end whenever SQLite reads the schema, which
+//! depends on what the node did before.
+//!
+//! Source: `docs/rqlite/backup-restore.md`. Unlike here, rqlite keeps what ran before an error.
+
+use std::io;
+use std::path::Path;
+
+use tokio::time::Instant;
+
+use super::SqlError;
+use super::authorizer::{Role, seen};
+use super::budget;
+use super::check::run_check;
+use super::connection::Connection;
+use super::entry;
+use super::execute::Executed;
+use super::fault::{Failure, Fault};
+use super::growth::{self, Count};
+use super::value::StatementResult;
+use super::writer::{OPTIMIZE, Writer};
+use crate::command::Limits;
+use rqlite_base::split::Splitter;
+use rqlite_base::world::{Disk, File, Open};
+use rqlite_import::foreign_keys::is_on;
+use rqlite_import::own_dump::TextEncoding;
+
+/// Number of bytes read at a time. For a longer statement, the pieces grow with its length.
+const PIECE: usize = 256 << 10;
+
+/// SQLite's limit on the length of a statement.
+const LENGTH_MAX: i64 = 1_000_000_000;
+
+/// Number of reads for which the result tells how much was changed before them.
+const READS_MAX: usize = 1 << 16;
+
+/// A SQL text while it runs.
+struct Script<'a> {
+    writer: &'a mut Writer,
+    /// VM steps that one statement may take.
+    steps: u64,
+    /// Bytes of large allocations that one statement may hold at the same time.
+    held: i64,
+    /// Bytes that the text of one statement may have. A node needs about four times as much memory to run it.
+    length: usize,
+    /// Whether the text has begun a transaction.
+    has_begun: bool,
+    /// Whether all statements so far were pragmas, BEGIN or COMMIT.
+    is_preamble: bool,
+    last: Option<StatementResult>,
+    /// Gets what is counted on the way.
+    executed: &'a mut Executed,
+}
+
+impl Writer {
+    /// Returns the encoding in which the database stores its texts.
+    pub fn encoding(&self) -> Result<TextEncoding, Fault> {
+        self.connection.encoding().map_err(Fault::of)
+    }
+
+    /// Runs the first `size` bytes of `text`. Returns the result of the last statement, or the error because of which
+    /// everything was undone.
+    pub fn load_text(&mut self, text: &dyn File, size: u64, limits: &Limits) -> Result<Executed, Fault> {
+        let began = Instant::now();
+        self.begin(limits, Count::Exact)?;
+        let foreign_keys = self.foreign_keys()?;
+        let is_defensive = self.connection.is_defensive().map_err(Fault::of)?;
+        self.connection.authorizer.set_loading(true);
+        // A value from an earlier request is gone after a restart, so it must not count here.
+        self.connection.authorizer.take_foreign_keys();
+        let steps = budget::statement_steps(limits);
+        // Version 0.1.0 had no such limit for texts, and what it has loaded must load again.
+        let held = if limits.statement_bytes == 0 { i64::MAX } else { budget::statement_bytes(limits) };
+        let length = LENGTH_MAX.min(held / 2) as usize;
+        let mut executed = Executed::default();
+        let script = Script {
+            writer: self,
+            steps,
+            held,
+            length,
+            has_begun: false,
+            is_preamble: true,
+            last: None,
+            executed: &mut executed,
+        };
+        match script.run(text, size) {
+            Ok(mut last) => {
+                if let Some(StatementResult::Write { elapsed, .. }) = &mut last {
+                    *elapsed = began.elapsed();
+                }
+                executed.results.extend(last);
+                executed.changed = true;
+            }
+            Err(Failure::Fault(fault)) => return Err(fault),
+            Err(Failure::Result(text)) => {
+                self.roll_back()?;
+                executed.results.push(StatementResult::Error(text));
+            }
+            Err(Failure::Undo) => unreachable!("a text shares no transaction"),
+        }
+        executed.counts = self.connection.counts();
+        self.connection.authorizer.set_loading(false);
+        self.set_foreign_keys(foreign_keys)?;
+        self.set_defensive(is_defensive)?;
+        self.end()?;
+        Ok(executed)
+    }
+}
+
+/// Creates an empty database with this encoding at `target`, for [`build`] to fill.
+pub fn create(disk: &dyn Disk, target: &Path, encoding: TextEncoding) -> Result<(), SqlError> {
+    let connection = Connection::open(target, disk.sqlite_vfs(), Role::Writer)?;
+    connection.pragma("journal_mode=memory")?;
+    // SQLite writes the encoding to the file with the first table.
+    connection.run(&format!("{}CREATE TABLE t(a); DROP TABLE t", encoding.pragma()))
+}
+
+/// Creates a new database at `target` from the first `size` bytes of the text at `path`, with the time and seed that a
+/// log entry would have. If the text contains an error, or this fails, the caller must remove the file.
+pub fn build(disk: &dyn Disk, path: &Path, size: u64, target: &Path, context: &Context) -> Result<Executed, Fault> {
+    let text = disk.open(path, Open::Read).map_err(Fault::io("cannot read the SQL text"))?;
+    let connection = Connection::open(target, disk.sqlite_vfs(), Role::Writer).map_err(Fault::of)?;
+    // Nobody else uses the file, and after a crash it is removed, so a WAL would only write everything twice. For a new
+    // file the journal stays empty, but savepoints need one.
+    connection.pragma("journal_mode=memory").map_err(Fault::of)?;
+    let mut writer = Writer::new(connection);
+    writer.set_foreign_keys(context.foreign_keys)?;
+    let built = entry::scope(context.time_ms, &context.seed, || writer.load_text(&*text, size, &context.limits));
+    growth::end();
+    built
+}
+
+/// The settings under which a text is run to build a new file.
+pub struct Context {
+    pub foreign_keys: bool,
+    pub time_ms: u64,
+    pub seed: [u8; 16],
+    pub limits: Limits,
+}
+
+impl Script<'_> {
+    /// Runs the whole text, and returns the result of its last statement.
+    fn run(mut self, text: &dyn File, size: u64) -> Result<Option<StatementResult>, Failure> {
+        self.writer.internal("BEGIN")?;
+        let mut splitter = Splitter::default();
+        let mut offset = 0;
+        while offset < size {
+            // The more of a statement is waiting for its end, the more is read. So a long statement is parsed in some
+            // dozen pieces instead of thousands.
+            let length = PIECE.max(splitter.pending() / 4).min((size - offset) as usize);
+            let mut piece = vec![0; length];
+            read(text, &mut piece, offset)?;
+            offset += length as u64;
+            splitter.push(&piece);
+            drop(piece);
+            while let Some(statement) = splitter.next_statement() {
+                self.statement(statement)?;
+            }
+            self.check_length(splitter.pending())?;
+        }
+        if let Some(statement) = splitter.finish() {
+            self.statement(statement)?;
+        }
+        if self.has_begun {
+            return Err(Failure::Result("the SQL text ends inside a transaction: nothing was loaded".into()));
+        }
+        if !self.writer.connection.is_autocommit() {
+            self.commit()?;
+        }
+        Ok(self.last)
+    }
+
+    /// Refuses a statement that is too long. Only a part of it may have been read.
+    fn check_length(&self, length: usize) -> Result<(), Failure> {
+        if length <= self.length {
+            return Ok(());
+        }
+        Err(Failure::Result(format!("the SQL text has a statement of more than {} MiB", self.length >> 20)))
+    }
+
+    /// Runs one statement of the text.
+    fn statement(&mut self, sql: &[u8]) -> Result<(), Failure> {
+        self.check_length(sql.len())?;
+        let (mut prepared, seen) = self.writer.connection.prepare_bytes(sql, 0)?;
+        if seen & seen::WRITABLE_SCHEMA != 0 {
+            drop(prepared);
+            // Otherwise SQLite ignores the pragma. From here on, the text may damage the database, so it is checked at the end.
+            self.writer.set_defensive(false)?;
+            prepared = self.writer.connection.prepare_bytes(sql, 0)?.0;
+        }
+        if seen & seen::OPTIMIZE != 0 {
+            prepared.statement = self.writer.connection.prepare(OPTIMIZE, 0)?.0.statement;
+        }
+        let Some(mut statement) = prepared.statement else {
+            return Ok(());
+        };
+        let refuse = |text: &str| Err(Failure::Result(text.into()));
+        match seen & (seen::BEGIN | seen::COMMIT | seen::ROLLBACK) {
+            seen::BEGIN if self.has_begun => return refuse("cannot start a transaction within a transaction"),
+            seen::COMMIT if !self.has_begun => return refuse("cannot commit - no transaction is active"),
+            seen::ROLLBACK => return refuse("the SQL text rolls back its transaction: nothing was loaded"),
+            0 => {}
+            own => {
+                self.has_begun = own == seen::BEGIN;
+                self.last = Some(self.writer.written(seen, false));
+                return Ok(());
+            }
+        }
+        self.is_preamble &= seen & seen::PRAGMA != 0;
+        if let Some(value) = self.writer.connection.authorizer.take_foreign_keys()
+            && self.is_preamble
+        {
+            self.writer.set_foreign_keys(is_on(&value))?;
+        }
+        self.writer.begin_recording();
+        let connection = &self.writer.connection;
+        let deletion = connection.begin_deletion(seen);
+        // As in rqlite, each statement makes one step.
+        let (stepped, is_too_large) = connection
+            .authorizer
+            .stepping(seen, || connection.budget.charge_entry(self.steps, self.held, || statement.step()));
+        let stepped = stepped.map_err(|error| budget::explain(error, is_too_large, self.held));
+        let ended = stepped.and_then(|_| statement.reset());
+        self.writer.end_recording(if statement.is_explain() { 0 } else { seen }, ended.is_err());
+        ended?;
+        self.executed.rows_deleted += self.writer.connection.deleted_since(deletion);
+        self.last = Some(self.writer.written(seen, statement.is_explain()));
+        let is_read = statement.column_count() > 0 && statement.is_read() && seen & seen::PRAGMA == 0;
+        if is_read && self.executed.changes_at_reads.len() < READS_MAX {
+            self.executed.changes_at_reads.push(self.writer.connection.counts()[0].unsigned_abs());
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self) -> Result<(), Failure> {
+        let connection = &self.writer.connection;
+        if connection.authorizer.seen_in_request() & seen::WRITABLE_SCHEMA != 0 {
+            // This makes all connections read the schema again, which must be free of errors.
+            let version = connection.pragma("schema_version")?.unwrap_or_default().wrapping_add(1);
+            self.writer.internal(&format!("PRAGMA writable_schema=RESET; PRAGMA schema_version={version}"))?;
+            let checked = connection.authorizer.internally(|| run_check(&connection.raw, "integrity_check"));
+            checked.map_err(Failure::Result)?;
+        }
+        self.writer.commit()
+    }
+}
+
+/// Reads a piece of the text. An error is a fault of this node, because the file was complete when its checksum was
+/// verified.
+fn read(text: &dyn File, buffer: &mut [u8], offset: u64) -> Result<(), Failure> {
+    let fault = Fault::io("cannot read the staged SQL text");
+    if text.read_at(buffer, offset).map_err(fault)? < buffer.len() {
+        return Err(fault(io::ErrorKind::UnexpectedEof.into()).into());
+    }
+    Ok(())
+}

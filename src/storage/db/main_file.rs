@@ -1,0 +1,125 @@
+//! Reads and syncs the main database file through SQLite's own file descriptor.
+//!
+//! The file must not be opened a second time: closing any descriptor releases all POSIX locks that the process has on
+//! the file, and another program could then write to it (`docs/design/hazards.md#h3`).
+
+use std::ffi::c_void;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::ptr::NonNull;
+
+use rusqlite::ffi;
+
+use super::connection::Connection;
+use super::state::proto;
+use rqlite_base::world::{Disk, Open};
+
+/// SQLite's smallest page size. So many bytes from the start of a file are enough to find its page size.
+const PAGE_MIN: usize = 512;
+
+/// Where a file counts its changes: the counter, and a copy of it. They differ between nodes, because these divide their entries
+/// into transactions differently.
+///
+/// Source: <https://sqlite.org/fileformat2.html#file_change_counter>.
+pub(super) const COUNTERS: [Range<usize>; 2] = [24..28, 92..96];
+
+/// The main file of an open connection.
+pub struct MainFile<'a> {
+    file: NonNull<ffi::sqlite3_file>,
+    _connection: &'a Connection,
+}
+
+impl<'a> MainFile<'a> {
+    /// Returns the main file of `connection`.
+    pub fn of(connection: &'a Connection) -> Self {
+        let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
+        // SAFETY: the connection is open; SQLite writes the pointer to its file, which lives as long.
+        let code = unsafe {
+            let out = (&raw mut file).cast::<c_void>();
+            ffi::sqlite3_file_control(connection.handle(), c"main".as_ptr(), ffi::SQLITE_FCNTL_FILE_POINTER, out)
+        };
+        assert_eq!(code, ffi::SQLITE_OK, "every connection has a main file");
+        Self { file: NonNull::new(file).expect("every connection has a main file"), _connection: connection }
+    }
+
+    fn methods(&self) -> &ffi::sqlite3_io_methods {
+        // SAFETY: an open file has its methods.
+        unsafe { &*(*self.file.as_ptr()).pMethods }
+    }
+
+    /// Returns the size of the file in bytes.
+    pub fn size(&self) -> io::Result<u64> {
+        let mut size = 0;
+        // SAFETY: an open file and a place for the answer.
+        let code = unsafe { self.methods().xFileSize.expect("every VFS has it")(self.file.as_ptr(), &mut size) };
+        check(code, "get the size of")?;
+        Ok(size as u64)
+    }
+
+    /// Fills `buffer` with the bytes from `offset` on. The range must lie within the file.
+    pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let length = i32::try_from(buffer.len()).map_err(io::Error::other)?;
+        // SAFETY: an open file and a buffer of that length.
+        let code = unsafe {
+            let read = self.methods().xRead.expect("every VFS has it");
+            read(self.file.as_ptr(), buffer.as_mut_ptr().cast(), length, offset as i64)
+        };
+        check(code, "read")
+    }
+
+    /// Makes the file durable.
+    pub fn sync(&self) -> io::Result<()> {
+        // SAFETY: an open file.
+        let code =
+            unsafe { self.methods().xSync.expect("every VFS has it")(self.file.as_ptr(), ffi::SQLITE_SYNC_NORMAL) };
+        check(code, "sync")
+    }
+
+    /// Returns the size, inode, time and checksum of the file. They show whether another program has written to it.
+    /// `path` is the path of this file.
+    pub fn identity(&self, disk: &dyn Disk, path: &Path) -> io::Result<proto::MainFile> {
+        let mut start = [0; PAGE_MIN];
+        self.read_at(&mut start, 0)?;
+        let mut page1 = vec![0; page_size(&start)];
+        self.read_at(&mut page1, 0)?;
+        identity(disk, path, &page1)
+    }
+}
+
+/// Does the same as [`MainFile::identity`] for a file that SQLite hasn't opened.
+pub fn identity_of_closed(disk: &dyn Disk, path: &Path) -> io::Result<proto::MainFile> {
+    let file = disk.open(path, Open::Read)?;
+    let mut start = [0; PAGE_MIN];
+    file.read_at(&mut start, 0)?;
+    let mut page1 = vec![0; page_size(&start)];
+    file.read_at(&mut page1, 0)?;
+    identity(disk, path, &page1)
+}
+
+/// Returns the page size from a database's header, or the smallest one if the header contains none.
+///
+/// Source: <https://sqlite.org/fileformat2.html#the_database_header>.
+pub fn page_size(start: &[u8]) -> usize {
+    match u16::from_be_bytes([start[16], start[17]]) {
+        1 => 65_536,
+        size => (size as usize).max(PAGE_MIN),
+    }
+}
+
+fn identity(disk: &dyn Disk, path: &Path, page1: &[u8]) -> io::Result<proto::MainFile> {
+    let stat = disk.stat(path)?;
+    Ok(proto::MainFile {
+        size: stat.size,
+        inode: stat.inode,
+        mtime_ns: stat.mtime_ns,
+        page1_crc32c: crc32c::crc32c(page1),
+    })
+}
+
+fn check(code: i32, call: &str) -> io::Result<()> {
+    match code {
+        ffi::SQLITE_OK => Ok(()),
+        code => Err(io::Error::other(format!("cannot {call} the database file: {}", ffi::code_to_str(code)))),
+    }
+}

@@ -1,0 +1,294 @@
+//! Runs reads on a reader's connection, piece by piece.
+//!
+//! A [`Cursor`] runs the statements of a request and writes their rows to a [`RowSink`]. It pauses when the sink has
+//! enough bytes, so a slow client takes only one chunk of memory. The cursor owns its connection until it is finished,
+//! because the connection has a read transaction open, and a pause can be long.
+
+use std::sync::{Arc, OnceLock};
+
+use rusqlite::ffi;
+use tokio::time::Instant;
+
+use super::SqlError;
+use super::authorizer::seen;
+use super::cache::{Cached, TEXT_MAX};
+use super::connection::Connection;
+use super::execute::check_names;
+use super::read_memory::{Account, Share};
+use super::statement::Statement;
+use super::value::RowSink;
+use crate::command::{self, Parameter, Statements};
+use rqlite_base::metrics::Metrics;
+
+/// Options for a request's reads.
+#[derive(Clone, Debug, Default)]
+pub struct QueryOptions {
+    /// Whether all statements see the same state of the database.
+    pub transaction: bool,
+    /// When `db_timeout` ends.
+    pub deadline: Option<Instant>,
+    /// What `PRAGMA foreign_keys` returns, from the replicated state.
+    pub foreign_keys: bool,
+    pub metrics: Arc<Metrics>,
+    /// What the read takes of the memory for reads. `None`: it has no limit.
+    pub memory: Option<Arc<Share>>,
+    /// Why the node has interrupted the read, if it has. The text is for the client.
+    pub ended: Arc<OnceLock<String>>,
+}
+
+/// Progress of a cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The sink has enough bytes. Call again for more.
+    Paused,
+    Finished,
+}
+
+/// The running reads of a request.
+pub struct Cursor {
+    /// Dropped before the connection.
+    current: Option<Running>,
+    connection: Connection,
+    statements: Statements,
+    /// Offset of the next statement in `statements`.
+    at: usize,
+    options: QueryOptions,
+    memory: Option<Account>,
+    began: bool,
+}
+
+struct Running {
+    statement: Statement,
+    began: Instant,
+    /// Whether the sink was told the columns.
+    is_open: bool,
+    /// The text under which the statement is cached afterwards. `None`: it isn't cached.
+    text: Option<String>,
+}
+
+impl Cursor {
+    /// Prepares to run `statements` on `connection`.
+    pub fn new(connection: Connection, statements: Statements, options: QueryOptions) -> Self {
+        let memory = options.memory.clone().map(Account::new);
+        Self { current: None, connection, statements, at: 0, options, memory, began: false }
+    }
+
+    /// Continues until the sink contains `enough` bytes, or all statements are done.
+    pub fn advance(&mut self, sink: &mut dyn RowSink, enough: usize) -> Progress {
+        if !self.began {
+            self.begin();
+        }
+        while sink.buffered() < enough {
+            if let Some(running) = &mut self.current {
+                if !step(&self.connection, running, sink, &self.options, &mut self.memory) {
+                    self.end();
+                }
+                continue;
+            }
+            let Some(statement) = self.statements.next_at(&mut self.at) else {
+                return Progress::Finished;
+            };
+            let statement = statement.expect("this node has encoded the statements itself");
+            if !statement.sql.is_empty() {
+                self.start(statement, sink);
+            }
+        }
+        Progress::Paused
+    }
+
+    /// Returns the connection, ready for the next request. `None`: it has to be closed, because the request has changed
+    /// how it runs statements.
+    pub(crate) fn into_connection(mut self) -> Result<Option<Connection>, SqlError> {
+        self.current = None;
+        self.connection.budget.set_deadline(None);
+        if !self.connection.is_autocommit() {
+            self.connection.run("ROLLBACK")?;
+        }
+        Ok(Some(self.connection).filter(|connection| !connection.has_reader_settings()))
+    }
+
+    fn begin(&mut self) {
+        self.began = true;
+        self.connection.budget.set_deadline(self.options.deadline);
+        // This only sets a flag of the connection, so it can't fail.
+        let _ = self.connection.set_foreign_keys(self.options.foreign_keys);
+        if self.options.transaction {
+            self.options.metrics.db.query_transactions.increment();
+            // This can't fail, because no transaction is open. BEGIN is deferred: the first read decides which state of
+            // the database all statements see.
+            let _ = self.connection.run("BEGIN");
+        }
+    }
+
+    fn start(&mut self, statement: command::Statement, sink: &mut dyn RowSink) {
+        let began = Instant::now();
+        let db = &self.options.metrics.db;
+        db.queries.increment();
+        if self.connection.budget.is_expired() {
+            db.query_errors.increment();
+            sink.error("query timeout");
+            return;
+        }
+        let had_foreign_keys = self.has_foreign_keys();
+        match take_prepared(&mut self.connection, statement) {
+            // What comes next is probably a change that must not delete rows of other tables.
+            Ok(Some(_)) if had_foreign_keys && !self.has_foreign_keys() && self.is_at_end() => {
+                db.query_errors.increment();
+                sink.error("a read can't turn foreign keys off; send this pragma to /db/execute");
+            }
+            Ok(Some((statement, text))) => {
+                self.current = Some(Running { statement, began, is_open: false, text });
+            }
+            Ok(None) => {
+                sink.begin(&Default::default());
+                sink.end(began.elapsed());
+            }
+            Err(text) => {
+                db.query_errors.increment();
+                sink.error(&text);
+            }
+        }
+    }
+
+    fn has_foreign_keys(&self) -> bool {
+        // This only reads a flag of the connection, so it can't fail.
+        self.connection.foreign_keys().unwrap_or(false)
+    }
+
+    fn is_at_end(&self) -> bool {
+        self.statements.next_at(&mut self.at.clone()).is_none()
+    }
+
+    /// Ends the current statement, and caches it if it may be used again.
+    fn end(&mut self) {
+        if let Some(Running { mut statement, text: Some(text), .. }) = self.current.take()
+            && statement.reset().is_ok()
+        {
+            self.connection.statements.put(&text, Cached { statement, seen: 0 });
+        }
+    }
+}
+
+/// Runs to the next row. Returns false when the statement has ended or failed.
+fn step(
+    connection: &Connection,
+    running: &mut Running,
+    sink: &mut dyn RowSink,
+    options: &QueryOptions,
+    memory: &mut Option<Account>,
+) -> bool {
+    let metrics = &options.metrics;
+    let statement = &mut running.statement;
+    let step = || connection.authorizer.stepping(0, || connection.budget.charge(0, || statement.step()));
+    let (stepped, refusal) = Account::charge(memory, step);
+    // The columns are known only after the first step, because SQLite prepares a statement again in this step if the
+    // schema has changed.
+    if stepped.is_ok() && !std::mem::replace(&mut running.is_open, true) {
+        sink.begin(&statement.columns());
+    }
+    match stepped {
+        Ok(true) => {
+            let row: Vec<_> = (0..statement.column_count()).map(|n| statement.value(n)).collect();
+            if let Err(text) = sink.row(&row) {
+                metrics.db.query_errors.increment();
+                sink.error(&text);
+                return false;
+            }
+            return true;
+        }
+        Ok(false) => sink.end(running.began.elapsed()),
+        Err(error) => {
+            metrics.db.query_errors.increment();
+            match (error.primary(), refusal, options.ended.get()) {
+                (ffi::SQLITE_NOMEM, Some(refusal), _) => sink.refuse(refusal),
+                (ffi::SQLITE_INTERRUPT, _, Some(why)) => sink.error(why),
+                _ => sink.error(&text(connection, &error)),
+            }
+        }
+    }
+    false
+}
+
+/// Returns the last statement of the text, with its values bound, and the text under which to cache it. `None`: the
+/// text contains no statement.
+fn take_prepared(
+    connection: &mut Connection,
+    command::Statement { sql, parameters }: command::Statement,
+) -> Result<Option<(Statement, Option<String>)>, String> {
+    check_names(&parameters)?;
+    if let Some(cached) = connection.statements.take(&sql) {
+        let mut statement = cached.statement;
+        bind(connection, &mut statement, &parameters, 0)?;
+        return Ok(Some((statement, Some(sql))));
+    }
+    let (mut rest, mut start) = (sql.as_str(), 0);
+    loop {
+        let (mut prepared, mut seen) = connection.prepare(rest, 0).map_err(|error| text(connection, &error))?;
+        let is_explain = prepared.statement.as_ref().is_some_and(Statement::is_explain);
+        if is_explain || seen & seen::PRAGMA != 0 {
+            // These use the schema as this connection last saw it. Any other statement first looks whether the schema
+            // has changed since.
+            connection.run("SELECT 1 FROM sqlite_schema LIMIT 1").map_err(|error| text(connection, &error))?;
+            (prepared, seen) = connection.prepare(rest, 0).map_err(|error| text(connection, &error))?;
+        }
+        let mut statement = prepared.statement;
+        if let Some(statement) = &mut statement {
+            start += bind(connection, statement, &parameters, start)?;
+        }
+        let is_whole = rest.len() == sql.len();
+        rest = rest[prepared.tail..].trim_start();
+        if rest.is_empty() {
+            // Pragmas and EXPLAIN aren't cached, because they read the schema while they are prepared.
+            let is_kept = is_whole && sql.len() <= TEXT_MAX && seen & seen::PRAGMA == 0 && !is_explain;
+            return Ok(statement.map(|statement| (statement, is_kept.then_some(sql))));
+        }
+    }
+}
+
+/// Binds the values that `statement` needs from `parameters[start..]`, and returns their number.
+fn bind(
+    connection: &Connection,
+    statement: &mut Statement,
+    parameters: &[Parameter],
+    start: usize,
+) -> Result<usize, String> {
+    let wanted = statement.parameter_count();
+    let left = parameters.len().saturating_sub(start);
+    if left < wanted {
+        return Err(format!("not enough args to execute query: want {wanted} got {left}"));
+    }
+    statement.bind(parameters, start).map_err(|error| text(connection, &error))?;
+    Ok(wanted)
+}
+
+/// How /db/request treats a text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// All its statements are reads.
+    Read,
+    Write,
+}
+
+/// Asks SQLite for the class of `sql`. rqlite checks only the first statement of a text. If that is a read, it runs the
+/// whole text as a read, and silently skips the writes in it. Here, a text with a write is always run as a write.
+pub fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlError> {
+    let mut rest = sql;
+    while !rest.is_empty() {
+        let (prepared, seen) = connection.prepare(rest, 0)?;
+        // SQLite takes a pragma like `foreign_keys=ON` for a read.
+        if seen & seen::READER_SETTING != 0 || prepared.statement.is_some_and(|statement| !statement.is_read()) {
+            return Ok(Class::Write);
+        }
+        rest = rest[prepared.tail..].trim_start();
+    }
+    Ok(Class::Read)
+}
+
+/// Returns the text that a client gets for an error of a read.
+fn text(connection: &Connection, error: &SqlError) -> String {
+    match error.primary() {
+        ffi::SQLITE_READONLY => "attempt to change database via query operation".into(),
+        ffi::SQLITE_INTERRUPT if connection.budget.is_expired() => "query timeout".into(),
+        _ => error.message.clone(),
+    }
+}

@@ -1,0 +1,385 @@
+//! Limits the memory that all reads of a node take together. Without a limit, a few reads that build large values at the same
+//! time could end the node.
+//!
+//! ```text
+//!  SQLite's allocator ─► allows, took, freed ─┐
+//!                                             ├─► Share (one read) ─► ReadMemory (the node)
+//!  http/render, before it writes a large row ─┘
+//! ```
+//!
+//! The system can have less than that, for example with `ulimit -d`, which also counts what the allocator reserves. Then a read fails
+//! before everything else in the process does.
+//!
+//! Only blocks of [`LARGE`] bytes or more count. The others of a read take a few megabytes, and there is a limit on the number of
+//! reads. A read waits a second for a block, and then fails: otherwise two reads could wait for each other for ever.
+//!
+//! Log entries have to be applied, so their statements wait for longer if the system has no memory. Reads get none until then.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ffi::{c_int, c_void};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+
+use rqlite_base::world::Host;
+
+/// Size in bytes from which a block of memory counts.
+pub const LARGE: usize = 2 << 20;
+
+/// Bytes that reads leave to the rest of the process, if they aren't alone.
+const SPARE: u64 = 64 << 20;
+
+/// SQLite's blocks that count, by their addresses. SQLite has one allocator for the whole process, and may free a block long
+/// after the step that has allocated it, on another thread.
+static BLOCKS: Mutex<BTreeMap<usize, Held>> = Mutex::new(BTreeMap::new());
+
+/// Bytes of such blocks that statements of log entries hold now. They can't be refused memory because of reads, so reads leave it to
+/// them, and as much again for what is made of these values.
+pub(super) static WRITTEN: AtomicI64 = AtomicI64::new(0);
+
+/// How many threads wait in [`insist`].
+static WAITING: AtomicUsize = AtomicUsize::new(0);
+
+/// Tells them that a block was freed.
+static FREED: Condvar = Condvar::new();
+
+/// Such a thread gives up after this many tries with this pause. The node then ends, and starts again with all its memory.
+const TRIES: usize = 1_000;
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// A read gives up after this many.
+const READ_TRIES: usize = 100;
+
+thread_local! {
+    /// The account of the read that runs on this thread.
+    static RUNNING: RefCell<Option<Account>> = const { RefCell::new(None) };
+}
+
+/// How much memory reads may hold, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// All reads at the same time.
+    pub together: u64,
+    /// A read while no other one holds any.
+    pub alone: u64,
+}
+
+impl Limits {
+    /// For tests.
+    pub const NONE: Self = Self { together: u64::MAX, alone: u64::MAX };
+}
+
+/// The memory that all reads of a node hold.
+pub struct ReadMemory {
+    limits: Limits,
+    held: AtomicU64,
+    host: Arc<dyn Host>,
+    /// How many threads wait for memory that aren't reads.
+    waiting: &'static AtomicUsize,
+}
+
+/// What one read holds of it.
+pub struct Share {
+    memory: Arc<ReadMemory>,
+    held: AtomicU64,
+}
+
+/// Memory that a read holds. It is free again when this value is dropped.
+pub struct Held {
+    share: Arc<Share>,
+    bytes: u64,
+}
+
+/// Why a read doesn't get memory. The texts are for the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// Other reads hold too much.
+    #[error("too busy")]
+    Busy,
+    /// This read would need more than the node has, even if nothing else ran.
+    #[error("out of memory: the read needs more than {} MiB at once", .0 >> 20)]
+    TooLarge(u64),
+    /// The system has no more memory, although no other read holds any.
+    #[error("out of memory")]
+    Exhausted,
+}
+
+/// What SQLite allocates for a read goes to its account, while the read runs.
+pub(super) struct Account {
+    share: Arc<Share>,
+    /// Memory for a block that SQLite is about to allocate.
+    next: Option<Held>,
+    refusal: Option<Refusal>,
+}
+
+impl ReadMemory {
+    /// Starts with no read.
+    pub fn new(limits: Limits, host: &Arc<dyn Host>) -> Arc<Self> {
+        Arc::new(Self { limits, held: AtomicU64::new(0), host: host.clone(), waiting: &WAITING })
+    }
+
+    /// Returns the share of a new read, which holds nothing yet.
+    pub fn share(self: &Arc<Self>) -> Arc<Share> {
+        Arc::new(Share { memory: self.clone(), held: AtomicU64::new(0) })
+    }
+}
+
+impl Share {
+    /// Reserves `bytes` for this read.
+    pub fn take(self: &Arc<Self>, bytes: u64) -> Result<Held, Refusal> {
+        let Limits { together, alone } = self.memory.limits;
+        let own = self.held.load(Ordering::Relaxed);
+        if own.saturating_add(bytes) > alone {
+            return Err(Refusal::TooLarge(alone));
+        }
+        if self.memory.waiting.load(Ordering::Relaxed) > 0 {
+            return Err(Refusal::Busy);
+        }
+        if !self.is_alone() && self.memory.host.memory_left() < bytes.saturating_add(SPARE) {
+            return Err(Refusal::Busy);
+        }
+        let written = u64::try_from(WRITTEN.load(Ordering::Relaxed)).unwrap_or(0);
+        let left = alone.saturating_sub(2 * written);
+        let add = |held: u64| {
+            let most = if held <= own { left } else { left.min(together) };
+            held.checked_add(bytes).filter(|held| *held <= most)
+        };
+        self.memory.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| Refusal::Busy)?;
+        self.held.fetch_add(bytes, Ordering::Relaxed);
+        Ok(Held { share: self.clone(), bytes })
+    }
+
+    /// The same, but waits for a while until other reads free some.
+    fn take_soon(self: &Arc<Self>, bytes: u64) -> Result<Held, Refusal> {
+        let mut taken = self.take(bytes);
+        for _ in 0..READ_TRIES {
+            // What this read holds may be what a log entry needs.
+            if !matches!(taken, Err(Refusal::Busy)) || self.memory.waiting.load(Ordering::Relaxed) > 0 {
+                break;
+            }
+            FREED.wait_for(&mut BLOCKS.lock(), PAUSE);
+            taken = self.take(bytes);
+        }
+        taken
+    }
+
+    /// Returns the reason to give when the system had no memory for this read.
+    pub fn exhausted(&self) -> Refusal {
+        if self.is_alone() { Refusal::Exhausted } else { Refusal::Busy }
+    }
+
+    fn is_alone(&self) -> bool {
+        self.memory.held.load(Ordering::Relaxed) <= self.held.load(Ordering::Relaxed)
+    }
+}
+
+impl fmt::Debug for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.held.load(Ordering::Relaxed))
+    }
+}
+
+impl Account {
+    pub(crate) fn new(share: Arc<Share>) -> Self {
+        Self { share, next: None, refusal: None }
+    }
+
+    /// Runs `work`, a step of the read with this account. Also returns why SQLite didn't get memory in it, if that has happened. A read
+    /// without an account has no limit.
+    pub(crate) fn charge<R>(account: &mut Option<Self>, work: impl FnOnce() -> R) -> (R, Option<Refusal>) {
+        // The account is moved there and back, because a step often takes less than a microsecond.
+        RUNNING.with_borrow_mut(|running| std::mem::swap(running, account));
+        let result = work();
+        RUNNING.with_borrow_mut(|running| std::mem::swap(running, account));
+        let refusal = account.as_mut().and_then(|account| {
+            account.next = None;
+            account.refusal.take()
+        });
+        (result, refusal)
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.share.held.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.share.memory.held.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Whether SQLite may allocate `bytes` on this thread.
+pub(super) fn allows(bytes: c_int) -> bool {
+    if (bytes as usize) < LARGE {
+        return true;
+    }
+    RUNNING.with_borrow_mut(|running| {
+        let Some(Account { share, next, refusal }) = running else { return true };
+        // The last one may not have been used.
+        *next = None;
+        match share.take_soon(bytes as u64) {
+            Ok(held) => *next = Some(held),
+            Err(why) => *refusal = Some(why),
+        }
+        next.is_some()
+    })
+}
+
+/// Runs `allocate`, which returns null if the system has no memory. Then a thread that runs no read tries again for a while, because reads
+/// hold their memory only for a moment.
+pub(super) fn insist(allocate: impl Fn() -> *mut c_void) -> *mut c_void {
+    insist_as(&WAITING, allocate)
+}
+
+fn insist_as(waiting: &AtomicUsize, allocate: impl Fn() -> *mut c_void) -> *mut c_void {
+    let mut memory = allocate();
+    if !memory.is_null() || RUNNING.with_borrow(Option::is_some) {
+        return memory;
+    }
+    waiting.fetch_add(1, Ordering::Relaxed);
+    let mut blocks = BLOCKS.lock();
+    for _ in 0..TRIES {
+        // Clients also take memory, for responses, so this doesn't only wait for blocks.
+        FREED.wait_for(&mut blocks, PAUSE);
+        memory = allocate();
+        if !memory.is_null() {
+            break;
+        }
+    }
+    waiting.fetch_sub(1, Ordering::Relaxed);
+    memory
+}
+
+/// Records that the system had no memory for a block that SQLite wanted.
+pub(super) fn failed() {
+    RUNNING.with_borrow_mut(|running| {
+        if let Some(Account { share, next, refusal }) = running {
+            *next = None;
+            *refusal = Some(share.exhausted());
+        }
+    });
+}
+
+/// Records that SQLite has allocated the block at `address`, which [`allows`] has allowed.
+pub(super) fn took(address: usize, bytes: c_int) {
+    if bytes as usize >= LARGE {
+        keep(address, RUNNING.with_borrow_mut(|running| running.as_mut()?.next.take()));
+    }
+}
+
+/// Notes that the block at `address` belongs to a read, if `held` is a part of its memory.
+pub(super) fn keep(address: usize, held: Option<Held>) {
+    if let Some(held) = held {
+        BLOCKS.lock().insert(address, held);
+    }
+}
+
+/// Forgets the block at `address` before SQLite frees it. Returns the memory of the read that has allocated it, if one has. `bytes`
+/// is its size, which may be a little more than what SQLite has asked for.
+pub(super) fn freed(address: usize, bytes: c_int) -> Option<Held> {
+    if (bytes as usize) < LARGE {
+        return None;
+    }
+    let held = BLOCKS.lock().remove(&address);
+    FREED.notify_all();
+    held
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use rqlite_os as os;
+
+    const MIB: u64 = 1 << 20;
+
+    fn memory() -> Arc<ReadMemory> {
+        ReadMemory::new(Limits { together: 10 * MIB, alone: 15 * MIB }, &os::world().host)
+    }
+
+    #[test]
+    fn reads_share_the_memory() {
+        let memory = memory();
+        let (one, other) = (memory.share(), memory.share());
+        let first = one.take(6 * MIB).unwrap();
+        assert_eq!(other.take(5 * MIB).err(), Some(Refusal::Busy));
+        let second = other.take(4 * MIB).unwrap();
+        assert_eq!(one.take(MIB).err(), Some(Refusal::Busy));
+        drop(second);
+        let more = one.take(9 * MIB).expect("no other read holds any memory now");
+        assert_eq!(other.take(MIB).err(), Some(Refusal::Busy));
+        assert_eq!(one.take(MIB).err(), Some(Refusal::TooLarge(15 * MIB)));
+        drop((first, more));
+        assert_eq!(memory.held.load(Ordering::Relaxed), 0);
+        let text = "out of memory: the read needs more than 15 MiB at once";
+        assert_eq!([Refusal::Busy, Refusal::TooLarge(15 * MIB)].map(|why| why.to_string()), ["too busy", text]);
+    }
+
+    #[test]
+    fn blocks_of_sqlite_count_until_they_are_freed() {
+        let memory = memory();
+        let held = || memory.held.load(Ordering::Relaxed) / MIB;
+        let mut account = Some(Account::new(memory.share()));
+        // No block has such an address.
+        let ((), refusal) = Account::charge(&mut account, || {
+            assert!(allows(8 << 20));
+            took(1, 8 << 20);
+            assert!(!allows(8 << 20));
+            assert!(allows(1 << 20), "small blocks don't count");
+        });
+        assert_eq!((held(), refusal), (8, Some(Refusal::TooLarge(15 * MIB))));
+        assert!(allows(100 << 20), "nothing runs that is limited");
+        drop(freed(1, 8 << 20));
+        assert_eq!(held(), 0);
+        // SQLite was allowed to allocate a block, and didn't.
+        assert_eq!(Account::charge(&mut account, || allows(8 << 20)), (true, None));
+        assert_eq!(held(), 0);
+        let fail = || {
+            assert!(allows(8 << 20));
+            failed();
+        };
+        assert_eq!(Account::charge(&mut account, fail), ((), Some(Refusal::Exhausted)));
+    }
+
+    #[test]
+    fn a_read_waits_until_another_one_is_done() {
+        let memory = memory();
+        let (one, other) = (memory.share(), memory.share());
+        let held = one.take(8 * MIB).unwrap();
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| other.take_soon(8 * MIB).map(drop));
+            assert_eq!(other.take(8 * MIB).err(), Some(Refusal::Busy));
+            drop(held);
+            assert_eq!(waiting.join().unwrap(), Ok(()));
+        });
+    }
+
+    #[test]
+    fn log_entries_wait_for_memory_and_reads_get_none_meanwhile() {
+        // Other tests read at the same time.
+        static HERE: AtomicUsize = AtomicUsize::new(0);
+        let memory = Arc::new(ReadMemory { waiting: &HERE, ..Arc::into_inner(memory()).unwrap() });
+        let tries = Cell::new(0);
+        let block = std::ptr::without_provenance_mut(8);
+        let allocate = || {
+            tries.set(tries.get() + 1);
+            if tries.get() < 3 { std::ptr::null_mut() } else { block }
+        };
+        let attempt = || {
+            let refused = memory.share().take(MIB).err();
+            assert_eq!(refused, (tries.get() > 0).then_some(Refusal::Busy));
+            allocate()
+        };
+        assert_eq!((insist_as(&HERE, attempt), tries.get()), (block, 3));
+        assert!(memory.share().take(MIB).is_ok());
+
+        // A read fails at once.
+        tries.set(0);
+        let mut account = Some(Account::new(memory.share()));
+        assert!(Account::charge(&mut account, || insist_as(&HERE, allocate)).0.is_null());
+    }
+}

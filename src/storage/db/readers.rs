@@ -1,0 +1,578 @@
+//! The pool of readers: read-only connections, each on its own lane. New reads pass a gate, which closes while a
+//! checkpoint needs all other reads to end.
+//!
+//! ```text
+//! open() ─► permit ─► gate ─► idle reader (or a new one) ─► Reading ─► next(sink), next(sink), … ─► back to the pool
+//!                      ▲                                       │
+//!             close() ─┘          undelivered results ─► tmp/ ─┘
+//! ```
+//!
+//! A checkpoint can't complete while a read transaction uses a state older than the end of the WAL. So one slow client,
+//! or many short reads that overlap, could keep it waiting for ever (`docs/design/hazards.md#h15`). When a checkpoint
+//! is due, the rest of all results is written to `tmp/` at the disk's speed, and new reads wait for the short time that
+//! the checkpoint takes.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rusqlite::InterruptHandle;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use super::SqlError;
+use super::authorizer::Role;
+use super::connection::{CACHE_BYTES, Connection};
+use super::database::Paths;
+use super::query::{Class, Cursor, Progress, QueryOptions, classify};
+use super::read_memory::{Limits, ReadMemory, Share};
+use super::session;
+use super::spool::{Space, Spool};
+use super::turns::Turns;
+use super::value::RowSink;
+use crate::command::Statements;
+use rqlite_base::world::{Lane, World};
+
+/// A read that waits longer than this at the gate is refused.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Limits of the pool.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    /// Number of reads at the same time.
+    pub readers: usize,
+    /// Bytes in `tmp/` for results that clients haven't taken yet.
+    pub spool_bytes: u64,
+    /// A read that has run for longer than this is ended if it keeps a checkpoint waiting. Otherwise the WAL would grow
+    /// without limit.
+    pub age: Duration,
+    pub memory: Limits,
+}
+
+/// Tells readers which database to open. The writer sets it.
+pub struct Current {
+    generation: AtomicU64,
+    foreign_keys: AtomicBool,
+    is_faulty: AtomicBool,
+}
+
+impl Current {
+    /// Starts with the generation `generation`, and with foreign keys off.
+    pub fn new(generation: u64) -> Self {
+        Self {
+            generation: AtomicU64::new(generation),
+            foreign_keys: AtomicBool::new(false),
+            is_faulty: AtomicBool::new(false),
+        }
+    }
+
+    /// Stops all reads, after the writer failed in the middle of an entry. The database may then contain half an entry,
+    /// which nobody may see.
+    pub fn set_faulty(&self) {
+        self.is_faulty.store(true, Ordering::Release);
+    }
+
+    /// Whether the database may contain half an entry.
+    pub(super) fn is_faulty(&self) -> bool {
+        self.is_faulty.load(Ordering::Acquire)
+    }
+
+    /// Lets reads go on, because the database contains no half entry.
+    pub fn set_whole(&self) {
+        self.is_faulty.store(false, Ordering::Release);
+    }
+
+    /// Sets the generation that readers open from now on.
+    pub fn set_generation(&self, generation: u64) {
+        self.generation.store(generation, Ordering::Release);
+    }
+
+    /// Returns the current generation.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Sets what `PRAGMA foreign_keys` returns to readers.
+    pub fn set_foreign_keys(&self, on: bool) {
+        self.foreign_keys.store(on, Ordering::Release);
+    }
+
+    /// Returns what `PRAGMA foreign_keys` returns to readers.
+    pub fn foreign_keys(&self) -> bool {
+        self.foreign_keys.load(Ordering::Acquire)
+    }
+}
+
+/// A request that waits longer than this for a free reader is refused.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The class of each text (see [`classify`]). The outer error means that the database can't be opened.
+pub type Classes = Result<Vec<Result<Class, SqlError>>, SqlError>;
+
+/// The pool of readers. See the module's documentation. Cloning is cheap.
+#[derive(Clone)]
+pub struct Readers {
+    pub(super) world: World,
+    pub(super) paths: Paths,
+    pub(super) current: Arc<Current>,
+    most: usize,
+    permits: Arc<Semaphore>,
+    idle: Arc<Mutex<Vec<Lane<Reader>>>>,
+    gate: Arc<RwLock<()>>,
+    /// The reads that have passed the gate.
+    inside: Arc<Mutex<Vec<Inside>>>,
+    space: Arc<Space>,
+    spools: Arc<AtomicU64>,
+    age_max: Duration,
+    pub(super) memory: Arc<ReadMemory>,
+    /// Size of a connection's page cache in bytes.
+    pub(super) cache: i64,
+    pub(super) turns: Turns,
+}
+
+/// A read that has passed the gate. It is over when its pass is dropped.
+struct Inside {
+    pass: Weak<Pass>,
+    holder: Holder,
+}
+
+/// Who has a read transaction open.
+#[derive(Clone)]
+enum Holder {
+    Reader(Lane<Reader>),
+    Session(Lane<session::State>),
+}
+
+/// The right of a session to have a view open.
+pub(super) struct Admission {
+    pass: Arc<Pass>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Admission {
+    /// Tells how to interrupt what runs in the view.
+    pub(crate) fn runs(&self, interrupt: InterruptHandle) {
+        // This can't fail: a view is opened once.
+        let _ = self.pass.interrupt.set(interrupt);
+    }
+}
+
+/// The right to have a read transaction open.
+struct Pass {
+    began: Instant,
+    /// Interrupts the running statement. Empty until the read has a connection.
+    interrupt: OnceLock<InterruptHandle>,
+    /// See [`QueryOptions::ended`].
+    ended: Arc<OnceLock<String>>,
+    _gate: OwnedRwLockReadGuard<()>,
+}
+
+/// The closed gate: while this value exists, no read transaction begins.
+pub struct Closed {
+    _gate: OwnedRwLockWriteGuard<()>,
+}
+
+/// What /status shows about the readers.
+pub struct Pool {
+    pub most: usize,
+    pub in_use: usize,
+    pub idle: usize,
+    /// Values of the pragmas in `PAGES`, with their names. Empty if the database can't be opened now.
+    pub pages: Vec<(&'static str, i64)>,
+}
+
+impl Pool {
+    /// Size of the database with its WAL, in bytes.
+    pub fn db_size(&self) -> u64 {
+        let page = |name: &str| self.pages.iter().find(|(key, _)| *key == name).map_or(0, |(_, value)| *value as u64);
+        page("page_count") * page("page_size")
+    }
+}
+
+/// The pragmas whose values /status shows.
+const PAGES: [&str; 7] =
+    ["cache_size", "freelist_count", "hard_heap_limit", "max_page_count", "page_count", "page_size", "soft_heap_limit"];
+
+/// A reader: the state that its lane owns.
+struct Reader {
+    world: World,
+    paths: Paths,
+    current: Arc<Current>,
+    cache: i64,
+    /// The connection, and the generation that it has open.
+    connection: Option<(u64, Connection)>,
+    work: Work,
+}
+
+/// What a reader is doing.
+enum Work {
+    Idle,
+    /// A read transaction is open. The number is the generation of the connection.
+    Reads(u64, Box<Cursor>, Arc<Pass>),
+    /// The read transaction has ended, and the rest of the result is in `tmp/`.
+    Spooled(Box<Spool>),
+    /// There are no results, or no more, for this reason.
+    Lost(String),
+}
+
+/// The running reads of a request. Dropping it ends them.
+pub struct Reading {
+    pass: Weak<Pass>,
+    lane: Lane<Reader>,
+    idle: Arc<Mutex<Vec<Lane<Reader>>>>,
+    permit: Option<OwnedSemaphorePermit>,
+    is_finished: AtomicBool,
+    /// What this read takes of the memory for reads.
+    pub memory: Arc<Share>,
+}
+
+impl Readers {
+    /// Creates a pool without any running read.
+    pub fn new(world: &World, paths: &Paths, current: Arc<Current>, bounds: Bounds) -> Self {
+        Self {
+            world: world.clone(),
+            paths: paths.clone(),
+            current,
+            most: bounds.readers,
+            permits: Arc::new(Semaphore::new(bounds.readers)),
+            idle: Arc::default(),
+            gate: Arc::default(),
+            inside: Arc::default(),
+            space: Arc::new(Space::new(bounds.spool_bytes)),
+            spools: Arc::default(),
+            age_max: bounds.age,
+            memory: ReadMemory::new(bounds.memory, &world.host),
+            // All of them take at most half of what reads may hold.
+            cache: i64::try_from(bounds.memory.together / 2 / bounds.readers.max(1) as u64)
+                .map_or(CACHE_BYTES, |bytes| bytes.min(CACHE_BYTES)),
+            turns: Turns::default(),
+        }
+    }
+
+    /// Returns the generation of the database that new reads open.
+    pub fn generation(&self) -> u64 {
+        self.current.generation()
+    }
+
+    /// Starts to read `statements`. `None`: all readers stayed busy, or the gate stayed closed. If the reads can't
+    /// start for another reason, the first result is that error.
+    pub async fn open(&self, statements: Statements, mut options: QueryOptions) -> Option<Reading> {
+        let memory = self.memory.share();
+        options.memory = Some(memory.clone());
+        let permit = self.permit().await?;
+        let gate = self.pass_gate().await?;
+        let (interrupt, ended) = (OnceLock::new(), options.ended.clone());
+        let pass = Arc::new(Pass { began: Instant::now(), interrupt, ended, _gate: gate });
+        let lane = self.take_idle();
+        self.enter(&pass, Holder::Reader(lane.clone()));
+        // Created before the read begins, because a caller can give up at any time, and dropping this ends the read.
+        let (idle, reader) = (self.idle.clone(), lane.clone());
+        let reading = Reading {
+            pass: Arc::downgrade(&pass),
+            lane,
+            idle,
+            permit: Some(permit),
+            is_finished: AtomicBool::new(false),
+            memory,
+        };
+        // Nobody waits for this job. The lane runs it before the job that returns the first rows.
+        reader.submit_quick(move |reader| reader.start(statements, options, pass));
+        Some(reading)
+    }
+
+    /// Asks SQLite for the class of each statement's text under the current schema, and returns the statements too.
+    /// `None`: all readers stayed busy, or the gate stayed closed.
+    pub async fn classify(&self, statements: Statements) -> Option<(Statements, Classes)> {
+        let permit = self.permit().await?;
+        let gate = self.pass_gate().await?;
+        let lane = self.take_idle();
+        let classified = lane
+            .call(move |reader| {
+                // The job owns the pass through the gate: if the caller gives up, the gate must not close before the
+                // schema was read.
+                let _gate = gate;
+                let classes = reader.connect().map(|(generation, connection)| {
+                    let classes = statements.texts().map(|sql| classify(&connection, sql)).collect();
+                    reader.connection = (!connection.has_reader_settings()).then_some((generation, connection));
+                    classes
+                });
+                (statements, classes)
+            })
+            .await;
+        self.idle.lock().push(lane);
+        drop(permit);
+        Some(classified)
+    }
+
+    /// Closes the gate, and waits until no read transaction is open. The gate stays closed until the returned value is
+    /// dropped. Results that clients haven't taken yet go to `tmp/`. `None`: a read was still running after `longest`,
+    /// and the gate is open again.
+    pub async fn close(&self, longest: Duration) -> Option<Closed> {
+        // This first wait leaves the gate open. So if a long read doesn't end in time, no new read has waited in vain.
+        if timeout(longest, self.spool()).await.is_err() {
+            self.interrupt_old_reads();
+            return None;
+        }
+        let mut closing = std::pin::pin!(self.gate.clone().write_owned());
+        if let std::task::Poll::Ready(gate) = futures::poll!(closing.as_mut()) {
+            return Some(Closed { _gate: gate });
+        }
+        // `closing` now has its place in the queue for the gate, so no new read can pass. Reads that have passed it
+        // during the first `spool` must end too.
+        let leave = async {
+            self.spool().await;
+            closing.await
+        };
+        timeout(longest, leave).await.ok().map(|gate| Closed { _gate: gate })
+    }
+
+    /// Returns the number of readers, and some values that one of them reads from the database.
+    pub async fn pool(&self) -> Pool {
+        let idle = self.idle.lock().len();
+        let in_use = self.most.saturating_sub(self.permits.available_permits());
+        let mut pages = Vec::new();
+        if let Some(gate) = self.pass_gate().await {
+            // This needs no permit, so /status also works while all readers are busy. There may be one reader more than
+            // `most` then.
+            let lane = self.take_idle();
+            pages = lane
+                .call(move |reader| {
+                    let _gate = gate;
+                    reader.pages()
+                })
+                .await;
+            self.idle.lock().push(lane);
+        }
+        Pool { most: self.most, in_use, idle, pages }
+    }
+
+    /// Waits a while for a permit, because a reader that has just finished returns its permit a moment later.
+    async fn permit(&self) -> Option<OwnedSemaphorePermit> {
+        timeout(PATIENCE, self.permits.clone().acquire_owned()).await.ok()?.ok()
+    }
+
+    async fn pass_gate(&self) -> Option<OwnedRwLockReadGuard<()>> {
+        timeout(WAIT_MAX, self.gate.clone().read_owned()).await.ok()
+    }
+
+    fn take_idle(&self) -> Lane<Reader> {
+        let idle = self.idle.lock().pop();
+        idle.unwrap_or_else(|| {
+            let (world, paths, current) = (self.world.clone(), self.paths.clone(), self.current.clone());
+            let reader = Reader { world, paths, current, cache: self.cache, connection: None, work: Work::Idle };
+            Lane::serial_queue(&*self.world.lanes, "reader", reader)
+        })
+    }
+
+    /// Closes idle connections to a generation that was replaced. Its file takes up disk space until then.
+    pub fn close_stale(&self) {
+        for lane in self.idle.lock().iter() {
+            lane.submit(Reader::close_if_stale);
+        }
+    }
+
+    /// Lets the session on `lane` open a view. `None`: all readers stayed busy, or the gate stayed closed.
+    pub(super) async fn admit(&self, lane: &Lane<session::State>) -> Option<Admission> {
+        let permit = self.permit().await?;
+        let gate = self.pass_gate().await?;
+        let (interrupt, ended) = Default::default();
+        let pass = Arc::new(Pass { began: Instant::now(), interrupt, ended, _gate: gate });
+        self.enter(&pass, Holder::Session(lane.clone()));
+        Some(Admission { pass, _permit: permit })
+    }
+
+    /// Whether so many readers are in use that sessions should give theirs back between two steps.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.permits.available_permits() <= self.most / 2
+    }
+
+    fn enter(&self, pass: &Arc<Pass>, holder: Holder) {
+        let mut inside = self.inside.lock();
+        inside.retain(|read| read.pass.strong_count() > 0);
+        inside.push(Inside { pass: Arc::downgrade(pass), holder });
+    }
+
+    /// Makes each running read write the rest of its result to `tmp/`, and each session close its view. Returns when all have done
+    /// so.
+    async fn spool(&self) {
+        let holders: Vec<_> = {
+            let mut inside = self.inside.lock();
+            inside.retain(|read| read.pass.strong_count() > 0);
+            inside.iter().map(|read| read.holder.clone()).collect()
+        };
+        // The jobs run on all lanes at the same time.
+        let spooled = holders.into_iter().map(|holder| {
+            let number = self.spools.fetch_add(1, Ordering::Relaxed);
+            let path = self.paths.temporary().join(format!("result-{number}"));
+            let space = self.space.clone();
+            async move {
+                match holder {
+                    Holder::Reader(lane) => lane.call(move |reader| reader.spool(path, &space)).await,
+                    Holder::Session(lane) => lane.call(session::State::release).await,
+                }
+            }
+        });
+        futures::future::join_all(spooled).await;
+    }
+
+    /// Interrupts the reads that have run for longer than `age_max`.
+    fn interrupt_old_reads(&self) {
+        for read in self.inside.lock().iter() {
+            if let Some(pass) = read.pass.upgrade()
+                && pass.began.elapsed() > self.age_max
+            {
+                tracing::warn!(
+                    "interrupted a query after more than {:?}, because a checkpoint had to wait for it; its client \
+                     gets an error",
+                    self.age_max
+                );
+                // It may have been set at an earlier attempt.
+                let _ = pass.ended.set(format!(
+                    "interrupted: the read took more than {:?}, and a checkpoint had to wait for it",
+                    self.age_max
+                ));
+                pass.interrupt();
+            }
+        }
+    }
+}
+
+impl Pass {
+    fn interrupt(&self) {
+        if let Some(interrupt) = self.interrupt.get() {
+            interrupt.interrupt();
+        }
+    }
+}
+
+impl Reading {
+    /// Continues until `sink` contains `enough` bytes, or all statements are done.
+    pub async fn next<S: RowSink + 'static>(&self, mut sink: S, enough: usize) -> (S, Progress) {
+        let next = self.lane.begin_quick(move |reader| {
+            let progress = reader.advance(&mut sink, enough);
+            (sink, progress)
+        });
+        let (sink, progress) = next.await.expect("a lane's job panicked");
+        self.is_finished.store(progress == Progress::Finished, Ordering::Relaxed);
+        (sink, progress)
+    }
+}
+
+impl Drop for Reading {
+    fn drop(&mut self) {
+        let (idle, permit, lane) = (self.idle.clone(), self.permit.take(), self.lane.clone());
+        if *self.is_finished.get_mut() {
+            idle.lock().push(lane);
+            return;
+        }
+        // Nobody wants the result of a statement that may still be running.
+        if let Some(pass) = self.pass.upgrade() {
+            pass.interrupt();
+        }
+        // This job runs after the one that may still be running on the lane.
+        self.lane.submit(move |reader| {
+            reader.finish();
+            idle.lock().push(lane);
+            drop(permit);
+        });
+    }
+}
+
+impl Reader {
+    fn start(&mut self, statements: Statements, mut options: QueryOptions, pass: Arc<Pass>) {
+        options.foreign_keys = self.current.foreign_keys();
+        self.work = match self.connect() {
+            Ok((generation, connection)) => {
+                // This can't fail: the handle is set only here.
+                let _ = pass.interrupt.set(connection.interrupt_handle());
+                Work::Reads(generation, Box::new(Cursor::new(connection, statements, options)), pass)
+            }
+            Err(error) => Work::Lost(error.message),
+        };
+    }
+
+    fn connect(&mut self) -> Result<(u64, Connection), SqlError> {
+        loop {
+            let generation = self.current.generation();
+            match self.connection.take() {
+                Some((opened, connection)) if opened == generation => return Ok((opened, connection)),
+                _ => {}
+            }
+            let path = self.paths.main(generation);
+            match Connection::open(&path, self.world.disk.sqlite_vfs(), Role::Reader) {
+                Ok(connection) => {
+                    if self.cache < CACHE_BYTES {
+                        connection.run(&format!("PRAGMA cache_size={}", -self.cache / 1024))?;
+                    }
+                    return Ok((generation, connection));
+                }
+                // A load replaced the file after `generation` was read.
+                Err(_) if self.current.generation() != generation => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn pages(&mut self) -> Vec<(&'static str, i64)> {
+        let Ok((generation, connection)) = self.connect() else { return Vec::new() };
+        let value = |name: &'static str| Some((name, connection.pragma(name).ok()??));
+        let pages = PAGES.into_iter().filter_map(value).collect();
+        self.connection = Some((generation, connection));
+        pages
+    }
+
+    fn close_if_stale(&mut self) {
+        let current = self.current.generation();
+        self.connection.take_if(|(opened, _)| *opened != current);
+    }
+
+    fn advance(&mut self, sink: &mut dyn RowSink, enough: usize) -> Progress {
+        let advanced = match &mut self.work {
+            Work::Reads(..) if self.current.is_faulty() => Err("the node is stopping".into()),
+            Work::Reads(_, cursor, _) => Ok(cursor.advance(sink, enough)),
+            Work::Spooled(spool) => spool.advance(sink, enough).map_err(|error| lost(&error)),
+            Work::Lost(why) => Err(why.clone()),
+            Work::Idle => unreachable!("rows are requested only until the read is finished"),
+        };
+        let progress = advanced.unwrap_or_else(|why| {
+            sink.error(&why);
+            Progress::Finished
+        });
+        if progress == Progress::Finished {
+            self.finish();
+        }
+        progress
+    }
+
+    /// Ends the read transaction, and writes the rest of its result to `path`.
+    fn spool(&mut self, path: PathBuf, space: &Arc<Space>) {
+        let Work::Reads(_, cursor, _) = &mut self.work else {
+            return;
+        };
+        let filled = Spool::fill(&self.world.disk, path, space, |sink, enough| cursor.advance(sink, enough));
+        self.finish();
+        self.work = match filled {
+            Ok(spool) => Work::Spooled(Box::new(spool)),
+            Err(error) => {
+                tracing::warn!("cannot store the rest of a result for a slow client, which gets an error: {error}");
+                Work::Lost(lost(&error))
+            }
+        };
+    }
+
+    /// Ends the read transaction, and removes a stored result. The connection is kept for the next request.
+    fn finish(&mut self) {
+        if let Work::Reads(generation, cursor, _pass) = std::mem::replace(&mut self.work, Work::Idle)
+            && let Ok(Some(connection)) = cursor.into_connection()
+        {
+            self.connection = Some((generation, connection));
+        }
+    }
+}
+
+fn lost(error: &io::Error) -> String {
+    format!("the rest of the result could not be stored until the client reads it: {error}")
+}

@@ -1,0 +1,474 @@
+//! A transaction that a client builds up step by step, in a private view of the leader's database.
+//!
+//! ```text
+//! run() ─► session's lane ─► view ─► answer
+//!              ▲                └──► list of steps ─► log entry
+//!              └─ a checkpoint, or a read that needs the place: the view is closed
+//! ```
+//!
+//! Between two steps, the view can be closed at any time. The next step then opens another one, and runs all steps before it
+//! again. If one of them returns something else than before, the transaction couldn't be committed either, and ends. So a client
+//! that thinks for minutes takes no more than the memory for its steps.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use prost::Message;
+use rusqlite::{InterruptHandle, ffi};
+
+use super::SqlError;
+use super::database::Paths;
+use super::entry;
+use super::execute::step::Ran;
+use super::read_memory::{Held, LARGE, Share};
+use super::readers::{Admission, Current, Readers};
+use super::turns::{self, Pace};
+use super::value::{Columns, StatementResult};
+use super::view::View;
+use crate::command::{Limits, Parameter, Step, Transaction};
+use rqlite_base::split::words;
+use rqlite_base::world::{Lane, World};
+
+/// Limit on the bytes of a transaction's steps.
+const STEPS_BYTES_MAX: usize = 64 << 20;
+
+/// A transaction whose steps take longer than this is checked before its commit, if anything has changed meanwhile.
+const CHECKED_MS: u64 = 10;
+
+/// What holds for all steps.
+#[derive(Clone, Debug)]
+pub struct Start {
+    /// The time that SQL sees, in milliseconds since 1970.
+    pub time_ms: u64,
+    pub seed: [u8; 16],
+    pub limits: Limits,
+}
+
+/// Why a transaction has ended. Nothing of it has happened.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Lost {
+    /// What it has read was changed by others.
+    #[error("conflict")]
+    Conflict,
+    /// There was no place for another view.
+    #[error("too busy")]
+    Busy,
+    #[error("{0}")]
+    Because(String),
+}
+
+/// What a step has returned.
+pub struct Answer {
+    pub ran: Ran,
+    /// The step has rolled back the whole transaction, as `INSERT OR ROLLBACK` does if it fails.
+    pub is_over: bool,
+    /// Memory for the rows, and for the response that is made of them.
+    pub held: Option<Held>,
+}
+
+/// A running transaction. Dropping it ends it.
+pub struct Session {
+    readers: Readers,
+    lane: Lane<State>,
+    running: Running,
+    /// The tables for which it has waited for its turn.
+    turns: Mutex<BTreeSet<String>>,
+    pace: Pace,
+}
+
+/// Interrupts the view's current step.
+type Running = Arc<Mutex<Option<InterruptHandle>>>;
+
+/// What the lane owns.
+pub(super) struct State {
+    world: World,
+    paths: Paths,
+    current: Arc<Current>,
+    memory: Arc<Share>,
+    /// Size of a view's page cache in bytes.
+    cache: i64,
+    start: Start,
+    steps: Vec<Step>,
+    bytes: usize,
+    /// Whether a step can have changed the database.
+    has_written: bool,
+    /// What all steps take together, in milliseconds (see [`View::cost_ms`]).
+    cost_ms: u64,
+    /// Whether foreign keys are enforced. `None`: no view was opened yet.
+    foreign_keys: Option<bool>,
+    /// See [`Transaction::unchanged_since`].
+    unchanged_since: u64,
+    open: Option<Open>,
+    running: Running,
+}
+
+struct Open {
+    view: View,
+    generation: u64,
+    /// Dropped after the view.
+    _admission: Admission,
+}
+
+/// What SQLite says about a statement without running it.
+#[derive(Debug)]
+pub struct Description {
+    /// The name of each parameter, with its sign; `None` if it has none.
+    pub parameters: Vec<Option<String>>,
+    pub columns: Columns,
+    pub is_explain: bool,
+    pub is_readonly: bool,
+}
+
+/// A step that is to be run.
+struct Next {
+    sql: String,
+    parameters: Vec<Parameter>,
+}
+
+impl Readers {
+    /// Begins a transaction, which sees what is applied now. `last_change` returns the index of the last entry that has changed
+    /// the database.
+    pub async fn begin(&self, start: Start, last_change: impl Fn() -> u64) -> Result<Session, Lost> {
+        let running = Running::default();
+        let state = State {
+            world: self.world.clone(),
+            paths: self.paths.clone(),
+            current: self.current.clone(),
+            memory: self.memory.share(),
+            cache: self.cache,
+            start,
+            steps: Vec::new(),
+            bytes: 0,
+            has_written: false,
+            cost_ms: 0,
+            foreign_keys: None,
+            unchanged_since: 0,
+            open: None,
+            running: running.clone(),
+        };
+        let lane = Lane::serial_queue(&*self.world.lanes, "reader", state);
+        let session = Session { readers: self.clone(), lane, running, turns: Mutex::default(), pace: Pace::default() };
+        session.open(last_change).await?;
+        session.make_place();
+        Ok(session)
+    }
+}
+
+impl Session {
+    /// Runs the next step.
+    pub async fn run(
+        &self,
+        sql: String,
+        parameters: Vec<Parameter>,
+        last_change: impl Fn() -> u64,
+    ) -> Result<Answer, Lost> {
+        self.pace.waits();
+        if let Some(table) = turns::target(&sql) {
+            self.take_turn(table, &last_change).await;
+        }
+        let answer = self.run_next(Next { sql, parameters }, &last_change).await;
+        self.pace.pauses();
+        answer
+    }
+
+    async fn run_next(&self, mut next: Next, last_change: impl Fn() -> u64) -> Result<Answer, Lost> {
+        loop {
+            let keeps_view = !self.readers.is_crowded();
+            let ran = self.lane.call(move |state| {
+                let ran = state.run(next);
+                if !keeps_view {
+                    state.release();
+                }
+                ran
+            });
+            match ran.await {
+                Ok(answer) => return answer,
+                // The view was closed since the last step.
+                Err(again) => next = again,
+            }
+            self.open(&last_change).await?;
+        }
+    }
+
+    /// Waits until no other transaction inserts rows into `table`, unless this one has done so before.
+    async fn take_turn(&self, table: String, last_change: impl Fn() -> u64) {
+        if !self.turns.lock().insert(table.clone()) {
+            return;
+        }
+        // Reads can have the view's place meanwhile.
+        self.readers.turns.take(table, &self.pace, || self.lane.submit(State::release)).await;
+        // Others may have inserted rows since the view was opened, and the next numbers are those after them.
+        self.release_if_old(last_change(), |_| true).await;
+    }
+
+    /// Closes the view if the database has changed since it was opened, and `is_due` holds. Returns whether it did.
+    async fn release_if_old(&self, last_change: u64, is_due: fn(&State) -> bool) -> bool {
+        let release = move |state: &mut State| {
+            let is_old = state.unchanged_since != last_change && is_due(state);
+            if is_old {
+                state.release();
+            }
+            is_old
+        };
+        self.lane.call(release).await
+    }
+
+    /// Returns the entry that commits the transaction. `None`: it has only read, so there is nothing to commit. After an error of SQL,
+    /// the transaction is still open.
+    pub async fn finish(&self, last_change: impl Fn() -> u64) -> Result<Result<Option<Transaction>, SqlError>, Lost> {
+        self.pace.waits();
+        // If the database has changed, the reads of the entry run again, and other writes wait meanwhile. So long ones first run in a new
+        // view. If an answer differs there, nobody has to wait, and if nothing changes during this check, nobody has to either.
+        let is_long = |state: &State| state.has_written && state.cost_ms >= CHECKED_MS;
+        if self.release_if_old(last_change(), is_long).await {
+            match self.open(&last_change).await {
+                // The entry is as good as before.
+                Ok(()) | Err(Lost::Busy) => {}
+                Err(lost) => return Err(lost),
+            }
+        }
+        Ok(self.lane.call(State::finish).await)
+    }
+
+    /// Describes a statement.
+    pub async fn describe(
+        &self,
+        sql: String,
+        last_change: impl Fn() -> u64,
+    ) -> Result<Result<Description, SqlError>, Lost> {
+        loop {
+            let text = sql.clone();
+            let described = self.lane.call(move |state| Some(state.open.as_ref()?.view.describe(&text)));
+            if let Some(described) = described.await {
+                self.make_place();
+                return Ok(described);
+            }
+            self.open(&last_change).await?;
+        }
+    }
+
+    /// Closes the view if others may need its place: the client may think for long. The next step opens another one.
+    fn make_place(&self) {
+        if self.readers.is_crowded() {
+            self.lane.submit(State::release);
+        }
+    }
+
+    async fn open(&self, last_change: impl Fn() -> u64) -> Result<(), Lost> {
+        let admission = self.readers.admit(&self.lane).await.ok_or(Lost::Busy)?;
+        // The view may show later changes too. Then the steps run again when the transaction is committed.
+        let unchanged_since = last_change();
+        self.lane.call(move |state| state.open(admission, unchanged_since)).await
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        // Nobody wants the result of a step that may still be running.
+        if let Some(running) = &*self.running.lock() {
+            running.interrupt();
+        }
+        self.lane.submit(|state| {
+            state.release();
+            state.steps = Vec::new();
+        });
+    }
+}
+
+impl State {
+    /// Closes the view, so that it holds back no checkpoint.
+    pub(crate) fn release(&mut self) {
+        *self.running.lock() = None;
+        self.open = None;
+    }
+
+    fn open(&mut self, admission: Admission, unchanged_since: u64) -> Result<(), Lost> {
+        let view = loop {
+            let generation = self.current.generation();
+            let (path, vfs) = (self.paths.main(generation), self.world.disk.sqlite_vfs());
+            let foreign_keys = self.current.foreign_keys();
+            if *self.foreign_keys.get_or_insert(foreign_keys) != foreign_keys {
+                return Err(Lost::Conflict);
+            }
+            let view = View::open(&path, vfs, foreign_keys, &self.memory);
+            match view.and_then(|view| view.limit_cache(self.cache).map(|()| view)) {
+                Ok(view) => break Open { view, generation, _admission: admission },
+                // A load replaced the file after `generation` was read.
+                Err(_) if self.current.generation() != generation => {}
+                Err(error) => return Err(Lost::Because(error.message)),
+            }
+        };
+        admitted(&view, &self.running);
+        let Open { view, .. } = self.open.insert(view);
+        let (Start { time_ms, seed, limits }, steps) = (&self.start, &self.steps);
+        match entry::scope(*time_ms, seed, || view.run_again(steps, limits)) {
+            Ok(None) => {
+                (self.unchanged_since, self.cost_ms) = (unchanged_since, view.cost_ms());
+                Ok(())
+            }
+            Ok(Some(_)) => {
+                self.release();
+                Err(Lost::Conflict)
+            }
+            Err(fault) => {
+                self.release();
+                Err(Lost::Because(fault.0))
+            }
+        }
+    }
+
+    /// Runs a step. Returns it if there is no view for it.
+    fn run(&mut self, next: Next) -> Result<Result<Answer, Lost>, Next> {
+        if self.open.as_ref().is_some_and(|open| open.generation != self.current.generation()) {
+            // The view would keep the whole old file on the disk.
+            self.release();
+        }
+        let Some(Open { view, .. }) = &mut self.open else { return Err(next) };
+        if self.current.is_faulty() {
+            return Ok(Err(Lost::Because("the node is stopping".into())));
+        }
+        let (Start { time_ms, seed, limits }, number) = (&self.start, self.steps.len());
+        let Next { sql, parameters } = next;
+        let mut ran = match entry::scope(*time_ms, seed, || view.run(number, &sql, &parameters, limits)) {
+            Ok(ran) => ran,
+            Err(fault) => return Ok(Err(Lost::Because(fault.0))),
+        };
+        let is_over = view.is_over();
+        self.cost_ms = view.cost_ms();
+        if let Some(lost) = lost(&ran) {
+            return Ok(Err(lost));
+        }
+        // The response is another copy, and the text of it one more.
+        let need = 3 * ran.rows_bytes;
+        let held = match (need >= LARGE).then(|| self.memory.take(need as u64)).transpose() {
+            Ok(held) => held,
+            Err(refusal) => return Ok(Err(Lost::Because(refusal.to_string()))),
+        };
+        let effect = Effect::of(&sql, ran.is_write);
+        // SQLite says of an EXPLAIN what holds for the statement that it explains.
+        ran.is_write &= effect == Effect::Acts;
+        self.has_written |= ran.is_write;
+        if effect != Effect::Nothing {
+            let outcome = ran.outcome.as_bytes().to_vec().into();
+            let step = Step { sql, parameters, is_read: effect == Effect::Reads, outcome };
+            self.bytes += step.encoded_len() + size_of::<Step>();
+            self.steps.push(step);
+        }
+        if self.bytes > STEPS_BYTES_MAX {
+            let most = STEPS_BYTES_MAX >> 20;
+            return Ok(Err(Lost::Because(format!("the statements of the transaction have more than {most} MiB"))));
+        }
+        Ok(Ok(Answer { ran, is_over, held }))
+    }
+
+    fn finish(&mut self) -> Result<Option<Transaction>, SqlError> {
+        if self.open.as_ref().is_some_and(|open| open.view.has_deferred_violations()) {
+            let (code, message) = (ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed".into());
+            return Err(SqlError { code, message });
+        }
+        self.release();
+        if !self.has_written {
+            return Ok(None);
+        }
+        Ok(Some(Transaction {
+            time_ms: self.start.time_ms,
+            seed: self.start.seed.to_vec().into(),
+            foreign_keys: self.foreign_keys.unwrap_or_default(),
+            unchanged_since: self.unchanged_since,
+            steps: std::mem::take(&mut self.steps),
+        }))
+    }
+}
+
+fn admitted(open: &Open, running: &Running) {
+    open._admission.runs(open.view.interrupt_handle());
+    *running.lock() = Some(open.view.interrupt_handle());
+}
+
+/// Returns why the transaction can't go on after a step that has failed because of this node. Its other steps may still be there
+/// in the view, but on the other nodes this step would succeed.
+fn lost(ran: &Ran) -> Option<Lost> {
+    let StatementResult::Error(text) = &ran.result else { return None };
+    match ran.code & 0xff {
+        ffi::SQLITE_FULL => Some("the transaction changes too much at once".into()),
+        ffi::SQLITE_NOMEM | ffi::SQLITE_INTERRUPT | ffi::SQLITE_IOERR => Some(text.clone()),
+        _ => None,
+    }
+    .map(Lost::Because)
+}
+
+/// What a step means for the log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Effect {
+    /// It changes nothing, and its answer may differ from node to node.
+    Nothing,
+    Reads,
+    /// It may change the database, or how later steps run.
+    Acts,
+}
+
+impl Effect {
+    /// `is_write`: SQLite says that the statement can change the database. That isn't known if it couldn't be prepared.
+    fn of(sql: &str, is_write: bool) -> Self {
+        /// Pragmas that only read, even with an argument.
+        const READING: [&str; 8] = [
+            "FOREIGN_KEY_CHECK",
+            "FOREIGN_KEY_LIST",
+            "INDEX_INFO",
+            "INDEX_LIST",
+            "INDEX_XINFO",
+            "TABLE_INFO",
+            "TABLE_LIST",
+            "TABLE_XINFO",
+        ];
+        let mut words = words(sql).map(|word| word.trim_matches(['"', '\'', '`', '[', ']']).to_ascii_uppercase());
+        match words.next().as_deref() {
+            None | Some("EXPLAIN") => Effect::Nothing,
+            _ if is_write => Effect::Acts,
+            Some("SELECT" | "VALUES" | "WITH") => Effect::Reads,
+            Some("PRAGMA") => {
+                let words: Vec<_> = words.take(4).collect();
+                let words = if words.get(1).is_some_and(|word| word == ".") { &words[2..] } else { &words[..] };
+                let (name, has_value) = (words.first().map_or("", |name| name), words.len() > 1 && words[1] != ";");
+                match name {
+                    "DATA_VERSION" => Effect::Nothing,
+                    "OPTIMIZE" => Effect::Acts,
+                    name if READING.contains(&name) || !has_value => Effect::Reads,
+                    _ => Effect::Acts,
+                }
+            }
+            Some(_) => Effect::Acts,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_step_means_for_the_entry() {
+        check("SELECT 1", Effect::Reads);
+        check(" /* c */ with n AS (SELECT 1) SELECT * FROM n", Effect::Reads);
+        check("EXPLAIN QUERY PLAN SELECT 1", Effect::Nothing);
+        // SQLite says of this one that it writes.
+        assert_eq!(Effect::of("EXPLAIN DELETE FROM t", true), Effect::Nothing);
+        assert_eq!(Effect::of("WITH n AS (SELECT 1) INSERT INTO t SELECT * FROM n", true), Effect::Acts);
+        check("-- nothing", Effect::Nothing);
+        check("PRAGMA data_version", Effect::Nothing);
+        check("PRAGMA 'main'.\"Data_Version\";", Effect::Nothing);
+        check("PRAGMA table_info(t)", Effect::Reads);
+        check("PRAGMA main.index_list = 't'", Effect::Reads);
+        check("PRAGMA user_version;", Effect::Reads);
+        check("PRAGMA defer_foreign_keys=1", Effect::Acts);
+        check("PRAGMA optimize(2)", Effect::Acts);
+        check("SAVEPOINT s", Effect::Acts);
+        check("INSERT INTO nowhere VALUES (1)", Effect::Acts);
+
+        #[track_caller]
+        fn check(sql: &str, want: Effect) {
+            assert_eq!(Effect::of(sql, false), want, "{sql}");
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! Prepared statements, directly on SQLite's C functions.
+//!
+//! A statement of rusqlite borrows its connection, and doesn't tell where the rest of the text begins. Ours can be kept
+//! from one job of a lane to the next, because a result is read in pieces while it is sent. They also split a text with
+//! several statements in the same way as rqlite.
+
+use std::ffi::{CStr, c_int};
+use std::ptr::NonNull;
+
+use rusqlite::ffi;
+
+use super::value::{Columns, ValueRef};
+use crate::command::{self, Parameter};
+
+/// An error of SQLite, with its extended code and its text.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{message}")]
+pub struct SqlError {
+    pub code: i32,
+    pub message: String,
+}
+
+impl SqlError {
+    /// Returns an error for a statement that SQLite would accept, but that doesn't do what its author expects.
+    pub fn misuse(message: &str) -> Self {
+        Self { code: ffi::SQLITE_MISUSE, message: message.into() }
+    }
+
+    /// Returns the error for a text in the results of an entry, which don't have the code.
+    pub fn of_text(message: impl Into<String>) -> Self {
+        let message = message.into();
+        let is_constraint = message.ends_with("constraint failed") || message.contains("constraint failed: ");
+        Self { code: if is_constraint { ffi::SQLITE_CONSTRAINT } else { ffi::SQLITE_ERROR }, message }
+    }
+
+    /// Returns the primary error code, without the extension.
+    pub(crate) fn primary(&self) -> i32 {
+        self.code & 0xff
+    }
+
+    /// Returns the name of the primary error code, as SQLite's documentation has it.
+    pub fn name(&self) -> &'static str {
+        match self.primary() {
+            ffi::SQLITE_AUTH => "SQLITE_AUTH",
+            ffi::SQLITE_BUSY => "SQLITE_BUSY",
+            ffi::SQLITE_CONSTRAINT => "SQLITE_CONSTRAINT",
+            ffi::SQLITE_FULL => "SQLITE_FULL",
+            ffi::SQLITE_INTERRUPT => "SQLITE_INTERRUPT",
+            ffi::SQLITE_MISMATCH => "SQLITE_MISMATCH",
+            ffi::SQLITE_MISUSE => "SQLITE_MISUSE",
+            ffi::SQLITE_NOMEM => "SQLITE_NOMEM",
+            ffi::SQLITE_TOOBIG => "SQLITE_TOOBIG",
+            _ => "SQLITE_ERROR",
+        }
+    }
+
+    /// Returns the error of the last call on `db`, which returned `code`.
+    ///
+    /// # Safety
+    /// `db` must be an open connection that no other thread uses.
+    pub unsafe fn of(db: *mut ffi::sqlite3, code: c_int) -> Self {
+        // SAFETY: the caller guarantees that `db` is open. The text is valid until the next call on the connection, and
+        // is copied here.
+        let message = unsafe { CStr::from_ptr(ffi::sqlite3_errmsg(db)) };
+        Self { code, message: message.to_string_lossy().into_owned() }
+    }
+}
+
+impl From<rusqlite::Error> for SqlError {
+    fn from(error: rusqlite::Error) -> Self {
+        let code = error.sqlite_error().map_or(ffi::SQLITE_ERROR, |error| error.extended_code);
+        let message = match error {
+            rusqlite::Error::SqliteFailure(_, Some(message)) => message,
+            error => error.to_string(),
+        };
+        Self { code, message }
+    }
+}
+
+/// A prepared statement. It must be dropped before its connection.
+pub(super) struct Statement {
+    raw: NonNull<ffi::sqlite3_stmt>,
+}
+
+// SAFETY: SQLite is built as thread-safe, and one lane at a time owns a connection and its statements.
+unsafe impl Send for Statement {}
+
+/// The first statement of a text.
+pub(super) struct Prepared {
+    /// `None`: the text contains only white space and comments.
+    pub statement: Option<Statement>,
+    /// Offset at which the rest of the text begins.
+    pub tail: usize,
+}
+
+impl Statement {
+    /// Prepares the first statement of `sql`.
+    ///
+    /// # Safety
+    /// `db` must be an open connection, and the statement must be dropped before it is closed.
+    pub(crate) unsafe fn prepare(db: *mut ffi::sqlite3, sql: &[u8], flags: u32) -> Result<Prepared, SqlError> {
+        let mut raw = std::ptr::null_mut();
+        let mut tail = std::ptr::null();
+        let start = sql.as_ptr().cast();
+        let Ok(length) = c_int::try_from(sql.len()) else {
+            return Err(SqlError { code: ffi::SQLITE_TOOBIG, message: "string or blob too big".into() });
+        };
+        // SAFETY: `sql` has `length` bytes and outlives the call; the outputs are our own variables.
+        let code = unsafe { ffi::sqlite3_prepare_v3(db, start, length, flags, &mut raw, &mut tail) };
+        if code != ffi::SQLITE_OK {
+            // SAFETY: the caller guarantees that `db` is open.
+            return Err(unsafe { SqlError::of(db, code) });
+        }
+        // SAFETY: SQLite points into `sql`, at most one past its end.
+        let tail = if tail.is_null() { sql.len() } else { unsafe { tail.offset_from(start) as usize } };
+        // A zero byte ends the text, as in rqlite.
+        let tail = if sql.get(tail) == Some(&0) { sql.len() } else { tail };
+        Ok(Prepared { statement: NonNull::new(raw).map(|raw| Self { raw }), tail })
+    }
+
+    fn raw(&self) -> *mut ffi::sqlite3_stmt {
+        self.raw.as_ptr()
+    }
+
+    fn db(&self) -> *mut ffi::sqlite3 {
+        // SAFETY: the statement is live, which means that it isn't finalized yet; that happens only on drop. "Live"
+        // means the same below.
+        unsafe { ffi::sqlite3_db_handle(self.raw()) }
+    }
+
+    /// Whether the statement doesn't write to the database directly.
+    pub(crate) fn is_readonly(&self) -> bool {
+        // SAFETY: live.
+        unsafe { ffi::sqlite3_stmt_readonly(self.raw()) != 0 }
+    }
+
+    /// Whether /db/request treats the statement as a read: it changes nothing, or is an EXPLAIN.
+    pub(crate) fn is_read(&self) -> bool {
+        self.is_readonly() || self.is_explain()
+    }
+
+    /// Whether the statement is an EXPLAIN.
+    pub(crate) fn is_explain(&self) -> bool {
+        // SAFETY: live.
+        unsafe { ffi::sqlite3_stmt_isexplain(self.raw()) != 0 }
+    }
+
+    /// Returns the number of columns of the result. 0: the statement returns no rows.
+    pub(crate) fn column_count(&self) -> usize {
+        // SAFETY: live.
+        unsafe { ffi::sqlite3_column_count(self.raw()) as usize }
+    }
+
+    /// Returns the names, declared types and tables of the columns.
+    pub(crate) fn columns(&self) -> Columns {
+        let text = |pointer: *const std::ffi::c_char| {
+            // SAFETY: the pointer is NULL, or points to a string that is valid until the next call for this column. It
+            // is copied here.
+            (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) }.to_string_lossy().into_owned())
+        };
+        let mut columns = Columns::default();
+        for n in 0..self.column_count() as c_int {
+            // SAFETY: live, and `n` is a column.
+            unsafe {
+                columns.names.push(text(ffi::sqlite3_column_name(self.raw(), n)).unwrap_or_default());
+                columns.decltypes.push(text(ffi::sqlite3_column_decltype(self.raw(), n)).unwrap_or_default());
+                columns.tables.push(text(ffi::sqlite3_column_table_name(self.raw(), n)));
+            }
+        }
+        columns
+    }
+
+    /// Returns the number of values to bind. A parameter name that occurs several times counts once.
+    pub(crate) fn parameter_count(&self) -> usize {
+        // SAFETY: live.
+        unsafe { ffi::sqlite3_bind_parameter_count(self.raw()) as usize }
+    }
+
+    /// Returns the name of each parameter, with its sign; `None` for those without a name.
+    pub(crate) fn parameter_names(&self) -> Vec<Option<String>> {
+        let name = |n| {
+            // SAFETY: live. The name is NULL, or valid as long as the statement, and is copied here.
+            let name = unsafe { ffi::sqlite3_bind_parameter_name(self.raw(), n as c_int) };
+            (!name.is_null()).then(|| unsafe { CStr::from_ptr(name) }.to_string_lossy().into_owned())
+        };
+        (1..=self.parameter_count()).map(name).collect()
+    }
+
+    /// Binds `arguments[start..]` in the same way as rqlite. A value without a name is bound by its position, and only
+    /// if it belongs to this statement's part of the arguments. A named value is bound wherever it stands in
+    /// `arguments`. The caller has checked that there are enough arguments. Errors are texts for the client.
+    ///
+    /// Source: go-sqlite3's `exec` and `query` loops and `bind`; `docs/rqlite/http.md`.
+    pub(crate) fn bind(&mut self, arguments: &[Parameter], start: usize) -> Result<(), SqlError> {
+        // SAFETY: live, and not running.
+        unsafe { ffi::sqlite3_clear_bindings(self.raw()) };
+        let end = (start + self.parameter_count()).min(arguments.len());
+        for (n, argument) in arguments.iter().enumerate() {
+            let own = (start..end).contains(&n);
+            if argument.name.is_empty() {
+                if own {
+                    self.bind_value((n - start + 1) as c_int, argument)?;
+                }
+                continue;
+            }
+            for prefix in [":", "@", "$"] {
+                let mut name = format!("{prefix}{}", argument.name).into_bytes();
+                name.push(0);
+                // SAFETY: live. The name ends with a zero byte; if it contains another one, it only ends earlier.
+                let index = unsafe { ffi::sqlite3_bind_parameter_index(self.raw(), name.as_ptr().cast()) };
+                if index > 0 {
+                    self.bind_value(index, argument)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn bind_value(&mut self, index: c_int, argument: &Parameter) -> Result<(), SqlError> {
+        use command::Value;
+        let copy = ffi::SQLITE_TRANSIENT();
+        // SAFETY: live and not running; SQLite copies text and blobs before the call returns.
+        let code = unsafe {
+            match &argument.value {
+                None => ffi::sqlite3_bind_null(self.raw(), index),
+                Some(Value::Integer(integer)) => ffi::sqlite3_bind_int64(self.raw(), index, *integer),
+                Some(Value::Real(real)) => ffi::sqlite3_bind_double(self.raw(), index, *real),
+                Some(Value::Text(text)) => {
+                    let (pointer, length) = (text.as_ptr().cast(), text.len() as u64);
+                    ffi::sqlite3_bind_text64(self.raw(), index, pointer, length, copy, ffi::SQLITE_UTF8 as u8)
+                }
+                Some(Value::Blob(blob)) if blob.is_empty() => ffi::sqlite3_bind_zeroblob(self.raw(), index, 0),
+                Some(Value::Blob(blob)) => {
+                    ffi::sqlite3_bind_blob64(self.raw(), index, blob.as_ptr().cast(), blob.len() as u64, copy)
+                }
+            }
+        };
+        match code {
+            ffi::SQLITE_OK => Ok(()),
+            // SAFETY: the connection outlives the statement.
+            code => Err(unsafe { SqlError::of(self.db(), code) }),
+        }
+    }
+
+    /// Runs to the next row. Returns false at the end.
+    pub(crate) fn step(&mut self) -> Result<bool, SqlError> {
+        // SAFETY: live.
+        match unsafe { ffi::sqlite3_step(self.raw()) } {
+            ffi::SQLITE_ROW => Ok(true),
+            ffi::SQLITE_DONE => Ok(false),
+            // SAFETY: the connection outlives the statement.
+            code => Err(unsafe { SqlError::of(self.db(), code) }),
+        }
+    }
+
+    /// Ends the run. An error of the last step was already returned by that step. This function returns errors of the
+    /// end itself, such as a deferred constraint that fails when the statement commits.
+    pub(crate) fn reset(&mut self) -> Result<(), SqlError> {
+        // SAFETY: live.
+        match unsafe { ffi::sqlite3_reset(self.raw()) } {
+            ffi::SQLITE_OK => Ok(()),
+            // SAFETY: the connection outlives the statement.
+            code => Err(unsafe { SqlError::of(self.db(), code) }),
+        }
+    }
+
+    /// Sets the counter of VM steps to 0. Otherwise it would survive a reset, and the calls of the progress handler
+    /// would depend on earlier runs (`docs/design/hazards.md#h9`).
+    pub(crate) fn restart_step_count(&mut self) {
+        // SAFETY: live.
+        unsafe { ffi::sqlite3_stmt_status(self.raw(), ffi::SQLITE_STMTSTATUS_VM_STEP, 1) };
+    }
+
+    /// Returns the current row's value in column `n`. It is valid until the next step or reset.
+    pub(crate) fn value(&self, n: usize) -> ValueRef<'_> {
+        let n = n as c_int;
+        let raw = self.raw();
+        // SAFETY: the statement is live and on a row. The type is read first, and then the value with the function for
+        // that type, so SQLite converts nothing. The bytes stay valid while `self` is borrowed, because a step needs a
+        // mutable borrow.
+        unsafe {
+            let bytes = |pointer: *const u8| {
+                let length = ffi::sqlite3_column_bytes(raw, n) as usize;
+                if length == 0 { &[] } else { std::slice::from_raw_parts(pointer, length) }
+            };
+            match ffi::sqlite3_column_type(raw, n) {
+                ffi::SQLITE_INTEGER => ValueRef::Integer(ffi::sqlite3_column_int64(raw, n)),
+                ffi::SQLITE_FLOAT => ValueRef::Real(ffi::sqlite3_column_double(raw, n)),
+                ffi::SQLITE_TEXT => ValueRef::Text(bytes(ffi::sqlite3_column_text(raw, n))),
+                ffi::SQLITE_BLOB => ValueRef::Blob(bytes(ffi::sqlite3_column_blob(raw, n).cast())),
+                _ => ValueRef::Null,
+            }
+        }
+    }
+
+    /// Returns the bytes of column `n` in the encoding of the database, if the value is a text.
+    pub(crate) fn stored_text(&self, n: usize) -> Option<&[u8]> {
+        let (raw, n) = (self.raw(), n as c_int);
+        // SAFETY: as in `value`. SQLite doesn't convert a text that is read as a blob, and then gives the length of that blob.
+        unsafe {
+            (ffi::sqlite3_column_type(raw, n) == ffi::SQLITE_TEXT).then(|| {
+                let pointer = ffi::sqlite3_column_blob(raw, n).cast();
+                let length = ffi::sqlite3_column_bytes(raw, n) as usize;
+                if length == 0 { &[][..] } else { std::slice::from_raw_parts(pointer, length) }
+            })
+        }
+    }
+}
+
+impl Drop for Statement {
+    fn drop(&mut self) {
+        // SAFETY: live, and never used after this. The returned code only repeats the last step's error.
+        unsafe { ffi::sqlite3_finalize(self.raw()) };
+    }
+}

@@ -1,0 +1,133 @@
+//! The pages of the database in the open transaction, and how to read numbers in them.
+
+use rusqlite::PAGE_BYTES_MAX;
+
+use crate::db::connection::Connection;
+use crate::db::fault::Fault;
+use crate::db::main_file;
+
+/// Where the header of the file has its number of pages, the first free page and their number, the version of the schema, and
+/// the largest root page, which is 0 except in auto-vacuum mode. And where it has the bytes of each page that SQLite doesn't use.
+pub(crate) const PAGES: usize = 28;
+pub(crate) const FREE: usize = 32;
+pub(crate) const SCHEMA_VERSION: usize = 40;
+const LARGEST_ROOT: usize = 52;
+const RESERVED: usize = 20;
+
+/// Why a part of a VACUUM has ended early.
+#[derive(Debug)]
+pub(crate) enum Stop {
+    /// The database is in auto-vacuum mode, or damaged. That is the same on every node.
+    Unfit,
+    Fault(Fault),
+}
+
+/// The database file.
+pub(crate) struct File<'a> {
+    connection: &'a Connection,
+    buffer: Box<[u8; PAGE_BYTES_MAX]>,
+    /// Number of bytes of a page, and how many of them SQLite uses.
+    pub page_size: usize,
+    pub usable: usize,
+    pub count: u32,
+    /// Number of the page that SQLite never uses.
+    pub locked: u32,
+    pub is_changed: bool,
+    /// A part reads inner pages once for each leaf below them, and others a few times. More reads would mean that pages refer to each
+    /// other in a circle.
+    reads_left: u64,
+}
+
+impl<'a> File<'a> {
+    /// Begins to read in the open transaction of `connection`.
+    pub(crate) fn open(connection: &'a Connection) -> Result<Self, Stop> {
+        let count = connection.pragma("page_count").map_err(fault)?.unwrap_or_default() as u32;
+        let (page_size, usable, locked, is_changed) = (0, 0, 0, false);
+        let buffer = Box::new([0; PAGE_BYTES_MAX]);
+        let reads_left = 32 * u64::from(count) + 1_000;
+        let mut file = Self { connection, buffer, page_size, usable, count, locked, is_changed, reads_left };
+        let first = file.read(1)?;
+        file.page_size = main_file::page_size(&first);
+        file.usable = first.len() - usize::from(first[RESERVED]);
+        file.locked = rusqlite::locked_page(&connection.raw);
+        if number(&first, LARGEST_ROOT)? == 0 { Ok(file) } else { Err(Stop::Unfit) }
+    }
+
+    pub(crate) fn read(&mut self, page: u32) -> Result<Vec<u8>, Stop> {
+        self.fetch(page).map(<[u8]>::to_vec)
+    }
+
+    /// Reads the number at the beginning of a page.
+    pub(crate) fn read_number(&mut self, page: u32) -> Result<u32, Stop> {
+        number(self.fetch(page)?, 0)
+    }
+
+    fn fetch(&mut self, page: u32) -> Result<&[u8], Stop> {
+        self.reads_left = self.reads_left.checked_sub(1).ok_or(Stop::Unfit)?;
+        if page == 0 || page > self.count || page == self.locked {
+            return Err(Stop::Unfit);
+        }
+        let size = rusqlite::read_page(&self.connection.raw, page, &mut self.buffer).map_err(fault)?;
+        if size == 0 { Err(Stop::Unfit) } else { Ok(&self.buffer[..size]) }
+    }
+
+    pub(crate) fn write(&mut self, page: u32, content: &[u8]) -> Result<(), Stop> {
+        self.is_changed = true;
+        rusqlite::write_page(&self.connection.raw, page, content).map_err(fault)
+    }
+
+    /// Shortens the file to `count` pages. Nothing can be read or written after this.
+    pub(crate) fn cut(&mut self, count: u32) {
+        rusqlite::cut_pages(&self.connection.raw, count);
+        self.count = count;
+    }
+
+    /// Returns how many pages the file has without `free` ones.
+    pub(crate) fn end_without(&self, free: u32) -> u32 {
+        let used = self.count - u32::from(self.count >= self.locked);
+        end_of(used.saturating_sub(free), self.locked)
+    }
+}
+
+/// Returns the number of the last page if a file contains `used` pages and no free ones, but also the page `locked` if it is so long.
+pub(crate) fn end_of(used: u32, locked: u32) -> u32 {
+    used + u32::from(used >= locked)
+}
+
+fn fault(error: impl Into<crate::db::SqlError>) -> Stop {
+    Stop::Fault(Fault::of(error))
+}
+
+/// Reads a number of four bytes.
+pub(crate) fn number(page: &[u8], at: usize) -> Result<u32, Stop> {
+    let bytes = page.get(at..at.saturating_add(4)).ok_or(Stop::Unfit)?;
+    Ok(u32::from_be_bytes(bytes.try_into().expect("four bytes")))
+}
+
+/// Reads a number of two bytes.
+pub(crate) fn short(page: &[u8], at: usize) -> Result<usize, Stop> {
+    let bytes = page.get(at..at.saturating_add(2)).ok_or(Stop::Unfit)?;
+    Ok(usize::from(u16::from_be_bytes(bytes.try_into().expect("two bytes"))))
+}
+
+/// Reads a number of one to nine bytes. Also returns where it ends.
+pub(crate) fn varint(page: &[u8], at: usize) -> Result<(u64, usize), Stop> {
+    let mut value = 0;
+    for n in 0..9 {
+        let byte = *page.get(at + n).ok_or(Stop::Unfit)?;
+        if n == 8 {
+            return Ok(((value << 8) | u64::from(byte), at + 9));
+        }
+        value = (value << 7) | u64::from(byte & 127);
+        if byte < 128 {
+            return Ok((value, at + n + 1));
+        }
+    }
+    unreachable!("the ninth byte is the last one")
+}
+
+/// Writes `bytes` at `at`.
+pub(crate) fn set(page: &mut [u8], at: usize, bytes: &[u8]) -> Result<(), Stop> {
+    page.get_mut(at..at.saturating_add(bytes.len())).ok_or(Stop::Unfit)?.copy_from_slice(bytes);
+    Ok(())
+}

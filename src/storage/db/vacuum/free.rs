@@ -1,0 +1,164 @@
+//! The list of free pages. SQLite takes pages from its beginning, and adds others there.
+//!
+//! The list is put in order each time: the lowest pages come first, so that other writes fill gaps instead of the end of the file. A
+//! *trunk* is a free page that names others. Each trunk names only those of its own range of pages, so few trunks change with each part.
+
+use std::ops::Range;
+
+use super::file::{FREE, File, PAGES, Stop, number, set};
+
+/// The free pages.
+pub(crate) struct FreePages {
+    /// A bit for each page of the file: a list of the numbers could take a hundred times as much memory.
+    bits: Vec<u64>,
+    count: u32,
+    /// No page before this one is free.
+    lowest: u32,
+    /// Number of pages in a range, and how the file names the free ones of each range.
+    range: u32,
+    trunks: Vec<Trunk>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Trunk {
+    /// No page of the range is free.
+    Missing,
+    /// The first free page names the others in their order, and this next trunk.
+    InOrder(u32),
+    /// The trunk has to be written.
+    Changed,
+}
+
+impl FreePages {
+    pub(crate) fn read(file: &mut File<'_>) -> Result<Self, Stop> {
+        let header = file.read(1)?;
+        let (mut trunk, count) = (number(&header, FREE)?, number(&header, FREE + 4)?);
+        // SQLite itself uses no more places of a trunk than this.
+        let range = (file.usable / 4 - 8) as u32 + 1;
+        let trunks = vec![Trunk::Missing; (file.count / range) as usize + 1];
+        let bits = vec![0; file.count as usize / 64 + 2];
+        let mut free = Self { bits, count: 0, lowest: file.count, range, trunks };
+        while trunk != 0 && free.count <= count {
+            let page = file.read(trunk)?;
+            let (next, mut last) = (number(&page, 0)?, trunk);
+            let mut is_in_order = free.trunks.get((trunk / range) as usize) == Some(&Trunk::Missing);
+            free.note(file, trunk)?;
+            for n in 0..number(&page, 4)? as usize {
+                let page = number(&page[..file.usable], 8 + 4 * n)?;
+                free.note(file, page)?;
+                is_in_order &= last < page && page / range == trunk / range;
+                last = page;
+            }
+            if is_in_order {
+                free.trunks[(trunk / range) as usize] = Trunk::InOrder(next);
+            }
+            trunk = next;
+        }
+        if free.count == count { Ok(free) } else { Err(Stop::Unfit) }
+    }
+
+    /// Whether there is a free page before the end that the file will have. Otherwise, no page needs to move.
+    pub(crate) fn has_places(&mut self, file: &File<'_>) -> bool {
+        if self.count > 0 {
+            self.lowest = self.next(self.lowest).expect("there is a free page");
+        }
+        self.count > 0 && self.lowest <= file.end_without(self.count)
+    }
+
+    /// Whether `page` lies behind that end, and can move.
+    pub(crate) fn has_place_for(&mut self, file: &File<'_>, page: u32) -> bool {
+        file.end_without(self.count) < page && self.has_places(file)
+    }
+
+    /// Returns the lowest free page, which is in use from now on.
+    pub(crate) fn take_lowest(&mut self) -> u32 {
+        let page = self.next(self.lowest).expect("there is a free page");
+        self.take(page);
+        self.lowest = page + 1;
+        page
+    }
+
+    fn take(&mut self, page: u32) {
+        self.bits[page as usize / 64] &= !(1 << (page % 64));
+        self.trunks[(page / self.range) as usize] = Trunk::Changed;
+        self.count -= 1;
+    }
+
+    /// Adds a page. Its old content is overwritten, as SQLite does it with `secure_delete`.
+    pub(crate) fn add(&mut self, file: &mut File<'_>, page: u32) -> Result<(), Stop> {
+        self.note(file, page)?;
+        file.write(page, &vec![0; file.page_size])
+    }
+
+    /// Writes the list to the file, and cuts off the free pages at its end. Returns how many are left.
+    pub(crate) fn save(mut self, file: &mut File<'_>) -> Result<u32, Stop> {
+        let mut end = file.count;
+        while end == file.locked || self.has(end) {
+            if end != file.locked {
+                self.take(end);
+            }
+            end -= 1;
+        }
+        let mut next = 0_u32;
+        // Each trunk names the next one, so the last one comes first.
+        for (range, state) in self.trunks.iter().enumerate().rev() {
+            let first = range as u32 * self.range;
+            let mut pages = self.all(first..first.saturating_add(self.range).min(end + 1));
+            let Some(trunk) = pages.next() else { continue };
+            if *state != Trunk::InOrder(next) {
+                let mut page = vec![0; file.page_size];
+                let mut count = 0_u32;
+                for free in pages {
+                    set(&mut page, 8 + 4 * count as usize, &free.to_be_bytes())?;
+                    count += 1;
+                }
+                set(&mut page, 0, &next.to_be_bytes())?;
+                set(&mut page, 4, &count.to_be_bytes())?;
+                file.write(trunk, &page)?;
+            }
+            next = trunk;
+        }
+        let header = file.read(1)?;
+        let mut after = header.clone();
+        set(&mut after, PAGES, &end.to_be_bytes())?;
+        set(&mut after, FREE, &next.to_be_bytes())?;
+        set(&mut after, FREE + 4, &self.count.to_be_bytes())?;
+        if after != header {
+            file.write(1, &after)?;
+        }
+        if end < file.count {
+            file.cut(end);
+        }
+        Ok(self.count)
+    }
+
+    fn note(&mut self, file: &File<'_>, page: u32) -> Result<(), Stop> {
+        if page < 2 || page > file.count || page == file.locked || self.has(page) {
+            return Err(Stop::Unfit);
+        }
+        self.bits[page as usize / 64] |= 1 << (page % 64);
+        self.trunks[(page / self.range) as usize] = Trunk::Changed;
+        (self.count, self.lowest) = (self.count + 1, self.lowest.min(page));
+        Ok(())
+    }
+
+    fn has(&self, page: u32) -> bool {
+        self.bits[page as usize / 64] >> (page % 64) & 1 == 1
+    }
+
+    /// Returns the first free page from `page` on.
+    fn next(&self, page: u32) -> Option<u32> {
+        let (word, bit) = (page as usize / 64, page % 64);
+        let rest = self.bits[word] >> bit << bit;
+        let rest = std::iter::once(rest).chain(self.bits[word + 1..].iter().copied());
+        (word as u32..).zip(rest).find(|(_, bits)| *bits != 0).map(|(word, bits)| word * 64 + bits.trailing_zeros())
+    }
+
+    /// Returns the free pages in `range`, in ascending order.
+    fn all(&self, range: Range<u32>) -> impl Iterator<Item = u32> {
+        // Not with `next`: behind the range, there may be no free page for a long way.
+        let words = (range.start / 64..range.end.div_ceil(64)).filter(move |word| self.bits[*word as usize] != 0);
+        let pages = words.flat_map(|word| (0..64).map(move |bit| word * 64 + bit));
+        pages.filter(move |page| range.contains(page) && self.has(*page))
+    }
+}

@@ -1,0 +1,182 @@
+//! A page of a b-tree, and the cells in it.
+//!
+//! ```text
+//! leaf:   header | places of the cells | free space | cells              a cell is a row, or an entry of an index
+//! inner:  the same, and the right child in the header                    a cell is a child, and what divides it from the next one
+//! ```
+//!
+//! An entry that divides two children of an index is itself a part of the index.
+
+use std::ops::Range;
+
+use super::file::{File, Stop, number, set, short, varint};
+
+/// Bytes before the b-tree's header in the first page.
+const FILE_HEADER: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Kind {
+    pub is_leaf: bool,
+    /// Otherwise it is an index, or a table `WITHOUT ROWID`.
+    pub is_table: bool,
+}
+
+impl Kind {
+    fn of(byte: u8) -> Result<Self, Stop> {
+        let (is_leaf, is_table) = match byte {
+            2 => (false, false),
+            5 => (false, true),
+            10 => (true, false),
+            13 => (true, true),
+            _ => return Err(Stop::Unfit),
+        };
+        Ok(Self { is_leaf, is_table })
+    }
+
+    fn byte(self) -> u8 {
+        match (self.is_leaf, self.is_table) {
+            (false, false) => 2,
+            (false, true) => 5,
+            (true, false) => 10,
+            (true, true) => 13,
+        }
+    }
+
+    /// Length of the header.
+    pub(crate) fn header(self) -> usize {
+        if self.is_leaf { 8 } else { 12 }
+    }
+}
+
+/// A cell, as offsets in its page.
+pub(crate) struct Cell {
+    pub range: Range<usize>,
+    /// Where the number of the first overflow page stands, if a part of the content is there.
+    pub(crate) overflow: Option<usize>,
+}
+
+pub(crate) struct Node {
+    pub page: u32,
+    pub bytes: Vec<u8>,
+    pub kind: Kind,
+    /// Number of cells.
+    pub cells: usize,
+    usable: usize,
+    /// Where the header is.
+    header: usize,
+}
+
+impl Node {
+    pub(crate) fn read(file: &mut File<'_>, page: u32) -> Result<Self, Stop> {
+        let bytes = file.read(page)?;
+        let header = if page == 1 { FILE_HEADER } else { 0 };
+        let (kind, cells) = (Kind::of(bytes[header])?, short(&bytes, header + 3)?);
+        Ok(Self { page, bytes, kind, cells, usable: file.usable, header })
+    }
+
+    pub(crate) fn save(&self, file: &mut File<'_>) -> Result<(), Stop> {
+        file.write(self.page, &self.bytes)
+    }
+
+    /// Number of children of an inner page.
+    pub(crate) fn children(&self) -> usize {
+        self.cells + 1
+    }
+
+    pub(crate) fn child(&self, n: usize) -> Result<u32, Stop> {
+        number(&self.bytes, self.place_of_child(n)?)
+    }
+
+    pub(crate) fn set_child(&mut self, n: usize, page: u32) -> Result<(), Stop> {
+        let at = self.place_of_child(n)?;
+        set(&mut self.bytes, at, &page.to_be_bytes())
+    }
+
+    fn place_of_child(&self, n: usize) -> Result<usize, Stop> {
+        if n < self.cells { self.start(n) } else { Ok(self.header + 8) }
+    }
+
+    fn start(&self, n: usize) -> Result<usize, Stop> {
+        short(&self.bytes, self.header + self.kind.header() + 2 * n)
+    }
+
+    /// The key of row `n` in a table: where it begins, and its value.
+    pub(crate) fn key(&self, n: usize) -> Result<(Range<usize>, u64), Stop> {
+        let start = self.start(n)?;
+        let at = if self.kind.is_leaf { varint(&self.bytes, start)?.1 } else { start + 4 };
+        let (key, end) = varint(&self.bytes, at)?;
+        Ok((at..end, key))
+    }
+
+    pub(crate) fn cell(&self, n: usize) -> Result<Cell, Stop> {
+        let start = self.start(n)?;
+        let at = if self.kind.is_leaf { start } else { start + 4 };
+        let (length, mut at) = varint(&self.bytes, at)?;
+        if self.kind.is_table {
+            if !self.kind.is_leaf {
+                return Ok(Cell { range: start..at, overflow: None });
+            }
+            at = varint(&self.bytes, at)?.1;
+        }
+        let (here, has_overflow) = self.length_here(length);
+        let overflow = has_overflow.then_some(at + here);
+        let range = start..at + here + if has_overflow { 4 } else { 0 };
+        if range.end <= self.usable { Ok(Cell { range, overflow }) } else { Err(Stop::Unfit) }
+    }
+
+    /// Returns how many bytes of a content with `length` bytes are in the cell, and whether there are others.
+    ///
+    /// Source: <https://sqlite.org/fileformat2.html#cell_payload_overflow_pages>.
+    fn length_here(&self, length: u64) -> (usize, bool) {
+        let share = |part: usize| (self.usable - 12) * part / 255 - 23;
+        let most = if self.kind.is_table { self.usable - 35 } else { share(64) };
+        if length <= most as u64 {
+            return (length as usize, false);
+        }
+        let least = share(32);
+        let rest = ((length - least as u64) % (self.usable as u64 - 4)) as usize;
+        (if least + rest <= most { least + rest } else { least }, true)
+    }
+
+    /// Returns what divides child `n` of an inner page from the next one: a key, or an entry of an index.
+    pub(crate) fn divider(&self, n: usize) -> Result<&[u8], Stop> {
+        let range = self.cell(n)?.range;
+        Ok(&self.bytes[range.start + 4..range.end])
+    }
+
+    /// Returns how many bytes the cells may take, together with two for each that say where it is.
+    pub(crate) fn room(&self) -> usize {
+        self.usable - self.header - self.kind.header()
+    }
+
+    /// Returns the content of this page as one of another kind with other cells. `None`: they don't fit.
+    pub(crate) fn with<'a>(
+        &self,
+        kind: Kind,
+        cells: impl Iterator<Item = &'a [u8]>,
+        right: Option<u32>,
+    ) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; self.bytes.len()];
+        bytes[..self.header].copy_from_slice(&self.bytes[..self.header]);
+        let mut place = self.header + kind.header();
+        let (mut top, mut count) = (self.usable, 0_u16);
+        for cell in cells {
+            // SQLite gives each cell four bytes at least, so that it can become free space.
+            top = top.checked_sub(cell.len().max(4))?;
+            if top < place + 2 {
+                return None;
+            }
+            bytes[top..top + cell.len()].copy_from_slice(cell);
+            bytes[place..place + 2].copy_from_slice(&(top as u16).to_be_bytes());
+            (place, count) = (place + 2, count + 1);
+        }
+        bytes[self.header] = kind.byte();
+        bytes[self.header + 3..self.header + 5].copy_from_slice(&count.to_be_bytes());
+        // 0 stands for 65,536.
+        bytes[self.header + 5..self.header + 7].copy_from_slice(&(top as u16).to_be_bytes());
+        if let Some(right) = right {
+            bytes[self.header + 8..self.header + 12].copy_from_slice(&right.to_be_bytes());
+        }
+        Some(bytes)
+    }
+}

@@ -1,0 +1,364 @@
+//! Puts the rows of neighbouring leaves into fewer ones, and does the same with the inner pages above them.
+//!
+//! ```text
+//!               [h]                            [f]
+//!              /   \                          /   \
+//!         [c]         [l]        ──►       [c]     [l]         two leaves fewer; if a root has a single child in the end, it
+//!        /   \       /   \                /  \     /  \        takes the place of this child
+//!      [a b][e .]  [j .][n o]          [a b][e ][h j][n o]
+//! ```
+//!
+//! The leaves may have different parents. So the pages to pack are a *window* on each level, up to the first page that is above
+//! all of these leaves. Each level is divided anew, from the leaves upwards, and tells the next one which pages it has now.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use super::file::{File, Stop, varint};
+use super::free::FreePages;
+use super::node::{Kind, Node};
+
+/// Pages are written anew if that saves the space of one for so many.
+const WORTH: isize = 32;
+
+/// An inner page that isn't a root has so many cells at least, as in SQLite.
+const CELLS: usize = 2;
+
+/// Result of packing.
+pub(crate) struct Packed {
+    /// Number of leaves that are as full as possible. The one after them can still take rows of others.
+    pub(crate) leaves: usize,
+    /// Number of pages that have become free.
+    pub(crate) saved: usize,
+}
+
+/// Packs up to `most` leaves of a b-tree, from the one on to which `path` leads. Afterwards, it leads to the first one of the new
+/// leaves.
+pub(crate) fn pack(
+    file: &mut File<'_>,
+    free: &mut FreePages,
+    root: u32,
+    path: &mut Vec<u32>,
+    most: usize,
+) -> Result<Packed, Stop> {
+    let window = Window::read(file, root, path, most)?;
+    // The last leaf of the tree is as full as it can be.
+    let full = |leaves: usize| if window.is_at_end() { leaves } else { leaves - 1 };
+    let Some(plan) = window.plan(path)?.filter(Plan::is_worth_it) else {
+        return Ok(Packed { leaves: full(window.leaves.len()), saved: 0 });
+    };
+    let mut contents = Vec::new();
+    for (number, page) in &plan.pages {
+        let place = if *number == root { &window.levels[0].nodes[0] } else { &window.leaves[0] };
+        let cells = page.cells.iter().map(|cell| &**cell);
+        match place.with(page.kind, cells, page.right) {
+            Some(content) => contents.push((*number, content)),
+            // The first page of the file has less room than others.
+            None => return Ok(Packed { leaves: full(window.leaves.len()), saved: 0 }),
+        }
+    }
+    contents.iter().try_for_each(|(number, content)| file.write(*number, content))?;
+    plan.free.iter().try_for_each(|number| free.add(file, *number))?;
+    *path = plan.path;
+    Ok(Packed { leaves: full(plan.leaves), saved: plan.free.len() })
+}
+
+/// Neighbouring leaves, and the inner pages above them.
+struct Window {
+    /// From the root to the parents of the leaves.
+    levels: Vec<Level>,
+    leaves: Vec<Node>,
+    /// For each leaf but the first one, where the cell stands that divides it from the one before: level, page and number.
+    dividers: Vec<(usize, usize, usize)>,
+}
+
+struct Level {
+    nodes: Vec<Node>,
+    /// Number of the first child in the first page that belongs to the window, and of the last one in the last page.
+    first: usize,
+    last: usize,
+}
+
+impl Level {
+    fn last_node(&self) -> &Node {
+        self.nodes.last().expect("each level has a page")
+    }
+}
+
+impl Window {
+    fn read(file: &mut File<'_>, root: u32, path: &[u32], most: usize) -> Result<Self, Stop> {
+        let (mut levels, mut page) = (Vec::new(), root);
+        let is_table = Node::read(file, root)?.kind.is_table;
+        let mut read = |page, is_leaf| {
+            let node = Node::read(file, page)?;
+            if node.kind == (Kind { is_leaf, is_table }) { Ok(node) } else { Err(Stop::Unfit) }
+        };
+        for &first in &path[..path.len() - 1] {
+            let (node, first) = (read(page, false)?, first as usize);
+            page = node.child(first)?;
+            levels.push(Level { nodes: vec![node], first, last: first });
+        }
+        let (mut leaves, mut dividers) = (vec![read(page, true)?], Vec::new());
+        while leaves.len() < most {
+            // The way to the next leaf begins in the lowest page that has one more child.
+            let Some(top) = levels.iter().rposition(|level| level.last < level.last_node().cells) else { break };
+            let level = &mut levels[top];
+            dividers.push((top, level.nodes.len() - 1, level.last));
+            level.last += 1;
+            let mut page = level.last_node().child(level.last)?;
+            for level in &mut levels[top + 1..] {
+                level.nodes.push(read(page, false)?);
+                level.last = 0;
+                page = level.last_node().child(0)?;
+            }
+            leaves.push(read(page, true)?);
+        }
+        Ok(Self { levels, leaves, dividers })
+    }
+
+    /// Whether the last leaf is also that of the tree.
+    fn is_at_end(&self) -> bool {
+        self.levels.iter().all(|level| level.last == level.last_node().cells)
+    }
+
+    /// Decides which cells each page gets. `path` leads to the first leaf. `None`: the pages stay as they are.
+    fn plan(&self, path: &[u32]) -> Result<Option<Plan<'_>>, Stop> {
+        let Some((mut plan, mut below)) = self.plan_leaves()? else { return Ok(None) };
+        // The new path, from its end.
+        let mut way = vec![0];
+        // Whether the page below has too few cells, unless it becomes the root.
+        let mut must_rise = false;
+        for (depth, level) in self.levels.iter().enumerate().rev() {
+            let (node, is_root) = (&level.nodes[0], depth == 0);
+            let all = below.within(level)?;
+            let at = level.first + all.first;
+            if all.dividers.is_empty() {
+                // A single child. It rises to the top, or nothing changes.
+                if !is_root {
+                    plan.free.extend(level.nodes.iter().map(|node| node.page));
+                    (below, must_rise) = (Siblings { first: 0, ..all }, true);
+                    continue;
+                }
+                let Some((number, page)) = plan.pages.pop().filter(|(number, _)| *number == all.children[0]) else {
+                    return Ok(None);
+                };
+                plan.free.push(number);
+                plan.pages.push((node.page, page));
+                return Ok(Some(plan.with_path(way)));
+            }
+            if must_rise {
+                return Ok(None);
+            }
+            let fits = all.dividers.iter().map(|divider| space(4 + divider.len())).sum::<usize>() <= node.room();
+            if level.nodes.len() == 1 && fits && (is_root || all.dividers.len() >= CELLS) {
+                // The pages above don't notice anything.
+                plan.pages.push((node.page, all.page(node.kind, 0..all.dividers.len())));
+                way.push(at as u32);
+                way.extend(path[..depth].iter().rev());
+                return Ok(Some(plan.with_path(way)));
+            }
+            let sizes = all.dividers.iter().map(|divider| 4 + divider.len());
+            let Some(pages) = divide(sizes, node.room(), CELLS, false).filter(|_| !is_root) else { return Ok(None) };
+            must_rise = pages[0].len() < CELLS;
+            let mut numbers: Vec<_> = level.nodes.iter().map(|node| node.page).collect();
+            if numbers.len() < pages.len() {
+                // The entries of an index that divide its pages may have become longer.
+                let Some(number) = plan.free.pop() else { return Ok(None) };
+                numbers.push(number);
+            }
+            if numbers.len() < pages.len() {
+                return Ok(None);
+            }
+            numbers.sort_unstable();
+            plan.free.extend(numbers.drain(pages.len()..));
+            let first = pages.iter().position(|page| at <= page.end).expect("the last page has the last child");
+            way.push((at - pages[first].start) as u32);
+            let dividers = pages[..pages.len() - 1].iter().map(|page| all.dividers[page.end].clone()).collect();
+            for (number, page) in numbers.iter().zip(&pages) {
+                plan.pages.push((*number, all.page(node.kind, page.clone())));
+            }
+            below = Siblings { children: numbers, dividers, first };
+        }
+        Ok(None)
+    }
+
+    /// Divides the rows among the leaves.
+    fn plan_leaves(&self) -> Result<Option<(Plan<'_>, Siblings<'_>)>, Stop> {
+        let leaf = &self.leaves[0];
+        let kind = leaf.kind;
+        let (mut rows, mut before) = (Vec::new(), Vec::new());
+        for (n, leaf) in self.leaves.iter().enumerate() {
+            if n > 0 && !kind.is_table {
+                // In an index, this is an entry like others.
+                let (level, node, cell) = self.dividers[n - 1];
+                rows.push(self.levels[level].nodes[node].divider(cell)?);
+            }
+            let start = rows.len();
+            for cell in 0..leaf.cells {
+                rows.push(&leaf.bytes[leaf.cell(cell)?.range]);
+            }
+            before.push(start..rows.len());
+        }
+        let sizes = rows.iter().map(|row| row.len());
+        let pages = divide(sizes, leaf.room(), 1, kind.is_table);
+        let Some(pages) = pages.filter(|pages| pages.len() <= before.len()) else { return Ok(None) };
+
+        // The first leaves may be full already.
+        let same = pages.iter().zip(&before).take_while(|(page, before)| page == before).count();
+        let mut numbers: Vec<_> = self.leaves.iter().map(|leaf| leaf.page).collect();
+        numbers[same..].sort_unstable();
+        let free = numbers.split_off(pages.len());
+        let mut dividers = Vec::new();
+        for page in &pages[..pages.len() - 1] {
+            dividers.push(Cow::Borrowed(if kind.is_table { key(rows[page.end - 1])? } else { rows[page.end] }));
+        }
+        let page = |page: &Range<usize>| {
+            let cells = rows[page.clone()].iter().map(|row| Cow::Borrowed(*row)).collect();
+            Page { kind, cells, right: None }
+        };
+        let written = numbers.iter().copied().zip(pages.iter().map(page)).skip(same).collect();
+        // The last leaf will take rows of the next ones, so its free space isn't lost.
+        let used = |page: Option<&Range<usize>>| {
+            let rows = &rows[page.expect("there is a page").clone()];
+            rows.iter().map(|row| space(row.len())).sum::<usize>() as isize
+        };
+        let gained = if self.is_at_end() { 0 } else { used(before.last()) - used(pages.last()) };
+        let plan = Plan { pages: written, free, leaves: pages.len(), path: Vec::new(), room: leaf.room(), gained };
+        Ok(Some((plan, Siblings { children: numbers, dividers, first: 0 })))
+    }
+}
+
+/// What becomes of the pages.
+struct Plan<'a> {
+    /// The pages that are written, with their numbers.
+    pages: Vec<(u32, Page<'a>)>,
+    free: Vec<u32>,
+    /// Number of leaves that are left.
+    leaves: usize,
+    /// The way to the first one of them.
+    path: Vec<u32>,
+    /// Room in a leaf, and how many bytes more than before are free in the last one.
+    room: usize,
+    gained: isize,
+}
+
+impl Plan<'_> {
+    fn is_worth_it(&self) -> bool {
+        let saved = (self.free.len() * self.room) as isize + self.gained;
+        saved > 0 && saved * WORTH >= (self.pages.len() * self.room) as isize
+    }
+
+    fn with_path(self, way: Vec<u32>) -> Self {
+        Self { path: way.into_iter().rev().collect(), ..self }
+    }
+}
+
+struct Page<'a> {
+    kind: Kind,
+    cells: Vec<Cow<'a, [u8]>>,
+    right: Option<u32>,
+}
+
+/// Neighbouring pages, and what divides them.
+struct Siblings<'a> {
+    children: Vec<u32>,
+    dividers: Vec<Cow<'a, [u8]>>,
+    /// Which of them is above the first leaf.
+    first: usize,
+}
+
+impl<'a> Siblings<'a> {
+    /// Returns these pages together with all others that have the same parents.
+    fn within(self, level: &'a Level) -> Result<Self, Stop> {
+        let (mut children, mut dividers) = (Vec::new(), Vec::new());
+        let (first, last) = (&level.nodes[0], level.last_node());
+        for n in 0..level.first {
+            children.push(first.child(n)?);
+            dividers.push(Cow::Borrowed(first.divider(n)?));
+        }
+        children.extend(self.children);
+        dividers.extend(self.dividers);
+        for n in level.last..last.cells {
+            dividers.push(Cow::Borrowed(last.divider(n)?));
+            children.push(last.child(n + 1)?);
+        }
+        Ok(Self { children, dividers, first: self.first })
+    }
+
+    /// Returns an inner page with some of these pages as children. `cells` are the numbers of what divides them.
+    fn page(&self, kind: Kind, cells: Range<usize>) -> Page<'a> {
+        let right = Some(self.children[cells.end]);
+        let cells = cells.map(|n| Cow::Owned([&self.children[n].to_be_bytes(), &*self.dividers[n]].concat())).collect();
+        Page { kind, cells, right }
+    }
+}
+
+/// Returns the key of a table's row, as it stands in a leaf.
+fn key(row: &[u8]) -> Result<&[u8], Stop> {
+    let (_, start) = varint(row, 0)?;
+    let (_, end) = varint(row, start)?;
+    Ok(&row[start..end])
+}
+
+/// Returns how much room a cell of `size` bytes takes. Two bytes say where it is, and it has four itself at least.
+fn space(size: usize) -> usize {
+    size.max(4) + 2
+}
+
+/// Divides cells of these sizes into pages with `room` bytes each, which are as full as possible. Unless `keeps_all`, the cell between
+/// two pages is in neither. If there are several pages, each has `least` cells or more. `None`: this isn't possible.
+fn divide(
+    sizes: impl ExactSizeIterator<Item = usize>,
+    room: usize,
+    least: usize,
+    keeps_all: bool,
+) -> Option<Vec<Range<usize>>> {
+    let (mut pages, mut start, mut left, end) = (Vec::new(), 0, room, sizes.len());
+    for (n, size) in sizes.enumerate() {
+        let need = space(size);
+        if need <= left {
+            left -= need;
+            continue;
+        }
+        if n < start + least {
+            return None;
+        }
+        pages.push(start..n);
+        (start, left) = if keeps_all { (n, room.checked_sub(need)?) } else { (n + 1, room) };
+    }
+    pages.push(start..end);
+    if let [.., before, last] = &mut pages[..] {
+        // The last page gets some cells of the one before.
+        let missing = least.saturating_sub(last.len());
+        if before.len() < least + missing {
+            return None;
+        }
+        (before.end, last.start) = (before.end - missing, last.start - missing);
+    }
+    Some(pages)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cells_are_divided_into_full_pages() {
+        check(&[8, 8, 8, 8, 8], 1, true, Some(&[0..2, 2..4, 4..5]));
+        check(&[8, 8, 8, 8, 8], 1, false, Some(&[0..2, 3..5]));
+        check(&[1, 1, 1, 1], 1, true, Some(&[0..3, 3..4]));
+        check(&[18, 2, 18], 1, true, Some(&[0..1, 1..2, 2..3]));
+        check(&[], 1, true, Some(&[Range::default()]));
+        // Nothing would be left for the last page.
+        check(&[8, 8, 8], 1, false, Some(&[0..1, 2..3]));
+        check(&[18, 8], 1, false, None);
+        check(&[3, 3, 3, 3, 3], 2, false, Some(&[0..2, 3..5]));
+        check(&[3, 3, 3, 3], 2, false, None);
+        check(&[19, 1], 1, true, None);
+
+        #[track_caller]
+        fn check(sizes: &[usize], least: usize, keeps_all: bool, want: Option<&[Range<usize>]>) {
+            assert_eq!(divide(sizes.iter().copied(), 20, least, keeps_all).as_deref(), want, "{sizes:?}");
+        }
+    }
+}

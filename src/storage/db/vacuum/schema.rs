@@ -1,0 +1,122 @@
+//! Finds the tables and indexes in the schema, which is a table itself. Its root is page 1.
+
+use super::file::{File, Stop, number, varint};
+use super::node::Node;
+
+/// Where the root page of a table or an index stands among the columns `type, name, tbl_name, rootpage, sql`.
+const ROOT_PAGE: usize = 3;
+
+/// A row of the schema with a root page.
+pub(crate) struct Row {
+    pub id: u64,
+    pub root: Root,
+}
+
+pub(crate) struct Root {
+    pub(crate) page: u32,
+    /// Where each byte of this number stands: the page, and the offset in it. That can be an overflow page, because the names of the
+    /// table come before.
+    bytes: Vec<(u32, usize)>,
+}
+
+impl Root {
+    /// Notes that the root has moved to `page`, which is a lower number and so needs no more bytes.
+    pub(crate) fn set(&self, file: &mut File<'_>, page: u32) -> Result<(), Stop> {
+        let number = u64::from(page).to_be_bytes();
+        for (&(holder, at), byte) in self.bytes.iter().zip(&number[number.len() - self.bytes.len()..]) {
+            let mut content = file.read(holder)?;
+            if content[at] != *byte {
+                content[at] = *byte;
+                file.write(holder, &content)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first row from `id` on that has a root page.
+pub(crate) fn find(file: &mut File<'_>, mut id: u64) -> Result<Option<Row>, Stop> {
+    loop {
+        let mut node = Node::read(file, 1)?;
+        // The largest id in the leaf, if others follow.
+        let mut last = None;
+        while !node.kind.is_leaf {
+            let mut child = node.cells;
+            for n in 0..node.cells {
+                let (_, key) = node.key(n)?;
+                if key >= id {
+                    (child, last) = (n, Some(key));
+                    break;
+                }
+            }
+            node = Node::read(file, node.child(child)?)?;
+        }
+        for n in 0..node.cells {
+            let (_, key) = node.key(n)?;
+            if key < id {
+                continue;
+            }
+            if let Some(root) = root(file, &node, n)? {
+                return Ok(Some(Row { id: key, root }));
+            }
+        }
+        match last.and_then(|last| last.checked_add(1)) {
+            Some(next) => id = next,
+            None => return Ok(None),
+        }
+    }
+}
+
+/// Finds the root page in row `n` of a leaf. Views and triggers have none.
+fn root(file: &mut File<'_>, node: &Node, n: usize) -> Result<Option<Root>, Stop> {
+    let cell = node.cell(n)?;
+    let (_, at) = varint(&node.bytes, cell.range.start)?;
+    let (_, record) = varint(&node.bytes, at)?;
+    let (header, mut at) = varint(&node.bytes, record)?;
+    let (mut offset, mut kind) = (header, 0);
+    for _ in 0..=ROOT_PAGE {
+        offset = offset.saturating_add(length_of(kind));
+        (kind, at) = varint(&node.bytes, at)?;
+    }
+    if !(1..=6).contains(&kind) {
+        return Ok(None);
+    }
+
+    let (mut bytes, mut page) = (Vec::new(), 0_u64);
+    // A record begins in the leaf, and may go on in overflow pages.
+    let (mut holder, mut content) = (node.page, node.bytes.clone());
+    let (mut part, mut next) = (record..cell.range.end, 0);
+    if let Some(at) = cell.overflow {
+        (part.end, next) = (at, number(&content, at)?);
+    }
+    while (bytes.len() as u64) < length_of(kind) {
+        if offset < part.len() as u64 {
+            let at = part.start + offset as usize;
+            bytes.push((holder, at));
+            page = page << 8 | u64::from(content[at]);
+            offset += 1;
+        } else {
+            offset -= part.len() as u64;
+            (holder, content, part) = (next, file.read(next)?, 4..file.usable);
+            next = number(&content, 0)?;
+        }
+    }
+    match u32::try_from(page) {
+        Ok(0) => Ok(None),
+        Ok(page) => Ok(Some(Root { page, bytes })),
+        Err(_) => Err(Stop::Unfit),
+    }
+}
+
+/// Returns the length of a value.
+///
+/// Source: <https://sqlite.org/fileformat2.html#record_format>.
+fn length_of(kind: u64) -> u64 {
+    match kind {
+        0 | 8..=11 => 0,
+        1..=4 => kind,
+        5 => 6,
+        6 | 7 => 8,
+        _ => (kind - 12) / 2,
+    }
+}

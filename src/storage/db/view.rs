@@ -1,0 +1,98 @@
+//! A private, writable view of the database. It shows the state as of when it was opened, and what was written in it. Nobody
+//! else sees that, and it is gone with the view.
+//!
+//! Opening a view copies nothing, and takes no lock that writers or readers feel. A view holds back a checkpoint as any read
+//! does, so whoever keeps one must give it up when asked to (`super::readers`).
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::SqlError;
+use super::authorizer::Role;
+use super::connection::Connection;
+use super::execute::step::{self, Again, Ran};
+use super::fault::{self, Fault};
+use super::outcome::Precision;
+use super::read_memory::{Account, Share};
+use super::session::Description;
+use super::statement::Statement;
+use super::value::Columns;
+use super::view_file::{self, Pages};
+use super::writer::Writer;
+use crate::command::{Limits, Parameter, Step};
+
+/// A view. A transaction is open in it all the time, and is never committed.
+pub struct View {
+    writer: Writer,
+    memory: Option<Account>,
+}
+
+impl View {
+    /// Opens a view of the database at `path`. What it takes of the memory for reads goes to `memory`.
+    pub fn open(path: &Path, vfs: &str, foreign_keys: bool, memory: &Arc<Share>) -> Result<Self, SqlError> {
+        let pin = Connection::open(path, vfs, Role::Reader)?;
+        let connection = view_file::open(Pages::pin(pin, memory.clone())?, vfs)?;
+        connection.set_foreign_keys(foreign_keys)?;
+        connection.begin_request();
+        connection.budget.begin_request(0);
+        connection.run("BEGIN")?;
+        Ok(Self { writer: Writer::new(connection), memory: Some(Account::new(memory.clone())) })
+    }
+
+    /// Limits the page cache to `bytes`.
+    pub(crate) fn limit_cache(&self, bytes: i64) -> Result<(), SqlError> {
+        self.writer.connection.run(&format!("PRAGMA cache_size={}", -bytes / 1024))
+    }
+
+    /// Runs step number `number`, within an entry's time and randomness. A fault concerns only this view.
+    pub fn run(&mut self, number: usize, sql: &str, parameters: &[Parameter], limits: &Limits) -> Result<Ran, Fault> {
+        self.charged(|writer| step::run(writer, number, sql, parameters, limits))
+    }
+
+    /// Runs `steps` again, within an entry's time and randomness. Returns the number of the first one that returns something else
+    /// than before, if there is one.
+    pub(crate) fn run_again(&mut self, steps: &[Step], limits: &Limits) -> Result<Option<usize>, Fault> {
+        self.charged(|writer| step::run_again(writer, steps, Again::All, Precision::Exact, limits)).map(Result::err)
+    }
+
+    /// Describes a statement without running it.
+    pub fn describe(&self, sql: &str) -> Result<Description, SqlError> {
+        let statement = self.writer.connection.prepare(sql, 0)?.0.statement;
+        Ok(Description {
+            parameters: statement.as_ref().map_or_else(Vec::new, Statement::parameter_names),
+            columns: statement.as_ref().map_or_else(Columns::default, Statement::columns),
+            is_explain: statement.as_ref().is_some_and(Statement::is_explain),
+            is_readonly: statement.as_ref().is_none_or(Statement::is_readonly),
+        })
+    }
+
+    /// Returns about how many milliseconds all steps in this view have taken together. The number doesn't depend on the machine.
+    pub(crate) fn cost_ms(&self) -> u64 {
+        self.writer.connection.budget.request_ms()
+    }
+
+    /// Whether a statement has rolled back everything in the view, which is then of no use any more.
+    pub fn is_over(&self) -> bool {
+        self.writer.connection.is_autocommit()
+    }
+
+    /// Whether the transaction couldn't be committed now because it violates deferred foreign keys.
+    pub fn has_deferred_violations(&self) -> bool {
+        self.writer.connection.has_deferred_violations()
+    }
+
+    /// Returns a handle with which another thread can interrupt the running step.
+    pub(crate) fn interrupt_handle(&self) -> rusqlite::InterruptHandle {
+        self.writer.connection.interrupt_handle()
+    }
+
+    fn charged<R>(&mut self, work: impl FnOnce(&mut Writer) -> Result<R, Fault>) -> Result<R, Fault> {
+        fault::clear();
+        let (result, _) = Account::charge(&mut self.memory, || work(&mut self.writer));
+        match fault::take() {
+            // SQLite ignores some failures.
+            Some(recorded) if result.is_ok() => Err(Fault(recorded)),
+            _ => result,
+        }
+    }
+}
