@@ -2,7 +2,7 @@ import { useCallback, useEffect, useLayoutEffect, useRef, useState } from 'preac
 
 /**
  * Returns a function that calls the latest `callback`, so that an effect can use props and state without running again
- * when they change. Linters know it by this name. `preact/compat` has it too, but changes how all events are handled.
+ * when they change. Linters know it by this name. Preact's layer for React has it too, but changes how events are handled.
  */
 export function useEffectEvent<A extends unknown[], R>(callback: (...args: A) => R): (...args: A) => R {
   const latestRef = useRef(callback);
