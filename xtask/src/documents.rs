@@ -5,14 +5,34 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// Beginnings of what looks like a path in the source, but is none.
+const NOT_SOURCE: [&[&str]; 5] = [
+    // What a build or a node makes.
+    &["target/", "raft/vote"],
+    // Media types.
+    &["application/", "text/"],
+    // Go's packages.
+    &["database/sql", "encoding/", "net/http"],
+    // A key in Consul and etcd.
+    &["rqlite/leader"],
+    // SQLite's source.
+    &["src/complete.c"],
+];
+
 /// Returns the text files of the repository that people read, by their paths.
 pub fn texts() -> BTreeMap<PathBuf, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let listed = Command::new("git").arg("ls-files").current_dir(root).output().unwrap();
-    let names = String::from_utf8(listed.stdout).unwrap();
-    let is_read = |name: &&str| [".rs", ".md", ".proto", ".toml"].iter().any(|ending| name.ends_with(ending));
-    let text = |name: &str| Some((name.into(), fs::read_to_string(root.join(name)).ok()?));
-    names.lines().filter(is_read).filter_map(text).collect()
+    let endings = [".rs", ".md", ".proto", ".toml", ".ts", ".tsx"];
+    let is_read = |name: &&String| endings.iter().any(|ending| name.ends_with(ending));
+    let text = |name: &String| Some((name.into(), fs::read_to_string(Path::new(ROOT).join(name)).ok()?));
+    files().iter().filter(is_read).filter_map(text).collect()
+}
+
+/// Returns the paths of all files of the repository.
+fn files() -> Vec<String> {
+    let listed = Command::new("git").arg("ls-files").current_dir(ROOT).output().unwrap();
+    String::from_utf8(listed.stdout).unwrap().lines().map(String::from).collect()
 }
 
 /// Returns the names under which the headings and anchors of a Markdown page can be linked to.
@@ -60,7 +80,7 @@ fn every_reference_leads_somewhere() {
             let target = if page.is_empty() { path.clone() } else { normal(&folder.join(page)) };
             let exists = match texts.get(&target) {
                 Some(page) => anchor.is_empty() || anchors(page).contains(anchor),
-                None => anchor.is_empty() && Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&target).exists(),
+                None => anchor.is_empty() && Path::new(ROOT).join(&target).exists(),
             };
             if !exists {
                 dead.push(format!("{}: {reference}", path.display()));
@@ -69,6 +89,55 @@ fn every_reference_leads_somewhere() {
     }
     assert!(dead.is_empty(), "dead references:\n{}", dead.join("\n"));
     assert!(texts.len() > 300);
+}
+
+/// Returns what `line` has in backticks and is a source file (`log.rs`), a module (`db/check`) or a script of CI.
+fn cited_sources(line: &str) -> Vec<&str> {
+    let is_file = |cited: &str| {
+        match Path::new(cited).extension().and_then(|ending| ending.to_str()) {
+            Some("rs" | "proto" | "ts" | "tsx") => true,
+            // Without a folder, it is a file of SQLite's.
+            Some("c" | "h") => cited.contains('/'),
+            _ => cited.ends_with("Cargo.toml") || cited.starts_with(".ci/"),
+        }
+    };
+    let is_name = |part: &str| part.len() > 1 && part.chars().all(|letter| matches!(letter, 'a'..='z' | '_'));
+    let is_module = |cited: &str| cited.contains('/') && cited.split('/').all(is_name);
+    let is_path = |cited: &&str| cited.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter));
+    let is_ours = |cited: &&str| !NOT_SOURCE.into_iter().flatten().any(|beginning| cited.starts_with(beginning));
+    let between = line.rsplit_once('`').into_iter().flat_map(|(before, _)| before.split('`').skip(1));
+    let paths = between.filter(is_path).filter(is_ours).map(|cited| cited.trim_end_matches('/'));
+    paths.filter(|cited| is_file(cited) || is_module(cited)).collect()
+}
+
+/// Returns whether the path of `file`, or of a folder that it is in, ends with `cited`. `.rs` may be left out.
+fn is_meant(file: &str, cited: &str) -> bool {
+    Path::new(file).ancestors().chain(file.strip_suffix(".rs").map(Path::new)).any(|path| path.ends_with(cited))
+}
+
+#[test]
+fn every_cited_source_file_exists() {
+    let files = files();
+    let mut missing = Vec::new();
+    // The list of changes tells of the past.
+    for (path, text) in texts().iter().filter(|(path, _)| !path.ends_with("CHANGELOG.md")) {
+        let is_page = path.extension().is_some_and(|ending| ending == "md");
+        let is_comment = |line: &str| ["//", "/*", "* ", "# "].iter().any(|mark| line.trim_start().starts_with(mark));
+        let cited = text.lines().filter(|line| is_page || is_comment(line)).flat_map(cited_sources);
+        let unknown = cited.filter(|cited| !files.iter().any(|file| file.contains(cited) && is_meant(file, cited)));
+        missing.extend(unknown.map(|cited| format!("{}: {cited}", path.display())));
+    }
+    assert!(missing.is_empty(), "cited, but not in the repository:\n{}", missing.join("\n"));
+}
+
+#[test]
+fn sources_are_told_from_other_paths() {
+    let line =
+        "`db/check`, `log.rs` and `src/raft/`, not db/wal, `tmp/`, `LINE/INDEX`, `raft/peers.json` or `text/plain`";
+    assert_eq!(cited_sources(line), ["db/check", "log.rs", "src/raft"]);
+    let file = "src/storage/db/check.rs";
+    assert!(["db/check", "check.rs", "storage/db", file].iter().all(|cited| is_meant(file, cited)));
+    assert!(!["b/check", "src/db", "db/check.c"].iter().any(|cited| is_meant(file, cited)));
 }
 
 /// Hazards and known bugs have numbers. In a comment a number means nothing without a link to its page.
