@@ -1,24 +1,37 @@
 //! Runs commands for a verb. Those of cargo are shown, with how long they took.
 
-use std::env;
+use std::ffi::OsStr;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use std::{env, fs};
 
 use anyhow::{Context, bail, ensure};
 
 /// The root of the workspace.
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// Returns cargo as if it was called from a shell. Without this, the variables that `cargo run` sets for this program
-/// would make cargo build other packages again.
+/// Returns cargo as if it was called from a shell.
 pub fn plain_cargo() -> Command {
-    let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    plain(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// Returns a command without the variables that `cargo run` sets for this program. They would make cargo build other
+/// packages again.
+pub fn plain(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|of_us| name.to_string_lossy().starts_with(of_us)) {
-            cargo.env_remove(name);
+            command.env_remove(name);
         }
     }
-    cargo
+    command
+}
+
+/// Makes the README's build, and returns the directory with its programs.
+pub fn build_release() -> anyhow::Result<PathBuf> {
+    cargo(&["build", "--release"])?;
+    Ok(fs::canonicalize(ROOT)?.join("target/release"))
 }
 
 /// Runs `cargo ARGUMENTS...` at the root of the workspace.
@@ -28,12 +41,15 @@ pub fn cargo(arguments: &[&str]) -> anyhow::Result<()> {
 
 /// Does the same as [`cargo`], with these variables in the environment.
 pub fn cargo_with(variables: &[(&str, &str)], arguments: &[&str]) -> anyhow::Result<()> {
-    let shown = format!("cargo {}", arguments.join(" "));
+    run_shown(&format!("cargo {}", arguments.join(" ")), plain_cargo().envs(variables.iter().copied()).args(arguments))
+}
+
+/// Runs a command at the root of the workspace. `shown` is what messages call it.
+pub fn run_shown(shown: &str, command: &mut Command) -> anyhow::Result<()> {
     eprintln!("── {shown}");
     let started = Instant::now();
 
-    let status = plain_cargo().envs(variables.iter().copied()).args(arguments).current_dir(ROOT).status();
-    let status = status.with_context(|| format!("{shown} didn't start"))?;
+    let status = command.current_dir(ROOT).status().with_context(|| format!("{shown} didn't start"))?;
     if !status.success() {
         bail!("{shown}: {status}");
     }
@@ -47,4 +63,52 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
     let output = output.with_context(|| format!("{command:?} didn't start"))?;
     ensure!(output.status.success(), "{command:?}: {}", output.status);
     Ok(String::from_utf8(output.stdout)?.trim().into())
+}
+
+/// Runs all steps, also those after a failure, and then says how each one ended. Each step comes with its name.
+pub fn run_all(steps: impl IntoIterator<Item = (String, impl FnOnce() -> anyhow::Result<()>)>) -> anyhow::Result<()> {
+    let (mut report, mut failed) = (String::new(), Vec::new());
+    for (name, step) in steps {
+        eprintln!("══ {name}");
+        let started = Instant::now();
+        let ended = step();
+        let took = minutes(started.elapsed());
+        match ended {
+            Ok(()) => report += &format!("══ ok     {took:>9}  {name}\n"),
+            Err(error) => {
+                eprintln!("══ {name} failed: {error:#}");
+                report += &format!("══ FAILED {took:>9}  {name}: {error:#}\n");
+                failed.push(name);
+            }
+        }
+    }
+    eprint!("{report}");
+    ensure!(failed.is_empty(), "failed: {}", failed.join("; "));
+    Ok(())
+}
+
+/// Returns a time such as `12:05 min`.
+pub fn minutes(time: Duration) -> String {
+    format!("{}:{:02} min", time.as_secs() / 60, time.as_secs() % 60)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_step_hides_no_other() {
+        let ran = &RefCell::new(String::new());
+        let steps = ["a", "b", "c", "d"].map(|name| {
+            (name.to_string(), move || {
+                ran.borrow_mut().push_str(name);
+                ensure!(name == "b" || name == "d", "it is broken");
+                Ok(())
+            })
+        });
+        assert_eq!(run_all(steps).unwrap_err().to_string(), "failed: a; c");
+        assert_eq!(*ran.borrow(), "abcd");
+    }
 }

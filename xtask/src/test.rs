@@ -1,11 +1,14 @@
 //! `cargo xtask test`: installs what the tests need, and runs all of them.
 
+pub mod programs;
+pub mod schedule;
+
 use std::process::{Command, Stdio};
 use std::{env, fs, thread};
 
 use anyhow::{Context, bail, ensure};
 
-use crate::step::cargo;
+use schedule::OnFailure;
 
 /// Programs that the tests run, and their packages. Python is needed too.
 const PROGRAMS: [(&str, &str); 11] = [
@@ -60,16 +63,33 @@ const JS_CLIENT: &str = "libsql/shop.mjs";
 
 /// Installs what is missing, then runs the tests with `arguments` for `cargo test`.
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let run = |flags: &[&str]| {
-        let given: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        cargo(&[&["test", "--workspace"], flags, &given].concat())
-    };
-    prepare(|| run(&["--no-run"]))?;
-    run(&[])
+    if let [first, rest @ ..] = arguments
+        && first == programs::AS_RUNNER
+    {
+        return programs::note(rest);
+    }
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let on_failure = if arguments.contains(&"--no-fail-fast") { OnFailure::GoOn } else { OnFailure::Stop };
+    // Cargo has failed if something doesn't compile, and then there are no programs, or if a doc test has failed.
+    let (by_cargo, programs) = prepare(|| programs::collect(&arguments))?;
+    if by_cargo.is_err() && on_failure == OnFailure::Stop {
+        return by_cargo;
+    }
+    schedule::run(&programs, on_failure).and(by_cargo)
 }
 
 /// Installs what the tests need, while `build` builds them.
 pub fn prepare<T>(build: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    // Downloading takes no processor, so the tests are built meanwhile.
+    thread::scope(|scope| {
+        let installed = scope.spawn(install_all);
+        let built = build();
+        installed.join().expect("it doesn't panic").and(built)
+    })
+}
+
+/// Installs what the tests need.
+pub fn install_all() -> anyhow::Result<()> {
     let missing = PROGRAMS.into_iter().filter(|(program, _)| !is_installed(program));
     let mut missing: Vec<&str> = missing.map(|(_, package)| package).collect();
     if !succeeds(Command::new("python3").args(["-c", "import ensurepip"])) {
@@ -79,17 +99,10 @@ pub fn prepare<T>(build: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T
         install(&missing)
             .with_context(|| format!("the tests need {}: install it, then run this again", missing.join(" and ")))?;
     }
-    // Downloading takes no processor, so the tests are built meanwhile.
-    thread::scope(|scope| {
-        let installed = scope.spawn(|| {
-            install_from_pypi(ENVIRONMENT, &FROM_PYPI)?;
-            GO_CLIENTS.into_iter().try_for_each(build_go_client)?;
-            install_js_clients()?;
-            UNPACKED.into_iter().try_for_each(|(package, program)| unpack(package, program))
-        });
-        let built = build();
-        installed.join().expect("it doesn't panic").and(built)
-    })
+    install_from_pypi(ENVIRONMENT, &FROM_PYPI)?;
+    GO_CLIENTS.into_iter().try_for_each(build_go_client)?;
+    install_js_clients()?;
+    UNPACKED.into_iter().try_for_each(|(package, program)| unpack(package, program))
 }
 
 fn build_go_client(name: &str) -> anyhow::Result<()> {

@@ -1,0 +1,90 @@
+//! Asks cargo which test programs it would run, and how.
+//!
+//! Cargo runs one program after the other. So it gets this program as its `runner`, which only notes each command with its
+//! directory and environment. That way cargo still decides what its arguments mean, and still runs the doc tests.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::path::{self, Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, bail, ensure};
+use serde_json::json;
+
+use crate::step::{plain_cargo, run_shown};
+
+/// The first argument of `cargo xtask test` when cargo calls it as its runner.
+pub const AS_RUNNER: &str = "--as-runner";
+
+/// A test program, as cargo would start it.
+pub struct Program {
+    pub path: PathBuf,
+    pub arguments: Vec<OsString>,
+    pub directory: PathBuf,
+    pub environment: BTreeMap<OsString, OsString>,
+}
+
+impl Program {
+    /// Returns `PACKAGE::PROGRAM`.
+    pub fn name(&self) -> String {
+        let package = self.environment.get(OsStr::new("CARGO_PKG_NAME")).cloned().unwrap_or_default();
+        let file = self.path.file_name().unwrap_or_default().to_string_lossy();
+        format!("{}::{}", package.display(), file.rsplit_once('-').map_or(&*file, |(name, _hash)| name))
+    }
+
+    /// Returns the command that starts the program, without its arguments.
+    pub fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command.current_dir(&self.directory).env_clear().envs(&self.environment);
+        command
+    }
+
+    /// Returns the names of all its tests.
+    pub fn tests(&self) -> anyhow::Result<Vec<String>> {
+        let listed = self.command().args(["--list", "--format=terse"]).output()?;
+        ensure!(listed.status.success(), "{} doesn't list its tests: {}", self.name(), listed.status);
+        let lines = String::from_utf8(listed.stdout)?;
+        Ok(lines.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
+    }
+
+    #[cfg(test)]
+    pub fn fake(package: &str, name: &str) -> Self {
+        let environment = [("CARGO_PKG_NAME".into(), package.into())].into();
+        Self { path: format!("deps/{name}-0123").into(), arguments: Vec::new(), directory: "/".into(), environment }
+    }
+}
+
+/// Runs `cargo test --workspace ARGUMENTS`. Returns how that ended, and the programs that are left to run.
+pub fn collect(arguments: &[&str]) -> anyhow::Result<(anyhow::Result<()>, Vec<Program>)> {
+    let notes = tempfile::NamedTempFile::new()?;
+    // `current_exe` names no file any more once cargo has built this program again.
+    let this = path::absolute(env::args_os().next().context("this program has no name")?)?;
+    let runner = format!("target.'cfg(all())'.runner={}", json!([this, "test", AS_RUNNER, notes.path()]));
+    let mut cargo = plain_cargo();
+    cargo.args(["test", "--workspace", "--config", &runner]).args(arguments);
+    let ended = run_shown(&format!("cargo test --workspace {}", arguments.join(" ")), &mut cargo);
+
+    let mut programs = Vec::new();
+    for line in fs::read_to_string(notes.path())?.lines() {
+        let (path, arguments, directory, environment): (_, _, _, Vec<_>) = serde_json::from_str(line)?;
+        programs.push(Program { path, arguments, directory, environment: environment.into_iter().collect() });
+    }
+    Ok((ended, programs))
+}
+
+/// Acts as cargo's runner. The arguments are the file for the notes, the program, and its arguments.
+pub fn note(arguments: &[String]) -> anyhow::Result<()> {
+    let [notes, program, arguments @ ..] = arguments else { bail!("only cargo uses {AS_RUNNER}") };
+    // The program of a doc test is in a temporary directory, which rustdoc removes afterwards.
+    if !Path::new(program).parent().is_some_and(|directory| directory.ends_with("deps")) {
+        return Err(Command::new(program).args(arguments).exec()).context(program.clone());
+    }
+    let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
+    let environment: Vec<_> = env::vars_os().collect();
+    let line = serde_json::to_string(&(path::absolute(program)?, arguments, env::current_dir()?, environment))?;
+    Ok(writeln!(File::options().append(true).open(notes)?, "{line}")?)
+}

@@ -1,0 +1,176 @@
+//! Runs test programs side by side. Most tests of real processes only wait, so one program leaves the cores idle.
+//!
+//! ```text
+//! limits │ it ─────────────────────────────
+//!        │ guides │ engine │ shell │ units
+//! the simulation, with a low priority ──────
+//! ```
+//!
+//! The simulation has a clock of its own, so it can wait for the processor as long as the others need it. Only `guides` uses
+//! fixed ports, and the harness gives different ports to all other programs.
+
+use std::io::{self, Seek, Write};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::Mutex;
+use std::thread;
+use std::time::Instant;
+
+use anyhow::ensure;
+
+use super::programs::Program;
+use crate::step::minutes;
+
+/// The programs that take longest. They start first, in this order.
+const LONGEST: [&str; 6] =
+    ["sim::it", "rqlite::it", "rqlite::guides", "rqlite::engine", "rqlite::shell", "rqlite-storage::rqlite_storage"];
+
+/// Its tests measure time and memory, and put the machine under load. Only the simulation runs beside it.
+const ALONE: &str = "rqlite::limits";
+
+/// How many other programs run at a time. Each one runs as many tests at a time as there are cores.
+const LANES: usize = 2;
+
+/// What happens to the programs that haven't started when one fails.
+#[derive(Clone, Copy, PartialEq)]
+pub enum OnFailure {
+    Stop,
+    GoOn,
+}
+
+/// Runs the programs, and prints the output of each one when it has ended.
+pub fn run(programs: &[Program], on_failure: OnFailure) -> anyhow::Result<()> {
+    let is_watched = |program: &Program| {
+        program.arguments.iter().any(|flag| flag == "--nocapture" || flag == "--no-capture" || flag == "--list")
+    };
+    let failures = Failures { on_failure, names: Mutex::default() };
+    if programs.len() == 1 || programs.iter().any(is_watched) {
+        failures.run_lane(&Mutex::new(programs.iter()), |program| {
+            eprintln!("── {}", program.name());
+            program.command().args(&program.arguments).status()
+        });
+    } else {
+        side_by_side(programs, &failures, run_captured);
+    }
+    let names = failures.names.into_inner()?;
+    ensure!(names.is_empty(), "tests failed in {}", names.join(", "));
+    Ok(())
+}
+
+fn side_by_side(programs: &[Program], failures: &Failures, start: impl Fn(&Program) -> io::Result<ExitStatus> + Sync) {
+    let mut programs: Vec<&Program> = programs.iter().collect();
+    programs.sort_by_key(|program| LONGEST.iter().position(|name| *name == program.name()).unwrap_or(LONGEST.len()));
+    let (simulated, real): (Vec<_>, Vec<_>) = programs.into_iter().partition(|program| is_simulated(program));
+    let (alone, others): (Vec<_>, Vec<_>) = real.into_iter().partition(|program| program.name() == ALONE);
+    let [simulated, alone, others] = [simulated, alone, others].map(|queue| Mutex::new(queue.into_iter()));
+    thread::scope(|scope| {
+        scope.spawn(|| failures.run_lane(&simulated, &start));
+        failures.run_lane(&alone, &start);
+        for _ in 0..LANES {
+            scope.spawn(|| failures.run_lane(&others, &start));
+        }
+    });
+}
+
+fn is_simulated(program: &Program) -> bool {
+    program.name().starts_with("sim::")
+}
+
+struct Failures {
+    on_failure: OnFailure,
+    names: Mutex<Vec<String>>,
+}
+
+impl Failures {
+    /// Runs programs of a queue, one after the other, and notes those that fail.
+    fn run_lane<'a>(
+        &self,
+        queue: &Mutex<impl Iterator<Item = &'a Program>>,
+        start: impl Fn(&Program) -> io::Result<ExitStatus>,
+    ) {
+        while self.on_failure == OnFailure::GoOn || self.names.lock().expect("no lane panics").is_empty() {
+            let Some(program) = queue.lock().expect("no lane panics").next() else { return };
+            let why = match start(program) {
+                Ok(status) if status.success() => continue,
+                Ok(status) => status.to_string(),
+                Err(error) => error.to_string(),
+            };
+            self.names.lock().expect("no lane panics").push(format!("{} ({why})", program.name()));
+        }
+    }
+}
+
+fn run_captured(program: &Program) -> io::Result<ExitStatus> {
+    // With a pipe, a process that a test has left behind would keep this one waiting.
+    let mut log = tempfile::Builder::new().prefix("test-").suffix(".log").tempfile()?;
+    let mut command = program.command();
+    command.args(&program.arguments).stdin(Stdio::null());
+    command.stdout(log.as_file().try_clone()?).stderr(log.as_file().try_clone()?);
+    if is_simulated(program) {
+        lower_priority(&mut command);
+    }
+    eprintln!("── {} starts; its output is in {} until it ends", program.name(), log.path().display());
+    let started = Instant::now();
+    let status = command.status()?;
+
+    let mut stdout = io::stdout().lock();
+    writeln!(stdout, "── {} ended after {}", program.name(), minutes(started.elapsed()))?;
+    log.rewind()?;
+    io::copy(&mut log, &mut stdout)?;
+    stdout.flush()?;
+    Ok(status)
+}
+
+fn lower_priority(command: &mut Command) {
+    // SAFETY: `nice` makes only system calls, so it may be called between fork and exec.
+    unsafe {
+        command.pre_exec(|| {
+            libc::nice(10);
+            Ok(())
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::sync::Barrier;
+
+    use super::*;
+
+    /// Runs these programs of the package `rqlite`, of which `limits` fails. Returns the programs that ended, and the failures.
+    fn ended(names: &[&str], on_failure: OnFailure, work: impl Fn(&str) + Sync) -> (Vec<String>, Vec<String>) {
+        let programs: Vec<_> = names.iter().map(|name| Program::fake("rqlite", name)).collect();
+        let (failures, ended) = (Failures { on_failure, names: Mutex::default() }, Mutex::new(Vec::new()));
+        side_by_side(&programs, &failures, |program| {
+            work(&program.name());
+            ended.lock().unwrap().push(program.name());
+            Ok(ExitStatus::from_raw(if program.name() == ALONE { 101 << 8 } else { 0 }))
+        });
+        (ended.into_inner().unwrap(), failures.names.into_inner().unwrap())
+    }
+
+    #[test]
+    fn limits_run_alone_and_then_the_longest_side_by_side() {
+        let both = Barrier::new(2);
+        let (ended, failed) = ended(&["unit", "guides", "limits", "it"], OnFailure::GoOn, |name| {
+            if LONGEST.contains(&name) {
+                both.wait();
+            }
+        });
+        assert_eq!((ended.len(), &*ended[0]), (4, ALONE));
+        assert_ne!(ended[1], "rqlite::unit");
+        assert_eq!(failed, ["rqlite::limits (exit status: 101)"]);
+    }
+
+    #[test]
+    fn a_failure_stops_the_rest_if_that_is_wanted() {
+        assert_eq!(ended(&["it", "limits"], OnFailure::Stop, |_| {}).0, [ALONE]);
+    }
+
+    #[test]
+    fn a_program_that_cannot_start_is_a_failure() {
+        let error = run(&[Program::fake("rqlite", "missing")], OnFailure::GoOn).unwrap_err();
+        assert!(error.to_string().starts_with("tests failed in rqlite::missing"), "{error}");
+    }
+}
