@@ -7,9 +7,10 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 
 use crate::step::{cargo, output};
+use crate::test::{install, install_from_pypi, is_installed};
 use crate::tool;
 
 /// Where everything goes.
@@ -22,33 +23,46 @@ const GLIBC: &str = "2.28";
 const ZIG: &str = "ziglang==0.15.2";
 const ENVIRONMENT: &str = "target/zig";
 
-/// Without the numbers of lines, the programs have a quarter of the size.
-const WITHOUT_LINES: (&str, &str) = ("CARGO_PROFILE_RELEASE_DEBUG", "false");
+/// The profile in `Cargo.toml` with which the programs are built.
+const CARGO_PROFILE: &str = "packages";
+
+/// The versions of cargo-deb and cargo-zigbuild.
+const DEB: &str = "3.8.0";
+const ZIGBUILD: &str = "0.25.0";
+
+/// Programs that make the Debian package and try it, and their packages.
+const TO_MAKE: [(&str, &str); 2] = [("dpkg-shlibdeps", "dpkg-dev"), ("xz", "xz-utils")];
+const TO_TRY: [(&str, &str); 4] = [("systemctl", "systemd"), ("ps", "procps"), ("ip", "iproute2"), ("curl", "curl")];
 
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))?;
     if Path::new(DIRECTORY).exists() {
         fs::remove_dir_all(DIRECTORY)?;
     }
-    // For the whole workspace, libraries have the features that the tests ask for, and aren't built again.
-    cargo(&["build", "--workspace", "--example", "manuals"])?;
-    let written = Command::new("target/debug/examples/manuals").arg(format!("{DIRECTORY}/manuals")).status();
-    ensure!(written.context("the example `manuals` didn't start")?.success(), "cannot write the manuals");
+    let is_tried = match arguments {
+        [] => true,
+        [flag] if flag == "--no-test" => false,
+        _ => bail!("the only argument is --no-test"),
+    };
+    let to_try: &[_] = if is_tried { &TO_TRY } else { &[] };
+    install_tools(&[&TO_MAKE, to_try].concat())?;
+    // These two use the libraries of `cargo build --release`.
+    cargo(&["build", "--release", "--package", "bench", "--package", "manuals"])?;
+    let written = Command::new("target/release/manuals").arg(format!("{DIRECTORY}/manuals")).status();
+    ensure!(written.context("the program `manuals` didn't start")?.success(), "cannot write the manuals");
     let target = format!("{ARCH}-unknown-linux-gnu");
     build(&target)?;
 
     let version = env!("CARGO_PKG_VERSION");
-    let package = |version: &str| -> anyhow::Result<String> {
+    let package = |version: &str, compression: &[&str]| -> anyhow::Result<String> {
         let file = format!("{DIRECTORY}/rqlite_{version}_{ARCH}.deb");
-        tool::run(
-            "deb",
-            "3.8.0",
-            &["--no-build", "--no-strip", "--target", &target, "--deb-version", version, "--output", &file],
-            &[],
-        )?;
+        let built = ["--no-build", "--no-strip", "--profile", CARGO_PROFILE, "--target", &target];
+        // The tool isn't optimised, so its own compression is slow.
+        let written = ["--compress-system", "--deb-version", version, "--output", &file];
+        tool::run("deb", DEB, &[&built[..], &written, compression].concat(), &[])?;
         Ok(file)
     };
-    let debian = package(version)?;
+    let debian = package(version, &[])?;
     make_archive(version, &target)?;
     fs::copy("packaging/entrypoint.sh", format!("{DIRECTORY}/entrypoint.sh"))?;
     let python = format!("{ENVIRONMENT}/bin/python");
@@ -58,30 +72,40 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
         collected.context("extensions.sh didn't start")?.success(),
         "cannot collect the SQLite extensions of the image"
     );
-    if arguments.iter().any(|argument| argument == "--no-test") {
+    if !is_tried {
         return Ok(());
     }
     // A tilde comes before everything else in the order of versions.
-    let older = package(&format!("{version}~older"))?;
+    let older = package(&format!("{version}~older"), &["--fast"])?;
     let tried = Command::new("packaging/debian/try.sh").args([&older, &debian]).status();
     ensure!(tried.context("try.sh didn't start")?.success(), "the Debian package doesn't work");
     fs::remove_file(older).context("the older package is there")
 }
 
-fn build(target: &str) -> anyhow::Result<()> {
-    let profile = profile::record(target, &[WITHOUT_LINES])?;
-    if !Path::new(ENVIRONMENT).join("bin/pip").exists() {
-        let made = Command::new("python3").args(["-m", "venv", ENVIRONMENT]).status()?;
-        ensure!(made.success(), "cannot make {ENVIRONMENT}");
+/// Installs everything first, so that a missing tool doesn't end the run after the long builds.
+fn install_tools(programs: &[(&str, &str)]) -> anyhow::Result<()> {
+    let missing = programs.iter().filter(|(program, _)| !is_installed(program));
+    let missing: Vec<&str> = missing.map(|(_, package)| *package).collect();
+    if !missing.is_empty() {
+        install(&missing).with_context(|| format!("packages need {}", missing.join(" and ")))?;
     }
-    let installed = Command::new(format!("{ENVIRONMENT}/bin/pip")).args(["install", "-q", ZIG]).status()?;
-    ensure!(installed.success(), "cannot install {ZIG} from PyPI");
+    install_from_pypi(ENVIRONMENT, &[ZIG])?;
+    tool::install("zigbuild", ZIGBUILD)?;
+    tool::install("deb", DEB)
+}
+
+/// Returns the path of a program that was built for packages.
+fn program(target: &str, name: &str) -> String {
+    format!("target/{target}/{CARGO_PROFILE}/{name}")
+}
+
+fn build(target: &str) -> anyhow::Result<()> {
+    let profile = profile::record(target)?;
     let bin = fs::canonicalize(ENVIRONMENT)?.join("bin");
     let path = format!("{}:{}", bin.display(), env::var("PATH")?);
     let commit = output(Command::new("git").args(["rev-parse", "--short", "HEAD"]))?;
     let variables = [
         ("PATH", path.as_str()),
-        WITHOUT_LINES,
         // The history names it, for restores with the same SQLite.
         ("RQLITE_COMMIT", commit.as_str()),
     ];
@@ -89,13 +113,13 @@ fn build(target: &str) -> anyhow::Result<()> {
     // macro gets other symbols, and the profile no longer fits.
     let as_recorded = "target-applies-to-host=true";
     let (with_glibc, optimised) = (format!("{target}.{GLIBC}"), profile.config());
-    let common = ["--release", "--target", &with_glibc, "--config", as_recorded, "--config", &optimised];
-    let zig = |verb, more: &[&str]| tool::run_verb("zigbuild", "0.25.0", verb, &[&common, more].concat(), &variables);
+    let common = ["--profile", CARGO_PROFILE, "--target", &with_glibc, "--config", as_recorded, "--config", &optimised];
+    let zig = |verb, more: &[&str]| tool::run_verb("zigbuild", ZIGBUILD, verb, &[&common, more].concat(), &variables);
     zig("build", &["--bin", "rqlite"])?;
     // The server keeps the names of its functions, for reports of crashes and for profiles. Zig would remove them together
     // with the debug information of libraries.
     zig("rustc", &["--bin", "rqlited", "--", "-Cstrip=none"])?;
-    let server = format!("target/{target}/release/rqlited");
+    let server = program(target, "rqlited");
     let stripped = Command::new("strip").args(["--strip-debug", &server]).status();
     ensure!(stripped.context("strip didn't start")?.success(), "cannot strip {server}");
     profile.check(&server)
@@ -106,7 +130,7 @@ fn make_archive(version: &str, target: &str) -> anyhow::Result<()> {
     let name = format!("rqlite-{version}-{ARCH}-linux");
     let root = Path::new(DIRECTORY).join(&name);
     for (directory, files) in [
-        ("bin", vec![format!("target/{target}/release/rqlited"), format!("target/{target}/release/rqlite")]),
+        ("bin", vec![program(target, "rqlited"), program(target, "rqlite")]),
         (
             "share",
             fs::read_dir(format!("{DIRECTORY}/manuals"))?

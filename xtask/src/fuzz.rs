@@ -6,12 +6,12 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
 
+use crate::step::{ROOT, run_all};
 use crate::tool;
-
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// How long each target runs without `--minutes`.
 const MINUTES: u64 = 10;
@@ -22,7 +22,19 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
         names => (MINUTES, names),
     };
     let names = if names.is_empty() { targets()? } else { names.to_vec() };
-    names.iter().try_for_each(|name| fuzz(name, minutes))
+    run_each(&names, Duration::from_secs(minutes * 60))
+}
+
+/// Divides `time` among all targets.
+pub fn run_all_within(time: Duration) -> anyhow::Result<()> {
+    let names = targets()?;
+    run_each(&names, time.checked_div(names.len().try_into()?).context("there are no targets")?)
+}
+
+fn run_each(names: &[String], time: Duration) -> anyhow::Result<()> {
+    // An error in the build is reported once, not for each target.
+    cargo_fuzz("build", &[], &[])?;
+    run_all(names.iter().map(|name| (format!("fuzz {name}"), move || fuzz(name, time))))
 }
 
 fn targets() -> anyhow::Result<Vec<String>> {
@@ -34,16 +46,30 @@ fn targets() -> anyhow::Result<Vec<String>> {
     Ok(names)
 }
 
-fn fuzz(name: &str, minutes: u64) -> anyhow::Result<()> {
+fn fuzz(name: &str, time: Duration) -> anyhow::Result<()> {
     let (found, known) = (format!("target/fuzz/{name}"), format!("fixtures/fuzz/{name}"));
     fs::create_dir_all(Path::new(ROOT).join(&found))?;
-    // Sanitizers need a nightly toolchain. They look for errors in unsafe code, which this project has little of.
-    let build =
-        ["run", "--sanitizer=none", "--no-cfg-fuzzing", "--features=libfuzzer", "--target-dir=target/fuzz/build"];
     let limits = ["-timeout=10", "-rss_limit_mb=2048", "-print_final_stats=1"];
-    let (time, failures) = (format!("-max_total_time={}", minutes * 60), format!("-artifact_prefix={known}/"));
-    let inputs = ["fuzz", &found, &known, "--", &time, &failures];
-    // Linking with LTO takes longer than all of the fuzzing.
-    let environment = [("FUZZ_TARGET", name), ("CARGO_PROFILE_RELEASE_LTO", "off")];
-    tool::run("fuzz", "0.13.2", &[&build[..], &inputs, &limits].concat(), &environment)
+    // For libFuzzer, 0 seconds mean no limit.
+    let time = format!("-max_total_time={}", time.as_secs().max(1));
+    let failures = format!("-artifact_prefix={known}/");
+    let inputs: &[&str] = &[&found, &known, "--", &time, &failures];
+    cargo_fuzz("run", &[inputs, &limits].concat(), &[("FUZZ_TARGET", name)])
+}
+
+fn cargo_fuzz(verb: &str, arguments: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<()> {
+    let build = [
+        verb,
+        "--fuzz-dir=tests/fuzz",
+        "--target-dir=target/fuzz/build",
+        "--features=libfuzzer",
+        "--no-cfg-fuzzing",
+        // Sanitizers need a nightly toolchain. They look for errors in unsafe code, which this project has little of.
+        "--sanitizer=none",
+        // The development profile optimises too. A release build would take longer than all of the fuzzing.
+        "--dev",
+        "fuzz",
+    ];
+    let cheap = [("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_INCREMENTAL", "0")];
+    tool::run("fuzz", "0.13.2", &[&build, arguments].concat(), &[&cheap, variables].concat())
 }

@@ -9,9 +9,9 @@ use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context, ensure};
+use harness::node::{self, Node};
 
-use crate::node::{self, Node};
-use crate::step::{cargo, plain_cargo};
+use crate::step::{build_release, plain_cargo};
 
 /// What packagers set, and what would change results if SQLite were compiled with it.
 const CFLAGS: &str = "-O2 -g -march=native -fstack-protector-strong -ffast-math -funsigned-char";
@@ -24,13 +24,11 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     eprintln!("── the README's example, with the installed programs");
     try_readme(&root, &installed, &directory.path().join("readme"))?;
 
-    cargo(&["build", "--release", "--package", "rqlite", "--bins"])?;
-    let [ours, theirs] =
-        [("checkout", root.join("target/release")), ("installed", installed)].map(|(name, programs)| {
-            let engine = engine(&programs.join("rqlited"), &directory.path().join(name));
-            eprintln!("{name:>9}: {engine}");
-            engine
-        });
+    let [ours, theirs] = [("checkout", build_release()?), ("installed", installed)].map(|(name, programs)| {
+        let engine = engine(&programs.join("rqlited"), &directory.path().join(name));
+        eprintln!("{name:>9}: {engine}");
+        engine
+    });
     ensure!(ours == theirs, "the installed program has another fingerprint");
     Ok(())
 }

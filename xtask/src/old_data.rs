@@ -23,9 +23,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::node::{Node, try_get, try_post};
 use serde_json::json;
 
-use crate::node::{Node, try_get, try_post};
 use crate::older;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/old-data");
@@ -74,7 +74,11 @@ struct Maker {
 impl Maker {
     /// Whether the version offers what this flag turns on.
     fn has(&self, flag: &str) -> bool {
-        let tried = Command::new(&self.program).args([flag, "no such file", "no such directory"]).output().unwrap();
+        // A version may create its data directory before it reads the file.
+        let scratch = tempfile::tempdir().unwrap();
+        let mut node = Node::new(scratch.path(), &[flag, "no such file"]);
+        node.program = self.program.clone();
+        let tried = node.command().output().unwrap();
         let has = !String::from_utf8_lossy(&tried.stderr).contains("not supported yet");
         if !has {
             eprintln!("{flag} is left out: this version doesn't support it");

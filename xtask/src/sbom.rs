@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
+use serde_json::Value;
 
+use crate::step::{output, plain_cargo};
 use crate::tool;
 
 /// Where the list goes.
@@ -18,13 +20,14 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     // The programs' own entries contain the directory in which they were built.
     let list = fs::read_to_string(&written)?.replace(&format!("file://{}", root.display()), "file:///rqlite");
     fs::write(root.join(FILE), list)?;
-    fs::remove_file(written)?;
-    // The tool also writes a list for each other package of the workspace. These aren't released.
-    for entry in fs::read_dir(&root)? {
-        let entry = entry?;
-        let other = entry.path().join(format!("{}.cdx.json", entry.file_name().to_string_lossy()));
-        if other.exists() {
-            fs::remove_file(other)?;
+    // The tool writes a list beside the manifest of each package of the workspace.
+    let workspace = output(plain_cargo().args(["metadata", "--no-deps", "--format-version=1"]))?;
+    let workspace: Value = serde_json::from_str(&workspace)?;
+    for package in workspace["packages"].as_array().context("cargo metadata lists no packages")? {
+        let field = |name: &str| package[name].as_str().unwrap_or_default();
+        let list = Path::new(field("manifest_path")).with_file_name(format!("{}.cdx.json", field("name")));
+        if list.exists() {
+            fs::remove_file(list)?;
         }
     }
     println!("{FILE}");

@@ -1,11 +1,6 @@
 //! Runs programs from crates.io for other verbs, and installs them into `target/tools`.
 
-use std::path::Path;
-use std::process::Command;
-
-use anyhow::{Context, ensure};
-
-use crate::step::cargo;
+use crate::step::{cargo_with, plain, run_shown};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools");
 
@@ -23,14 +18,17 @@ pub fn run_verb(
     arguments: &[&str],
     variables: &[(&str, &str)],
 ) -> anyhow::Result<()> {
-    let program = Path::new(DIRECTORY).join("bin").join(format!("cargo-{name}"));
-    // Does nothing if it is there already.
-    cargo(&["install", "--quiet", "--locked", "--root", DIRECTORY, &format!("cargo-{name}@{version}")])?;
-    let shown = format!("cargo-{name} {verb} {}", arguments.join(" "));
-    eprintln!("── {shown}");
-    let mut command = Command::new(program);
-    command.envs(variables.iter().copied());
-    let status = command.arg(verb).args(arguments).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).status();
-    ensure!(status.with_context(|| format!("{shown} didn't start"))?.success(), "{shown} failed");
-    Ok(())
+    install(name, version)?;
+    let mut command = plain(format!("{DIRECTORY}/bin/cargo-{name}"));
+    command.envs(variables.iter().copied()).arg(verb).args(arguments);
+    run_shown(&format!("cargo-{name} {verb} {}", arguments.join(" ")), &mut command)
+}
+
+/// Installs a program, unless it is there already. Optimising a tool would take far longer than the tool ever runs.
+pub fn install(name: &str, version: &str) -> anyhow::Result<()> {
+    let (package, build) = (format!("cargo-{name}@{version}"), format!("{DIRECTORY}/build"));
+    cargo_with(
+        &[("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_INCREMENTAL", "0")],
+        &["install", "--quiet", "--locked", "--debug", "--root", DIRECTORY, "--target-dir", &build, &package],
+    )
 }

@@ -1,6 +1,7 @@
 //! Records which parts of the server run how often, so that the compiler can optimise for that (PGO).
 //!
-//! A first build of the server counts its branches while the benchmark's load runs (`benches/speed/training.rs`).
+//! A first build of the server counts its branches while the benchmark's load runs (`xtask/bench/src/speed/training.rs`).
+//! It needs the same profile of cargo as the second one, LTO included, because the symbols depend on that.
 
 use std::collections::HashSet;
 use std::path::{self, Path, PathBuf};
@@ -9,7 +10,8 @@ use std::{env, fs};
 
 use anyhow::{Context, ensure};
 
-use crate::step::{cargo_with, output};
+use super::{CARGO_PROFILE, program};
+use crate::step::{cargo, output, run_shown};
 use crate::test::{install, is_installed};
 
 const DIRECTORY: &str = "target/profile";
@@ -42,27 +44,30 @@ impl Profile {
     }
 }
 
-/// Returns the symbols of the crate `rqlite` in a text, without the endings that the optimiser adds.
+/// Returns the symbols of the crates `rqlite` and `rqlite_*` in a text, without the endings that the optimiser adds.
 fn own_symbols(text: &str) -> HashSet<&str> {
-    let symbols = text.split([' ', '\n', ';', ':']).filter(|word| word.starts_with("_ZN6rqlite"));
+    // A symbol begins with the length and the name of its crate.
+    let is_own = |word: &&str| {
+        word.strip_prefix("_ZN").is_some_and(|rest| rest.trim_start_matches(char::is_numeric).starts_with("rqlite"))
+    };
+    let symbols = text.split([' ', '\n', ';', ':']).filter(is_own);
     symbols.filter_map(|symbol| symbol.split(".llvm.").next()).collect()
 }
 
-/// Records a profile for this `target`, with these `variables` for cargo.
-pub fn record(target: &str, variables: &[(&str, &str)]) -> anyhow::Result<Profile> {
+/// Records a profile for this `target`. `target/release/bench` must have been built.
+pub fn record(target: &str) -> anyhow::Result<Profile> {
     let merger = merger()?;
     let counting = with_flag("-Cprofile-generate");
-    cargo_with(variables, &["build", "--release", "--bin", "rqlited", "--target", target, "--config", &counting])?;
+    cargo(&["build", "--profile", CARGO_PROFILE, "--bin", "rqlited", "--target", target, "--config", &counting])?;
 
     let directory = path::absolute(DIRECTORY)?;
     if directory.exists() {
         fs::remove_dir_all(&directory)?;
     }
     let counts = directory.join("counts").display().to_string();
-    let (program, files) = (format!("target/{target}/release/rqlited"), format!("{counts}/%p.profraw"));
-    // As a test, the load needs no release build of its own.
-    let train = ["test", "--workspace", "--bench", "speed", "--", "--train"];
-    cargo_with(&[("RQLITED", &program), ("LLVM_PROFILE_FILE", &files)], &train)?;
+    let mut train = Command::new("target/release/bench");
+    train.arg("--train").env("RQLITED", path::absolute(program(target, "rqlited"))?);
+    run_shown("bench --train", train.env("LLVM_PROFILE_FILE", format!("{counts}/%p.profraw")))?;
 
     let file = directory.join("rqlited.profdata");
     output(Command::new(&merger).arg("merge").arg("-o").arg(&file).arg(&counts))?;
@@ -94,4 +99,16 @@ fn merger() -> anyhow::Result<PathBuf> {
 
 fn rustc(arguments: &[&str]) -> anyhow::Result<String> {
     output(Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into())).args(arguments))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_symbols_of_all_own_crates_count() {
+        let text =
+            "0a t _ZN6rqlite4node3runE\n  unit;_ZN11rqlite_raft3logE.llvm.12:\n0b T _ZN5tokio6rqliteE\n0c T main";
+        assert_eq!(own_symbols(text), ["_ZN6rqlite4node3runE", "_ZN11rqlite_raft3logE"].into());
+    }
 }

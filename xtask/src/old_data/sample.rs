@@ -1,8 +1,7 @@
 //! A database that would differ if anything in it were computed in another way.
 
+use harness::node::Node;
 use serde_json::json;
-
-use crate::node::Node;
 
 const SCHEMA: &[&str] = &[
     "PRAGMA foreign_keys=ON",
