@@ -4,6 +4,7 @@
 mod audit;
 mod bench;
 mod check;
+mod ci;
 mod console;
 mod dist;
 #[cfg(test)]
@@ -13,14 +14,8 @@ mod fuzz;
 mod install;
 #[cfg(test)]
 mod layers;
-#[allow(dead_code, reason = "shared with the server")]
-#[path = "../../src/level.rs"]
-mod level;
 mod licenses;
 mod mutants;
-#[allow(dead_code, reason = "shared with the tests")]
-#[path = "../../tests/it/node.rs"]
-mod node;
 mod old_data;
 mod older;
 #[cfg(test)]
@@ -43,8 +38,10 @@ type Verb = (&'static str, &'static str, fn(&[String]) -> anyhow::Result<()>);
 const VERBS: &[Verb] = &[
     ("check", "format, lints, tests, a short simulation sweep; writes nothing", check::run),
     ("test", "[ARGUMENTS]: installs what the tests need, then runs `cargo test --workspace ARGUMENTS`", test::run),
+    ("prepare", "only installs what the tests need", |_| test::install_all()),
+    ("ci", "[SLICE... | --oldest | --all] [--minutes N]: runs the long checks, or lists them", ci::run),
     ("servers", "unpacks Ceph, SeaweedFS, nginx and HAProxy in target, for the tests that need them", servers::run),
-    ("console", "[--test [--pictures]]: builds the console; with --test, also tries it in a browser", console::run),
+    ("console", "[--check | --test [--pictures]]: builds the console, checks it, or tests it", console::run),
     ("licenses", "updates the list that /licenses shows; run it after a change of dependencies", licenses::run),
     ("fix", "formats the code, and applies clippy's automatic fixes", fix::run),
     (
@@ -55,7 +52,7 @@ const VERBS: &[Verb] = &[
             Ok(())
         },
     ),
-    ("bench", "[--size 256m|1g] [--rounds 5] [NAME...]: compares the speed with what the machine can do", bench::run),
+    ("bench", "[--size 256m|1g] [--rounds 5] [--only PART] [--against SERVER] [NAME...]: compares the speed with what the machine can do", bench::run),
     ("fuzz", "[--minutes 10] [TARGET...]: gives random input to all parsers, or to some", fuzz::run),
     ("dist", "[--no-test]: makes the packages of a release in target/dist, and tries the Debian package", dist::run),
     ("install", "installs the last commit as users do, and compares it with a build in the checkout", install::run),
@@ -67,7 +64,7 @@ const VERBS: &[Verb] = &[
         upgrade::run,
     ),
     ("old-data", "COMMIT: makes fixtures with the data of an older version, which tests open", old_data::run),
-    ("mutants", "[NAME...]: adds known bugs, which the tests and the simulation must catch", mutants::run),
+    ("mutants", "[NAME...] | --check | --carry: adds known bugs, which the tests must catch", mutants::run),
 ];
 
 fn main() -> ExitCode {

@@ -1,0 +1,258 @@
+//! The table of slices. Each one should take at most 25 minutes on two cores, once the two shared builds are there.
+
+use Length::{Fixed, Seconds, Seeds};
+use Server::{Both, Development, Release};
+
+pub struct Slice {
+    pub name: &'static str,
+    pub about: &'static str,
+    pub steps: &'static [Step],
+}
+
+pub struct Step {
+    pub name: &'static str,
+    /// How long a random step runs without `--minutes`. 0 for other steps.
+    pub minutes: u32,
+    pub work: Work,
+}
+
+pub enum Work {
+    /// `cargo xtask` with these arguments. A random step also gets `--minutes`.
+    Xtask(&'static [&'static str]),
+    /// The tests whose `PACKAGE::PROGRAM::TEST` contains one of these filters, also those that are ignored.
+    Tests(&'static [&'static str], Server, Length),
+    /// All fuzz targets, which share the time.
+    Fuzz,
+    /// The limit on the code that the programs' own crates generate.
+    OwnCode,
+}
+
+/// The build of the programs that tests start. The tests themselves are always those of the development build.
+#[derive(Clone, Copy)]
+pub enum Server {
+    Development,
+    Release,
+    /// One node of a cluster is a release build.
+    Both,
+}
+
+/// How tests are told how long to run.
+#[derive(Clone, Copy)]
+pub enum Length {
+    Fixed,
+    /// This variable has the number of seconds.
+    Seconds(&'static str),
+    /// This variable has a range of seeds. The tests run with new ones until the time is over.
+    Seeds(&'static str),
+}
+
+const TIMED: Length = Seconds("TEST_SECONDS");
+
+pub const SLICES: &[Slice] = &[
+    Slice {
+        name: "seeds",
+        about: "the simulation, and its scenarios that take seeds",
+        steps: &[
+            // This is enough for 300 seeds. From 200 on, a sweep also fails if it hasn't reached everything.
+            Step { name: "sweep", minutes: 12, work: Work::Xtask(&["sim", "--seeds", "0.."]) },
+            Step {
+                name: "shared stores, the past and transactions",
+                minutes: 8,
+                work: Work::Tests(
+                    &["sim::it::shared_store::", "any_moment_is_as_it_was", "transactions_are_strictly_serializable"],
+                    Development,
+                    Seeds("SEEDS"),
+                ),
+            },
+            Step {
+                name: "crashes in checkpoints",
+                minutes: 2,
+                work: Work::Tests(&["sim::it::checkpoint::more_seeds"], Development, Seeds("CRASH_SEEDS")),
+            },
+        ],
+    },
+    Slice {
+        name: "planted-bugs",
+        about: "the tests and the simulation find known bugs",
+        steps: &[xtask("all bugs", &["mutants"])],
+    },
+    Slice {
+        name: "vacuum",
+        about: "random databases are vacuumed, dumped and damaged",
+        steps: &[
+            Step {
+                name: "vacuums beside writes",
+                minutes: 14,
+                work: Work::Tests(&["parts_change_no_row_for_long"], Development, Seconds("VACUUM_SECONDS")),
+            },
+            Step {
+                name: "dumps, judged by stock SQLite",
+                minutes: 6,
+                work: Work::Tests(&["random_databases_come_back"], Release, Seeds("SEEDS")),
+            },
+            Step {
+                name: "damaged files",
+                minutes: 2,
+                work: Work::Tests(&["the_check_finds_what_integrity_check_finds_for_long"], Development, TIMED),
+            },
+        ],
+    },
+    Slice {
+        name: "history",
+        about: "any moment is restored correctly while leaders are killed",
+        steps: &[Step {
+            name: "in S3 and in a directory",
+            minutes: 18,
+            work: Work::Tests(&["moments_are_right_after_many_kills"], Release, TIMED),
+        }],
+    },
+    Slice {
+        name: "unequal-machines",
+        about: "nodes that differ in everything else have the same data",
+        steps: &[
+            Step {
+                name: "stacks, caches and batches",
+                minutes: 6,
+                work: Work::Tests(&["unequal_nodes_compute_the_same_for_long"], Development, TIMED),
+            },
+            Step {
+                name: "processes and builds",
+                minutes: 15,
+                work: Work::Tests(&["unequal_machines_have_the_same_data_for_long"], Both, TIMED),
+            },
+        ],
+    },
+    Slice {
+        name: "limits",
+        about: "scarce memory, stack, files and disk; the size of the programs' own code",
+        steps: &[
+            // The two builds use different amounts of stack and memory.
+            tests("development build", &["rqlite::limits::"], Development),
+            tests("release build", &["rqlite::limits::"], Release),
+            Step { name: "own code", minutes: 0, work: Work::OwnCode },
+        ],
+    },
+    Slice {
+        name: "clients",
+        about: "transfers of money through libSQL's client libraries",
+        steps: &[Step {
+            name: "transfers",
+            minutes: 15,
+            work: Work::Tests(&["no_money_is_lost_in_three_languages_for_long"], Release, TIMED),
+        }],
+    },
+    Slice {
+        name: "stores",
+        about: "backups to Ceph and SeaweedFS; requests through nginx and HAProxy",
+        steps: &[
+            xtask("install the servers", &["servers"]),
+            tests("object stores", &["rqlite::it::real_stores::"], Release),
+            tests("proxies", &["rqlite::it::proxies::"], Release),
+        ],
+    },
+    Slice {
+        name: "upgrade",
+        about: "a cluster goes from older versions to this one and back",
+        steps: &[
+            xtask("from before 0.1.0", &["upgrade", "43bccee"]),
+            xtask("from 0.1.0", &["upgrade", "dd4e581"]),
+            xtask("from 0.2.0", &["upgrade", "689cf8c"]),
+        ],
+    },
+    Slice { name: "console", about: "the console in a browser", steps: &[xtask("all pages", &["console", "--test"])] },
+    Slice {
+        name: "fuzz",
+        about: "random input for all parsers",
+        steps: &[Step { name: "all targets", minutes: 16, work: Work::Fuzz }],
+    },
+    Slice {
+        name: "package",
+        about: "the packages of a release are built, and the Debian package works",
+        steps: &[xtask("dist", &["dist"])],
+    },
+    Slice {
+        name: "install",
+        about: "`cargo install --git` gives the same programs as a build in the checkout",
+        steps: &[xtask("from a git URL", &["install"])],
+    },
+    Slice {
+        name: "audit",
+        about: "the licenses and sources of all dependencies, and their list",
+        steps: &[xtask("licenses and sources", &["audit"]), xtask("list", &["sbom"])],
+    },
+];
+
+const fn xtask(name: &'static str, arguments: &'static [&'static str]) -> Step {
+    Step { name, minutes: 0, work: Work::Xtask(arguments) }
+}
+
+const fn tests(name: &'static str, filters: &'static [&'static str], server: Server) -> Step {
+    Step { name, minutes: 0, work: Work::Tests(filters, server, Fixed) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::documents::texts;
+
+    /// An example that another test runs.
+    const RUN_BY_A_TEST: &str = "rqlite::guides::run";
+
+    fn steps() -> impl Iterator<Item = &'static Step> {
+        SLICES.iter().flat_map(|slice| slice.steps)
+    }
+
+    fn filters() -> impl Iterator<Item = &'static str> {
+        steps().flat_map(|step| if let Work::Tests(filters, ..) = step.work { filters } else { &[] }).copied()
+    }
+
+    /// Returns the functions that have this attribute, with names like those that filters see. Modules within a file are left out.
+    fn functions_with(attribute: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        for (path, text) in texts() {
+            let Some(path) = path.to_str().unwrap().strip_suffix(".rs") else { continue };
+            let path = path.strip_prefix("tests/").map_or(path.into(), |rest| format!("rqlite/{rest}"));
+            let module = path.replace("sim/tests/", "sim/").replace('/', "::");
+            let mut lines = text.lines().map(str::trim);
+            while lines.any(|line| line.starts_with(attribute)) {
+                let function = lines.find_map(|line| line.split_once("fn ")?.1.split('(').next());
+                names.push(format!("{module}::{}", function.unwrap()));
+            }
+        }
+        names
+    }
+
+    #[test]
+    fn each_ignored_test_belongs_to_a_slice() {
+        let mut ignored = functions_with("#[ignore");
+        assert!(ignored.len() > 10, "{ignored:?}");
+        ignored.retain(|test| test != RUN_BY_A_TEST && !filters().any(|filter| test.contains(filter)));
+        assert!(ignored.is_empty(), "nothing runs these tests; add them to a slice: {ignored:?}");
+    }
+
+    #[test]
+    fn each_filter_matches_a_test() {
+        let tests = functions_with("#[test]");
+        let unmatched: Vec<_> = filters().filter(|filter| !tests.iter().any(|test| test.contains(filter))).collect();
+        assert!(unmatched.is_empty(), "no test has such a name: {unmatched:?}");
+    }
+
+    #[test]
+    fn steps_have_minutes_if_they_can_use_them() {
+        for step in steps() {
+            match step.work {
+                Work::Tests(_, _, Fixed) | Work::OwnCode => assert_eq!(step.minutes, 0, "{}", step.name),
+                Work::Tests(..) | Work::Fuzz => assert_ne!(step.minutes, 0, "{}", step.name),
+                Work::Xtask(_) => {}
+            }
+        }
+    }
+
+    /// The rest of 25 minutes is for starts, and for the checks at the end of a test.
+    #[test]
+    fn random_steps_leave_time_for_the_rest() {
+        for slice in SLICES {
+            assert!(slice.steps.iter().map(|step| step.minutes).sum::<u32>() <= 22, "{}", slice.name);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Runs one step of a slice. All steps share two builds: that of `cargo xtask test`, and `cargo build --release`.
+
+use std::ffi::OsString;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use anyhow::{Context, ensure};
+
+use super::slices::{Length, Server, Work};
+use super::{own_code, time_box};
+use crate::step::{build_release, cargo};
+use crate::test::programs::{self, Program};
+use crate::test::schedule::{self, OnFailure};
+use crate::{fuzz, test};
+
+/// Each day has seeds of its own, so that the next run finds what this one had no time for.
+const SEEDS_PER_DAY: u64 = 100_000;
+
+/// Does the work. `time` is zero unless the step is a random one.
+pub fn run(work: &Work, time: Duration) -> anyhow::Result<()> {
+    match *work {
+        // In a process of its own, a verb that panics ends only this step.
+        Work::Xtask(arguments) if time.is_zero() => cargo(&[&["xtask"], arguments].concat()),
+        Work::Xtask(arguments) => {
+            let minutes = (time.as_secs_f64() / 60.0).to_string();
+            cargo(&[&["xtask"], arguments, &["--minutes", &minutes]].concat())
+        }
+        Work::Tests(filters, server, length) => run_tests(filters, server, length, time),
+        Work::Fuzz => fuzz::run_all_within(time),
+        Work::OwnCode => own_code::check(&build_release()?),
+    }
+}
+
+fn run_tests(filters: &[&str], server: Server, length: Length, time: Duration) -> anyhow::Result<()> {
+    let variables = variables_for(server)?;
+    let (built, programs) = test::prepare(|| programs::collect(&["--tests"]))?;
+    built?;
+    let listed = programs.into_iter().map(|program| Ok((program.tests()?, program))).collect::<anyhow::Result<_>>()?;
+    let mut programs = select(listed, filters)?;
+    for program in &mut programs {
+        program.environment.retain(|name, _| name != "RQLITED" && name != "RQLITE" && name != "OTHER_RQLITED");
+        program.environment.extend(variables.iter().cloned());
+    }
+    let mut run_with = |name: &str, value: String| {
+        eprintln!("── {name}={value}");
+        for program in &mut programs {
+            program.environment.insert(name.into(), (&value).into());
+        }
+        schedule::run(&programs, OnFailure::GoOn).with_context(|| format!("with {name}={value}"))
+    };
+    match length {
+        Length::Fixed => schedule::run(&programs, OnFailure::GoOn),
+        Length::Seconds(name) => run_with(name, time.as_secs().max(1).to_string()),
+        Length::Seeds(name) => {
+            let first = UNIX_EPOCH.elapsed()?.as_secs() / 86_400 * SEEDS_PER_DAY;
+            let passed = time_box::fill(time, first, |seeds| {
+                let started = Instant::now();
+                run_with(name, format!("{seeds:?}")).map(|()| started.elapsed())
+            })?;
+            eprintln!("── {} seeds passed: {passed:?}", passed.end - passed.start);
+            Ok(())
+        }
+    }
+}
+
+/// Returns the variables that tell tests which programs to start, and builds those.
+fn variables_for(server: Server) -> anyhow::Result<Vec<(OsString, OsString)>> {
+    let variables: &[_] = match server {
+        Server::Development => return Ok(Vec::new()),
+        Server::Release => &[("RQLITED", "rqlited"), ("RQLITE", "rqlite")],
+        Server::Both => &[("OTHER_RQLITED", "rqlited")],
+    };
+    let release = build_release()?;
+    Ok(variables.iter().map(|(name, program)| (name.into(), release.join(program).into())).collect())
+}
+
+/// Takes programs with the names of their tests. Returns those that have a test which a filter matches, with the arguments
+/// that run exactly these tests.
+fn select(listed: Vec<(Vec<String>, Program)>, filters: &[&str]) -> anyhow::Result<Vec<Program>> {
+    let (mut selected, mut unmatched) = (Vec::new(), filters.to_vec());
+    for (mut tests, mut program) in listed {
+        tests.retain(|test| {
+            let name = format!("{}::{test}", program.name());
+            unmatched.retain(|filter| !name.contains(filter));
+            filters.iter().any(|filter| name.contains(filter))
+        });
+        if !tests.is_empty() {
+            program.arguments = vec!["--include-ignored".into(), "--exact".into()];
+            program.arguments.extend(tests.into_iter().map(OsString::from));
+            selected.push(program);
+        }
+    }
+    ensure!(unmatched.is_empty(), "no test matches {}", unmatched.join(" or "));
+    Ok(selected)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+
+    use super::*;
+
+    fn selected(filters: &[&str]) -> anyhow::Result<Vec<String>> {
+        let listed = [("rqlite", "it", ["log::a", "past::b"]), ("sim", "it", ["log::c", "past::d"])];
+        let listed =
+            listed.map(|(package, name, tests)| (tests.map(String::from).into(), Program::fake(package, name)));
+        let shown =
+            |program: &Program| format!("{} {}", program.name(), program.arguments.join(OsStr::new(" ")).display());
+        Ok(select(listed.into(), filters)?.iter().map(shown).collect())
+    }
+
+    #[test]
+    fn filters_select_tests_of_any_program() {
+        assert_eq!(selected(&["sim::it::"]).unwrap(), ["sim::it --include-ignored --exact log::c past::d"]);
+        assert_eq!(
+            selected(&["log::"]).unwrap(),
+            ["rqlite::it --include-ignored --exact log::a", "sim::it --include-ignored --exact log::c"]
+        );
+    }
+
+    #[test]
+    fn a_filter_without_a_test_is_a_failure() {
+        assert_eq!(selected(&["log::", "renamed"]).unwrap_err().to_string(), "no test matches renamed");
+    }
+}
