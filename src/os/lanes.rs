@@ -25,15 +25,10 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::pace::{CALM, SLOW};
 use super::serial_queues::Pool;
 use rqlite_base::world::lanes::{Job, Jobs, Lanes};
 use rqlite_base::world::stack;
-
-/// A job that takes longer than this is slow: handing it to another thread costs little in comparison.
-pub(crate) const SLOW: Duration = Duration::from_millis(1);
-
-/// After this many jobs that were neither slow nor queued, the next quick job may run on a tokio thread.
-pub(crate) const CALM: u32 = 16;
 
 /// How often a lane's thread looks whether a tokio thread is held up by one of its jobs.
 const WATCH: Duration = Duration::from_millis(5);

@@ -8,6 +8,7 @@ mod host;
 mod lanes;
 mod memory;
 mod net;
+mod pace;
 mod profile;
 mod serial_queues;
 #[cfg(test)]

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
-use super::lanes::{CALM, SLOW};
+use super::pace::{CALM, SLOW};
 use rqlite_base::world::lanes::{Job, Jobs};
 use rqlite_base::world::stack;
 

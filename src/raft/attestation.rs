@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
-use super::machine::Response;
+use super::response::Response;
 use super::types::proto;
 use rqlite_storage::db::value::StatementResult;
 

@@ -19,10 +19,10 @@ use openraft::{ChangeMembers, Config, EntryPayload, ReadPolicy, SnapshotPolicy};
 use tokio::sync::Notify;
 
 use super::abstention::Abstention;
+use super::contact::Contact;
 use super::log::Log;
 use super::machine::{Machine, Response};
 use super::network::Network;
-use super::service::Contact;
 use super::snapshot::Source;
 use super::state::{Role, State};
 use super::state_machine::{OnFatal, StateMachine};

@@ -1,6 +1,7 @@
 //! Raft: the log, the state machine, snapshots, and calls between nodes. The protocol itself comes from the library
 //! openraft, which only this module knows. `store` reaches it through [`Raft`].
 
+mod response;
 pub mod types;
 
 pub mod consensus;
@@ -23,12 +24,14 @@ pub mod state_machine;
 
 pub mod log;
 
+pub mod contact;
 pub mod network;
 pub mod observed;
 pub mod outcomes;
 pub mod service;
 pub mod snapshot;
 pub mod stage;
+pub mod target;
 
 mod runtime;
 mod watch;

@@ -29,6 +29,7 @@ use super::convert;
 use super::load::{Load, Spool};
 use super::observed::Observed;
 use super::outcomes::Outcomes;
+pub use super::response::{Refusal, Response};
 use super::types::LogId;
 pub use attempt::{Attempt, Suspect};
 use passed_over::PassedOver;
@@ -40,47 +41,11 @@ use rqlite_storage::changes::{self, Queue};
 use rqlite_storage::db::capture::Capture;
 use rqlite_storage::db::checkpoint::{Background, Outcome};
 use rqlite_storage::db::database::{Database, Fault, OpenError, Paths};
-use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::fingerprint;
 use rqlite_storage::db::lease::{Lease, Leases};
 use rqlite_storage::db::readers::Current;
-use rqlite_storage::db::vacuum::Vacuumed;
 use rqlite_storage::db::value::StatementResult;
 pub use steps::{Progress, Step};
-
-/// Result of applying an entry, for the node that proposed it.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub enum Response {
-    #[default]
-    Done,
-    Executed(Executed),
-    /// The entry belongs to a load or boot, but doesn't fit the replicated state. Nothing changed.
-    Refused(Refusal),
-    /// Pages of the database were inspected. The number is that of the next page; `None` after the last one.
-    Inspected(Option<u32>),
-    /// A part of a VACUUM was done. `None`: only SQLite itself can vacuum this database.
-    Vacuumed(Option<Vacuumed>),
-    /// This node had to pass over the entry, but others apply it.
-    PassedOver,
-    /// A transaction wasn't committed, because what its client has read was changed since. Nothing has happened.
-    Conflict,
-}
-
-/// Why an entry of a load or boot was refused. Clients see some of these texts, which are rqlite's.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    #[error("load already in progress")]
-    LoadInProgress,
-    #[error("not single-node")]
-    NotSingleNode,
-    #[error("no such load in progress")]
-    NoSuchLoad,
-    #[error("load is incomplete or damaged")]
-    LoadDamaged,
-    /// The load was meant for an empty database, which has been changed since.
-    #[error("database was changed during the load")]
-    Changed,
-}
 
 /// Outcome of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

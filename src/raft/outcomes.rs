@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::machine::Response;
+use super::response::Response;
 use rqlite_storage::db::value::StatementResult;
 
 /// Number of entries whose outcome is remembered. Together they take less than 1 MiB.

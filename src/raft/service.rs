@@ -16,7 +16,7 @@ use super::attestation::Attestation;
 use super::network::elsewhere;
 use super::observed::Observed;
 use super::rpc::{Answer, Request, check_term, vote_of};
-use super::snapshot::Receiver;
+use super::snapshot::receiver::Receiver;
 use super::stage;
 use super::state_machine::OnFatal;
 use super::types::{TypeConfig, proto};
@@ -51,31 +51,6 @@ pub struct RaftService {
     pub on_fatal: OnFatal,
     /// Why this node can't follow the leader, as it was last logged.
     pub refusal: Mutex<&'static str>,
-}
-
-/// When the last message of the current leader arrived, and the commit index in it. Cloning is cheap.
-#[derive(Clone, Default)]
-pub struct Contact(Arc<Mutex<Option<(Instant, u64)>>>);
-
-impl Contact {
-    /// Time since the leader's last message; `None` if none has arrived in this process.
-    pub fn age(&self) -> Option<Duration> {
-        self.0.lock().map(|(at, _)| at.elapsed())
-    }
-
-    /// The commit index in the leader's last message; 0 if none has arrived.
-    pub fn commit_index(&self) -> u64 {
-        self.0.lock().map_or(0, |(_, index)| index)
-    }
-
-    /// Notes a message that arrived from the leader at `came`. Messages are noted when they are answered, and answers
-    /// wait for the disk, so the calls may come in any order.
-    fn heard(&self, came: Instant, commit_index: u64) {
-        let mut last = self.0.lock();
-        if last.is_none_or(|(at, _)| at <= came) {
-            *last = Some((came, commit_index));
-        }
-    }
 }
 
 impl Service for RaftService {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
 
-use super::network::{Target, open};
 use super::rpc::{Answer, Request};
+use super::target::{Target, open};
 use super::types::proto;
 use rqlite_peer::connection::Received;
 use rqlite_peer::{self as peer, Client, Connection};

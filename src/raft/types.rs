@@ -100,7 +100,7 @@ openraft::declare_raft_types!(
     /// openraft's parameters, equal in production and in the simulation.
     pub TypeConfig:
         D = Payload,
-        R = crate::machine::Response,
+        R = crate::response::Response,
         NodeId = NodeId,
         Node = Node,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>,

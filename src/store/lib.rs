@@ -75,7 +75,7 @@ use rqlite_raft::machine::Machine;
 use rqlite_raft::observed::Observed;
 use rqlite_raft::outcomes::Outcomes;
 use rqlite_raft::service::RaftService;
-use rqlite_raft::snapshot::Receiver;
+use rqlite_raft::snapshot::receiver::Receiver;
 use rqlite_raft::state_machine::OnFatal;
 use rqlite_raft::types::Payload;
 use rqlite_storage::command::{Author, Command, Kind, Limits};

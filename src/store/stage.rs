@@ -2,8 +2,8 @@
 //! voters that answer may refuse it.
 
 use super::{Error, Node, Store};
-use rqlite_raft::network::Target;
 use rqlite_raft::stage;
+use rqlite_raft::target::Target;
 use rqlite_raft::types::NodeId;
 
 impl Store {

@@ -15,9 +15,11 @@ use hyper_util::rt::TokioIo;
 use rqlite::world::Net;
 use serde_json::Value;
 
-use crate::cluster::machine::HTTP_PORT;
 use crate::world::net::{NetworkState, SimNet};
 use crate::world::trace::{HASH_START, Trace, fold};
+
+/// The port at which nodes serve clients.
+pub const HTTP_PORT: u16 = 4001;
 
 /// A complete answer.
 #[derive(Clone, Debug)]

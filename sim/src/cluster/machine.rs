@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use super::shared::Shared;
 use super::{archive, endpoint, object_store};
 use crate::checks::invariants::stops;
+use crate::clients::http::HTTP_PORT;
 use crate::plan::options::Options;
 use crate::random::Random;
 use crate::world::chaos::SimChaos;
@@ -37,8 +38,6 @@ const TLS: [(&str, &str, &[u8]); 3] = [
     ("-node-key", "/node.key", include_bytes!("../../../fixtures/tls/node.key")),
     ("-node-ca-cert", "/ca.crt", include_bytes!("../../../fixtures/tls/node.crt")),
 ];
-/// Port for clients.
-pub const HTTP_PORT: u16 = 4001;
 
 /// The machine on which copies of nodes are started. It is not a member of the cluster, and runs nothing until then.
 pub const SPARE: &str = "x1";

@@ -14,9 +14,9 @@ use futures::future::BoxFuture;
 use rqlite::world::runtime::scope;
 
 use crate::clients;
-use crate::clients::http::Client;
+use crate::clients::http::{Client, HTTP_PORT};
 use crate::cluster::endpoint::{self, Endpoint};
-use crate::cluster::machine::{self, HTTP_PORT, Machine};
+use crate::cluster::machine::{self, Machine};
 use crate::cluster::object_store::{self, Store};
 use crate::cluster::shared::Shared;
 use crate::cluster::{operator, upgrades};

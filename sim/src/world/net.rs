@@ -69,7 +69,7 @@ pub struct SimNet {
     name: String,
     state: NetworkState,
     trace: Trace,
-    /// Addresses of nodes that this process has connected to. As in `world/os`, it still finds them if names can't be looked up.
+    /// Addresses of nodes that this process has connected to. As in `src/os`, it still finds them if names can't be looked up.
     known: Arc<Mutex<BTreeSet<String>>>,
     /// Whether the nodes use TLS among themselves. Its keys come from the system, so what is sent differs from run to
     /// run.

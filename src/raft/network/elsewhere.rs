@@ -9,10 +9,10 @@ use futures::{Stream, StreamExt, stream};
 use openraft::storage::RaftLogReader;
 use prost::Message;
 
-use super::{Target, open};
 use crate::Raft;
 use crate::log::Log;
 use crate::rpc::{Answer, Request, entry};
+use crate::target::{Target, open};
 use crate::types::{Entry, LogId, proto};
 use rqlite_peer as peer;
 

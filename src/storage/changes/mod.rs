@@ -14,6 +14,7 @@
 //! Files are synced only before a checkpoint of the database. After a crash, the node applies the entries after the last
 //! checkpoint again, and records their changes again.
 
+mod directory;
 mod file;
 mod queue;
 mod reader;

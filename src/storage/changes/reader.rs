@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::Change;
+use super::directory::{Files, Part};
 use super::file;
-use super::queue::{Files, Part};
 use rqlite_base::world::{File, Open};
 
 /// Number of bytes that [`Reader::copy`] returns at a time.

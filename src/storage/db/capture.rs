@@ -12,7 +12,7 @@ use prost::Message;
 use rusqlite::ffi;
 
 use super::authorizer::{Savepoint, seen};
-use super::writer::Writer;
+use super::connection::Connection;
 use super::{fault, growth};
 use crate::changes::{Change, Kind, Mark, Operation, Queue, Value};
 
@@ -68,60 +68,52 @@ impl Capture {
     pub fn queue<R>(&self, work: impl FnOnce(&mut Queue) -> R) -> R {
         work(&mut self.state().queue)
     }
-}
 
-impl Writer {
-    /// Begins to record changes, or ends it.
-    pub fn record_changes(&mut self, capture: Option<Capture>) {
-        let context = capture.as_ref().map_or(std::ptr::null(), |capture| Arc::as_ptr(&capture.0));
+    /// Makes SQLite report the changes on `connection` to `capture`, or to nobody.
+    ///
+    /// # Safety
+    /// `capture` or a clone of it must live until the connection is closed, or until the next call for it.
+    pub(super) unsafe fn attach(capture: Option<&Self>, connection: &Connection) {
+        let context = capture.map_or(std::ptr::null(), |capture| Arc::as_ptr(&capture.0));
         let context = context.cast_mut().cast::<c_void>();
         let is_on = capture.is_some();
-        // SAFETY: the connection is open. The state lives as long as `self.capture`, which is dropped after the
-        // connection, and replaced only after SQLite has forgotten it here.
+        // SAFETY: the connection is open. The caller keeps the state alive.
         unsafe {
-            let db = self.connection.handle();
+            let db = connection.handle();
             ffi::sqlite3_preupdate_hook(db, is_on.then_some(before_change), context);
             ffi::sqlite3_commit_hook(db, is_on.then_some(may_not_commit), context);
             ffi::sqlite3_rollback_hook(db, is_on.then_some(rolled_back), context);
         }
-        // SQLite decides while it prepares a DELETE of all rows whether it will report each of them.
-        self.connection.statements.clear();
-        self.capture = capture;
     }
 
     /// Called before a statement runs.
-    pub(super) fn begin_recording(&self) {
-        if let Some(capture) = &self.capture {
-            let mut state = capture.state();
-            state.statement = state.queue.mark();
-        }
+    pub(super) fn begin_statement(&self) {
+        let mut state = self.state();
+        state.statement = state.queue.mark();
     }
 
-    /// Called after a statement has run. `seen` is what the authorizer saw in it.
-    pub(super) fn end_recording(&self, seen: u32, has_failed: bool) {
-        let Some(capture) = &self.capture else { return };
-        let is_over = self.connection.is_autocommit();
+    /// Called after a statement has run on `connection`. `seen` is what the authorizer saw in it.
+    pub(super) fn end_statement(&self, connection: &Connection, seen: u32, has_failed: bool, is_sharing: bool) {
+        let is_over = connection.is_autocommit();
         // SAFETY: the connection is open.
-        let has_effect = unsafe { ffi::sqlite3_changes64(self.connection.handle()) } != 0;
-        let mut state = capture.state();
+        let has_effect = unsafe { ffi::sqlite3_changes64(connection.handle()) } != 0;
+        let mut state = self.state();
         if has_failed && !is_over && !has_effect {
             // SQLite has undone the statement, but not the transaction. A statement with `OR FAIL` isn't undone.
             let statement = state.statement;
             state.queue.cut(statement);
         }
         if seen & seen::SAVEPOINT != 0 && !has_failed {
-            state.follow(self.connection.authorizer.take_savepoint());
+            state.follow(connection.authorizer.take_savepoint());
         }
-        if is_over || self.is_sharing() {
+        if is_over || is_sharing {
             state.end_transaction(is_over);
         }
     }
 
     /// Called after a commit of our own.
-    pub(super) fn end_recorded_transaction(&self) {
-        if let Some(capture) = &self.capture {
-            capture.state().end_transaction(true);
-        }
+    pub(super) fn end_transaction(&self) {
+        self.state().end_transaction(true);
     }
 }
 
@@ -177,7 +169,7 @@ unsafe extern "C" fn before_change(
     old_row: i64,
     new_row: i64,
 ) {
-    // SAFETY: `record_changes` passed a state that lives as long as the connection. SQLite passes strings that outlive
+    // SAFETY: `attach` passed a state that lives as long as the connection. SQLite passes strings that outlive
     // the call.
     let (state, database, table) =
         unsafe { (&*context.cast::<Mutex<State>>(), CStr::from_ptr(database), CStr::from_ptr(table).to_bytes()) };

@@ -116,7 +116,7 @@ pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), SqlError> {
     let connection = Connection::open(path, disk.sqlite_vfs(), Role::Writer)?;
     let schema = connection.raw.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
     schema.map_err(SqlError::from)?;
-    super::checkpoint::checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE).map_err(failed)?;
+    super::frames::checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE).map_err(failed)?;
     let synced = main_file::MainFile::of(&connection).sync();
     drop(connection);
     let mut wal = path.as_os_str().to_owned();

@@ -28,13 +28,11 @@ use rusqlite::ffi;
 use super::authorizer::Role;
 use super::connection::Connection;
 use super::database::{Database, Fault};
+use super::frames::{Frames, NOOP, checkpoint};
 use super::main_file::MainFile;
 use super::state::{self, Checkpointing, State};
 use super::wal;
 use rqlite_base::world::{File, Open};
-
-/// `SQLITE_CHECKPOINT_NOOP`: copies nothing, and only returns the numbers of frames.
-const NOOP: i32 = -1;
 
 /// Outcome of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,20 +45,6 @@ pub enum Outcome {
     Leased,
     /// A background checkpoint is running, or has failed.
     Running,
-}
-
-/// Number of frames in the WAL, and how many of them were copied to the main file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Frames {
-    pub log: u64,
-    pub checkpointed: u64,
-}
-
-impl Frames {
-    /// Whether the main file is complete without the WAL.
-    pub(crate) fn all_checkpointed(self) -> bool {
-        self.log == self.checkpointed
-    }
 }
 
 impl Database {
@@ -277,30 +261,5 @@ impl Background {
     /// Returns the number of frames that [`Background::copy`] could not copy, because somebody reads an older state.
     pub fn frames_left(&self) -> Result<u64, Fault> {
         Ok(self.frames.saturating_sub(checkpoint(&self.copier, NOOP)?.checkpointed))
-    }
-}
-
-/// Runs a checkpoint on `connection`. It syncs the files, unless `mode` only asks for the numbers of frames. BUSY is
-/// not an error, because the returned numbers show what was copied.
-pub(super) fn checkpoint(connection: &Connection, mode: i32) -> Result<Frames, Fault> {
-    super::fault::clear();
-    if mode != NOOP {
-        connection.pragma("synchronous=FULL").map_err(Fault::of)?;
-    }
-    let (mut log, mut checkpointed) = (0, 0);
-    // SAFETY: the connection is open, and the outputs are our own variables.
-    let code = unsafe {
-        ffi::sqlite3_wal_checkpoint_v2(connection.handle(), c"main".as_ptr(), mode, &mut log, &mut checkpointed)
-    };
-    // SAFETY: the connection is open.
-    let error = unsafe { super::SqlError::of(connection.handle(), code) };
-    if mode != NOOP {
-        connection.pragma("synchronous=OFF").map_err(Fault::of)?;
-    }
-    match error.primary() {
-        ffi::SQLITE_OK | ffi::SQLITE_BUSY => {
-            Ok(Frames { log: log.max(0) as u64, checkpointed: checkpointed.max(0) as u64 })
-        }
-        _ => Err(Fault::of(error)),
     }
 }

@@ -10,9 +10,9 @@ use std::sync::atomic::AtomicBool;
 
 use super::authorizer::Role;
 use super::check::quick_check;
-use super::checkpoint::checkpoint;
 use super::connection::Connection;
 pub use super::fault::Fault;
+use super::frames::checkpoint;
 use super::lease::{COPY_FREE_MIN, Lease, Leases};
 use super::main_file::{self, MainFile};
 use super::state::{self, State};

@@ -29,11 +29,11 @@ use super::connection::{CACHE_BYTES, Connection};
 use super::database::Paths;
 use super::query::{Class, Cursor, Progress, QueryOptions, classify};
 use super::read_memory::{Limits, ReadMemory, Share};
-use super::session;
 use super::spool::{Space, Spool};
 use super::turns::Turns;
 use super::value::RowSink;
 use crate::command::Statements;
+use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Lane, World};
 
 /// A read that waits longer than this at the gate is refused.
@@ -143,7 +143,13 @@ struct Inside {
 #[derive(Clone)]
 enum Holder {
     Reader(Lane<Reader>),
-    Session(Lane<session::State>),
+    Session(Arc<dyn Viewer>),
+}
+
+/// A session, as the pool knows it.
+pub(super) trait Viewer: Send + Sync {
+    /// Closes the session's view, so that it holds back no checkpoint.
+    fn close_view(&self) -> BoxFuture<'_, ()>;
 }
 
 /// The right of a session to have a view open.
@@ -374,13 +380,13 @@ impl Readers {
         }
     }
 
-    /// Lets the session on `lane` open a view. `None`: all readers stayed busy, or the gate stayed closed.
-    pub(super) async fn admit(&self, lane: &Lane<session::State>) -> Option<Admission> {
+    /// Lets `session` open a view. `None`: all readers stayed busy, or the gate stayed closed.
+    pub(super) async fn admit(&self, session: &(impl Viewer + Clone + 'static)) -> Option<Admission> {
         let permit = self.permit().await?;
         let gate = self.pass_gate().await?;
         let (interrupt, ended) = Default::default();
         let pass = Arc::new(Pass { began: Instant::now(), interrupt, ended, _gate: gate });
-        self.enter(&pass, Holder::Session(lane.clone()));
+        self.enter(&pass, Holder::Session(Arc::new(session.clone())));
         Some(Admission { pass, _permit: permit })
     }
 
@@ -411,7 +417,7 @@ impl Readers {
             async move {
                 match holder {
                     Holder::Reader(lane) => lane.call(move |reader| reader.spool(path, &space)).await,
-                    Holder::Session(lane) => lane.call(session::State::release).await,
+                    Holder::Session(session) => session.close_view().await,
                 }
             }
         });

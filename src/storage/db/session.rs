@@ -22,12 +22,14 @@ use super::database::Paths;
 use super::entry;
 use super::execute::step::Ran;
 use super::read_memory::{Held, LARGE, Share};
-use super::readers::{Admission, Current, Readers};
+use super::readers::{Admission, Current, Readers, Viewer};
 use super::turns::{self, Pace};
-use super::value::{Columns, StatementResult};
+use super::value::StatementResult;
+pub use super::view::Description;
 use super::view::View;
 use crate::command::{Limits, Parameter, Step, Transaction};
 use rqlite_base::split::words;
+use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Lane, World};
 
 /// Limit on the bytes of a transaction's steps.
@@ -81,7 +83,7 @@ pub struct Session {
 type Running = Arc<Mutex<Option<InterruptHandle>>>;
 
 /// What the lane owns.
-pub(super) struct State {
+struct State {
     world: World,
     paths: Paths,
     current: Arc<Current>,
@@ -108,16 +110,6 @@ struct Open {
     generation: u64,
     /// Dropped after the view.
     _admission: Admission,
-}
-
-/// What SQLite says about a statement without running it.
-#[derive(Debug)]
-pub struct Description {
-    /// The name of each parameter, with its sign; `None` if it has none.
-    pub parameters: Vec<Option<String>>,
-    pub columns: Columns,
-    pub is_explain: bool,
-    pub is_readonly: bool,
 }
 
 /// A step that is to be run.
@@ -276,9 +268,15 @@ impl Drop for Session {
     }
 }
 
+impl Viewer for Lane<State> {
+    fn close_view(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.call(State::release))
+    }
+}
+
 impl State {
     /// Closes the view, so that it holds back no checkpoint.
-    pub(crate) fn release(&mut self) {
+    fn release(&mut self) {
         *self.running.lock() = None;
         self.open = None;
     }

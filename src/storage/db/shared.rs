@@ -22,33 +22,8 @@ use super::entry;
 use super::execute::{Executed, Options, run};
 use super::fault::{Failure, Fault};
 use super::growth::{self, Count};
-use super::writer::{Counters, Writer};
+use super::writer::{Scope, Writer};
 use crate::command::Execute;
-
-/// State of the shared transaction.
-#[derive(Default)]
-pub(super) struct Shared {
-    scope: Scope,
-    is_open: bool,
-    /// The writer's counters as they were before the transaction.
-    before: Counters,
-    /// Whether requests may share a transaction in this database. `None`: not checked since its schema changed.
-    pub is_allowed: Option<bool>,
-    /// Whether a fault has ended a request after some of its statements were committed.
-    is_half: bool,
-}
-
-/// Who may join the transaction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Scope {
-    /// Each statement has a transaction of its own, or is in one that the client has begun.
-    #[default]
-    Nobody,
-    /// The statements of this request.
-    Statements,
-    /// Also the requests that follow.
-    Requests,
-}
 
 impl Writer {
     /// Runs a request. `None`: its shared transaction was undone. All requests since the last commit must then run again,

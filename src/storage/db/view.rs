@@ -14,7 +14,6 @@ use super::execute::step::{self, Again, Ran};
 use super::fault::{self, Fault};
 use super::outcome::Precision;
 use super::read_memory::{Account, Share};
-use super::session::Description;
 use super::statement::Statement;
 use super::value::Columns;
 use super::view_file::{self, Pages};
@@ -25,6 +24,16 @@ use crate::command::{Limits, Parameter, Step};
 pub struct View {
     writer: Writer,
     memory: Option<Account>,
+}
+
+/// What SQLite says about a statement without running it.
+#[derive(Debug)]
+pub struct Description {
+    /// The name of each parameter, with its sign; `None` if it has none.
+    pub parameters: Vec<Option<String>>,
+    pub columns: Columns,
+    pub is_explain: bool,
+    pub is_readonly: bool,
 }
 
 impl View {

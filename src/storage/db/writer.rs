@@ -14,7 +14,6 @@ use super::determinism::NO_ROWID;
 use super::fault::{self, Failure, Fault};
 use super::growth::{self, Count};
 use super::main_file::COUNTERS;
-use super::shared::Shared;
 use super::value::StatementResult;
 use super::{budget, extensions};
 use crate::command::Limits;
@@ -55,6 +54,31 @@ pub struct Writer {
 pub(super) struct Counters {
     last_insert_id: i64,
     rows_affected: i64,
+}
+
+/// State of the shared transaction ([`super::shared`]).
+#[derive(Default)]
+pub(super) struct Shared {
+    pub(super) scope: Scope,
+    pub(super) is_open: bool,
+    /// The writer's counters as they were before the transaction.
+    pub(super) before: Counters,
+    /// Whether requests may share a transaction in this database. `None`: not checked since its schema changed.
+    pub is_allowed: Option<bool>,
+    /// Whether a fault has ended a request after some of its statements were committed.
+    pub(super) is_half: bool,
+}
+
+/// Who may join the shared transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Each statement has a transaction of its own, or is in one that the client has begun.
+    #[default]
+    Nobody,
+    /// The statements of this request.
+    Statements,
+    /// Also the requests that follow.
+    Requests,
 }
 
 impl Writer {
@@ -275,6 +299,36 @@ impl Writer {
     pub fn last_written(&self) -> StatementResult {
         let Counters { last_insert_id, rows_affected } = self.counters;
         StatementResult::Write { last_insert_id, rows_affected, elapsed: Duration::ZERO }
+    }
+
+    /// Begins to record changes, or ends it.
+    pub fn record_changes(&mut self, capture: Option<Capture>) {
+        // SAFETY: `self.capture` is dropped after the connection, and replaced only after SQLite has forgotten it here.
+        unsafe { Capture::attach(capture.as_ref(), &self.connection) };
+        // SQLite decides while it prepares a DELETE of all rows whether it will report each of them.
+        self.connection.statements.clear();
+        self.capture = capture;
+    }
+
+    /// Called before a statement runs.
+    pub(super) fn begin_recording(&self) {
+        if let Some(capture) = &self.capture {
+            capture.begin_statement();
+        }
+    }
+
+    /// Called after a statement has run. `seen` is what the authorizer saw in it.
+    pub(super) fn end_recording(&self, seen: u32, has_failed: bool) {
+        if let Some(capture) = &self.capture {
+            capture.end_statement(&self.connection, seen, has_failed, self.is_sharing());
+        }
+    }
+
+    /// Called after a commit of our own.
+    pub(super) fn end_recorded_transaction(&self) {
+        if let Some(capture) = &self.capture {
+            capture.end_transaction();
+        }
     }
 
     /// Commits the open transaction.

@@ -1,0 +1,48 @@
+//! SQLite's call that copies the frames of the WAL into the main file. [`super::checkpoint`] says when that is safe.
+
+use rusqlite::ffi;
+
+use super::connection::Connection;
+use super::fault::Fault;
+
+/// `SQLITE_CHECKPOINT_NOOP`: copies nothing, and only returns the numbers of frames.
+pub(super) const NOOP: i32 = -1;
+
+/// Number of frames in the WAL, and how many of them were copied to the main file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Frames {
+    pub log: u64,
+    pub checkpointed: u64,
+}
+
+impl Frames {
+    /// Whether the main file is complete without the WAL.
+    pub(crate) fn all_checkpointed(self) -> bool {
+        self.log == self.checkpointed
+    }
+}
+
+/// Runs a checkpoint on `connection`. It syncs the files, unless `mode` only asks for the numbers of frames. BUSY is
+/// not an error, because the returned numbers show what was copied.
+pub(super) fn checkpoint(connection: &Connection, mode: i32) -> Result<Frames, Fault> {
+    super::fault::clear();
+    if mode != NOOP {
+        connection.pragma("synchronous=FULL").map_err(Fault::of)?;
+    }
+    let (mut log, mut checkpointed) = (0, 0);
+    // SAFETY: the connection is open, and the outputs are our own variables.
+    let code = unsafe {
+        ffi::sqlite3_wal_checkpoint_v2(connection.handle(), c"main".as_ptr(), mode, &mut log, &mut checkpointed)
+    };
+    // SAFETY: the connection is open.
+    let error = unsafe { super::SqlError::of(connection.handle(), code) };
+    if mode != NOOP {
+        connection.pragma("synchronous=OFF").map_err(Fault::of)?;
+    }
+    match error.primary() {
+        ffi::SQLITE_OK | ffi::SQLITE_BUSY => {
+            Ok(Frames { log: log.max(0) as u64, checkpointed: checkpointed.max(0) as u64 })
+        }
+        _ => Err(Fault::of(error)),
+    }
+}
