@@ -5,17 +5,18 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::catalogue::Catalogue;
 use super::config::{self, DAY, Keep};
+pub use super::copies::Backups;
+use super::copies::{Copies, DAILY_POLL_INTERVAL, Memory};
 use super::examine::{Enforcement, Finding, conditions, judge};
+use super::failure::Failure;
 use super::history::archiver::{Archive, Archiver};
 use super::home::{self, Home};
 use super::publish::{Abilities, abilities, may_read};
-use super::publisher::{Failure, Publisher, QUORUM_TIMEOUT, Standing, Work};
-use super::status::Shown;
+use super::publisher::{QUORUM_TIMEOUT, Standing, Work};
 use super::upload::{Current, Upload};
 use super::{fetch, identity};
 use rqlite_base::go;
@@ -23,58 +24,13 @@ use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_net::objects::{Error, Http};
 use rqlite_storage::db::temporary::TemporaryFile;
-use rqlite_store::backup::State;
 use rqlite_store::{self as store, Store};
-
-/// How often the leader checks whether a daily backup is due.
-const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Least time for which a large transfer waits for a store that is unavailable, however short the interval is.
 const RETRY_LIMIT_MIN: Duration = Duration::from_secs(60);
 
 /// Pause after an examination of the store has failed.
 const EXAMINATION_PAUSE: Duration = Duration::from_secs(600);
-
-/// The automatic backups of one node.
-pub type Backups = Publisher<Copies>;
-
-/// What only the backups have.
-pub struct Copies {
-    pub settings: config::Backup,
-    /// Whether `-auto-restore` told this node to start from the backup in the same place. That backup isn't replaced unless
-    /// the database was loaded from a file.
-    pub(crate) is_restore_source: bool,
-    archiver: Option<Archiver>,
-    shown: Mutex<Shown>,
-}
-
-/// What earlier attempts have found out.
-#[derive(Default)]
-pub struct Memory {
-    pub home: Home,
-    pub catalogue: Catalogue,
-    /// State that the newest backup holds.
-    known: Option<State>,
-    /// When the newest backup was made, as time since 1970, if that is known.
-    made_at: Option<Duration>,
-    /// When the store was last examined, or that was tried.
-    examined: Option<Instant>,
-    /// Whether the log has said how much is uploaded each day.
-    has_logged_volume: bool,
-    /// State of a backup that was found to be newer than this node's data.
-    pub ahead: Option<State>,
-    /// When this node began to make backups.
-    begun: Option<Instant>,
-    /// When a backup was last read back without errors, and its name.
-    verified: Option<(Instant, String)>,
-    /// Name of a backup that is due to be read back.
-    unverified: Option<String>,
-    /// Whether the newest backup is damaged. Then it is uploaded once more.
-    pub is_damaged: bool,
-    /// State that was uploaded once more. If this upload is damaged too, there is no third one: the store isn't the
-    /// cause.
-    replaced: Option<State>,
-}
 
 impl Backups {
     pub fn new(
@@ -105,16 +61,6 @@ impl Backups {
         };
         let poll_interval = if self.own.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
         tokio::join!(history, self.run(poll_interval, home::every(interval), memory));
-    }
-
-    /// Whether the backup of the state `there` will do for now, although the database is in the newer `state`. It does if backups
-    /// are daily and it is from the last day: the log archive has the rest.
-    pub(crate) fn is_recent(&self, there: &State, made_at: Option<Duration>, state: &State) -> bool {
-        // A backup from the future was made with a wrong clock.
-        let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));
-        self.own.settings.is_daily
-            && there.incarnation == state.incarnation
-            && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
     }
 
     /// Uploads a backup. Returns false if there is nothing new to upload.
@@ -292,15 +238,6 @@ impl Backups {
             }
         }
         Ok(())
-    }
-
-    pub(crate) fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.own.shown.lock()
-    }
-
-    /// Returns the archive, if there is one.
-    pub fn history(&self) -> Option<&Archiver> {
-        self.own.archiver.as_ref()
     }
 }
 

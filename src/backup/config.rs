@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::history;
-use super::recovery::Target;
+use super::target::Target;
 use rqlite_base::go;
 use rqlite_base::go::json::{decode, decode_ignoring, duration, parse};
 use rqlite_base::reload;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::backups::Backups;
+use super::copies::Backups;
 use super::{fetch, identity};
 use rqlite_net::objects::has_time;
 use rqlite_storage::db::temporary::TemporaryFile;

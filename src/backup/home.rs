@@ -20,9 +20,9 @@ use std::time::Duration;
 use futures::stream;
 use tokio::time::Instant;
 
+use super::failure::Failure;
 use super::identity::{CLUSTER, TIME};
 use super::publish::{Abilities, publish, sweep};
-use super::publisher::Failure;
 use rqlite_base::go;
 use rqlite_base::world::World;
 use rqlite_net::objects::{Bucket, Error, Found, Labels, has_time, split};

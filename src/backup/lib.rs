@@ -12,7 +12,9 @@
 
 pub mod backups;
 pub mod config;
+mod copies;
 mod download;
+mod failure;
 mod fetch;
 pub mod history;
 mod identity;
@@ -20,6 +22,7 @@ pub mod moments;
 pub mod probe;
 pub mod recovery;
 pub mod restore;
+mod target;
 
 mod catalogue;
 mod examine;

@@ -7,7 +7,6 @@
 //!                                             └─ no ► the next turn begins at once, and looks at the store anew
 //! ```
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +14,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::fetch;
-use super::history::archiver::has_begun;
+use super::failure::Failure;
+use super::history::beginning::has_begun;
 use super::home::Sign;
 use super::publish::Abilities;
 use rqlite_base::go;
@@ -25,8 +24,7 @@ use rqlite_base::world::World;
 use rqlite_net::objects::dialect::{Form, Kind};
 use rqlite_net::objects::retry::RetryPolicy;
 use rqlite_net::objects::{Bucket, Error, Http, Place};
-use rqlite_store::backup::State;
-use rqlite_store::{self as store, Store};
+use rqlite_store::Store;
 
 /// Pause before a failed turn is tried again. It doubles after each failure, up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_secs(1);
@@ -40,38 +38,6 @@ const UNAVAILABLE: &str = "the store is unavailable";
 
 /// Longest wait for a quorum, or for the end of a load.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Why something isn't published. The texts are for operators.
-#[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    #[error("cannot look at the old backup: {0}")]
-    Look(Error),
-    #[error("{0}")]
-    Store(#[from] Error),
-    #[error("{0}")]
-    Read(#[from] fetch::Error),
-    #[error("{0}")]
-    Node(#[from] store::Error),
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    #[error("{0}")]
-    Backup(String),
-    /// Trying again doesn't help: an operator has to act.
-    #[error("{0}")]
-    Refused(String),
-    /// The backup is newer than this node's data, which may come from an old disk, for example.
-    #[error("{1} holds a newer state than this node: restore that backup, or choose another name")]
-    Ahead(State, Place),
-    /// Another node with this cluster's id lives.
-    #[error(
-        "another node makes backups to {0}, and one of the two runs from a copy of the other's disk: stop one, or choose another \
-         name for its backups"
-    )]
-    Twin(String),
-    /// Nothing is wrong, but it is too early.
-    #[error("it is too early")]
-    Early,
-}
 
 /// What differs between the uses of [`Publisher`].
 pub trait Work {

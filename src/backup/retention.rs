@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::TryStreamExt;
 
 use super::config::Keep;
-use super::history::lines::{Numbered, Packs};
-use rqlite_net::objects::Error;
+use super::history::lines::{Line, Numbered, Packs};
+use rqlite_net::objects::{Bucket, Error, Listed};
 
 /// Adds up the time that has passed between objects.
 struct Passed {
@@ -43,6 +43,28 @@ pub(crate) fn surplus(times: &[Duration], keep: Keep) -> Vec<bool> {
     (0..times.len()).map(is_old).collect()
 }
 
+impl Line {
+    /// Removes what isn't needed to restore any moment of the last `keep`.
+    pub async fn clean_up(&mut self, bucket: &dyn Bucket, keep: Duration) -> Result<(), Error> {
+        let Some(kept) = first_kept(&self.bases, self.packs(bucket, 0), keep).await? else { return Ok(()) };
+        let bases = self.bases.extract_if(.., |(index, _)| *index < kept);
+        let proofs = self.proofs.extract_if(.., |(index, _)| *index < kept);
+        for (_, object) in bases.chain(proofs) {
+            bucket.remove(&object.name).await?;
+        }
+        // A pack ends where the next one begins.
+        let (mut packs, mut before) = (self.packs(bucket, 0), None::<Listed>);
+        while let Some((first, pack)) = packs.try_next().await?
+            && first <= kept + 1
+        {
+            if let Some(before) = before.replace(pack) {
+                bucket.remove(&before.name).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Returns the index of the second newest of the history's `bases` that are older than `keep`. What comes before it isn't needed to
 /// restore any moment since, also if one base is damaged.
 ///
@@ -67,7 +89,6 @@ mod tests {
     use futures::{FutureExt, StreamExt, stream};
 
     use super::*;
-    use rqlite_net::objects::Listed;
 
     #[test]
     fn a_jump_counts_as_a_pause() {

@@ -4,25 +4,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::backups::Backups;
+use super::copies::{Backups, Shown};
 use super::publish::Abilities;
 use rqlite_base::go;
 use rqlite_base::go::time::rfc3339;
-
-/// What the backups have shown. Times are since 1970.
-#[derive(Clone, Default)]
-pub(crate) struct Shown {
-    pub index: u64,
-    /// The name that this cluster's backups have. It is empty before the first one.
-    pub name: String,
-    pub uploaded_at: Option<Duration>,
-    pub took: Duration,
-    pub verified_at: Option<Duration>,
-    /// How long it took to download and check the backup then.
-    pub verifying: Duration,
-    /// Whether the store enforces the conditions of all kinds of writes. `None` until they have been tried.
-    pub enforces_conditions: Option<bool>,
-}
 
 impl Backups {
     /// Returns `auto_backups` in /status: rqlite's keys, and some of our own.

@@ -11,12 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, stream};
 
-use super::backups::{Backups, Memory};
 use super::catalogue::with_time;
+use super::copies::{Backups, Memory};
+use super::failure::Failure;
 use super::home::{self, Sign};
 use super::identity::{self, Owner};
 use super::publish::{Abilities, publish, sweep};
-use super::publisher::{Failure, QUORUM_TIMEOUT};
+use super::publisher::QUORUM_TIMEOUT;
 use rqlite_net::objects::{Bucket, Error, Found, Labels};
 use rqlite_storage::db::backup::Format;
 use rqlite_store::backup::{Backup, Options, Sealed, State};

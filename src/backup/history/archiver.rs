@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Settings;
-use super::gaps::Gaps;
+pub use super::beginning::has_begun;
 use super::lines::{self, Line};
-use super::position::Position;
 use super::ranges::range;
-use crate::publisher::{Failure, Publisher, QUORUM_TIMEOUT, Work};
+use crate::failure::Failure;
+use crate::publisher::{Publisher, QUORUM_TIMEOUT, Work};
 use rqlite_base::go::time::rfc3339;
 use rqlite_store::history::Progress;
 
@@ -37,23 +37,6 @@ const SECOND: Duration = Duration::from_secs(1);
 /// of a line, because nothing can be restored before that.
 const REST: u32 = 10;
 pub const FIRST_REST: u32 = 1;
-
-/// Returns what stands for a line whose first base is being uploaded: the log is kept for it, but the archive has no such name. It
-/// tells what the line follows (`Base::previous`), because another leader may have to begin the upload again.
-pub(super) fn beginning((line, end): &(String, u64)) -> String {
-    if line.is_empty() { "-".into() } else { format!("-{line}-{end}") }
-}
-
-/// Reverses [`beginning`]. Returns `None` if `line` isn't one that begins.
-pub(super) fn follows(line: &str) -> Option<(String, u64)> {
-    let previous = line.strip_prefix('-')?.rsplit_once('-');
-    Some(previous.and_then(|(line, end)| Some((line.into(), end.parse().ok()?))).unwrap_or_default())
-}
-
-/// Whether `line` is one that the archive has, and not the lack of one.
-pub fn has_begun(line: &str) -> bool {
-    !line.is_empty() && follows(line).is_none()
-}
 
 /// A new base is due after this time if the database has changed, or after entries that took [`APPLYING_MAX`] to apply.
 const BASE_AGE: Duration = Duration::from_secs(24 * 3600);
@@ -89,6 +72,17 @@ impl Shown {
     }
 }
 
+/// What the last check has found in the timeline.
+#[derive(Clone, Default)]
+pub(crate) struct Gaps {
+    /// Why recovery points can't be restored, oldest first.
+    pub(crate) reasons: Vec<String>,
+    /// The newest base backup, if the last of the gaps is behind it: its index, and the last time that can be restored.
+    pub(crate) unhealed: Option<(u64, Option<Duration>)>,
+    /// The time from which on there is no gap, except for an unhealed one.
+    pub(crate) unbroken_from: Option<Duration>,
+}
+
 /// What a leader remembers from turn to turn.
 pub struct Memory {
     position: Option<Position>,
@@ -97,6 +91,29 @@ pub struct Memory {
     pub line_after: Instant,
     /// Whether this leader has begun to upload a first base before.
     pub has_tried: bool,
+}
+
+/// Where this leader goes on.
+pub(crate) struct Position {
+    pub line: String,
+    pub directory: String,
+    /// The first entry that isn't in the archive, and when the one before it was proposed.
+    pub next: u64,
+    pub time: Duration,
+    /// The latest time of an entry since the newest base.
+    pub(crate) latest: Duration,
+    /// See `Base::previous`.
+    pub previous: (String, u64),
+    /// Index of the newest base, and when it was made, as time since 1970.
+    pub base: (u64, Duration),
+    /// Seconds that this process had spent on applying entries when the last base was made.
+    pub(crate) applying: f64,
+    /// When the end of the line was last compared with this node's log, as time since 1970.
+    pub(crate) compared: Duration,
+    /// First entry of the newest pack, if there is one.
+    pub(crate) pack: Option<u64>,
+    /// Number of the next pack.
+    pub number: u64,
 }
 
 /// Returns the end of a pause that is `times` as long as the time since `began`.

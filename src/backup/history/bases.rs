@@ -9,11 +9,12 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
-use super::archiver::{Archiver, FIRST_REST, Memory, beginning, follows, rest};
+use super::archiver::{Archiver, FIRST_REST, Memory, Position, rest};
+use super::beginning::{beginning, follows};
 use super::lines::{self, Line};
-use super::position::Position;
+use crate::failure::Failure;
 use crate::publish::sweep;
-use crate::publisher::{Failure, QUORUM_TIMEOUT};
+use crate::publisher::QUORUM_TIMEOUT;
 use rqlite_net::objects::{Bucket, Labels};
 use rqlite_store::Error;
 use rqlite_store::backup::Backup;

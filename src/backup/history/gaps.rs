@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::archiver::{Archiver, SEEN};
+use super::archiver::{Archiver, Gaps, SEEN};
 use super::lines::{self, Line, Numbered};
 use super::ranges::first_time;
 use super::restorable::BYTES_READ_MAX;
@@ -24,17 +24,6 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(45);
 /// in each [`WHOLE_INTERVAL`]: stores charge for each thousand names.
 const SEGMENTS_LISTED_MAX: usize = 10_000;
 const WHOLE_INTERVAL: Duration = Duration::from_secs(3600);
-
-/// What the last check has found in the timeline.
-#[derive(Clone, Default)]
-pub(crate) struct Gaps {
-    /// Why recovery points can't be restored, oldest first.
-    pub(crate) reasons: Vec<String>,
-    /// The newest base backup, if the last of the gaps is behind it: its index, and the last time that can be restored.
-    pub(crate) unhealed: Option<(u64, Option<Duration>)>,
-    /// The time from which on there is no gap, except for an unhealed one.
-    pub(crate) unbroken_from: Option<Duration>,
-}
 
 /// What the leader remembers from check to check.
 #[derive(Default)]

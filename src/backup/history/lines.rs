@@ -14,7 +14,6 @@ use futures::stream::{BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
 
 use crate::fetch::Error;
-use crate::retention::first_kept;
 use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_net::objects::{self, Bucket, Content, Listed, Listing, Place};
 use rqlite_store::history::{Archived, Base, Decoder};
@@ -168,26 +167,6 @@ impl Line {
         let (proved, _) = self.proofs.last()?;
         let (_, base) = self.bases.iter().find(|(base, _)| base == proved)?;
         Some(describe(bucket, &base.name).await.ok()?.time)
-    }
-
-    /// Removes what isn't needed to restore any moment of the last `keep`.
-    pub async fn clean_up(&mut self, bucket: &dyn Bucket, keep: Duration) -> Result<(), objects::Error> {
-        let Some(kept) = first_kept(&self.bases, self.packs(bucket, 0), keep).await? else { return Ok(()) };
-        let bases = self.bases.extract_if(.., |(index, _)| *index < kept);
-        let proofs = self.proofs.extract_if(.., |(index, _)| *index < kept);
-        for (_, object) in bases.chain(proofs) {
-            bucket.remove(&object.name).await?;
-        }
-        // A pack ends where the next one begins.
-        let (mut packs, mut before) = (self.packs(bucket, 0), None::<Listed>);
-        while let Some((first, pack)) = packs.try_next().await?
-            && first <= kept + 1
-        {
-            if let Some(before) = before.replace(pack) {
-                bucket.remove(&before.name).await?;
-            }
-        }
-        Ok(())
     }
 }
 

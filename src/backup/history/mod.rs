@@ -21,8 +21,10 @@
 
 pub mod archiver;
 mod bases;
+pub(crate) mod beginning;
 mod gaps;
 pub mod lines;
+pub(crate) mod moment;
 mod packs;
 mod position;
 mod prefetch;

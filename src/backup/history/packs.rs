@@ -8,11 +8,11 @@ use bytes::Bytes;
 use flate2::write::GzEncoder;
 use futures::StreamExt;
 
-use super::archiver::{Archiver, PACK};
+use super::archiver::{Archiver, PACK, Position};
 use super::lines;
-use super::position::Position;
+use crate::failure::Failure;
 use crate::publish::Publishing;
-use crate::publisher::{Failure, QUORUM_TIMEOUT};
+use crate::publisher::QUORUM_TIMEOUT;
 use rqlite_base::world::Lane;
 use rqlite_net::objects::{self, Bucket, Labels};
 use rqlite_store::history::Archived;

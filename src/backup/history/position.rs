@@ -5,35 +5,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 
-use super::archiver::{Archiver, Memory, follows};
+use super::archiver::{Archiver, Memory, Position};
+use super::beginning::follows;
 use super::lines::{self, Line, Numbered, Pack};
+use crate::failure::Failure;
 use crate::fetch;
-use crate::publisher::Failure;
 use rqlite_net::objects::{Bucket, Error, Listed};
 use rqlite_store::history::{Base, Progress};
-
-/// Where this leader goes on.
-pub(crate) struct Position {
-    pub line: String,
-    pub directory: String,
-    /// The first entry that isn't in the archive, and when the one before it was proposed.
-    pub next: u64,
-    pub time: Duration,
-    /// The latest time of an entry since the newest base.
-    pub(crate) latest: Duration,
-    /// See [`Base::previous`].
-    pub previous: (String, u64),
-    /// Index of the newest base, and when it was made, as time since 1970.
-    pub base: (u64, Duration),
-    /// Seconds that this process had spent on applying entries when the last base was made.
-    pub(crate) applying: f64,
-    /// When the end of the line was last compared with this node's log, as time since 1970.
-    pub(crate) compared: Duration,
-    /// First entry of the newest pack, if there is one.
-    pub(crate) pack: Option<u64>,
-    /// Number of the next pack.
-    pub number: u64,
-}
 
 /// Returns a number for the pack that begins at `first`, if the one before it has none. It is far from the numbers of all others, so
 /// nobody counts from those to this one.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::lines::{self, Last, Line, Pack};
-use super::restore::{CLOCKS, Moment};
+use super::moment::{CLOCKS, Moment};
 use crate::fetch::Error;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;

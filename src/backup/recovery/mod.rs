@@ -15,7 +15,6 @@ mod whole;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,41 +23,13 @@ use super::fetch::fetch;
 use super::history::restorable::Restorable;
 use super::history::restore::{self, Moment, Restored, Tell};
 use super::identity::{self, Origin};
+pub use super::target::{Source, Target};
 use newest::Newest;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::remove_all;
 use rqlite_net::objects::{Bucket, Http};
 use timeline::Timeline;
 use whole::WholeBackup;
-
-/// Which state to recover.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// The newest state in the store.
-    Latest,
-    /// The newest state that this source has.
-    Only(Source),
-    Moment(Moment),
-}
-
-/// Where a state comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
-    Backup,
-    Archive,
-}
-
-impl FromStr for Target {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "latest" => Ok(Self::Latest),
-            "backup" => Ok(Self::Only(Source::Backup)),
-            moment => moment.parse().map(Self::Moment),
-        }
-    }
-}
 
 /// A database that was recovered.
 #[derive(Clone, Debug)]

@@ -7,15 +7,16 @@
 use std::time::Duration;
 
 use super::clusters::{Archives, Heartbeat, Other, archives, first_base};
+use super::text;
 use super::timeline::{self, Timeline};
 use super::whole::{self, WholeBackup};
-use super::{Source, text};
 use crate::config::Restore;
 use crate::fetch::Error;
 use crate::history::lines;
 use crate::history::restore::Tell;
 use crate::home::LOST;
 use crate::identity::{self, Origin};
+use crate::target::Source;
 use rqlite_base::go::time::rfc3339;
 use rqlite_net::objects::{self, Bucket};
 

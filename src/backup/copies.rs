@@ -1,0 +1,94 @@
+//! What the automatic backups of a node know: their settings, what earlier attempts have found out, and what /status
+//! shows.
+
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use super::catalogue::Catalogue;
+use super::config::{self, DAY};
+use super::history::archiver::Archiver;
+use super::home::Home;
+use super::publisher::Publisher;
+use rqlite_store::backup::State;
+
+/// How often the leader checks whether a daily backup is due.
+pub(crate) const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The automatic backups of one node.
+pub type Backups = Publisher<Copies>;
+
+/// What only the backups have.
+pub struct Copies {
+    pub settings: config::Backup,
+    /// Whether `-auto-restore` told this node to start from the backup in the same place. That backup isn't replaced unless
+    /// the database was loaded from a file.
+    pub(crate) is_restore_source: bool,
+    pub(crate) archiver: Option<Archiver>,
+    pub(crate) shown: Mutex<Shown>,
+}
+
+/// What earlier attempts have found out.
+#[derive(Default)]
+pub struct Memory {
+    pub home: Home,
+    pub catalogue: Catalogue,
+    /// State that the newest backup holds.
+    pub(crate) known: Option<State>,
+    /// When the newest backup was made, as time since 1970, if that is known.
+    pub(crate) made_at: Option<Duration>,
+    /// When the store was last examined, or that was tried.
+    pub(crate) examined: Option<Instant>,
+    /// Whether the log has said how much is uploaded each day.
+    pub(crate) has_logged_volume: bool,
+    /// State of a backup that was found to be newer than this node's data.
+    pub ahead: Option<State>,
+    /// When this node began to make backups.
+    pub(crate) begun: Option<Instant>,
+    /// When a backup was last read back without errors, and its name.
+    pub(crate) verified: Option<(Instant, String)>,
+    /// Name of a backup that is due to be read back.
+    pub(crate) unverified: Option<String>,
+    /// Whether the newest backup is damaged. Then it is uploaded once more.
+    pub is_damaged: bool,
+    /// State that was uploaded once more. If this upload is damaged too, there is no third one: the store isn't the
+    /// cause.
+    pub(crate) replaced: Option<State>,
+}
+
+/// What the backups have shown. Times are since 1970.
+#[derive(Clone, Default)]
+pub(crate) struct Shown {
+    pub index: u64,
+    /// The name that this cluster's backups have. It is empty before the first one.
+    pub name: String,
+    pub uploaded_at: Option<Duration>,
+    pub took: Duration,
+    pub verified_at: Option<Duration>,
+    /// How long it took to download and check the backup then.
+    pub verifying: Duration,
+    /// Whether the store enforces the conditions of all kinds of writes. `None` until they have been tried.
+    pub enforces_conditions: Option<bool>,
+}
+
+impl Backups {
+    /// Whether the backup of the state `there` will do for now, although the database is in the newer `state`. It does if backups
+    /// are daily and it is from the last day: the log archive has the rest.
+    pub(crate) fn is_recent(&self, there: &State, made_at: Option<Duration>, state: &State) -> bool {
+        // A backup from the future was made with a wrong clock.
+        let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));
+        self.own.settings.is_daily
+            && there.incarnation == state.incarnation
+            && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
+    }
+
+    pub(crate) fn shown(&self) -> MutexGuard<'_, Shown> {
+        self.own.shown.lock()
+    }
+
+    /// Returns the archive, if there is one.
+    pub fn history(&self) -> Option<&Archiver> {
+        self.own.archiver.as_ref()
+    }
+}

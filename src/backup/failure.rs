@@ -1,0 +1,40 @@
+//! Why a backup or a part of the history is not published.
+
+use std::io;
+
+use super::fetch;
+use rqlite_net::objects::{Error, Place};
+use rqlite_store as store;
+use rqlite_store::backup::State;
+
+/// Why something isn't published. The texts are for operators.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    #[error("cannot look at the old backup: {0}")]
+    Look(Error),
+    #[error("{0}")]
+    Store(#[from] Error),
+    #[error("{0}")]
+    Read(#[from] fetch::Error),
+    #[error("{0}")]
+    Node(#[from] store::Error),
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("{0}")]
+    Backup(String),
+    /// Trying again doesn't help: an operator has to act.
+    #[error("{0}")]
+    Refused(String),
+    /// The backup is newer than this node's data, which may come from an old disk, for example.
+    #[error("{1} holds a newer state than this node: restore that backup, or choose another name")]
+    Ahead(State, Place),
+    /// Another node with this cluster's id lives.
+    #[error(
+        "another node makes backups to {0}, and one of the two runs from a copy of the other's disk: stop one, or choose another \
+         name for its backups"
+    )]
+    Twin(String),
+    /// Nothing is wrong, but it is too early.
+    #[error("it is too early")]
+    Early,
+}
