@@ -15,6 +15,7 @@ use super::client::Client;
 use super::discovery::{self, Discovery};
 use super::join::{self, Joining};
 use super::proto::Join;
+use super::registry;
 use rqlite_base::world::{World, spawn};
 use rqlite_store::{Node, Store, members};
 
@@ -55,6 +56,15 @@ pub enum Error {
     Boot(#[from] bootstrap::Failed),
     #[error(transparent)]
     Members(#[from] members::Error),
+}
+
+impl From<registry::Error> for Error {
+    fn from(error: registry::Error) -> Self {
+        match error {
+            registry::Error::Join(failed) => Self::Join(failed),
+            registry::Error::Members(error) => Self::Members(error),
+        }
+    }
 }
 
 /// Returns how the nodes that form a cluster together find each other; `None` if this node doesn't take part in that.

@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Remembers what was logged, so that attempts which fail in the same way aren't logged again.
 #[derive(Debug, Default)]
-pub struct Told(Mutex<BTreeMap<String, String>>);
+pub(crate) struct Told(Mutex<BTreeMap<String, String>>);
 
 impl Told {
     /// Whether the last text about `what` was another one. Notes `text` as the last one.
@@ -29,11 +29,11 @@ impl Told {
 
 /// How this node joins.
 #[derive(Debug)]
-pub struct Joining {
-    pub join: Join,
+pub(crate) struct Joining {
+    pub(crate) join: Join,
     pub(crate) attempts: u64,
-    pub interval: Duration,
-    pub told: Told,
+    pub(crate) interval: Duration,
+    pub(crate) told: Told,
 }
 
 /// Why this node could not join a cluster.
@@ -66,7 +66,7 @@ fn is_silence(error: &Error) -> bool {
 
 impl Joining {
     /// Tries to join through one of the nodes at `addresses`, in several rounds.
-    pub async fn run(&self, client: &Client, addresses: &[String]) -> Result<(), Failed> {
+    pub(crate) async fn run(&self, client: &Client, addresses: &[String]) -> Result<(), Failed> {
         let mut failed = Failed::Attempts;
         for attempt in 1..=self.attempts {
             failed = match self.ask_all(client, addresses).await? {

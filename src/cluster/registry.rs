@@ -21,12 +21,11 @@ use tokio::time::{Instant, sleep};
 use self::consul::Consul;
 use self::etcd::Etcd;
 use super::client::Client;
-use super::form::Error;
 use super::join::{Failed, Joining};
 use rqlite_base::go;
 use rqlite_base::world::World;
 use rqlite_net::web::refusal::Reasons;
-use rqlite_store::Store;
+use rqlite_store::{Store, members};
 
 /// Shortest pause between two looks at the key. The longest is twice as long.
 pub(crate) const LOOK: Duration = Duration::from_secs(3);
@@ -63,6 +62,15 @@ pub struct Leader {
 struct Trouble {
     reasons: Reasons,
     pause: Duration,
+}
+
+/// Why a new node is not part of a cluster.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Join(#[from] Failed),
+    #[error(transparent)]
+    Members(#[from] members::Error),
 }
 
 impl Registry {
@@ -108,7 +116,7 @@ impl Registry {
 
     /// Makes a new node part of a cluster: that of the leader which the key names, or a new one. Tries until it
     /// succeeds.
-    pub async fn register(&self, store: &Store, client: &Client, joining: &Joining) -> Result<(), Error> {
+    pub(crate) async fn register(&self, store: &Store, client: &Client, joining: &Joining) -> Result<(), Error> {
         let (ours, mut trouble) = (leader(store), Trouble::default());
         let (mut was_late, mut waits) = (false, false);
         loop {

@@ -108,3 +108,8 @@ fn next(kind: Kind, form: Form) -> Known {
     let form = if kind.replaces && form == Form::Standard { Form::Bare } else { Form::Omitted };
     Known { form, ..Known::default() }
 }
+
+/// Returns an ETag without its quotes, and without the mark of a weak one, which proxies add.
+pub(super) fn bare(etag: &str) -> &str {
+    etag.trim_start_matches("W/").trim_matches('"')
+}

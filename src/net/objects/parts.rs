@@ -6,14 +6,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryFutureExt;
 use hyper::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{Attributes, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, UpdateVersion};
 use tokio::time::sleep;
 
-use super::dialect::{Form, Kind};
+use super::dialect::{Form, Kind, bare};
+use super::http::Http;
 use super::retry::{Backoff, Failed, InFlight, PAUSE, Transfer};
-use super::s3::{S3, bare};
 use super::{Bucket, Condition, Error, Upload};
 
 /// Smallest size of a part, except for the last one. S3 wants at least 5 MiB.
@@ -29,7 +30,10 @@ const SENDING: usize = 2;
 /// An upload. Bytes are collected until there are enough for a part. An object that is shorter than one part is sent in
 /// one request.
 pub(crate) struct Parts {
-    s3: S3,
+    http: Http,
+    store: AmazonS3,
+    /// Is asked what is there if the store has refused the condition.
+    bucket: Box<dyn Bucket>,
     name: Path,
     attributes: Attributes,
     condition: Condition,
@@ -63,10 +67,20 @@ impl Multipart {
 }
 
 impl Parts {
-    pub(crate) fn new(s3: S3, name: Path, attributes: Attributes, condition: Condition, size: u64) -> Self {
+    pub(crate) fn new(
+        http: Http,
+        store: AmazonS3,
+        bucket: Box<dyn Bucket>,
+        name: Path,
+        attributes: Attributes,
+        condition: Condition,
+        size: u64,
+    ) -> Self {
         Self {
-            backoff: s3.http.retries.backoff(),
-            s3,
+            backoff: http.retries.backoff(),
+            http,
+            store,
+            bucket,
             name,
             attributes,
             condition,
@@ -96,7 +110,7 @@ impl Parts {
     }
 
     async fn begin(&self) -> Result<Multipart, Failed> {
-        let S3 { http, store, .. } = &self.s3;
+        let Self { http, store, .. } = self;
         // A test of the store has nothing to lose.
         let transfer = (self.length >= self.part).then(|| http.retries.begin_transfer());
         let options = PutMultipartOptions { attributes: self.attributes.clone(), ..PutMultipartOptions::default() };
@@ -114,9 +128,10 @@ impl Parts {
         let multipart = self.multipart.as_mut().expect("begun above");
         multipart.wait_for_parts(SENDING - 1).await?;
         let index = multipart.arrived.len() + multipart.sending.len();
-        let (s3, name, id) = (self.s3.clone(), self.name.clone(), multipart.id.clone());
+        let (http, store) = (self.http.clone(), self.store.clone());
+        let (name, id) = (self.name.clone(), multipart.id.clone());
         multipart.sending.push_back(InFlight::start(async move {
-            s3.http.retries.run(|| s3.store.put_part(&name, &id, index, payload.clone()).err_into()).await
+            http.retries.run(|| store.put_part(&name, &id, index, payload.clone()).err_into()).await
         }));
         Ok(())
     }
@@ -137,7 +152,7 @@ impl Parts {
         if self.condition == Condition::None {
             return self.commit(Form::Omitted).await;
         }
-        let dialect = self.s3.http.dialect();
+        let dialect = self.http.dialect();
         let kind = Kind { replaces: self.condition != Condition::Absent, is_multipart: self.multipart.is_some() };
         loop {
             let form = dialect.form(kind);
@@ -175,14 +190,14 @@ impl Parts {
 
     /// Whether a look at the object shows that the condition is met.
     async fn condition_holds(&self) -> bool {
-        let found = self.s3.look(self.name.as_ref()).await;
+        let found = self.bucket.look(self.name.as_ref()).await;
         found.is_ok_and(|found| Condition::unchanged(found.as_ref()) == self.condition)
     }
 
     /// Sends the request that makes the object visible. It doesn't wait for the end of an outage: a store that ignores the
     /// condition could get a newer object meanwhile.
     async fn commit(&self, form: Form) -> Result<(), Failed> {
-        let S3 { http, store, .. } = &self.s3;
+        let Self { http, store, .. } = self;
         let retries = http.retries.separate();
         let condition = match (&self.condition, form) {
             (_, Form::Omitted) => Condition::None,
@@ -219,7 +234,7 @@ impl Parts {
     /// Returns the error of a write. If the store wants a checksum, the next write has one.
     fn refused(&self, failed: Failed) -> Error {
         if wants_checksum(&failed) {
-            self.s3.http.want_checksums();
+            self.http.want_checksums();
         }
         failed.error
     }
@@ -269,7 +284,7 @@ impl Upload for Parts {
 
     async fn abort(&mut self) {
         let Some(id) = self.multipart.take().map(|multipart| multipart.id) else { return };
-        let S3 { http, store, .. } = &self.s3;
+        let Self { http, store, .. } = &*self;
         // If this fails, a later upload removes the parts.
         let _ = http.retries.separate().run(|| store.abort_multipart(&self.name, &id).err_into()).await;
     }

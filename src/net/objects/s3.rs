@@ -21,6 +21,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::aws::{Aws, partition};
+use super::dialect::bare;
 use super::download::Open;
 use super::http::{collected, reason, status};
 use super::parts::Parts;
@@ -53,8 +54,8 @@ pub struct Settings {
 
 #[derive(Clone)]
 pub struct S3 {
-    pub(super) http: Http,
-    pub(super) store: AmazonS3,
+    http: Http,
+    store: AmazonS3,
     region: String,
     /// URL of the bucket.
     url: String,
@@ -232,11 +233,6 @@ fn found(answer: &GetResult) -> Found {
     Found { size: answer.meta.size, labels, version: answer.meta.e_tag.clone().unwrap_or_default() }
 }
 
-/// Returns an ETag without its quotes, and without the mark of a weak one, which proxies add.
-pub(super) fn bare(etag: &str) -> &str {
-    etag.trim_start_matches("W/").trim_matches('"')
-}
-
 fn stream_of(answer: GetResult) -> Content {
     answer.into_stream().map_err(|error| failed(&error)).boxed()
 }
@@ -307,7 +303,8 @@ impl Bucket for S3 {
         for (name, value) in labels {
             attributes.insert(Attribute::Metadata(name.clone().into()), value.clone().into());
         }
-        Ok(Box::new(Parts::new(self.clone(), path(name)?, attributes, condition, size)))
+        let (http, store) = (self.http.clone(), self.store.clone());
+        Ok(Box::new(Parts::new(http, store, Box::new(self.clone()), path(name)?, attributes, condition, size)))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
