@@ -4,7 +4,7 @@ use futures::future::LocalBoxFuture;
 
 use super::error::Error;
 use super::session::Session;
-use super::{backup, cluster, compare, export, import, log, past, restore, settings, sql, sysdump};
+use super::{backup, cluster, compare, export, import, log, past, restore, set, sql, sysdump};
 use rqlite_base::split::Splitter;
 
 /// A dot command.
@@ -13,8 +13,14 @@ pub(crate) struct Command {
     /// The arguments, as the help text shows them.
     pub arguments: &'static str,
     pub help: &'static str,
-    /// Runs the command. The argument is the text after the name and one space; `None` if there is none.
-    pub run: Run,
+    pub action: Action,
+}
+
+/// What a command does. Its argument is the text after the name and one space; `None` if there is none.
+pub(crate) enum Action {
+    Call(Run),
+    /// Runs the lines of a file. They may be commands themselves, so this is up to the interpreter.
+    Read,
 }
 
 pub(crate) type Run = for<'a> fn(&'a mut Session, Option<&'a str>) -> LocalBoxFuture<'a, Result<(), Error>>;
@@ -37,7 +43,7 @@ macro_rules! command {
             name: $name,
             arguments: $arguments,
             help: $help,
-            run: |session, argument| Box::pin($run(session, argument)),
+            action: Action::Call(|session, argument| Box::pin($run(session, argument))),
         }
     };
     ($name:literal, $arguments:literal, $help:literal, $run:path) => {
@@ -45,7 +51,7 @@ macro_rules! command {
             name: $name,
             arguments: $arguments,
             help: $help,
-            run: |session, argument| Box::pin(std::future::ready($run(session, argument))),
+            action: Action::Call(|session, argument| Box::pin(std::future::ready($run(session, argument)))),
         }
     };
 }
@@ -55,45 +61,45 @@ pub(crate) const COMMANDS: &[Command] = &[
     command!(".at", "[MOMENT|now]", "Show the database as it was at MOMENT, such as 14:02; 'now' ends that", async past::at),
     command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
     command!(".backup", "[--verify] FILE", "Write database backup to FILE, and check it", async backup::backup),
-    command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", settings::blob_array),
+    command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", set::blob_array),
     command!(".boot", "FILE", "Boot the node using a SQLite file read from FILE", async restore::boot),
-    command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", settings::changes),
+    command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", set::changes),
     command!(".compare", "[TABLE,...|--write INDEX]", "Show what .restore would take back from the moment of .at, one write, --file FILE or --backup latest", async compare::compare),
-    command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", settings::consistency),
+    command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", set::consistency),
     command!(".dump", "[FILE [TABLE,TABLE...]]", "Dump the database in SQL text to FILE, optionally limited to TABLEs", async backup::dump),
     command!(".exit", "", "Exit this program", exit),
     command!(".export", "[--no-formulas] FILE TABLE|QUERY", "Write a table or the result of a query to FILE; its extension sets the format", async export::export),
     command!(".expvar", "", "Show expvar (Go runtime) information for connected node", async cluster::expvar),
     command!(".extensions", "", "Show loaded SQLite extensions", async cluster::extensions),
-    command!(".forcewrites", "[on|off]", "Show setting, or set all statements to be executed via /db/execute", settings::force_writes),
-    command!(".headers", "[on|off]", "Show setting, or set whether results begin with the names of columns", settings::headers),
+    command!(".forcewrites", "[on|off]", "Show setting, or set all statements to be executed via /db/execute", set::force_writes),
+    command!(".headers", "[on|off]", "Show setting, or set whether results begin with the names of columns", set::headers),
     command!(".help", "", "Show this message", help),
     command!(".import", "[OPTIONS] FILE TABLE", "Write the rows of a CSV, JSON or Excel FILE to TABLE", async import::import),
     command!(".indexes", "[TABLE]", "Show CREATE statements of all indexes, or of those of TABLE", async sql::indexes),
     command!(".leader", "", "Show the current cluster leader", async cluster::leader),
     command!(".log", "[OPTIONS] [TEXT]", "Show the last writes, or those with TEXT; options: --from, --until, --table, --deleted N", async log::log),
-    command!(".mode", "[MODE [TABLE]]", "Show or set output mode for query results; TABLE is for the mode 'insert'", settings::mode),
+    command!(".mode", "[MODE [TABLE]]", "Show or set output mode for query results; TABLE is for the mode 'insert'", set::mode),
     command!(".nodes", "[all]", "Show connection status of voting nodes. 'all' to show all nodes", async cluster::nodes),
-    command!(".nullvalue", "[TEXT]", "Show TEXT for NULL, or what the mode has", settings::null_value),
-    command!(".once", "FILE", "Send only the next result to FILE, or to a program: |PROGRAM", settings::once),
-    command!(".output", "FILE", "Send output to FILE, or stdout if FILE is omitted", settings::output),
-    command!(".print", "[TEXT]", "Print TEXT", settings::print),
+    command!(".nullvalue", "[TEXT]", "Show TEXT for NULL, or what the mode has", set::null_value),
+    command!(".once", "FILE", "Send only the next result to FILE, or to a program: |PROGRAM", set::once),
+    command!(".output", "FILE", "Send output to FILE, or stdout if FILE is omitted", set::output),
+    command!(".print", "[TEXT]", "Print TEXT", set::print),
     command!(".quit", "", "Exit this program", exit),
-    command!(".read", "FILE", "Read and execute SQL statements from FILE", async sql::read),
+    Command { name: ".read", arguments: "FILE", help: "Read and execute SQL statements from FILE", action: Action::Read },
     command!(".ready", "", "Show ready status for connected node", async cluster::ready),
     command!(".reap", "", "Request a snapshot reap on connected node", async cluster::reap),
     command!(".remove", "NODEID", "Remove node NODEID from the cluster", async cluster::remove),
     command!(".restore", "FILE|[TABLE,...]|--write INDEX", "Load an SQLite file or SQL dump; or take back what .compare shows", async restore::restore),
     command!(".schema", "[TABLE]", "Show CREATE statements of all tables, or of TABLE", async sql::schema),
     command!(".separator", "[SEPARATOR]", "Set what is between the values of files for .import; it is recognised if omitted", import::set_separator),
-    command!(".show", "", "Show the current values for various settings", settings::show),
+    command!(".show", "", "Show the current values for various settings", set::show),
     command!(".snapshot", "[TRAILINGLOGS]", "Request a Raft snapshot and log truncation on connected node", async cluster::snapshot),
     command!(".status", "", "Show status and diagnostic information for connected node", async cluster::status),
     command!(".stepdown", "[NODEID]", "Instruct the leader to stepdown, optionally specifying new Leader node", async cluster::stepdown),
     command!(".sysdump", "FILE", "Dump system diagnostics to FILE", async sysdump::sysdump),
     command!(".tables", "[PATTERN]", "List names of tables and views, or of those that are LIKE PATTERN", async sql::tables),
-    command!(".timer", "[on|off]", "Show setting, or set query timings on or off", settings::timer),
-    command!(".width", "[N...]", "Set widths of columns; 0 is the width of the values", settings::widths),
+    command!(".timer", "[on|off]", "Show setting, or set query timings on or off", set::timer),
+    command!(".width", "[N...]", "Set widths of columns; 0 is the width of the values", set::widths),
 ];
 
 /// Other names of commands, which sqlite3 has.

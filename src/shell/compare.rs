@@ -9,13 +9,14 @@ use serde_json::Value;
 use url::form_urlencoded;
 
 use super::client::{Answer, Request, ResponseTimeout, accepted};
-use super::editor::confirm_by_word;
+use super::confirm::confirm_by_word;
 use super::error::Error;
+use super::moment::Past;
 use super::names;
-use super::past::{self, Past};
-use super::restore::{Source, warn};
+use super::past;
+use super::quoting::escape;
 use super::session::Session;
-use super::sql::escape;
+use super::upload::{Source, warn};
 use rqlite_base::escape;
 
 /// What the user types before data is replaced.

@@ -8,8 +8,8 @@ use tokio::task::block_in_place;
 
 use super::client::{Client, Request};
 use super::command::COMMANDS;
+use super::quoting::{escape, quoted};
 use super::results::{Names, Spool};
-use super::sql::{escape, quoted};
 
 /// A person who has pressed Tab doesn't wait longer than this for names.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -20,11 +20,19 @@ use super::command::{self, Line};
 use super::completion::Completion;
 use super::error::Error;
 use super::highlight;
-use super::input::Next;
 use rqlite_base::split::{self, Splitter};
 
 /// Number of statements that are kept by default, as in rqlite.
 const HISTORY: usize = 1000;
+
+/// What comes next from the input.
+pub(crate) enum Next {
+    /// One or more lines.
+    Text(String),
+    /// Ctrl-C was pressed.
+    Dropped,
+    End,
+}
 
 pub(crate) struct Editor {
     editor: rustyline::Editor<Assistant, FileHistory>,
@@ -114,25 +122,6 @@ impl Highlighter for Assistant {
 }
 
 impl Validator for Assistant {}
-
-/// Asks somebody at the terminal, and fails unless the answer is yes.
-pub(crate) fn confirm(question: &str) -> Result<(), Error> {
-    let answer = rustyline::DefaultEditor::new().and_then(|mut editor| editor.readline(&format!("{question} [y/N] ")));
-    match answer.as_deref().map(str::trim) {
-        Ok("y" | "Y" | "yes" | "Yes" | "YES") => Ok(()),
-        _ => Err(Error::Usage("nothing was changed".into())),
-    }
-}
-
-/// Asks somebody at the terminal to type `word`, and fails if something else comes.
-pub(crate) fn confirm_by_word(what: &str, word: &str) -> Result<(), Error> {
-    let question = format!("{what} Type {word} to go on: ");
-    let answer = rustyline::DefaultEditor::new().and_then(|mut editor| editor.readline(&question));
-    match answer.as_deref().map(str::trim) {
-        Ok(typed) if typed.eq_ignore_ascii_case(word) => Ok(()),
-        _ => Err(Error::Usage("nothing was changed".into())),
-    }
-}
 
 /// Returns the prompt for the next line of an unfinished statement, which is as wide as the first prompt. If a quote or a
 /// comment is open, it shows how that began.

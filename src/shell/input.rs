@@ -4,9 +4,9 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use tokio::sync::mpsc;
 
-use super::editor::Editor;
+use super::editor::{Editor, Next};
 use super::error::Error;
-use super::script::LENGTH_MAX;
+use super::length::{LENGTH_MAX, too_long};
 use rqlite_import::encoding::{self, Utf8};
 
 /// Where the shell gets its lines.
@@ -16,14 +16,6 @@ pub(crate) enum Input {
     Pipe(mpsc::Receiver<Result<String, Error>>),
     /// Arguments of the command line.
     Given(std::vec::IntoIter<String>),
-}
-
-pub(crate) enum Next {
-    /// One or more lines.
-    Text(String),
-    /// Ctrl-C was pressed.
-    Dropped,
-    End,
 }
 
 impl Input {
@@ -68,7 +60,7 @@ pub(crate) fn next_line(reader: &mut impl BufRead) -> Result<Option<String>, Err
     let read = reader.take(LENGTH_MAX as u64 + 1).read_until(b'\n', &mut line);
     match read.map_err(Error::Input)? {
         0 => Ok(None),
-        length if length > LENGTH_MAX => Err(super::script::too_long("line")),
+        length if length > LENGTH_MAX => Err(too_long("line")),
         // Statements are sent as JSON, which would change such a text.
         _ => String::from_utf8(line).map(Some).map_err(|_| {
             Error::Usage(

@@ -5,11 +5,11 @@
 //! the user gave.
 //!
 //! ```text
-//!   input ─► session ─┬► script ─► sql ─┬─────────────────────► client ⇒ server
-//!   (lines)           │                 └► transaction ► hrana ► client ⇒ server   (answers before COMMIT)
-//!                     └► command ─┬► backup, restore ──────────► client ⇒ server   (streamed, with progress)
-//!                                 └► settings          │
-//!                 results ◄────────────────┘ ─► render ─► standard output, or the file that .output names
+//!   input ─► interpreter ─┬► script ─► sql ─┬─────────────────────► client ⇒ server
+//!   (lines)               │                 └► transaction ► hrana ► client ⇒ server   (answers before COMMIT)
+//!                         └► command ─┬► backup, restore ──────────► client ⇒ server   (streamed, with progress)
+//!                                     └► set               │
+//!                     results ◄────────────────┘ ─► render ─► standard output, or the file that .output names
 //! ```
 //!
 //! Source: `docs/rqlite/shell.md`.
@@ -18,37 +18,48 @@
 
 mod args;
 mod backup;
+mod cell;
 mod client;
 mod cluster;
 mod command;
 mod compare;
 mod completion;
+mod confirm;
 mod editor;
 mod error;
+mod explain;
 mod export;
 mod highlight;
 mod hrana;
 mod import;
 mod input;
+mod interpreter;
 mod interrupt;
+mod length;
 mod log;
 mod measure;
+mod moment;
 mod names;
 mod past;
 mod pending;
 mod progress;
+mod quoting;
+mod ready;
 mod render;
 mod restore;
 mod results;
 mod script;
 mod session;
+mod set;
 mod settings;
+mod source;
 mod source_file;
 mod sql;
 mod sysdump;
 mod target_file;
 mod transaction;
 mod tree;
+mod upload;
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -57,12 +68,13 @@ use std::sync::Arc;
 pub use args::command_line;
 use args::{Credentials, Options, Outcome};
 use client::{Client, Request};
-use editor::Editor;
+use editor::{Editor, Next};
 use error::Error;
-use input::{Input, Next};
+use input::Input;
 use interrupt::Interrupts;
-use session::{Manner, Session, Source};
+use session::{Manner, Session};
 use settings::Mode;
+use source::Source;
 
 use rqlite_os as os;
 

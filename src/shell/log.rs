@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use super::client::{Request, status_line};
 use super::error::Error;
+use super::moment::Past;
 use super::names;
-use super::past::Past;
+use super::quoting;
 use super::session::Session;
-use super::sql;
 use rqlite_base::escape;
 
 /// Number of writes that are shown.
@@ -30,7 +30,7 @@ pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result
         let answer: Value = serde_json::from_slice(&body).map_err(|error| Error::Unexpected(error.to_string()))?;
         let found = answer["writes"].as_array().ok_or_else(|| Error::Unexpected("no list of writes".into()))?;
         writes.extend_from_slice(found);
-        next = answer["next"].as_str().map(|next| format!("&next={}", sql::escape(next)));
+        next = answer["next"].as_str().map(|next| format!("&next={}", quoting::escape(next)));
     }
     let shown = writes.iter().rev().map(describe).collect::<String>();
     session.print(if shown.is_empty() { "nothing found\n" } else { &shown })
@@ -51,11 +51,11 @@ fn parameters(mut argument: &str) -> Result<String, Error> {
             }
             _ => value,
         };
-        parameters += &format!("&{name}={}", sql::escape(&value));
+        parameters += &format!("&{name}={}", quoting::escape(&value));
         argument = rest.trim_start();
     }
     if !argument.is_empty() {
-        parameters += &format!("&text={}", sql::escape(argument));
+        parameters += &format!("&text={}", quoting::escape(argument));
     }
     Ok(parameters)
 }

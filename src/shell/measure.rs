@@ -5,7 +5,7 @@ use std::io;
 
 use unicode_width::UnicodeWidthStr;
 
-use super::render::{cell, frame};
+use super::cell::{cell, frame};
 use super::results::{Sink, Value};
 use super::settings::{Mode, Settings};
 

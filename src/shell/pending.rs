@@ -2,8 +2,9 @@
 
 use super::error::Error;
 use super::hrana::Stream;
-use super::script::{LENGTH_MAX, Ready, too_long};
-use super::session::Place;
+use super::length::{LENGTH_MAX, too_long};
+use super::ready::Ready;
+use super::source::Place;
 use rqlite_base::split;
 
 /// Number of bytes that wait if a node has the transaction anyway.

@@ -10,50 +10,12 @@ use std::io::{self, Write};
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
+use super::cell::{Frame, cell, frame, visible};
 use super::measure::{Measure, Measured};
+use super::quoting::{literal, quoted};
 use super::results::{Sink, Value, Written};
 use super::script::changes_rows;
 use super::settings::{Mode, Settings};
-use super::sql::{literal, quoted};
-use rqlite_base::escape;
-
-/// The lines of a table. Each rule has its left end, its line, its crossings and its right end.
-pub(crate) struct Frame {
-    top: Option<[char; 4]>,
-    below_names: [char; 4],
-    between_rows: Option<[char; 4]>,
-    bottom: Option<[char; 4]>,
-    side: char,
-}
-
-const ASCII: [char; 4] = ['+', '-', '+', '+'];
-const TABLE: Frame = Frame { top: Some(ASCII), below_names: ASCII, between_rows: None, bottom: Some(ASCII), side: '|' };
-const COLUMN: Frame = Frame { between_rows: Some(ASCII), ..TABLE };
-const MARKDOWN: Frame = Frame { top: None, below_names: ['|', '-', '|', '|'], bottom: None, ..TABLE };
-const BOX: Frame = Frame {
-    top: Some(['┌', '─', '┬', '┐']),
-    below_names: ['├', '─', '┼', '┤'],
-    between_rows: None,
-    bottom: Some(['└', '─', '┴', '┘']),
-    side: '│',
-};
-
-pub(crate) fn frame(mode: Mode) -> Option<&'static Frame> {
-    match mode {
-        Mode::Column => Some(&COLUMN),
-        Mode::Table => Some(&TABLE),
-        Mode::Box => Some(&BOX),
-        Mode::Markdown => Some(&MARKDOWN),
-        Mode::Csv
-        | Mode::Json
-        | Mode::JsonLines
-        | Mode::Line
-        | Mode::List
-        | Mode::Tabs
-        | Mode::Insert
-        | Mode::Quote => None,
-    }
-}
 
 /// Writes results to `out`.
 pub(crate) struct Writer<'a> {
@@ -255,30 +217,6 @@ impl Sink for Writer<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns a value as it appears in a table or a field.
-pub(crate) fn cell(value: &Value, settings: &Settings) -> String {
-    if value.is_null() {
-        let default = match settings.mode {
-            Mode::Column => "<nil>",
-            // As in sqlite3.
-            Mode::List | Mode::Tabs => "",
-            _ => "NULL",
-        };
-        return settings.null.as_deref().unwrap_or(default).to_string();
-    }
-    let text = value.text();
-    match settings.mode {
-        Mode::Markdown => visible(&text).replace('|', "\\|"),
-        Mode::Table | Mode::Box => visible(&text),
-        _ => text,
-    }
-}
-
-/// Replaces control characters, so that a value stays in its line.
-fn visible(text: &str) -> String {
-    escape::screen(text).replace('\n', "␊").replace('\t', "␉")
 }
 
 /// Returns the text, or its beginning with an ellipsis if it is wider than `width`.

@@ -4,23 +4,20 @@
 //! semicolon, and turns enforcement off.) The node checks a file before it replaces anything, so a file that is refused does
 //! no harm.
 
-use std::fs::File;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use hyper::StatusCode;
 
-use super::client::{Answer, Content, Pause, Request, ResponseTimeout, status_line};
+use super::client::status_line;
 use super::compare;
-use super::editor::confirm;
+use super::confirm::confirm;
 use super::error::Error;
+use super::explain::explained;
 use super::names;
-use super::progress::Progress;
+use super::quoting::escape;
 use super::results::Writes;
 use super::session::Session;
-use super::source_file;
-use super::sql::{escape, explained};
+use super::upload::{Source, loaded, warn};
 
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     // In the past, the argument names tables.
@@ -51,28 +48,6 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     let loaded = loaded(answer).await?;
     warn(&loaded.warnings);
     session.print(&describe(loaded)?)
-}
-
-/// Shows what the node has to say about a file, such as which indexes it has rebuilt.
-pub(crate) fn warn(warnings: &[String]) {
-    for warning in warnings {
-        eprintln!("Warning: {}", rqlite_base::escape::line(warning));
-    }
-}
-
-/// Returns the results of a load, or the node's reason for refusing it.
-pub(crate) async fn loaded(answer: Answer) -> Result<Writes, Error> {
-    match answer.status {
-        StatusCode::OK => Writes::take(answer).await,
-        StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
-        status => {
-            let text = answer.error_text().await;
-            let bare = || format!("server responded with: {}", status_line(status));
-            // The parameter of the API is an option here.
-            let text = text.replace("add ?encoding=", "use --encoding ");
-            Err(Error::Answer(if text.is_empty() { bare() } else { text }))
-        }
-    }
 }
 
 pub(crate) async fn boot(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
@@ -108,57 +83,6 @@ fn ask_before_replacing(session: &Session) -> Result<(), Error> {
     match session.manner.asks {
         true => confirm(&format!("This replaces the whole database of {}. Go on?", session.client.host())),
         false => Ok(()),
-    }
-}
-
-/// A file to send.
-pub(crate) struct Source {
-    file: File,
-    length: u64,
-    is_database: bool,
-}
-
-impl Source {
-    /// Opens a file, or a copy if it is compressed or a database.
-    pub(crate) async fn open(path: &Path) -> Result<Source, Error> {
-        let path = path.to_path_buf();
-        let open = move || {
-            let mut file = source_file::open(&path)?;
-            let is_database = source_file::is_database(&mut file, &path)?;
-            // A database in a compressed file is in nobody's use.
-            if is_database
-                && source_file::is_database(&mut File::open(&path).map_err(Error::file("open", &path))?, &path)?
-            {
-                file = source_file::copy_database(&path)?;
-            }
-            Source::new(file, is_database)
-        };
-        tokio::task::spawn_blocking(open).await.map_err(std::io::Error::other)?
-    }
-
-    /// Returns a source with the whole content of `file`.
-    pub(crate) fn new(file: File, is_database: bool) -> Result<Source, Error> {
-        let length = file.metadata().map_err(Error::Input)?.len();
-        Ok(Source { file, length, is_database })
-    }
-
-    pub(crate) async fn send(
-        self,
-        session: &mut Session,
-        path: &str,
-        content_type: Option<&'static str>,
-    ) -> Result<Answer, Error> {
-        let sent = Arc::new(AtomicU64::new(0));
-        let content = Content::File {
-            file: Arc::new(self.file),
-            length: self.length,
-            position: 0,
-            sent: sent.clone(),
-            pause: Pause::default(),
-        };
-        let request = Request { content_type, content, patience: ResponseTimeout::Unlimited, ..Request::post(path) };
-        let progress = Progress::new(Some(self.length));
-        progress.during(&sent, session.client.send(request)).await
     }
 }
 

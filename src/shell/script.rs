@@ -4,15 +4,14 @@
 //! statements. The statements after `BEGIN` wait here, and `COMMIT` sends them together, which is the fastest way for a
 //! dump. If somebody wants an answer before that, `transaction` takes them to a node, which then keeps the transaction.
 
-use super::command::{self, Line};
 use super::error::Error;
+use super::length::{LENGTH_MAX, too_long};
 use super::pending::{Stage, Transaction};
-use super::session::Place;
+use super::ready::Ready;
+use super::source::Place;
 use rqlite_base::split::{self, Splitter};
+use rqlite_import::dump::{self, Verdict};
 use rqlite_import::signs;
-
-/// Number of bytes that a line, a statement or a transaction may have.
-pub(crate) const LENGTH_MAX: usize = 64 << 20;
 
 #[derive(Default)]
 pub(crate) struct Script {
@@ -20,24 +19,6 @@ pub(crate) struct Script {
     transaction: Option<Transaction>,
     /// Where the current statement begins. `None`: it is typed.
     pub place: Option<Place>,
-}
-
-/// What can run now.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Ready {
-    Statement(String),
-    /// A read inside a transaction. That many statements before it still wait.
-    Read(String, usize),
-    Transaction(Vec<String>),
-    /// A transaction that was rolled back before a node had it, with its number of statements.
-    Forgotten(usize),
-    /// Enough statements wait for the node that has the transaction.
-    Steps,
-    /// The ends of a transaction that a node has.
-    Commit,
-    Rollback,
-    /// A statement of a transaction that was undone.
-    Refused,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -54,9 +35,9 @@ enum Kind {
 }
 
 impl Script {
-    /// Parses the next line: it may be a command, or continue a statement.
-    pub(crate) fn parse<'a>(&self, line: &'a str) -> Line<'a> {
-        command::parse(line, &self.splitter)
+    /// Returns the text so far, which decides whether the next line may be a command.
+    pub(crate) fn splitter(&self) -> &Splitter {
+        &self.splitter
     }
 
     pub(crate) fn is_in_statement(&self) -> bool {
@@ -161,10 +142,6 @@ impl Script {
     }
 }
 
-pub(crate) fn too_long(what: &str) -> Error {
-    Error::Usage(format!("the {what} is longer than {} MiB; .restore takes SQL text of any length", LENGTH_MAX >> 20))
-}
-
 /// Whether a statement can change rows, so that the number of those counts.
 pub(crate) fn changes_rows(statement: &str) -> bool {
     const VERBS: [&str; 5] = ["INSERT", "REPLACE", "UPDATE", "DELETE", "WITH"];
@@ -175,6 +152,17 @@ pub(crate) fn changes_rows(statement: &str) -> bool {
 /// Whether a statement surely changes nothing.
 pub(crate) fn is_read(statement: &str) -> bool {
     kind(statement) == Kind::Read
+}
+
+/// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a file.
+/// Fails if only another database understands it.
+pub(crate) fn is_for_sqlite(statement: &str) -> Result<bool, Error> {
+    match dump::judge(statement, None) {
+        // Without a value, a pragma is a question.
+        Verdict::LeaveOut => Ok(!split::words(statement).any(|word| matches!(word, "=" | "("))),
+        Verdict::Foreign(origin) => Err(Error::Usage(origin.message().into())),
+        _ => Ok(true),
+    }
 }
 
 fn kind(statement: &str) -> Kind {
@@ -272,7 +260,7 @@ mod tests {
         assert_eq!(script.next().unwrap().unwrap_err().to_string(), why);
         assert!(script.next().unwrap().is_ok());
         assert!(script.push(&"x".repeat(65 << 20)).is_err());
-        assert!(matches!(script.parse(".tables"), super::Line::Command(..)));
+        assert!(script.splitter().is_between_tokens() && !script.is_in_statement(), "a command may follow");
     }
 
     #[track_caller]

@@ -8,16 +8,15 @@ use std::sync::Arc;
 use terminal_size::{Height, Width};
 
 use super::client::Client;
-use super::command::{self, Line};
 use super::error::Error;
 use super::interrupt::Interrupts;
 use super::measure::Measure;
-use super::pending::{Stage, Transaction};
+use super::pending::Stage;
 use super::render::Writer;
 use super::results::{Sink, Spool, Value, Written};
 use super::script::Script;
 use super::settings::Settings;
-use super::{sql, transaction};
+use super::source::{Place, Source};
 use rqlite_base::escape::{self, Screen};
 
 /// Size of the output buffer in bytes.
@@ -39,42 +38,9 @@ pub(crate) struct Session {
     /// The statement that has failed, if it isn't the current one.
     pub(crate) failed_at: Option<Place>,
     has_failed: bool,
-    has_exited: bool,
+    pub(crate) has_exited: bool,
     /// Whether the user knows that the node converts values.
     is_told: bool,
-}
-
-/// A text that is being read.
-#[derive(Default)]
-pub(crate) struct Source {
-    line: u64,
-    /// Where the current statement begins.
-    start: Place,
-    /// Whether foreign keys were enforced until this text switched them off.
-    pub had_foreign_keys: bool,
-}
-
-/// A line of a text, for messages.
-#[derive(Clone, Default)]
-pub(crate) struct Place {
-    /// The name of the file. `None`: standard input.
-    name: Option<Arc<str>>,
-    line: u64,
-}
-
-impl Source {
-    pub(crate) fn file(name: String) -> Source {
-        Source { start: Place { name: Some(name.into()), line: 0 }, ..Source::default() }
-    }
-}
-
-impl std::fmt::Display for Place {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.name {
-            Some(name) => write!(f, "{name}:{}: ", self.line),
-            None => write!(f, "line {}: ", self.line),
-        }
-    }
 }
 
 /// Where results go.
@@ -151,89 +117,6 @@ impl Session {
         }
     }
 
-    /// Runs the commands in a text, and the statements that end in it. Their errors are printed here.
-    ///
-    /// Errors: the rest of the input can't be used, or nobody reads the output any more.
-    pub(crate) async fn run(&mut self, text: &str) -> Result<(), Error> {
-        for line in text.split_inclusive('\n') {
-            if self.is_over() {
-                break;
-            }
-            if let Some(source) = self.sources.last_mut() {
-                source.line += 1;
-            }
-            if !self.script.is_in_statement() {
-                self.begin_statement();
-            }
-            match self.script.parse(line) {
-                Line::Exit => self.has_exited = true,
-                Line::Command(command, argument) => {
-                    let ran = (command.run)(self, argument).await;
-                    self.note(ran)?;
-                }
-                Line::Misplaced(command) => {
-                    let text = format!("{} is inside of a statement; is a semicolon missing before it?", command.name);
-                    self.script.drop_statement();
-                    self.note(Err(Error::Usage(text)))?;
-                }
-                Line::Unknown(word) if !self.sources.is_empty() && command::is_needless(word, line) => {}
-                Line::Unknown(word) => self.note(Err(Error::Usage(command::unknown(word))))?,
-                Line::Sql => self.run_sql(line).await?,
-            }
-        }
-        if self.is_typed() {
-            let ran = transaction::answer(self).await;
-            self.note(ran)?;
-        }
-        Ok(())
-    }
-
-    async fn run_sql(&mut self, line: &str) -> Result<(), Error> {
-        self.script.push(line)?;
-        while let Some(ready) = self.script.next() {
-            let ran = match ready {
-                Ok(ready) => sql::run(self, ready).await,
-                Err(error) => Err(error),
-            };
-            if ran.is_err() {
-                // What follows in the same line may rely on the statement that has failed.
-                self.script.drop_statement();
-            }
-            self.note(ran)?;
-            self.begin_statement();
-        }
-        Ok(())
-    }
-
-    /// Notes that the next statement begins in this line.
-    fn begin_statement(&mut self) {
-        if let Some(source) = self.sources.last_mut() {
-            source.start.line = source.line;
-        }
-        self.script.place = self.sources.last().map(|source| source.start.clone());
-    }
-
-    /// Runs the statement at the end of an input, which needs no semicolon.
-    pub(crate) async fn run_rest(&mut self) -> Result<(), Error> {
-        let ran = match self.script.finish() {
-            Some(Ok(ready)) if !self.is_over() => sql::run(self, ready).await,
-            Some(Err(error)) => Err(error),
-            _ => Ok(()),
-        };
-        self.note(ran)
-    }
-
-    /// Ends the session. An open transaction is lost, and that is an error.
-    pub(crate) async fn finish(&mut self) -> Result<(), Error> {
-        let count = self.script.transaction().as_ref().map_or(0, Transaction::changes);
-        transaction::roll_back(self).await;
-        if count == 0 {
-            return Ok(());
-        }
-        let statements = if count == 1 { "1 statement".to_string() } else { format!("{count} statements") };
-        self.report(Error::Usage(format!("there was no COMMIT, so {statements} had no effect")))
-    }
-
     /// Forgets the text that waits for the end of its statement.
     pub(crate) fn drop_statement(&mut self) {
         self.script.drop_statement();
@@ -252,12 +135,6 @@ impl Session {
     /// Whether anything failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed
-    }
-
-    /// Prints the error of what was just read, with its line.
-    fn note(&mut self, ran: Result<(), Error>) -> Result<(), Error> {
-        let place = self.failed_at.take().or_else(|| self.sources.last().map(|source| source.start.clone()));
-        ran.or_else(|error| self.report_at(place, error))
     }
 
     /// Prints an error.

@@ -1,33 +1,23 @@
 //! Runs SQL from the prompt or from a file, and shows the schema.
 
-use std::io::{self, BufRead, Write};
-use std::path::Path;
+use std::io::{self, Write};
 
 use hyper::StatusCode;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::client::{Request, accepted};
 use super::error::Error;
-use super::input::next_line;
+use super::explain::{DISALLOWED, explained};
+use super::moment::Past;
 use super::names;
-use super::past::{self, Past};
-use super::pending::Stage;
+use super::past;
+use super::quoting::{escape, literal};
+use super::ready::Ready;
 use super::results::{Names, Sink, Spool, Value, Written};
-use super::script::{Ready, is_read};
-use super::session::{Session, Source};
-use super::settings::{Consistency, Mode, Settings};
-use super::{source_file, transaction};
+use super::script::{is_for_sqlite, is_read};
+use super::session::Session;
+use super::settings::{Consistency, Settings, shows_bytes};
+use super::transaction;
 use rqlite_base::split;
-use rqlite_import::dump::{self, Verdict};
-pub(crate) use rqlite_import::table::sql::quoted;
-
-const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b' ');
-
-/// How a node refuses some pragmas.
-const DISALLOWED: &str = "disallowed pragma";
-
-/// Number of files that `.read` may have open, each read by the one before.
-const FILES_MAX: usize = 16;
 
 /// Sends statements, and shows their results.
 pub(crate) async fn run(session: &mut Session, ready: Ready) -> Result<(), Error> {
@@ -124,17 +114,6 @@ pub(crate) fn for_sqlite(session: &Session, mut statements: Vec<String>) -> Resu
     Ok(statements)
 }
 
-/// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a file.
-/// Fails if only another database understands it.
-pub(crate) fn is_for_sqlite(statement: &str) -> Result<bool, Error> {
-    match dump::judge(statement, None) {
-        // Without a value, a pragma is a question.
-        Verdict::LeaveOut => Ok(!split::words(statement).any(|word| matches!(word, "=" | "("))),
-        Verdict::Foreign(origin) => Err(Error::Usage(origin.message().into())),
-        _ => Ok(true),
-    }
-}
-
 /// Fails if a statement asks what the one before has done: to the node, each statement is a request of its own. The
 /// value would be 0, and a script would go on with it.
 fn refuse_counters(statement: &str) -> Result<(), Error> {
@@ -199,30 +178,6 @@ impl Sink for Count {
     }
 }
 
-/// Adds what the database can't know to its message.
-pub(crate) fn explained(mut text: String, statements: &[String]) -> String {
-    if text == DISALLOWED {
-        let is_refused = |statement: &&String| dump::judge(statement, None) == Verdict::LeaveOut;
-        let name = |pragma: &String| format!(": {}", pragma.trim_end_matches([';', '\n']));
-        text += &statements.iter().find(is_refused).map_or(String::new(), name);
-        text += " (a cluster decides this itself)";
-    }
-    let has_lines = |sql: &String| sql.trim_end_matches([';', '\n']).contains('\n');
-    if text.contains("no such function: REGEXP") {
-        text += "; to load a database that uses it, give .restore the database's file instead of its text";
-    }
-    if text.contains("writable_schema is refused") {
-        text += "; .restore loads dumps with virtual tables";
-    }
-    // Word processors and web pages write them. To SQLite they are letters.
-    if text.contains(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}', '\u{a0}']) {
-        text += " (SQL needs straight quotes and ordinary spaces)";
-    } else if text.contains("syntax error") && statements.iter().any(has_lines) {
-        text += " (a statement ends only at a semicolon; is one missing?)";
-    }
-    text
-}
-
 pub(crate) async fn tables(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let settings = session.settings.clone();
     let like = argument.map_or(String::new(), |pattern| format!(" AND name LIKE {}", literal(&names::only(pattern))));
@@ -268,35 +223,6 @@ impl Sink for Definitions<'_> {
     }
 }
 
-/// Runs the statements and commands in a file.
-pub(crate) async fn read(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let argument = argument.ok_or_else(|| Error::Usage("please specify an input file to read from".into()))?;
-    let (encoding, name) = names::option(argument, "--encoding");
-    let name = names::only(name);
-    let mut lines = source_file::open_sql(Path::new(&name), encoding.as_deref())?;
-    if session.sources.len() > FILES_MAX {
-        return Err(Error::Usage(format!("{name} is read by itself, or by {FILES_MAX} others")));
-    }
-    if lines.fill_buf().map_err(Error::Input)?.is_empty() {
-        eprintln!("{name} is empty");
-    }
-    session.sources.push(Source::file(name));
-    let ran = async {
-        while let Some(line) = next_line(&mut lines)? {
-            // The lines of old Macs end like this.
-            let line = if line.ends_with('\n') { line } else { line.replace('\r', "\n") };
-            session.run(&line).await?;
-        }
-        session.run_rest().await?;
-        // Errors name the lines of this file.
-        if session.script.stage() == Some(Stage::Typed) { transaction::steps(session).await } else { Ok(()) }
-    };
-    let ran = ran.await;
-    session.drop_statement();
-    end_source(session).await?;
-    ran
-}
-
 /// Sends a query, which belongs to the open transaction if there is one.
 pub(crate) async fn ask(session: &mut Session, settings: &Settings, sql: &str) -> Result<Spool, Error> {
     match transaction::query(session, settings, sql).await? {
@@ -316,11 +242,6 @@ pub(crate) async fn ask_outside(session: &mut Session, settings: &Settings, sql:
     Spool::take(accepted(answer).await?).await
 }
 
-/// Whether BLOBs are needed as arrays of bytes.
-pub(crate) fn shows_bytes(settings: &Settings) -> bool {
-    settings.blob_array || matches!(settings.mode, Mode::Insert | Mode::Quote)
-}
-
 /// Returns the parameters for the settings, sorted by name. `weak` is the server's default, so it is left out.
 fn parameters(settings: &Settings, sql: Option<&str>) -> Vec<String> {
     let mut parameters: Vec<String> = settings.past.iter().map(Past::parameter).collect();
@@ -338,33 +259,4 @@ fn parameters(settings: &Settings, sql: Option<&str>) -> Vec<String> {
         parameters.push("timings=".to_string());
     }
     parameters
-}
-
-/// Returns a text as SQL has it.
-pub(crate) fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
-/// Escapes text for a query string.
-///
-/// Source: Go `url.QueryEscape`.
-pub(crate) fn escape(text: &str) -> String {
-    utf8_percent_encode(text, QUERY).to_string().replace(' ', "+")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::escape;
-
-    #[test]
-    fn queries_are_escaped_as_go_does() {
-        check("a b,c", "a+b%2Cc");
-        check(r#"type="table""#, "type%3D%22table%22");
-        check("-_.~+é", "-_.~%2B%C3%A9");
-
-        #[track_caller]
-        fn check(text: &str, want: &str) {
-            assert_eq!(escape(text), want);
-        }
-    }
 }

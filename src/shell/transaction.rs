@@ -12,13 +12,15 @@
 use std::time::Duration;
 
 use super::error::Error;
+use super::explain::explained;
 use super::hrana::{Failure, Ran, Statement};
 use super::past;
 use super::pending::{Stage, Transaction, Waiting};
 use super::results::Spool;
-use super::session::{Place, Session};
-use super::settings::Settings;
-use super::sql::{explained, is_for_sqlite, shows_bytes};
+use super::script::is_for_sqlite;
+use super::session::Session;
+use super::settings::{Settings, shows_bytes};
+use super::source::Place;
 
 /// Number of statements and bytes that a script sends at once.
 const STATEMENTS_MAX: usize = 1000;

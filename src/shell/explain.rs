@@ -1,0 +1,30 @@
+//! Adds hints to the messages of the database.
+
+use rqlite_import::dump::{self, Verdict};
+
+/// How a node refuses some pragmas.
+pub(crate) const DISALLOWED: &str = "disallowed pragma";
+
+/// Adds what the database can't know to its message.
+pub(crate) fn explained(mut text: String, statements: &[String]) -> String {
+    if text == DISALLOWED {
+        let is_refused = |statement: &&String| dump::judge(statement, None) == Verdict::LeaveOut;
+        let name = |pragma: &String| format!(": {}", pragma.trim_end_matches([';', '\n']));
+        text += &statements.iter().find(is_refused).map_or(String::new(), name);
+        text += " (a cluster decides this itself)";
+    }
+    let has_lines = |sql: &String| sql.trim_end_matches([';', '\n']).contains('\n');
+    if text.contains("no such function: REGEXP") {
+        text += "; to load a database that uses it, give .restore the database's file instead of its text";
+    }
+    if text.contains("writable_schema is refused") {
+        text += "; .restore loads dumps with virtual tables";
+    }
+    // Word processors and web pages write them. To SQLite they are letters.
+    if text.contains(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}', '\u{a0}']) {
+        text += " (SQL needs straight quotes and ordinary spaces)";
+    } else if text.contains("syntax error") && statements.iter().any(has_lines) {
+        text += " (a statement ends only at a semicolon; is one missing?)";
+    }
+    text
+}

@@ -1,0 +1,139 @@
+//! Runs lines: hands each to its command or to the script, and reports errors with the line that they belong to.
+
+use std::io::BufRead;
+use std::path::Path;
+
+use super::command::{self, Action, Line};
+use super::error::Error;
+use super::input::next_line;
+use super::pending::{Stage, Transaction};
+use super::session::Session;
+use super::source::Source;
+use super::sql::{self, end_source};
+use super::{names, source_file, transaction};
+
+/// Number of files that `.read` may have open, each read by the one before.
+const FILES_MAX: usize = 16;
+
+impl Session {
+    /// Runs the commands in a text, and the statements that end in it. Their errors are printed here.
+    ///
+    /// Errors: the rest of the input can't be used, or nobody reads the output any more.
+    pub(crate) async fn run(&mut self, text: &str) -> Result<(), Error> {
+        for line in text.split_inclusive('\n') {
+            if self.is_over() {
+                break;
+            }
+            if let Some(source) = self.sources.last_mut() {
+                source.line += 1;
+            }
+            if !self.script.is_in_statement() {
+                self.begin_statement();
+            }
+            match command::parse(line, self.script.splitter()) {
+                Line::Exit => self.has_exited = true,
+                Line::Command(command, argument) => {
+                    let ran = match command.action {
+                        Action::Call(run) => run(self, argument).await,
+                        Action::Read => Box::pin(read(self, argument)).await,
+                    };
+                    self.note(ran)?;
+                }
+                Line::Misplaced(command) => {
+                    let text = format!("{} is inside of a statement; is a semicolon missing before it?", command.name);
+                    self.script.drop_statement();
+                    self.note(Err(Error::Usage(text)))?;
+                }
+                Line::Unknown(word) if !self.sources.is_empty() && command::is_needless(word, line) => {}
+                Line::Unknown(word) => self.note(Err(Error::Usage(command::unknown(word))))?,
+                Line::Sql => self.run_sql(line).await?,
+            }
+        }
+        if self.is_typed() {
+            let ran = transaction::answer(self).await;
+            self.note(ran)?;
+        }
+        Ok(())
+    }
+
+    async fn run_sql(&mut self, line: &str) -> Result<(), Error> {
+        self.script.push(line)?;
+        while let Some(ready) = self.script.next() {
+            let ran = match ready {
+                Ok(ready) => sql::run(self, ready).await,
+                Err(error) => Err(error),
+            };
+            if ran.is_err() {
+                // What follows in the same line may rely on the statement that has failed.
+                self.script.drop_statement();
+            }
+            self.note(ran)?;
+            self.begin_statement();
+        }
+        Ok(())
+    }
+
+    /// Notes that the next statement begins in this line.
+    fn begin_statement(&mut self) {
+        if let Some(source) = self.sources.last_mut() {
+            source.start.line = source.line;
+        }
+        self.script.place = self.sources.last().map(|source| source.start.clone());
+    }
+
+    /// Runs the statement at the end of an input, which needs no semicolon.
+    pub(crate) async fn run_rest(&mut self) -> Result<(), Error> {
+        let ran = match self.script.finish() {
+            Some(Ok(ready)) if !self.is_over() => sql::run(self, ready).await,
+            Some(Err(error)) => Err(error),
+            _ => Ok(()),
+        };
+        self.note(ran)
+    }
+
+    /// Ends the session. An open transaction is lost, and that is an error.
+    pub(crate) async fn finish(&mut self) -> Result<(), Error> {
+        let count = self.script.transaction().as_ref().map_or(0, Transaction::changes);
+        transaction::roll_back(self).await;
+        if count == 0 {
+            return Ok(());
+        }
+        let statements = if count == 1 { "1 statement".to_string() } else { format!("{count} statements") };
+        self.report(Error::Usage(format!("there was no COMMIT, so {statements} had no effect")))
+    }
+
+    /// Prints the error of what was just read, with its line.
+    fn note(&mut self, ran: Result<(), Error>) -> Result<(), Error> {
+        let place = self.failed_at.take().or_else(|| self.sources.last().map(|source| source.start.clone()));
+        ran.or_else(|error| self.report_at(place, error))
+    }
+}
+
+/// Runs the statements and commands in a file.
+async fn read(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+    let argument = argument.ok_or_else(|| Error::Usage("please specify an input file to read from".into()))?;
+    let (encoding, name) = names::option(argument, "--encoding");
+    let name = names::only(name);
+    let mut lines = source_file::open_sql(Path::new(&name), encoding.as_deref())?;
+    if session.sources.len() > FILES_MAX {
+        return Err(Error::Usage(format!("{name} is read by itself, or by {FILES_MAX} others")));
+    }
+    if lines.fill_buf().map_err(Error::Input)?.is_empty() {
+        eprintln!("{name} is empty");
+    }
+    session.sources.push(Source::file(name));
+    let ran = async {
+        while let Some(line) = next_line(&mut lines)? {
+            // The lines of old Macs end like this.
+            let line = if line.ends_with('\n') { line } else { line.replace('\r', "\n") };
+            session.run(&line).await?;
+        }
+        session.run_rest().await?;
+        // Errors name the lines of this file.
+        if session.script.stage() == Some(Stage::Typed) { transaction::steps(session).await } else { Ok(()) }
+    };
+    let ran = ran.await;
+    session.drop_statement();
+    end_source(session).await?;
+    ran
+}
