@@ -5,7 +5,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::server::{Server, TIME};
+use harness::node::free_address;
+
+use super::server::TIME;
 
 /// The user as which PostgreSQL runs if this process runs as root, which PostgreSQL refuses.
 const USER: &str = "postgres";
@@ -22,7 +24,7 @@ impl Postgres {
     pub fn start(directory: &Path) -> Option<Self> {
         let versions = fs::read_dir("/usr/lib/postgresql").ok()?;
         let programs = versions.map(|version| version.unwrap().path().join("bin")).max()?;
-        let address = Server::free_address();
+        let address = free_address();
         let (_, port) = address.split_once(':').unwrap();
         let postgres = Self { programs, directory: directory.join("data"), port: port.into() };
         fs::create_dir_all(directory).unwrap();

@@ -58,14 +58,14 @@ fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
             Ok(())
         })?;
         load.pairs.push((ours, theirs));
-        memory.note("load", &node)?;
+        memory.note("load", &node);
         drop(node);
 
         let node = Node::start(&data, &[])?;
         let theirs = timed(|| shell("cp", &[&source, &path("copy")]))?;
         let ours = timed(|| node.get("/db/backup", &mut File::create(path("backup"))?))?;
         backup.pairs.push((ours, theirs));
-        memory.note("binary backup", &node)?;
+        memory.note("binary backup", &node);
         drop(node);
 
         if has_pigz {
@@ -76,7 +76,7 @@ fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
             })?;
             let ours = timed(|| node.get("/db/backup?compress", &mut File::create(path("ours.gz"))?))?;
             compressed.pairs.push((ours, theirs));
-            memory.note("compressed backup", &node)?;
+            memory.note("compressed backup", &node);
         }
 
         let node = Node::start(&data, &[])?;
@@ -86,7 +86,7 @@ fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
         })?;
         let ours = timed(|| node.get("/db/backup?fmt=sql", &mut File::create(path("ours.sql"))?))?;
         sql_dump.pairs.push((ours, theirs));
-        memory.note("SQL dump", &node)?;
+        memory.note("SQL dump", &node);
         drop(node);
         fs::remove_dir_all(&data)?;
 
@@ -102,7 +102,7 @@ fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
             Ok(())
         })?;
         sql_load.pairs.push((ours, theirs));
-        memory.note("SQL load", &node)?;
+        memory.note("SQL load", &node);
         node.get("/db/backup?fmt=delete", &mut File::create(path("backup"))?)?;
         equal(&source, &path("backup"))?;
         drop(node);
@@ -172,13 +172,12 @@ fn run_quietly(command: &mut Command) -> anyhow::Result<()> {
 }
 
 impl Memory {
-    fn note(&mut self, what: &'static str, node: &Node) -> anyhow::Result<()> {
-        let peak = node.peak_over_idle_kib()?;
+    fn note(&mut self, what: &'static str, node: &Node) {
+        let peak = node.peak_over_idle_kib();
         match self.0.iter_mut().find(|(known, _)| *known == what) {
             Some((_, most)) => *most = peak.max(*most),
             None => self.0.push((what, peak)),
         }
-        Ok(())
     }
 
     fn print(&self) {

@@ -3,21 +3,24 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::node::Node;
+use harness::programs;
 use serde_json::{Value, json};
 
 use super::client::{self, Ask};
-use super::cluster::create;
-use super::server::{self, Server, TIME};
-use super::{MANY, ROUNDS, inserts, is_chosen, verdict};
+use super::server::{self, TIME, create, mebibytes};
+use super::{MANY, inserts, verdict};
+use crate::Options;
 
 /// How many writes a day has at ten a second.
 const DAY: f64 = 864_000.0;
 
-/// Runs the benchmark if `names` choose it.
-pub async fn run(directory: &Path, names: &[String]) {
-    if !is_chosen("history", names) {
+/// Runs the benchmark if it is chosen.
+pub async fn run(directory: &Path, options: &Options) {
+    if !options.is_chosen("history") {
         return;
     }
     let store = directory.join("store");
@@ -28,23 +31,21 @@ pub async fn run(directory: &Path, names: &[String]) {
     let file = directory.join("backup.json").display().to_string();
     fs::write(&file, config.to_string()).unwrap();
 
-    let without = Server::node(&directory.join("1"), "1", &[]);
-    let with = Server::node(&directory.join("2"), "2", &["-auto-backup", &file]);
-    for node in [&without, &with] {
-        node.ready().await;
-        create(node).await;
-    }
+    let without = server::start(&directory.join("1"), &[]);
+    let with = server::start(&directory.join("2"), &["-auto-backup", &file]);
+    create(&without);
+    create(&with);
     let write = Ask::post("/db/execute", inserts(1));
     let (mut rates, mut slowest) = (Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
-        let (rate, slow_us) = client::rate_and_slowest_us(&without.address, MANY, &write, TIME).await;
-        let ours = client::rate_and_slowest_us(&with.address, MANY, &write, TIME).await;
+    for _ in 0..options.rounds {
+        let (rate, slow_us) = client::rate_and_slowest_us(without.http(), MANY, &write, TIME).await;
+        let ours = client::rate_and_slowest_us(with.http(), MANY, &write, TIME).await;
         rates.push((ours.0 / rate, ours.0, rate));
         slowest.push((slow_us / ours.1, ours.1, slow_us));
     }
     for (what, unit, mut rounds) in [("writes", "/s", rates), ("the slowest hundredth", " us", slowest)] {
         rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (ratio, with, without) = rounds[ROUNDS / 2];
+        let (ratio, with, without) = rounds[options.rounds / 2];
         println!(
             "history, {what:<22} {with:>6.0}{unit}   without it {without:>6.0}{unit}   ratio {ratio:.2}, at least 0.95  {}",
             verdict(ratio >= 0.95)
@@ -54,20 +55,21 @@ pub async fn run(directory: &Path, names: &[String]) {
     let (line, index) = end(&with).await;
     let bytes = size(&store.join("db.gz.history"), "log") as f64 * 100_000.0 / index as f64;
     println!("  uploaded for 100,000 writes   {:.1} MB", bytes / 1e6);
-    let more = with.memory("VmHWM") - without.memory("VmHWM");
+    let more = mebibytes(&with, "VmHWM:") - mebibytes(&without, "VmHWM:");
     println!("  more memory at the peak       {more:.0} MiB, at most 64  {}", verdict(more <= 64.0));
     let (at, target) = (format!("{line}/{index}"), directory.join("restored"));
     let began = Instant::now();
-    let output = server::command().args(["-restore-from", &file, "-at", &at]).arg(target).output().unwrap();
+    let output =
+        Command::new(programs::rqlited()).args(["-restore-from", &file, "-at", &at]).arg(target).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let seconds = began.elapsed().as_secs_f64() * DAY / index as f64;
     println!("  replay of a day, 10 writes/s  {seconds:.0} s, at most 60  {}", verdict(seconds <= 60.0));
 }
 
 /// Waits until everything is archived. Returns the name of the line and its last entry.
-pub async fn end(node: &Server) -> (String, u64) {
+pub async fn end(node: &Node) -> (String, u64) {
     loop {
-        let status = client::try_once(&node.address, &Ask::get("/status")).await.unwrap_or_default();
+        let status = client::try_once(node.http(), &Ask::get("/status")).await.unwrap_or_default();
         let status: Value = serde_json::from_slice(&status).unwrap_or_default();
         let history = &status["auto_backups"]["history"];
         if let (Some(line), Some(index)) = (history["line"].as_str(), history["index"].as_u64())

@@ -4,7 +4,7 @@
 //! writes to SQLite, and one reads. It never recovers from its log, checks nothing, and panics on errors.
 
 use std::collections::HashMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,15 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{RawQuery, State};
 use axum::routing::{get, post};
-use axum::serve::ListenerExt;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use rusqlite::{Connection, OpenFlags, Statement};
 use tokio::sync::oneshot;
+use tower_service::Service;
+
+/// Makes this program the baseline.
+pub const FLAG: &str = "--floor";
 
 /// Size of the log file at the start, in bytes.
 const LOG_BYTES: u64 = 1 << 30;
@@ -38,8 +44,9 @@ struct Lanes {
     read: Sender<Read>,
 }
 
-/// Serves forever, on an address that it prints.
-pub fn serve(directory: &Path) {
+/// Serves forever.
+pub fn serve(address: &str, directory: &Path) -> anyhow::Result<()> {
+    fs::create_dir(directory)?;
     let (log, logged) = channel();
     let (apply, applied) = channel();
     let (read, reads) = channel();
@@ -60,17 +67,23 @@ pub fn serve(directory: &Path) {
     thread::spawn(move || read_lane(&path, &reads));
 
     let router = Router::new()
+        .route("/readyz", get(|| async { "" }))
         .route("/hello", get(|| async { "{}" }))
         .route("/db/execute", post(execute))
         .route("/db/query", get(query))
         .with_state(Lanes { log, read });
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        println!("{}", listener.local_addr().unwrap());
-        let listener = listener.tap_io(|stream| stream.set_nodelay(true).unwrap());
-        axum::serve(listener, router).await.unwrap();
-    });
+        let listener = tokio::net::TcpListener::bind(address).await?;
+        // `axum::serve` does the same, but needs a feature of hyper-util that the server doesn't have.
+        loop {
+            let (stream, _) = listener.accept().await?;
+            stream.set_nodelay(true)?;
+            let router = router.clone();
+            let service = service_fn(move |request| router.clone().call(request));
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+        }
+    })
 }
 
 fn database(directory: &Path) -> PathBuf {

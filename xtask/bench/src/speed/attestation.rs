@@ -18,15 +18,16 @@ use rqlite::raft::machine::Machine;
 use rqlite::raft::types::{Entry, Payload};
 use rqlite::world::os;
 
-use super::{MANY, is_chosen, verdict};
+use super::{MANY, verdict};
+use crate::Options;
 
 /// More rounds than elsewhere, because the difference is small.
 const ROUNDS: usize = 51;
 const ENTRIES: usize = 10_000;
 
-/// Runs the benchmark if `names` choose it.
-pub fn run(directory: &Path, names: &[String]) {
-    if !is_chosen("attestation", names) {
+/// Runs the benchmark if it is chosen.
+pub fn run(directory: &Path, options: &Options) {
+    if !options.is_chosen("attestation") {
         return;
     }
     let mut without = Log::begin(&directory.join("without"), LEVEL - 1);

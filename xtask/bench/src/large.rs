@@ -15,6 +15,7 @@ use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use harness::usage;
 
 use super::Options;
 use super::node::Node;
@@ -125,7 +126,7 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
     };
     if size <= THREE_NODES_MAX {
         let (node, watch) = start("first", &[])?;
-        let join = |name: &str, id| Node::start(&path(name), &["-node-id", id, "-join", &node.raft]);
+        let join = |name: &str, id| Node::start(&path(name), &["-node-id", id, "-join", &node.process.raft()]);
         let _others = [join("second", "2")?, join("third", "3")?];
         watch.row(rows, "load into three nodes", || load(&node))?;
     }
@@ -154,7 +155,8 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
     }
     watch.row(rows, "compressed backup", || node.get("/db/backup?compress", &mut io::sink()).map(drop))?;
     watch.row(rows, "another node joins", || {
-        let joined = Node::start(&path("joined"), &["-node-id", "2", "-join", &node.raft, "-raft-non-voter"])?;
+        let joined =
+            Node::start(&path("joined"), &["-node-id", "2", "-join", &node.process.raft(), "-raft-non-voter"])?;
         joined.get("/readyz?sync", &mut io::sink()).map(drop)
     })?;
     fs::remove_dir_all(path("joined"))?;
@@ -178,7 +180,7 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
     wait(deadline, || uploads(&store) > 0)?;
     drop(watch);
     let began = Instant::now();
-    node.stop()?;
+    node.process.stop();
     rows.push(Row::alone("stop during an automatic backup", began));
     ensure!(uploads(&store) == 0, "the stop has left a part of the backup in the store");
     Ok(())
@@ -222,7 +224,7 @@ impl Watch {
                 }
             })
         };
-        let (writer, reader, http, mut asked) = (ureq::agent(), ureq::agent(), node.http.clone(), 0);
+        let (writer, reader, http, mut asked) = (ureq::agent(), ureq::agent(), node.process.http().to_owned(), 0);
         let (execute, http) = (format!("http://{http}/db/execute"), http);
         let write = move || {
             let answer = writer.post(&execute).send(WRITE).and_then(|answer| answer.into_body().read_to_string());
@@ -233,12 +235,12 @@ impl Watch {
             let url = format!("http://{http}{}", QUESTIONS[asked % QUESTIONS.len()]);
             reader.get(&url).call().and_then(|answer| answer.into_body().read_to_string()).is_ok()
         };
-        let (idle_kib, process) = (node.memory("VmRSS")?, node.id());
+        let (idle_kib, process) = (node.process.memory("VmRSS:") >> 10, node.process.process_id());
         let looking = {
             let (seen, is_over) = (seen.clone(), is_over.clone());
             thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
-                    let (memory, disk) = (Node::memory_of(process, "VmRSS").unwrap_or(0), used(&directory));
+                    let (memory, disk) = (usage::memory(process, "VmRSS:").unwrap_or(0) >> 10, used(&directory));
                     if disk > SPACE_MAX || Instant::now() > deadline {
                         println!("  the node is killed, because the benchmark takes too long or too much space");
                         let _ = Command::new("kill").args(["-KILL", &process.to_string()]).status();

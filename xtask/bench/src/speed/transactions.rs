@@ -4,19 +4,21 @@
 use std::path::Path;
 use std::time::Instant;
 
+use harness::node::Node;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use super::MANY;
 use super::client::{self, Ask, Connection};
 use super::postgres::Postgres;
-use super::server::{Server, TIME};
-use super::{MANY, ROUNDS, is_chosen};
+use super::server::{self, TIME};
+use crate::Options;
 
 const ACCOUNTS: u64 = 10_000;
 
-/// Runs the benchmark if `names` choose it.
-pub async fn run(directory: &Path, names: &[String]) {
-    if !is_chosen("transaction", names) {
+/// Runs the benchmark if it is chosen.
+pub async fn run(directory: &Path, options: &Options) {
+    if !options.is_chosen("transaction") {
         return;
     }
     let Some(postgres) = Postgres::start(&directory.join("postgres")) else {
@@ -24,10 +26,9 @@ pub async fn run(directory: &Path, names: &[String]) {
             "transaction              left out, because PostgreSQL isn't installed (`apt install postgresql`)"
         );
     };
-    let node = Server::node(&directory.join("node"), "1", &[]);
-    node.ready().await;
+    let node = server::start(&directory.join("node"), &[]);
     postgres.execute(&accounts());
-    create(&node).await;
+    create(&node);
     let script = format!(
         "\\set id random(1, {ACCOUNTS})\nBEGIN ISOLATION LEVEL SERIALIZABLE;\nSELECT balance FROM account WHERE id = :id \\gset\n\
          UPDATE account SET balance = :balance + 1 WHERE id = :id;\nCOMMIT;\n"
@@ -35,10 +36,10 @@ pub async fn run(directory: &Path, names: &[String]) {
     let mut committed = 0;
     for clients in [1, MANY] {
         let mut rounds = Vec::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..options.rounds {
             let (began, mut tasks) = (Instant::now(), JoinSet::new());
             for number in 0..clients {
-                tasks.spawn(transact(node.address.clone(), committed + number as u64, began + TIME));
+                tasks.spawn(transact(node.http().to_owned(), committed + number as u64, began + TIME));
             }
             let count: u64 = tasks.join_all().await.into_iter().sum();
             let ours = count as f64 / began.elapsed().as_secs_f64();
@@ -47,13 +48,13 @@ pub async fn run(directory: &Path, names: &[String]) {
             committed += count;
         }
         rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (ratio, ours, theirs) = rounds[ROUNDS / 2];
-        let (least, most) = (rounds[0].0, rounds[ROUNDS - 1].0);
+        let (ratio, ours, theirs) = rounds[options.rounds / 2];
+        let (least, most) = (rounds[0].0, rounds[options.rounds - 1].0);
         println!(
             "transaction, {clients:>2} at once  {ours:>8.0}/s   PostgreSQL {theirs:>8.0}/s   ratio {ratio:.2} ({least:.2}..{most:.2})"
         );
     }
-    let sum = client::try_once(&node.address, &Ask::get("/db/query?q=SELECT+sum(balance)+FROM+account")).await.unwrap();
+    let sum = client::try_once(node.http(), &Ask::get("/db/query?q=SELECT+sum(balance)+FROM+account")).await.unwrap();
     let sum: Value = serde_json::from_slice(&sum).unwrap();
     assert_eq!(sum["results"][0]["values"][0][0], committed, "each transaction counts once");
 }
@@ -67,8 +68,8 @@ fn accounts() -> String {
     )
 }
 
-pub async fn create(node: &Server) {
-    client::try_once(&node.address, &Ask::post("/db/execute", json!([accounts()]).to_string())).await.unwrap();
+pub fn create(node: &Node) {
+    node.execute(&accounts());
 }
 
 /// Runs transactions on random accounts. Returns how many were committed.

@@ -8,9 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::node::{Node, free_address};
+
 use super::client::{self, Ask};
-use super::server::{Server, TIME};
-use super::{MANY, ROUNDS, distance, inserts, is_chosen, verdict};
+use super::server::{self, TIME, create, leader_first, mebibytes, three};
+use super::{MANY, distance, inserts, verdict};
+use crate::Options;
 
 /// The default of `-raft-election-timeout`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,86 +32,58 @@ const ITEMS: u64 = 100_000;
 const LARGE: u64 = 1 << 30;
 const ROW: u64 = 1000;
 
-/// Runs the benchmarks whose names contain one of `names`, or all if `names` is empty.
-pub async fn run(directory: &Path, names: &[String]) {
-    let is_chosen = |name| is_chosen(name, names);
-    if is_chosen("cluster writes") {
-        writes(&directory.join("writes")).await;
+/// Runs the benchmarks that are chosen.
+pub async fn run(directory: &Path, options: &Options) {
+    if options.is_chosen("cluster writes") {
+        writes(&directory.join("writes"), options).await;
     }
-    if is_chosen("cluster forwarded") {
-        forwarded(&directory.join("forwarded")).await;
+    if options.is_chosen("cluster forwarded") {
+        forwarded(&directory.join("forwarded"), options).await;
     }
-    if is_chosen("checkpoint pause") {
+    if options.is_chosen("checkpoint pause") {
         checkpoints(&directory.join("checkpoints")).await;
     }
-    if is_chosen("cluster failover") {
+    if options.is_chosen("cluster failover") {
         failover(&directory.join("failover")).await;
     }
-    if is_chosen("cluster snapshot") {
-        snapshot(&directory.join("snapshot")).await;
+    if options.is_chosen("cluster snapshot") {
+        snapshot(&directory.join("snapshot"), options).await;
     }
-}
-
-/// Starts three nodes. The first one leads.
-pub async fn three(directory: &Path) -> [Server; 3] {
-    let node = |id: &str, flags: &[&str]| Server::node(&directory.join(id), id, flags);
-    let first = node("1", &[]);
-    first.ready().await;
-    let second = node("2", &["-join", &first.raft]);
-    second.ready().await;
-    let third = node("3", &["-join", &first.raft]);
-    third.ready().await;
-    create(&first).await;
-    // A node becomes a voter once it has caught up.
-    while !nodes(&first).await.as_object().is_some_and(|nodes| nodes.values().all(|node| node["voter"] == true)) {
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-    [first, second, third]
-}
-
-/// Returns what a node says about all nodes.
-async fn nodes(node: &Server) -> serde_json::Value {
-    let answer = client::try_once(&node.address, &Ask::get("/nodes?timeout=1s&nonvoters")).await.unwrap_or_default();
-    serde_json::from_slice(&answer).unwrap_or_default()
-}
-
-pub async fn create(node: &Server) {
-    let create = "[\"CREATE TABLE foo(id INTEGER NOT NULL PRIMARY KEY, name TEXT)\"]";
-    client::try_once(&node.address, &Ask::post("/db/execute", create.into())).await.expect("the table was created");
 }
 
 /// Compares the writes of three nodes with those of one, and shows how much CPU time each thread uses.
-async fn writes(directory: &Path) {
-    let cluster = three(directory).await;
-    let single = Server::node(&directory.join("single"), "1", &[]);
-    single.ready().await;
-    create(&single).await;
+async fn writes(directory: &Path, options: &Options) {
+    let cluster = three(directory);
+    let cluster = leader_first(&cluster);
+    let single = server::start(&directory.join("single"), &[]);
+    create(&single);
     let write = Ask::post("/db/execute", inserts(1));
     let mut rounds = Vec::new();
     let mut threads = [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
-    for _ in 0..ROUNDS {
-        let one = client::rate(&single.address, MANY, &write, TIME).await;
-        let before: Vec<_> = cluster.iter().map(Server::threads_us).collect();
-        let three = client::rate(&cluster[0].address, MANY, &write, TIME).await;
+    for _ in 0..options.rounds {
+        let one = client::rate(single.http(), MANY, &write, TIME).await;
+        let before: Vec<_> = cluster.iter().map(|node| node.thread_times()).collect();
+        let three = client::rate(cluster[0].http(), MANY, &write, TIME).await;
         for ((node, before), sum) in cluster.iter().zip(before).zip(&mut threads) {
-            for (name, cpu_us) in node.threads_us() {
-                *sum.entry(name.clone()).or_insert(0.0) += cpu_us - before.get(&name).unwrap_or(&0.0);
+            for (name, time) in node.thread_times() {
+                let before = before.get(&name).copied().unwrap_or_default();
+                *sum.entry(name).or_insert(0.0) += time.as_secs_f64() - before.as_secs_f64();
             }
         }
         rounds.push((three / one, three, one));
     }
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let (ratio, three, one) = rounds[ROUNDS / 2];
-    let (least, most) = (rounds[0].0, rounds[ROUNDS - 1].0);
+    let (ratio, three, one) = rounds[options.rounds / 2];
+    let (least, most) = (rounds[0].0, rounds[options.rounds - 1].0);
     println!(
         "cluster writes           {three:>8.0}/s   one node {one:>8.0}/s   ratio {ratio:.2} ({least:.2}..{most:.2}), at least 0.35  {}",
         verdict(ratio >= 0.35)
     );
-    let seconds = ROUNDS as f64 * TIME.as_secs_f64();
+    let seconds = options.rounds as f64 * TIME.as_secs_f64();
     println!("  cores used by            leader  follower  follower");
     let names: std::collections::BTreeSet<_> = threads.iter().flat_map(|node| node.keys()).collect();
     for name in names {
-        let of = |node: &BTreeMap<String, f64>| node.get(name).unwrap_or(&0.0) / 1e6 / seconds;
+        let of = |node: &BTreeMap<String, f64>| node.get(name).unwrap_or(&0.0) / seconds;
         let [leader, one, other] = [of(&threads[0]), of(&threads[1]), of(&threads[2])];
         println!("  {name:<22} {leader:>8.2}  {one:>8.2}  {other:>8.2}");
     }
@@ -116,45 +91,43 @@ async fn writes(directory: &Path) {
 
 /// Compares reads through a follower with reads at the leader. The first time both are on this machine without a delay,
 /// so a round trip is nothing but their own work. The second time they are [`FAR`] apart, and the proxy's timers make
-/// the third digit inexact. `sim/tests/it/distance.rs` counts round trips exactly.
-async fn forwarded(directory: &Path) {
+/// the third digit inexact. `sim/tests/it/round_trips.rs` counts round trips exactly.
+async fn forwarded(directory: &Path, options: &Options) {
     for (n, delay) in [None, Some(FAR)].into_iter().enumerate() {
         let far = async |address: &str| match delay {
             None => address.to_owned(),
             Some(delay) => distance::to(address, delay).await,
         };
-        let raft = Server::free_address();
+        let raft = free_address();
         let advertised = far(&raft).await;
-        let node = |id: &str, flags: &[&str]| Server::node(&directory.join(format!("{n}-{id}")), id, flags);
+        let node = |id: &str, flags: &[&str]| server::start(&directory.join(format!("{n}-{id}")), flags);
         let leader = node("1", &["-raft-addr", &raft, "-raft-adv-addr", &advertised]);
-        leader.ready().await;
-        create(&leader).await;
-        let follower = node("2", &["-join", &advertised, "-raft-non-voter"]);
-        follower.ready().await;
+        create(&leader);
+        let follower = node("2", &["-node-id", "2", "-join", &advertised, "-raft-non-voter"]);
         let (http, what) =
-            (far(&leader.address).await, delay.map_or("no delay".into(), |delay| format!("{delay:?} away")));
-        through(&leader, &follower, &http, &what).await;
+            (far(leader.http()).await, delay.map_or("no delay".into(), |delay| format!("{delay:?} away")));
+        through(&leader, &follower, &http, &what, options).await;
     }
 }
 
 /// Measures one of the two cases. `http` is the leader's API, as far away as the leader is from the follower.
-async fn through(leader: &Server, follower: &Server, http: &str, what: &str) {
+async fn through(leader: &Node, follower: &Node, http: &str, what: &str, options: &Options) {
     let read = Ask::get("/db/query?level=weak&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1");
     let took = async |address: &str, ask: &Ask| {
         let (address, ask) = (address.to_owned(), ask.clone());
         tokio::task::spawn_blocking(move || client::took_us(&address, &ask, TIME)).await.unwrap()
     };
     let mut rounds = Vec::new();
-    for _ in 0..ROUNDS {
-        let direct = took(&leader.address, &read).await;
+    for _ in 0..options.rounds {
+        let direct = took(leader.http(), &read).await;
         // Use the connection between the nodes once before: if it was idle for a while, a ping goes first.
-        client::try_once(&follower.address, &read).await.expect("the follower answers");
-        let forwarded = took(&follower.address, &read).await;
+        client::try_once(follower.http(), &read).await.expect("the follower answers");
+        let forwarded = took(follower.http(), &read).await;
         let trip = took(http, &Ask::get("/readyz?noleader")).await;
         rounds.push(((forwarded - direct) / trip, direct, forwarded, trip));
     }
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let (trips, direct, forwarded, trip) = rounds[ROUNDS / 2];
+    let (trips, direct, forwarded, trip) = rounds[options.rounds / 2];
     println!(
         "cluster forwarded read   {forwarded:.0} us, {direct:.0} us at the leader, {what}: {trips:.3} of a round trip ({trip:.0} us) more, at most 1  {}",
         // Compared to a hundredth: the nodes' own work is less than that at a distance of 20 ms.
@@ -165,14 +138,13 @@ async fn through(leader: &Server, follower: &Server, http: &str, what: &str) {
 /// Measures how long a checkpoint holds up the writer, while clients change rows all over the database. The amount of
 /// changes that triggers a checkpoint is the default.
 async fn checkpoints(directory: &Path) {
-    let node = Server::node(&directory.join("1"), "1", &["-raft-snap-int", "100ms"]);
-    node.ready().await;
+    let node = server::start(&directory.join("1"), &["-raft-snap-int", "100ms"]);
     let fill = format!(
         "[\"CREATE TABLE item(id INTEGER PRIMARY KEY, body BLOB)\", \"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL \
          SELECT i + 1 FROM n WHERE i < {ITEMS}) INSERT INTO item SELECT i, zeroblob({}) FROM n\"]",
         ROW - 20
     );
-    client::try_once(&node.address, &Ask::post("/db/execute", fill)).await.expect("the table was created");
+    client::try_once(node.http(), &Ask::post("/db/execute", fill)).await.expect("the table was created");
     let change = format!("[\"UPDATE item SET body = randomblob({}) WHERE id = abs(random() % {ITEMS})\"]", ROW - 20);
     let change = Ask::post("/db/execute", change);
     let (mut pauses, mut last) = (Vec::new(), 0);
@@ -180,10 +152,10 @@ async fn checkpoints(directory: &Path) {
         let looking = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let ask = Ask::get("/status?key=store.checkpoints");
-            let answer = client::try_once(&node.address, &ask).await.unwrap_or_default();
+            let answer = client::try_once(node.http(), &ask).await.unwrap_or_default();
             serde_json::from_slice::<serde_json::Value>(&answer).unwrap_or_default()
         };
-        let (_, seen) = tokio::join!(client::rate(&node.address, MANY, &change, Duration::from_millis(20)), looking);
+        let (_, seen) = tokio::join!(client::rate(node.http(), MANY, &change, Duration::from_millis(20)), looking);
         let done = seen["done"].as_u64().unwrap_or(last);
         if done > last {
             // The first checkpoint doesn't count, because it copies the whole table.
@@ -203,17 +175,16 @@ async fn checkpoints(directory: &Path) {
 
 /// Kills the leader again and again, and measures how long it takes until the next write is acknowledged.
 async fn failover(directory: &Path) {
-    let mut cluster = three(directory).await;
+    let mut cluster = three(directory);
     let write = Ask::post("/db/execute", inserts(1));
     let mut took = Vec::new();
     for _ in 0..KILLS {
-        let leader = leader(&cluster).await;
-        cluster[leader].kill();
+        let leader = cluster.leader(0);
+        cluster.nodes[leader].kill();
         let killed = Instant::now();
-        while !acknowledged(&cluster, leader, &write).await {}
+        while !acknowledged(&cluster.nodes, leader, &write).await {}
         took.push(killed.elapsed());
-        cluster[leader].start();
-        cluster[leader].ready().await;
+        cluster.nodes[leader].start();
     }
     took.sort();
     let (median, worst) = (took[KILLS / 2], took[KILLS - 1]);
@@ -224,21 +195,11 @@ async fn failover(directory: &Path) {
     );
 }
 
-async fn leader(cluster: &[Server; 3]) -> usize {
-    loop {
-        for (n, node) in cluster.iter().enumerate() {
-            if nodes(node).await[(n + 1).to_string()]["leader"] == true {
-                return n;
-            }
-        }
-    }
-}
-
 /// Tries the write on all nodes except the killed one. Returns whether one of them acknowledged it.
-async fn acknowledged(cluster: &[Server; 3], killed: usize, write: &Ask) -> bool {
+async fn acknowledged(cluster: &[Node], killed: usize, write: &Ask) -> bool {
     for (n, node) in cluster.iter().enumerate() {
         let patience = Duration::from_millis(200);
-        let answer = async { tokio::time::timeout(patience, client::try_once(&node.address, write)).await };
+        let answer = async { tokio::time::timeout(patience, client::try_once(node.http(), write)).await };
         if n != killed && answer.await.is_ok_and(|answer| answer.is_some()) {
             return true;
         }
@@ -262,29 +223,26 @@ fn warm(main: &Path, copy: &Path) {
 
 /// Compares the start of a node that has 1 GB with that of an almost empty one, and the transfer of a snapshot to a new
 /// node with `cp`.
-async fn snapshot(directory: &Path) {
+async fn snapshot(directory: &Path, options: &Options) {
     fs::create_dir_all(directory).unwrap();
     let file = directory.join("large.sqlite");
     make(&file);
-    let mut first = Server::node(&directory.join("1"), "1", &[]);
-    let mut small = Server::node(&directory.join("small"), "1", &[]);
-    first.ready().await;
-    small.ready().await;
-    create(&small).await;
+    let mut first = server::start(&directory.join("1"), &[]);
+    let mut small = server::start(&directory.join("small"), &[]);
+    create(&small);
     load(&first, &file);
     let mut starts = [Vec::new(), Vec::new()];
-    for _ in 0..ROUNDS {
+    for _ in 0..options.rounds {
         for (node, took) in [&mut first, &mut small].into_iter().zip(&mut starts) {
             node.kill();
             let began = Instant::now();
             node.start();
-            node.ready().await;
             took.push(began.elapsed().as_secs_f64() * 1000.0);
         }
     }
     let [large, small_ms] = starts.map(|mut took| {
         took.sort_by(f64::total_cmp);
-        took[ROUNDS / 2]
+        took[options.rounds / 2]
     });
     drop(small);
     println!(
@@ -293,9 +251,9 @@ async fn snapshot(directory: &Path) {
     );
 
     let (mut rounds, mut memory) = (Vec::new(), [0.0f64; 2]);
-    for round in 0..ROUNDS {
+    for round in 0..options.rounds {
         // The same file that the snapshot is made of.
-        let (main, copy) = (directory.join("1/db/2.sqlite"), directory.join("copy"));
+        let (main, copy) = (first.data_dir.join("db/2.sqlite"), directory.join("copy"));
         warm(&main, &copy);
         let began = Instant::now();
         assert!(Command::new("cp").args([&main, &copy]).status().unwrap().success());
@@ -307,44 +265,45 @@ async fn snapshot(directory: &Path) {
 
         first.kill();
         first.start();
-        first.ready().await;
         // The log still holds the load in chunks. Without this purge, the new node would get them instead of a
         // snapshot.
-        client::try_once(&first.address, &Ask::post("/snapshot?trailing_logs=0", String::new()))
+        client::try_once(first.http(), &Ask::post("/snapshot?trailing_logs=0", String::new()))
             .await
             .expect("the log was purged");
-        let idle = first.memory("VmRSS");
+        let idle = mebibytes(&first, "VmRSS:");
         let id = format!("late-{round}");
         warm(&main, &copy);
         let started = Instant::now();
         // A non-voter, so that the cluster doesn't miss its vote when it is gone.
-        let late = Server::node(&directory.join(&id), &id, &["-join", &first.raft, "-raft-non-voter"]);
+        let mut late =
+            server::prepare(&directory.join(&id), &["-node-id", &id, "-join", &first.raft(), "-raft-non-voter"]);
+        late.spawn();
         // Wait until the node has joined, and begins to receive the snapshot.
-        while fs::read_dir(directory.join(&id).join("tmp")).map_or(0, Iterator::count) == 0 {
+        while fs::read_dir(late.data_dir.join("tmp")).map_or(0, Iterator::count) == 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let began = Instant::now();
         let count = Ask::get("/db/query?level=none&q=SELECT%20max(id)%20FROM%20item");
         let expected = format!("[[{}]]", LARGE / ROW);
         let is_there = |body: &[u8]| String::from_utf8_lossy(body).contains(&expected);
-        while !client::try_once(&late.address, &count).await.is_some_and(|body| is_there(&body)) {
+        while !client::try_once(late.http(), &count).await.is_some_and(|body| is_there(&body)) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let took = began.elapsed();
         rounds.push((cp.as_secs_f64() / took.as_secs_f64(), took, started.elapsed(), durable, cp));
-        memory[0] = memory[0].max(first.memory("VmHWM") - idle);
-        memory[1] = memory[1].max(late.memory("VmHWM") - idle);
+        memory[0] = memory[0].max(mebibytes(&first, "VmHWM:") - idle);
+        memory[1] = memory[1].max(mebibytes(&late, "VmHWM:") - idle);
         drop(late);
         fs::remove_dir_all(directory.join(&id)).unwrap();
         let remove = Ask { method: hyper::Method::DELETE, ..Ask::post("/remove", format!(r#"{{"id":"{id}"}}"#)) };
-        client::try_once(&first.address, &remove).await.expect("the node was removed");
+        client::try_once(first.http(), &remove).await.expect("the node was removed");
     }
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let (ratio, ours, from_start, durable, cp) = rounds[ROUNDS / 2];
+    let (ratio, ours, from_start, durable, cp) = rounds[options.rounds / 2];
     println!(
         "cluster snapshot         {ours:.2?}, {from_start:.2?} from the start of the new node; cp {cp:.2?} (with a sync {durable:.2?})   ratio {ratio:.2} ({:.2}..{:.2}), at least 0.50  {}",
         rounds[0].0,
-        rounds[ROUNDS - 1].0,
+        rounds[options.rounds - 1].0,
         verdict(ratio >= 0.5)
     );
     let [leader, follower] = memory;
@@ -366,8 +325,8 @@ fn make(path: &PathBuf) {
     database.execute_batch(&sql).unwrap();
 }
 
-fn load(node: &Server, file: &Path) {
-    let url = format!("http://{}/db/load", node.address);
+fn load(node: &Node, file: &Path) {
+    let url = node.url("/db/load");
     let answer = ureq::post(url).send(fs::File::open(file).unwrap()).unwrap().into_body().read_to_string().unwrap();
     assert_eq!(answer, r#"{"results":[]}"#);
 }

@@ -5,34 +5,36 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use harness::node::Node;
 use rcgen::CertifiedKey;
 use rqlite::trust;
 use tokio_rustls::TlsConnector;
 
 use super::client::{self, Ask};
-use super::server::{Server, TIME};
-use super::{MANY, ROUNDS, inserts, is_chosen};
+use super::server::{self, TIME};
+use super::{MANY, inserts};
+use crate::Options;
 
-/// Runs the benchmark if `names` choose it.
-pub async fn run(directory: &Path, names: &[String]) {
-    if !is_chosen("https", names) {
+/// Runs the benchmark if it is chosen.
+pub async fn run(directory: &Path, options: &Options) {
+    if !options.is_chosen("https") {
         return;
     }
     let (encrypted, tls) = node(directory).await;
-    let plain = Server::node(&directory.join("plain"), "1", &[]);
+    let plain = server::start(&directory.join("plain"), &[]);
     fill(&plain, None).await;
     let both = [(&plain, None), (&encrypted, Some(&tls))];
     for (what, ask) in asks() {
         let mut rounds = Vec::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..options.rounds {
             let mut rates = Vec::new();
             for (node, tls) in both {
-                rates.push(client::rate_over(tls, &node.address, MANY, &ask, TIME).await);
+                rates.push(client::rate_over(tls, node.http(), MANY, &ask, TIME).await);
             }
             rounds.push((rates[1] / rates[0], rates[1], rates[0]));
         }
         rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (ratio, https, http) = rounds[ROUNDS / 2];
+        let (ratio, https, http) = rounds[options.rounds / 2];
         println!("https, {what:<17} {https:>8.0}/s   http {http:>8.0}/s   ratio {ratio:.2}");
     }
 }
@@ -44,7 +46,7 @@ pub fn asks() -> [(&'static str, Ask); 2] {
 }
 
 /// Starts a node with HTTPS, which is ready for [`asks`]. Also returns a connector that trusts it.
-pub async fn node(directory: &Path) -> (Server, TlsConnector) {
+pub async fn node(directory: &Path) -> (Node, TlsConnector) {
     fs::create_dir_all(directory).unwrap();
     let CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
     let (certificate, key) = (directory.join("node.crt"), directory.join("node.key"));
@@ -52,15 +54,16 @@ pub async fn node(directory: &Path) -> (Server, TlsConnector) {
     fs::write(&key, signing_key.serialize_pem()).unwrap();
     let tls = TlsConnector::from(Arc::new(trust::client(vec![cert.der().clone()], false, None).unwrap()));
     let flags = ["-http-cert", certificate.to_str().unwrap(), "-http-key", key.to_str().unwrap()];
-    let node = Server::node(&directory.join("encrypted"), "1", &flags);
+    let mut node = server::prepare(&directory.join("encrypted"), &flags);
+    node.spawn();
     fill(&node, Some(&tls)).await;
     (node, tls)
 }
 
-async fn fill(node: &Server, tls: Option<&TlsConnector>) {
+async fn fill(node: &Node, tls: Option<&TlsConnector>) {
     let create =
         "[\"CREATE TABLE foo(id INTEGER NOT NULL PRIMARY KEY, name TEXT)\", \"INSERT INTO foo VALUES(1, 'fiona')\"]";
-    while client::try_over(tls, &node.address, &Ask::post("/db/execute", create.into())).await.is_none() {
+    while client::try_over(tls, node.http(), &Ask::post("/db/execute", create.into())).await.is_none() {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -50,7 +50,7 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
         sleep(PAUSE);
     }
     let write = || {
-        let (agent, url) = (ureq::agent(), format!("http://{}/db/execute", node.http));
+        let (agent, url) = (ureq::agent(), node.process.url("/db/execute"));
         (0..WRITES / CLIENTS).try_for_each(|_| agent.post(&url).send(WRITE)?.into_body().read_to_string().map(drop))
     };
     thread::scope(|scope| {

@@ -6,12 +6,14 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Instant;
 
+use harness::node::Node;
+
 use super::client::{self, Ask};
-use super::cluster::{create, three};
 use super::plot::Bar;
 use super::postgres::Postgres;
-use super::server::{Server, TIME};
-use super::{MANY, ROUNDS, inserts, is_chosen, verdict};
+use super::server::{self, TIME, create, leader_first, three};
+use super::{MANY, inserts, verdict};
+use crate::Options;
 
 /// How much longer a write may take than a bare sync, in microseconds, on one node and on three.
 const OVER_SYNC_US: f64 = 150.0;
@@ -38,9 +40,9 @@ struct Round {
     postgres: f64,
 }
 
-/// Runs the benchmark if `names` choose it, and returns the comparisons with PostgreSQL.
-pub async fn run(directory: &Path, names: &[String]) -> Vec<Bar> {
-    if !is_chosen("write alone", names) {
+/// Runs the benchmark if it is chosen, and returns the comparisons with PostgreSQL.
+pub async fn run(directory: &Path, options: &Options) -> Vec<Bar> {
+    if !options.is_chosen("write alone") {
         return Vec::new();
     }
     let Some(postgres) = Postgres::start(&directory.join("postgres")) else {
@@ -48,15 +50,15 @@ pub async fn run(directory: &Path, names: &[String]) -> Vec<Bar> {
         return Vec::new();
     };
     postgres.execute("CREATE TABLE foo(id BIGSERIAL PRIMARY KEY, name TEXT)");
-    let node = Server::node(&directory.join("node"), "1", &[]);
-    node.ready().await;
-    create(&node).await;
-    let cluster = three(&directory.join("three")).await;
+    let node = server::start(&directory.join("node"), &[]);
+    create(&node);
+    let cluster = three(&directory.join("three"));
+    let [leader, ..] = leader_first(&cluster);
     let write = Ask::post("/db/execute", inserts(1));
     let mut rounds = Vec::new();
-    for _ in 0..ROUNDS {
-        let took = async |node: &Server| {
-            let (address, write) = (node.address.clone(), write.clone());
+    for _ in 0..options.rounds {
+        let took = async |node: &Node| {
+            let (address, write) = (node.http().to_owned(), write.clone());
             tokio::task::spawn_blocking(move || client::took_us(&address, &write, TIME)).await.unwrap()
         };
         let sync_us = sync_us(directory);
@@ -67,16 +69,16 @@ pub async fn run(directory: &Path, names: &[String]) -> Vec<Bar> {
             sync_us,
             ours_us,
             switches,
-            of_three_us: took(&cluster[0]).await,
+            of_three_us: took(leader).await,
             postgres_us: 1e6 / postgres.rate(1, INSERT),
-            ours: client::rate(&node.address, MANY, &write, TIME).await,
+            ours: client::rate(node.http(), MANY, &write, TIME).await,
             postgres: postgres.rate(MANY, INSERT),
         });
     }
     let median = |of: fn(&Round) -> f64| {
         let mut values: Vec<f64> = rounds.iter().map(of).collect();
         values.sort_by(f64::total_cmp);
-        values[ROUNDS / 2]
+        values[options.rounds / 2]
     };
     let sync = median(|round| round.sync_us);
     let alone = median(|round| round.postgres_us / round.ours_us);

@@ -5,14 +5,17 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use age::secrecy::ExposeSecret;
+use harness::node::Node;
+use harness::programs;
 use serde_json::json;
 
 use super::client::{self, Ask, Connection};
-use super::server::{self, Server};
-use super::{MANY, cluster, comparisons, history, inserts, tls, transactions};
+use super::server::{self, create, leader_first, three};
+use super::{MANY, comparisons, history, inserts, tls, transactions};
 
 /// How long each kind of request is sent.
 const TIME: Duration = Duration::from_millis(700);
@@ -24,34 +27,38 @@ const ITEMS: &str = "[\"CREATE TABLE item(id INTEGER PRIMARY KEY, name TEXT, pri
 
 /// Sends the load. Each server is stopped in order, because only then it writes its counts.
 pub async fn run(directory: &Path) {
-    let alone = Server::node(&directory.join("alone"), "1", &[]);
-    alone.ready().await;
-    cluster::create(&alone).await;
+    let mut alone = server::start(&directory.join("alone"), &[]);
+    create(&alone);
     requests(&alone).await;
-    transactions::create(&alone).await;
-    transactions::transact(alone.address.clone(), 0, Instant::now() + TIME).await;
+    transactions::create(&alone);
+    transactions::transact(alone.http().to_owned(), 0, Instant::now() + TIME).await;
     alone.stop();
 
-    let [leader, follower, other] = cluster::three(&directory.join("three")).await;
-    requests(&leader).await;
-    requests(&follower).await;
-    [other, follower, leader].into_iter().for_each(Server::stop);
+    let mut cluster = three(&directory.join("three"));
+    for node in &leader_first(&cluster)[..2] {
+        requests(node).await;
+    }
+    // The leader is the last one.
+    let leader = cluster.leader(0);
+    for n in 1..=3 {
+        cluster.nodes[(leader + n) % 3].stop();
+    }
 
-    let (encrypted, tls) = tls::node(&directory.join("tls")).await;
+    let (mut encrypted, tls) = tls::node(&directory.join("tls")).await;
     for (_, ask) in tls::asks() {
-        client::rate_over(Some(&tls), &encrypted.address, MANY, &ask, TIME).await;
+        client::rate_over(Some(&tls), encrypted.http(), MANY, &ask, TIME).await;
     }
     encrypted.stop();
 
     backups(&directory.join("backups")).await;
 }
 
-async fn requests(node: &Server) {
+async fn requests(node: &Node) {
     let parameters = Ask::post("/db/execute", json!([["INSERT INTO foo(name) VALUES(?)", "fiona"]]).to_string());
     let posted = Ask::post("/db/query", json!([["SELECT * FROM foo WHERE id = ?", 1]]).to_string());
     for ask in comparisons().into_iter().map(|comparison| comparison.ours).chain([parameters, posted]) {
         for connections in [1, MANY] {
-            client::rate(&node.address, connections, &ask, TIME).await;
+            client::rate(node.http(), connections, &ask, TIME).await;
         }
     }
 }
@@ -68,11 +75,10 @@ async fn backups(directory: &Path) {
     });
     fs::write(&file, config.to_string()).unwrap();
     let file = file.to_str().unwrap();
-    let node = Server::node(&directory.join("node"), "1", &["-auto-backup", file]);
-    node.ready().await;
-    cluster::create(&node).await;
+    let mut node = server::start(&directory.join("node"), &["-auto-backup", file]);
+    create(&node);
 
-    let mut connection = Connection::open(&node.address).await;
+    let mut connection = Connection::open(node.http()).await;
     connection.ask(&Ask::post("/db/execute", ITEMS.into())).await;
     for path in ["/db/query?q=SELECT%20*%20FROM%20item", "/db/query?associative&q=SELECT%20*%20FROM%20item"] {
         connection.ask(&Ask::get(path)).await;
@@ -82,13 +88,13 @@ async fn backups(directory: &Path) {
         let drop = Ask::post("/db/execute", json!(["DROP TABLE item", "DROP TABLE foo"]).to_string());
         connection.ask(&drop).await;
         let load = Ask { body, ..Ask::post("/db/load", String::new()) };
-        client::try_once(&node.address, &load).await.expect("the backup was loaded");
+        client::try_once(node.http(), &load).await.expect("the backup was loaded");
     }
-    client::rate(&node.address, MANY, &Ask::post("/db/execute", inserts(1)), 3 * TIME).await;
+    client::rate(node.http(), MANY, &Ask::post("/db/execute", inserts(1)), 3 * TIME).await;
     let (line, index) = history::end(&node).await;
     node.stop();
 
-    let mut restore = server::command();
+    let mut restore = Command::new(programs::rqlited());
     restore.args(["-restore-from", file, "-at", &format!("{line}/{index}")]).arg(directory.join("restored"));
     let output = restore.output().unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -1,0 +1,113 @@
+//! `cargo xtask bench [--size 256m] [--rounds 5] [NAME...]`: compares the speed of rqlited with what the machine can
+//! do.
+//!
+//! Each comparison has a baseline, such as `cp`. In each round both are measured in turn, and our time is divided by
+//! the baseline's. A line shows the median of these ratios, the smallest, the largest, and the bound. Machines are
+//! noisy, so bounds are printed but not enforced. The times only show the order of magnitude. `speed` also draws the plot
+//! in the README.
+//!
+//! The server is the one that the variable `RQLITED` names, or else that of the same build. `speed` has two more options:
+//! `--only PART` runs the lines whose names contain `PART`, and can be repeated; `--against SERVER` takes another `rqlited`
+//! as the baseline. With `--train`, nothing is measured: the server only gets a load, for `cargo xtask dist`.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod backup;
+mod large;
+mod node;
+mod past;
+mod speed;
+mod table;
+
+use std::path::{self, Path, PathBuf};
+
+use anyhow::{Context, ensure};
+
+/// The allocator of rqlited, so that the baseline of `speed` has the same.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The root of the workspace.
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
+/// Name, description and function of a benchmark.
+type Bench = (&'static str, &'static str, fn(&Options) -> anyhow::Result<()>);
+
+const BENCHES: &[Bench] = &[
+    ("backup", "backups, loads and dumps compared with cp, sync and the sqlite3 shell; their memory", backup::run),
+    (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
+    ("past", "a query of an earlier moment of a large database, and taking back a write", past::run),
+    ("speed", "requests per second compared with a server that has the same libraries, but no Raft", speed::run),
+];
+
+/// This benchmark takes half an hour and 40 GB, so it only runs if it is named.
+const LARGE: &str = "large";
+
+/// Options of the command line.
+pub struct Options {
+    /// Size of the database in bytes.
+    pub size: Option<u64>,
+    pub rounds: usize,
+    /// Directory for the benchmark's files. It is removed before and after.
+    pub directory: PathBuf,
+    /// Parts of the names of the lines to measure. All are measured if there is none.
+    pub only: Vec<String>,
+    /// Another server, which takes the place of the baseline.
+    pub against: Option<PathBuf>,
+}
+
+impl Options {
+    fn is_chosen(&self, line: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|part| line.contains(part.as_str()))
+    }
+}
+
+fn main() -> anyhow::Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let directory = Path::new(ROOT).canonicalize()?.join("target/bench");
+    match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        // It is started like a node.
+        [.., "-http-addr", address, "-raft-addr", _, speed::floor::FLAG, data] => {
+            speed::floor::serve(address, Path::new(data))
+        }
+        ["--train"] => speed::train(&directory),
+        _ => run(&arguments, directory),
+    }
+}
+
+fn run(arguments: &[String], directory: PathBuf) -> anyhow::Result<()> {
+    let mut options = Options { size: None, rounds: 5, directory, only: Vec::new(), against: None };
+    let mut names = Vec::new();
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        match argument.as_str() {
+            "--size" => options.size = Some(size(rest.next().context("--size BYTES")?)?),
+            "--rounds" => options.rounds = rest.next().context("--rounds N")?.parse()?,
+            "--only" => options.only.push(rest.next().context("--only PART")?.clone()),
+            "--against" => options.against = Some(path::absolute(rest.next().context("--against SERVER")?)?),
+            name => names.push(name),
+        }
+    }
+    ensure!(options.rounds > 0, "--rounds 0 measures nothing");
+    for name in &names {
+        ensure!(BENCHES.iter().any(|(known, _, _)| known == name), "no such bench: {name}");
+    }
+    let is_for_speed = !options.only.is_empty() || options.against.is_some();
+    ensure!(!is_for_speed || names == ["speed"], "--only and --against belong to the bench speed");
+    for (name, what, bench) in BENCHES {
+        if names.contains(name) || names.is_empty() && *name != LARGE {
+            println!("{name}: {what}");
+            bench(&options).with_context(|| format!("bench {name}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Parses a size: `256m`, `1g`, or a number of bytes.
+fn size(text: &str) -> anyhow::Result<u64> {
+    let (number, shift) = match text.to_ascii_lowercase() {
+        text if text.ends_with('m') => (text[..text.len() - 1].to_owned(), 20),
+        text if text.ends_with('g') => (text[..text.len() - 1].to_owned(), 30),
+        text => (text, 0),
+    };
+    Ok(number.parse::<u64>().with_context(|| format!("--size {text}"))? << shift)
+}

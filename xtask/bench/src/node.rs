@@ -1,0 +1,58 @@
+//! A node that moves large data. Requests may take any time, and their bodies aren't kept in memory.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::path::Path;
+
+/// Bytes that are read at once from an answer.
+const PIECE: usize = 256 << 10;
+
+/// A running node. It is killed when it is dropped.
+pub struct Node {
+    pub process: harness::node::Node,
+    /// Resident memory in bytes, when the node had just become ready.
+    idle: u64,
+}
+
+impl Node {
+    /// Starts a node in `directory`, and waits until it is ready. Data that is already there is kept.
+    pub fn start(directory: &Path, flags: &[&str]) -> anyhow::Result<Self> {
+        fs::create_dir_all(directory)?;
+        let mut process = harness::node::Node::new(directory, flags);
+        process.start();
+        Ok(Self { idle: process.memory("VmRSS:"), process })
+    }
+
+    /// Writes the body of a successful answer to `out`, and returns its length.
+    pub fn get(&self, path: &str, out: &mut dyn Write) -> anyhow::Result<u64> {
+        let mut answer = ureq::get(self.process.url(path)).call()?;
+        let mut body = answer.body_mut().as_reader();
+        let (mut piece, mut length) = (vec![0; PIECE], 0);
+        loop {
+            match body.read(&mut piece)? {
+                0 => return Ok(length),
+                count => {
+                    out.write_all(&piece[..count])?;
+                    length += count as u64;
+                }
+            }
+        }
+    }
+
+    /// Sends a file as the body of a POST request, and returns the answer.
+    pub fn post_file(&self, path: &str, file: &Path) -> anyhow::Result<String> {
+        let answer = ureq::post(self.process.url(path)).send(File::open(file)?)?;
+        Ok(answer.into_body().read_to_string()?)
+    }
+
+    /// Sends a short POST request, and returns the answer.
+    pub fn post(&self, path: &str, body: &str) -> anyhow::Result<String> {
+        let answer = ureq::post(self.process.url(path)).send(body)?;
+        Ok(answer.into_body().read_to_string()?)
+    }
+
+    /// Returns the peak of the node's resident memory, in KiB above what it had right after the start.
+    pub fn peak_over_idle_kib(&self) -> u64 {
+        self.process.peak_memory().saturating_sub(self.idle) >> 10
+    }
+}

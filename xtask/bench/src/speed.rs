@@ -1,0 +1,176 @@
+//! `cargo xtask bench speed`: compares rqlited with a minimal server, the baseline ([`floor`]).
+//!
+//! Both are measured in turn, in the same run. The result is the ratio of their rates, because machines are noisy. The
+//! server's CPU time for each answer is also shown, because it is less noisy. Client and server share the machine's
+//! cores, in both cases. After a whole run, the results are also drawn ([`plot`]).
+
+mod alone;
+mod attestation;
+mod client;
+mod cluster;
+mod distance;
+pub mod floor;
+mod history;
+mod plot;
+mod postgres;
+mod server;
+mod tls;
+mod training;
+mod transactions;
+
+use std::path::Path;
+use std::time::Duration;
+use std::{env, fs};
+
+use anyhow::ensure;
+use harness::node::Node;
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::{Options, ROOT};
+use client::Ask;
+use plot::{Bar, Group};
+
+/// The ratio that a server should reach if another build of it is the baseline.
+const SAME: f64 = 0.95;
+
+const MANY: usize = 64;
+
+/// A comparison of rqlited with the baseline.
+struct Comparison {
+    name: &'static str,
+    /// The request to rqlited.
+    ours: Ask,
+    /// The request to the baseline.
+    floors: Ask,
+    connections: usize,
+    /// The ratio that rqlited should reach.
+    aim: f64,
+}
+
+pub fn run(options: &Options) -> anyhow::Result<()> {
+    let (directory, runtime) = (scratch(&options.directory)?, Runtime::new()?);
+    let directory = directory.path();
+    let chosen = comparisons().into_iter().filter(|comparison| options.is_chosen(comparison.name));
+    if let Some(program) = &options.against {
+        let mut other = server::prepare(&directory.join("other"), &[]);
+        other.program.clone_from(program);
+        other.start();
+        server::create(&other);
+        let chosen = chosen.map(|comparison| Comparison { floors: comparison.ours.clone(), aim: SAME, ..comparison });
+        let bars = runtime.block_on(compare(directory, chosen, &other, options.rounds));
+        ensure!(!bars.is_empty(), "--only chooses none of the lines that have a server as their baseline");
+        return Ok(());
+    }
+    attestation::run(&directory.join("attestation"), options);
+    runtime.block_on(cluster::run(directory, options));
+    let beside_postgres = runtime.block_on(alone::run(&directory.join("alone"), options));
+    runtime.block_on(transactions::run(&directory.join("transactions"), options));
+    runtime.block_on(tls::run(&directory.join("tls"), options));
+    runtime.block_on(history::run(&directory.join("history"), options));
+
+    let mut floor = server::prepare(&directory.join("floor"), &[floor::FLAG]);
+    floor.program = env::current_exe()?;
+    floor.start();
+    let bars = runtime.block_on(compare(directory, chosen, &floor, options.rounds));
+    if options.only.is_empty() {
+        let mut groups = vec![Group { other: "a minimal server without Raft", bars }];
+        if !beside_postgres.is_empty() {
+            groups.push(Group { other: "PostgreSQL, each write durable", bars: beside_postgres });
+        }
+        fs::write(Path::new(ROOT).join("docs/speed.svg"), plot::draw(&groups))?;
+    }
+    Ok(())
+}
+
+/// Gives the server the load of [`training`].
+pub fn train(directory: &Path) -> anyhow::Result<()> {
+    Runtime::new()?.block_on(training::run(scratch(directory)?.path()));
+    Ok(())
+}
+
+/// Makes a directory inside `directory`. The system's temporary one may be in memory, where a sync costs nothing.
+fn scratch(directory: &Path) -> anyhow::Result<TempDir> {
+    fs::create_dir_all(directory)?;
+    Ok(tempfile::tempdir_in(directory)?)
+}
+
+/// Starts a node, and compares it with `baseline`, whose table is empty.
+async fn compare(
+    directory: &Path,
+    chosen: impl Iterator<Item = Comparison>,
+    baseline: &Node,
+    rounds: usize,
+) -> Vec<Bar> {
+    let ours = server::start(&directory.join("node"), &[]);
+    server::create(&ours);
+    for server in [baseline, &ours] {
+        let insert = Ask::post("/db/execute", inserts(100));
+        client::rate(server.http(), 1, &insert, Duration::from_nanos(1)).await;
+    }
+    let mut bars = Vec::new();
+    for comparison in chosen {
+        bars.push(comparison.run(&ours, baseline, rounds).await);
+    }
+    bars
+}
+
+fn comparisons() -> Vec<Comparison> {
+    let hello = Ask::get("/hello");
+    let write = Ask::post("/db/execute", inserts(1));
+    let batch = Ask::post("/db/execute", inserts(100));
+    let read = |level: &str| Ask::get(&format!("/db/query?level={level}&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1"));
+    let compare = |name, ours: &Ask, floors: &Ask, connections, aim| Comparison {
+        name,
+        ours: ours.clone(),
+        floors: floors.clone(),
+        connections,
+        aim,
+    };
+    vec![
+        compare("write, 1 connection", &write, &write, 1, 0.60),
+        compare("write, 64 connections", &write, &write, MANY, 0.55),
+        compare("batches of 100", &batch, &batch, MANY, 0.60),
+        compare("read none", &read("none"), &read("none"), MANY, 0.70),
+        compare("read weak", &read("weak"), &read("none"), MANY, 0.70),
+        compare("read linearizable", &read("linearizable"), &read("none"), MANY, 0.50),
+        compare("read strong / write", &read("strong"), &write, MANY, 0.60),
+        compare("queued write / empty", &Ask::post("/db/execute?queue", inserts(1)), &hello, MANY, 0.80),
+    ]
+}
+
+fn verdict(is_reached: bool) -> &'static str {
+    if is_reached { "ok" } else { "MISSED" }
+}
+
+fn inserts(count: usize) -> String {
+    serde_json::to_string(&vec!["INSERT INTO foo(name) VALUES('fiona')"; count]).unwrap()
+}
+
+impl Comparison {
+    async fn run(&self, ours: &Node, floor: &Node, count: usize) -> Bar {
+        let mut rounds = Vec::new();
+        let mut cpu = [Vec::new(), Vec::new()];
+        for _ in 0..count {
+            let floors = server::measure(floor, self.connections, &self.floors, &mut cpu[1]).await;
+            let ours = server::measure(ours, self.connections, &self.ours, &mut cpu[0]).await;
+            rounds.push((ours / floors, ours, floors));
+        }
+        rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let (ratio, ours, floors) = rounds[count / 2];
+        let [our_cpu, floors_cpu] = cpu.map(|mut cpu| {
+            cpu.sort_by(f64::total_cmp);
+            cpu[count / 2]
+        });
+        println!(
+            "{:<24} {ours:>8.0}/s {our_cpu:>5.0} us   baseline {floors:>8.0}/s {floors_cpu:>5.0} us   ratio {ratio:.2} ({:.2}..{:.2}), \
+             at least {:.2}  {}",
+            self.name,
+            rounds[0].0,
+            rounds[count - 1].0,
+            self.aim,
+            verdict(ratio >= self.aim),
+        );
+        Bar { name: self.name, rate: ours, ratio }
+    }
+}
