@@ -5,14 +5,11 @@
 //! one of them is its output.
 #![allow(clippy::disallowed_methods)]
 
-#[path = "it/program.rs"]
-mod program;
-
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::{env, fs};
 
-use program::program;
+use harness::programs::{self, program};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -66,8 +63,8 @@ fn check(page: &str) {
     let directory = tempfile::tempdir().unwrap();
     let release = directory.path().join("target/release");
     fs::create_dir_all(&release).unwrap();
-    symlink(env!("CARGO_BIN_EXE_rqlited"), release.join("rqlited")).unwrap();
-    symlink(env!("CARGO_BIN_EXE_rqlite"), release.join("rqlite")).unwrap();
+    symlink(programs::rqlited(), release.join("rqlited")).unwrap();
+    symlink(programs::rqlite(), release.join("rqlite")).unwrap();
     symlink(Path::new(ROOT).join("fixtures"), directory.path().join("fixtures")).unwrap();
 
     let examples = examples(&fs::read_to_string(Path::new(ROOT).join(page)).unwrap());

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
+use generator::random_sql::Random;
+use harness::length::rounds;
 use rqlite::db::check::{CheckError, check, check_on_lanes};
 use rqlite::world::os;
 use rusqlite::Connection;
 
 use crate::node::initialize;
-use crate::random_sql::Random;
 
 const PAGE: usize = 512;
 
@@ -41,12 +43,12 @@ fn the_check_finds_what_integrity_check_finds() {
 }
 
 #[test]
-#[ignore = "takes a minute: .ci/full runs it"]
+#[ignore = "takes TEST_SECONDS, or a minute: `cargo xtask ci vacuum` runs it"]
 fn the_check_finds_what_integrity_check_finds_for_long() {
-    compare(1500..20_000);
+    compare(rounds(1500, 1500, Duration::from_secs(60)));
 }
 
-fn compare(seeds: std::ops::Range<u64>) {
+fn compare(seeds: impl Iterator<Item = u64>) {
     initialize();
     let (world, directory) = (os::world(), tempfile::tempdir().unwrap());
     let path = directory.path().join("file.sqlite");

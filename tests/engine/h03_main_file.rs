@@ -3,12 +3,12 @@
 
 use std::os::unix::fs::FileExt;
 
+use harness::programs::program;
 use rqlite::db::authorizer::Role;
 use rqlite::db::connection::Connection;
 use rqlite::db::main_file::MainFile;
 
 use crate::node::{Node, command, show};
-use crate::program::program;
 
 /// Reads the main file through SQLite's own descriptor: closing another one would drop the locks of the process.
 fn main_file(node: &mut Node) -> Vec<u8> {

@@ -1,5 +1,5 @@
 //! A read that takes long by itself must not make other reads wait, nor keep checkpoints waiting for ever
-//! (`docs/design/hazards.md#h15`). Reads with slow clients are tested in `sim/tests/it/h15_gate.rs`. The tests here
+//! (`docs/design/hazards.md#h15`). Reads with slow clients are tested in `sim/tests/it/read_gate.rs`. The tests here
 //! need a statement that really runs for a long time.
 
 use std::time::Duration;

@@ -5,15 +5,12 @@
 
 mod client;
 mod node;
-#[path = "../it/program.rs"]
-mod program;
-mod random_sql;
 
 mod changes;
 mod damaged_files;
 mod execute;
 mod explain;
-mod growth;
+mod growth_limit;
 mod h03_main_file;
 mod h04_requests;
 mod h05_results_and_faults;

@@ -366,7 +366,7 @@ pub fn named(name: &str, value: i64) -> Parameter {
     Parameter { name: name.into(), ..integer(value) }
 }
 
-/// Shows an answer as text. For each statement that is `last_insert_id/rows_affected`, its rows, or its error. An error
+/// Shows an answer as text. For each statement that is `last_insert_id`/`rows_affected`, its rows, or its error. An error
 /// of the whole request comes last, after a `!`.
 pub fn show(executed: &Executed) -> String {
     let result = |result: &StatementResult| match result {

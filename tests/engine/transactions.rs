@@ -1,11 +1,11 @@
 //! Transactions that clients have run in a private view are committed only if nothing that they have seen was changed since
 //! (`docs/design/transactions.md`), and all nodes decide alike.
 
+use generator::random_sql::{Random, SCHEMA};
 use rqlite::command::{Command, Kind, Limits};
 
 use crate::client::{Client, ending};
 use crate::node::{Node, assert_equal, request, transaction};
-use crate::random_sql::{Random, SCHEMA};
 
 fn node() -> Node {
     let mut node = Node::new();

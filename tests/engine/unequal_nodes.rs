@@ -2,12 +2,15 @@
 //! checkpoints, restarts, and what their connections have done before. After each entry, all must have given the same
 //! answer and have the same content.
 //!
-//! To run more of them: `cargo test --release -p rqlite --test engine unequal -- --ignored`.
+//! To run more of them: `cargo xtask test --test engine unequal -- --ignored`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use generator::random_sql::{Random, SCHEMA};
+use harness::length::rounds;
 use rqlite::command::{Command, LoadContent};
 use rqlite::db::execute::Executed;
 use rqlite::raft::attestation::Digest;
@@ -15,7 +18,6 @@ use rqlite::raft::machine::Response;
 use rqlite::world::{Chaos, Look, os, stack};
 
 use crate::node::{Node, TIME_MS, command, content, with_reads, without_counters};
-use crate::random_sql::{Random, SCHEMA};
 
 /// What happens next to all nodes.
 #[derive(Clone, Debug)]
@@ -160,12 +162,12 @@ fn unequal_nodes_compute_the_same() {
     }
 }
 
-/// About 50,000 statements.
+/// Each round has about 500 statements.
 #[test]
-#[ignore = "takes some minutes: .ci/full runs it"]
+#[ignore = "takes TEST_SECONDS, or five minutes: `cargo xtask ci unequal-machines` runs it"]
 fn unequal_nodes_compute_the_same_for_long() {
     crate::node::initialize();
-    for seed in 100..200 {
+    for seed in rounds(100, 2, Duration::from_secs(300)) {
         compare(seed, 100);
     }
 }

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use crate::cluster::get;
-use crate::node::Node;
+use harness::node::{Node, get};
 
 /// `cargo xtask test` installs it there.
 const SCHEMATHESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/python/bin/schemathesis");

@@ -7,11 +7,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use harness::cluster::{Cluster, node};
+use harness::node::{Node, get};
+use harness::programs;
+use harness::wait::eventually;
 use rqlite::http::ROUTES;
 use serde_json::{Value, json};
-
-use crate::cluster::{Cluster, eventually, get, node};
-use crate::node::Node;
 
 /// A route, a harmless request to it (method, path and body), and the permissions that it needs.
 type Row = (&'static str, &'static str, &'static str, &'static str, &'static [&'static str]);
@@ -237,7 +238,7 @@ fn a_password_can_be_kept_as_a_hash() {
 }
 
 fn hash_of(typed: &str) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+    let mut command = Command::new(programs::rqlited());
     let mut running = command.arg("-hash-password").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     running.stdin.take().unwrap().write_all(typed.as_bytes()).unwrap();
     String::from_utf8(running.wait_with_output().unwrap().stdout).unwrap()

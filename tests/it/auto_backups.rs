@@ -7,15 +7,18 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use bucket::server::{ACCESS_KEY, S3, SECRET_KEY};
 use bucket::{Fate, Object, Trouble};
 use flate2::read::GzDecoder;
+use harness::cluster::{self, Cluster, wait_until_formed};
+use harness::node::{Node, try_get, write_config};
+use harness::programs;
+use harness::wait::eventually;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
-use crate::cluster::{self, Cluster, eventually, sum, wait_until_formed, write};
-use crate::node::{Node, try_get};
-use crate::stores::{ACCESS_KEY, S3, SECRET_KEY, write_config};
+use crate::cluster::{sum, write};
 
 pub const NAME: &str = "dir/db.sqlite3.gz";
 
@@ -522,12 +525,12 @@ fn credentials_are_found_where_aws_has_them() {
         &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &machine)],
     ];
     for variables in found {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+        let mut command = Command::new(programs::rqlited());
         command.args(["-auto-backup-test", &config]).env_clear().env("AWS_ENDPOINT_URL", &store.url);
         let tested = command.envs(variables.iter().copied()).output().unwrap();
         assert!(tested.status.success(), "{variables:?}: {}", String::from_utf8_lossy(&tested.stdout));
     }
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+    let mut command = Command::new(programs::rqlited());
     command.args(["-auto-backup-test", &config]).env_clear().env("AWS_ENDPOINT_URL", &store.url);
     let tested = command.envs([("AWS_ACCESS_KEY_ID", "nobody"), ("AWS_SECRET_ACCESS_KEY", "x")]).output().unwrap();
     let said = String::from_utf8_lossy(&tested.stdout);

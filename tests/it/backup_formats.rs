@@ -5,16 +5,15 @@ use std::fs;
 use std::io::{Read, Write};
 use std::time::{Duration, SystemTime};
 
+use bucket::server::S3;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use harness::node::{Node, get, write_config};
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
 use crate::auto_backups::{status, wait_until_backed_up};
-use crate::cluster::get;
-use crate::node::Node;
-use crate::stores::{S3, write_config};
 
 const NAME: &str = "db.sqlite3";
 

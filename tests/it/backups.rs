@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::node::Node;
 use rusqlite::Connection;
 use serde_json::json;
-
-use crate::node::Node;
 
 const MIB: u64 = 1 << 20;
 

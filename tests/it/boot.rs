@@ -1,6 +1,6 @@
 //! /boot replaces the database of a single node, and its data doesn't go through the log.
 
-use crate::node::Node;
+use harness::node::Node;
 
 /// A database of one table with this many rows.
 fn database(rows: u32) -> Vec<u8> {

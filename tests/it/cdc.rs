@@ -15,10 +15,9 @@ use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::StatusCode;
 use axum::http::header::{AUTHORIZATION, LOCATION, RETRY_AFTER};
 use axum::routing::post;
+use harness::cluster::Cluster;
+use harness::node::{Node, try_post};
 use serde_json::{Value, json};
-
-use crate::cluster::Cluster;
-use crate::node::{Node, try_post};
 
 /// An endpoint that keeps what it gets.
 pub struct Endpoint {

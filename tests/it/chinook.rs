@@ -5,9 +5,10 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::content::Content;
-use crate::node::Node;
-use crate::program::program;
+use harness::node::Node;
+use harness::programs::{self, program};
+
+use crate::database_content::Content;
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/sqlite/chinook").join(name)
@@ -15,7 +16,7 @@ fn fixture(name: &str) -> PathBuf {
 
 /// Pipes one line into the shell, and checks that it prints `want`.
 pub fn shell(node: &Node, line: &str, want: &str) {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_rqlite"))
+    let mut child = Command::new(programs::rqlite())
         .args(["-p", node.port()])
         .env("HOME", &node.data_dir)
         .stdin(Stdio::piped())

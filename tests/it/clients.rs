@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use harness::node::Node;
 use tempfile::tempdir;
-
-use crate::node::Node;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 

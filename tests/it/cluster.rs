@@ -1,108 +1,11 @@
 //! Clusters of real processes: they form, take in more nodes, answer through any node, and go on without their leader.
 
-use std::path::Path;
 use std::thread;
-use std::time::{Duration, Instant};
 
+use harness::cluster::{Cluster, node};
+use harness::node::{Node, get};
+use harness::wait::eventually;
 use serde_json::{Value, json};
-use tempfile::TempDir;
-
-use crate::node::{Answer, Node, try_get};
-
-/// How long a test waits for a cluster to do what it should.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-
-pub struct Cluster {
-    pub nodes: Vec<Node>,
-    pub directory: TempDir,
-}
-
-impl Cluster {
-    /// Starts `count` nodes, which form a cluster.
-    pub fn form(count: usize) -> Self {
-        Self::form_with(count, &[])
-    }
-
-    /// The same, with additional flags.
-    pub fn form_with(count: usize, flags: &[&str]) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let mut nodes: Vec<Node> = (1..=count).map(|number| node(directory.path(), number)).collect();
-        let join = nodes.iter().map(Node::raft).collect::<Vec<_>>().join(",");
-        for node in &mut nodes {
-            node.add_flags(&["-bootstrap-expect", &count.to_string(), "-join", &join]);
-            node.add_flags(flags);
-            node.spawn();
-        }
-        let mut cluster = Self { nodes, directory };
-        cluster.wait_until_ready();
-        cluster
-    }
-
-    /// Starts one more node, which joins through the last one.
-    pub fn join(&mut self, flags: &[&str]) -> &mut Node {
-        let mut node = node(self.directory.path(), self.nodes.len() + 1);
-        node.add_flags(&["-join", &self.nodes.last().expect("there is one").raft()]);
-        node.add_flags(flags);
-        node.spawn();
-        wait_until_formed(&mut node);
-        self.nodes.push(node);
-        self.nodes.last_mut().expect("just pushed")
-    }
-
-    pub fn wait_until_ready(&mut self) {
-        self.nodes.iter_mut().for_each(wait_until_formed);
-    }
-
-    /// The number of the node that leads, as node `at` sees it.
-    pub fn leader(&self, at: usize) -> usize {
-        let started = Instant::now();
-        loop {
-            let status = get(&self.nodes[at], "/status").json();
-            let leader = status["store"]["leader"]["node_id"].as_str().unwrap_or_default().to_string();
-            if let Ok(number) = leader.parse::<usize>() {
-                return number - 1;
-            }
-            assert!(started.elapsed() < PATIENCE, "there is no leader");
-            thread::sleep(Duration::from_millis(20));
-        }
-    }
-
-    /// A node that doesn't lead.
-    pub fn follower(&self) -> &Node {
-        &self.nodes[(self.leader(0) + 1) % self.nodes.len()]
-    }
-}
-
-pub fn node(directory: &Path, number: usize) -> Node {
-    let directory = directory.join(number.to_string());
-    std::fs::create_dir(&directory).unwrap();
-    Node::new(&directory, &["-node-id", &number.to_string()])
-}
-
-/// Waits until the node is ready and has joined its cluster.
-pub fn wait_until_formed(node: &mut Node) {
-    node.wait_until_ready();
-    eventually("the node is part of its cluster", || {
-        let log = node.log();
-        let start = log.rfind("launch command").unwrap_or(0);
-        log[start..].contains("node HTTP API available")
-    });
-}
-
-/// Waits until `holds` returns true. `what` says what the test waits for.
-#[track_caller]
-pub fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < PATIENCE, "not in time: {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
-#[track_caller]
-pub fn get(node: &Node, path: &str) -> Answer {
-    try_get(&node.agent(), &node.url(path)).unwrap_or_else(|error| panic!("GET {path}: {error}\n{}", node.log()))
-}
 
 pub fn write(node: &Node, value: u64) -> Value {
     let answer = node.post("/db/execute", format!(r#"[["INSERT INTO t(v) VALUES (?)", {value}]]"#));
@@ -259,8 +162,7 @@ fn a_join_that_is_wrong_is_refused() {
     stranger.start();
     // A node is ready as soon as it hears its leader, which can be before it has joined.
     eventually("the node has joined the other cluster", || stranger.log().contains("successfully joined cluster"));
-    stranger.signal(libc::SIGTERM);
-    assert!(stranger.wait().success(), "{}", stranger.log());
+    stranger.stop();
     stranger.add_flags(&["-join", &cluster.nodes[0].raft()]);
     stranger.spawn();
     assert_eq!(stranger.wait().code(), Some(1));
@@ -274,8 +176,7 @@ fn a_join_that_is_wrong_is_refused() {
     assert_eq!(lost.wait().code(), Some(1));
     assert!(lost.log().contains("appears to be serving HTTP when it should be Raft"), "{}", lost.log());
 
-    cluster.nodes[0].signal(libc::SIGTERM);
-    assert!(cluster.nodes[0].wait().success());
+    cluster.nodes[0].stop();
     cluster.nodes[0].add_flags(&["-bootstrap-expect", "0", "-join", &other.nodes[0].raft()]);
     cluster.nodes[0].spawn();
     assert_eq!(cluster.nodes[0].wait().code(), Some(1));
@@ -287,8 +188,7 @@ fn a_leader_that_is_stopped_hands_over() {
     let mut cluster = Cluster::form(3);
     cluster.nodes[0].post("/db/execute", CREATE);
     let leader = cluster.leader(0);
-    cluster.nodes[leader].signal(libc::SIGTERM);
-    assert!(cluster.nodes[leader].wait().success(), "{}", cluster.nodes[leader].log());
+    cluster.nodes[leader].stop();
     assert!(cluster.nodes[leader].log().contains("stepping down as Leader before shutdown"));
     // Nobody has to wait until the lease of the old leader ends.
     let other = &cluster.nodes[(leader + 1) % 3];
@@ -300,8 +200,7 @@ fn a_node_removes_itself_when_it_is_stopped() {
     let mut cluster = Cluster::form(1);
     cluster.nodes[0].post("/db/execute", CREATE);
     cluster.join(&["-raft-cluster-remove-shutdown=true"]);
-    cluster.nodes[1].signal(libc::SIGTERM);
-    assert!(cluster.nodes[1].wait().success(), "{}", cluster.nodes[1].log());
+    cluster.nodes[1].stop();
     // There were two members. If the other one still were a member, this write couldn't be committed.
     assert_eq!(write(&cluster.nodes[0], 1)["results"][0]["rows_affected"], 1);
 }

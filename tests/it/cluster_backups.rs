@@ -6,10 +6,12 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use harness::cluster::{Cluster, node};
+use harness::node::{Node, get};
+use harness::wait::eventually;
+
 use crate::chinook::shell;
-use crate::cluster::{Cluster, eventually, get, node};
-use crate::content::Content;
-use crate::node::Node;
+use crate::database_content::Content;
 
 const SCHEMA: &str = "
     CREATE TABLE a(id INTEGER PRIMARY KEY, t TEXT NOT NULL, r REAL, b BLOB);

@@ -1,24 +1,25 @@
 //! Flags, output, exit codes and signals. How flags are parsed is tested in `src/config`.
 
+use std::path::Path;
 use std::process::Command;
 
-use crate::node::Node;
+use harness::node::Node;
+use harness::programs;
 
 #[test]
 fn what_is_printed_and_the_exit_code() {
-    const RQLITED: &str = env!("CARGO_BIN_EXE_rqlited");
-    const RQLITE: &str = env!("CARGO_BIN_EXE_rqlite");
+    let (server, shell) = (&programs::rqlited(), &programs::rqlite());
 
-    check(RQLITED, "-version", 0, "rqlited 10 ");
-    check(RQLITED, "-help", 0, "rqlite is a lightweight");
-    check(RQLITED, "", 1, "failed to parse command-line flags: missing required argument: DataPath\n");
-    check(RQLITED, "-nosuch", 2, "flag provided but not defined: -nosuch\nrqlite is a lightweight");
-    check(RQLITED, "-fk", 1, "fatal: data directory path is required\n");
-    check(RQLITED, "a b", 1, "arguments after data directory (a) are not accepted ([b])\n");
+    check(server, "-version", 0, "rqlited 10 ");
+    check(server, "-help", 0, "rqlite is a lightweight");
+    check(server, "", 1, "failed to parse command-line flags: missing required argument: DataPath\n");
+    check(server, "-nosuch", 2, "flag provided but not defined: -nosuch\nrqlite is a lightweight");
+    check(server, "-fk", 1, "fatal: data directory path is required\n");
+    check(server, "a b", 1, "arguments after data directory (a) are not accepted ([b])\n");
     let error = "fatal: failed to create the profile /nowhere/x: No such file or directory (os error 2)\n";
-    check(RQLITED, "-cpu-profile /nowhere/x d", 1, error);
+    check(server, "-cpu-profile /nowhere/x d", 1, error);
 
-    let version = Command::new(RQLITE).arg("-v").output().unwrap();
+    let version = Command::new(shell).arg("-v").output().unwrap();
     assert_eq!(
         String::from_utf8_lossy(&version.stdout),
         "Version 10, commit unknown, built on unknown, release 0.2.0\n"
@@ -27,7 +28,7 @@ fn what_is_printed_and_the_exit_code() {
 
     /// `want` is how standard error begins; standard output stays empty.
     #[track_caller]
-    fn check(program: &str, line: &str, code: i32, want: &str) {
+    fn check(program: &Path, line: &str, code: i32, want: &str) {
         let output = Command::new(program).args(line.split_whitespace()).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(stderr.starts_with(want), "{line}: {stderr}");
@@ -68,8 +69,7 @@ fn sigterm_ends_a_node_that_keeps_its_data() {
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES(1)");
 
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success(), "{}", node.log());
+    node.stop();
     assert!(node.log().contains("received SIGTERM, stopping the node\n"), "{}", node.log());
     assert!(node.log().ends_with("rqlite server stopped\n"), "{}", node.log());
 

@@ -4,16 +4,15 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::programs::{self, program};
+use harness::wait::PATIENCE;
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::cluster::PATIENCE;
-use crate::program::program;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/containers");
 
@@ -106,7 +105,7 @@ impl Network {
         let mut command = self.enter(&self.process, &[]);
         command.args(["unshare", "--net", "--uts", "--mount", &format!("{SCRIPTS}/run.sh")]);
         command.args([&self.process.id().to_string(), &Self::address(container.host), &container.name]);
-        command.arg(&root).arg(Path::new(env!("CARGO_BIN_EXE_rqlited")).parent().unwrap());
+        command.arg(&root).arg(programs::rqlited().parent().unwrap());
         command.args(&container.command).envs(container.environment.iter().cloned());
         let log = File::options().create(true).append(true).open(root.join("log")).unwrap();
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);

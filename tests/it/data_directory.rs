@@ -8,8 +8,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::cluster::get;
-use crate::node::Node;
+use harness::node::{Node, get};
 
 #[test]
 fn a_directory_in_use_is_refused() {
@@ -112,8 +111,7 @@ fn s22_a_start_that_fails_leaves_the_database_as_it_is() {
     node.start();
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES(1)");
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success(), "{}", node.log());
+    node.stop();
     node.start();
     node.execute("INSERT INTO t VALUES(2)");
     node.kill();
@@ -156,8 +154,7 @@ fn files_from_before_the_first_start_stay() {
     for _ in 0..2 {
         node.start();
         node.execute("CREATE TABLE IF NOT EXISTS t(a)");
-        node.signal(libc::SIGTERM);
-        assert!(node.wait().success(), "{}", node.log());
+        node.stop();
         for name in theirs {
             assert_eq!(fs::read_to_string(node.data_dir.join(name)).unwrap(), "theirs", "{name}");
         }
@@ -269,8 +266,7 @@ fn files_that_the_node_did_not_make_stay() {
     assert!(node.query("SELECT a FROM t").is_empty());
     // A load removes the database file that was there before.
     assert!(node.post("/db/load", fs::read("fixtures/sqlite/chinook/chinook.sqlite").unwrap()).is_success());
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success(), "{}", node.log());
+    node.stop();
     for name in theirs {
         assert_eq!(fs::read_to_string(node.data_dir.join(name)).unwrap_or_default(), "content", "{name}");
     }
@@ -289,8 +285,7 @@ fn a_directory_without_one_of_its_parts_is_refused() {
     node.start();
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES(1)");
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success(), "{}", node.log());
+    node.stop();
     let node_json = node.data_dir.join("node.json");
     let complete = fs::read_to_string(&node_json).unwrap();
     // Earlier versions wrote `node.json` like this.

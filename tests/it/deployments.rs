@@ -3,9 +3,9 @@
 
 use std::fs;
 
+use harness::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cluster::eventually;
 use crate::containers::{Container, Network, Running};
 use crate::extensions;
 use crate::packaging::{read, text};

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use harness::cluster::Cluster;
+use harness::node::Node;
 use serde_json::Value;
-
-use crate::cluster::Cluster;
-use crate::node::Node;
 
 /// What rqlite shows and we don't, each with the reason.
 const MISSING_HERE: &[(&str, &str)] =

@@ -5,13 +5,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use harness::node::{Node, write_config};
+use harness::programs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::auto_backups::wait_until_backed_up;
 use crate::history::{config_file, wait_for_archive};
-use crate::node::Node;
-use crate::stores::write_config;
 
 /// A store with a backup and a history of a node that is lost.
 fn store() -> TempDir {
@@ -39,7 +39,7 @@ fn configure(directory: &TempDir) {
 fn drill(directory: &TempDir, arguments: &[&str]) -> (Output, String) {
     let (temporary, store) = (tempfile::tempdir().unwrap(), directory.path().join("backups"));
     let before = content(&store);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+    let mut command = Command::new(programs::rqlited());
     command.args(["-drill", &config_file(directory)]).args(arguments);
     let output = command.env("TMPDIR", temporary.path()).current_dir(directory.path()).output().unwrap();
     assert_eq!(content(&store), before);

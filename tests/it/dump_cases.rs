@@ -4,10 +4,11 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use crate::content::Content;
-use crate::node::Node;
-use crate::program::program;
-use crate::stock;
+use harness::node::Node;
+use harness::programs::program;
+
+use crate::database_content::Content;
+use crate::system_sqlite;
 
 /// The cases in which rqlite's dump can't be loaded, or loses rows or parts of texts.
 const BROKEN: &[&str] = &["02", "07", "12", "13", "16", "17", "21", "22", "28"];
@@ -70,7 +71,7 @@ fn every_case_comes_back() {
         let dump = File::open(path("dump.sql")).unwrap();
         let output = program("sqlite3").arg("-bail").arg(path("stock")).stdin(dump).output().unwrap();
         assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
-        if name.starts_with("04") && !stock::reads_numbers_exactly() {
+        if name.starts_with("04") && !system_sqlite::reads_numbers_exactly() {
             original.assert_almost(&Content::of(&path("stock")), name);
         } else {
             assert_eq!(Content::of(&path("stock")), original, "{name}, by sqlite3");

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
+use harness::node::Node;
+use harness::programs;
 use tempfile::TempDir;
 
-use crate::node::Node;
-use crate::stock::{self, exactly};
+use crate::system_sqlite::{self, exactly};
 
 const HEADER: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
 
@@ -32,7 +33,7 @@ pub fn load(node: &Node, body: &[u8]) {
 
 fn make_new(node: &Node) {
     static NEW: LazyLock<Vec<u8>> = LazyLock::new(|| {
-        stock::create(&tempfile::tempdir().unwrap().path().join("new"), "PRAGMA user_version=0; VACUUM;")
+        system_sqlite::create(&tempfile::tempdir().unwrap().path().join("new"), "PRAGMA user_version=0; VACUUM;")
     });
     load(node, &NEW);
 }
@@ -64,25 +65,25 @@ impl Setup {
     /// Gives the node the database that stock SQLite makes of `script`.
     #[track_caller]
     fn begin_with(&self, script: impl AsRef<[u8]>) {
-        load(&self.node, &stock::create(&self.path("original"), script));
+        load(&self.node, &system_sqlite::create(&self.path("original"), script));
     }
 
     /// Returns what stock SQLite finds in the node's database.
     #[track_caller]
     fn ask(&self, queries: &str) -> String {
         fs::write(self.path("of-node"), file_of(&self.node)).unwrap();
-        stock::run(&self.path("of-node"), queries)
+        system_sqlite::run(&self.path("of-node"), queries)
     }
 
     /// Checks that `queries` have the same answers after the database of `script` was dumped and loaded. Returns the dump.
     #[track_caller]
     fn comes_back(&self, script: impl AsRef<[u8]>, parameters: &str, queries: &str) -> String {
         self.begin_with(script);
-        let (want, dump) = (stock::run(&self.path("original"), queries), dump(&self.node, parameters));
+        let (want, dump) = (system_sqlite::run(&self.path("original"), queries), dump(&self.node, parameters));
         load_into_new(&self.node, &dump);
         assert_eq!(self.ask(queries), want, "in the node");
-        stock::create(&self.path("of-stock"), &dump);
-        assert_eq!(stock::run(&self.path("of-stock"), queries), want, "in sqlite3");
+        system_sqlite::create(&self.path("of-stock"), &dump);
+        assert_eq!(system_sqlite::run(&self.path("of-stock"), queries), want, "in sqlite3");
         String::from_utf8_lossy(&dump).into()
     }
 }
@@ -261,11 +262,11 @@ fn the_shell_restores_a_long_dump() {
     assert!(whole.len() > 16 << 20);
     fs::write(setup.path("long.sql"), whole).unwrap();
     make_new(&setup.node);
-    let mut shell = Command::new(env!("CARGO_BIN_EXE_rqlite"));
+    let mut shell = Command::new(programs::rqlite());
     shell.args(["-p", setup.node.port(), ".restore long.sql"]).current_dir(setup.directory.path());
     let output =
         shell.env("HOME", setup.directory.path()).env_remove("RQLITE_HOST").stdin(Stdio::null()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let queries = ".sha3sum t\nPRAGMA user_version; SELECT rowid, body FROM f('word');";
-    assert_eq!(setup.ask(queries), stock::run(&setup.path("original"), queries));
+    assert_eq!(setup.ask(queries), system_sqlite::run(&setup.path("original"), queries));
 }

@@ -8,24 +8,25 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bucket::server::S3;
 use bucket::{Fate, Trouble};
 use flate2::read::MultiGzDecoder;
+use harness::node::{Node, write_config};
+use harness::programs;
 use serde_json::{Value, json};
-
-use crate::node::Node;
-use crate::stores::{S3, write_config};
 
 const AGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/age/usr/bin/age");
 
-fn run(program: &str, arguments: &[&str]) -> Output {
+fn run(program: impl AsRef<Path>, arguments: &[&str]) -> Output {
+    let program = program.as_ref();
     let output = Command::new(program).args(arguments).output();
-    output.unwrap_or_else(|error| panic!("{program}: {error}; `cargo xtask test` installs it"))
+    output.unwrap_or_else(|error| panic!("{}: {error}; `cargo xtask test` installs it", program.display()))
 }
 
 /// Makes a key. Returns the path of its file, and the public key.
 fn key(directory: &Path, name: &str) -> (String, String) {
     let path = directory.join(name).display().to_string();
-    assert!(run(&format!("{AGE}-keygen"), &["-o", &path]).status.success());
+    assert!(run(format!("{AGE}-keygen"), &["-o", &path]).status.success());
     let text = fs::read_to_string(&path).unwrap();
     let public = text.lines().find_map(|line| line.strip_prefix("# public key: ")).unwrap();
     (path, public.into())
@@ -99,7 +100,7 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
 
 /// The last moment of the only line, as `LINE/INDEX`.
 fn last_moment(config: &str) -> String {
-    let shown = run(env!("CARGO_BIN_EXE_rqlited"), &["-history", config]);
+    let shown = run(programs::rqlited(), &["-history", config]);
     let shown = String::from_utf8(shown.stdout).unwrap();
     let words: Vec<&str> = shown.lines().next().unwrap().split([' ', ')']).filter(|word| !word.is_empty()).collect();
     format!("{}/{}", words[1], words.last().unwrap())
@@ -155,7 +156,7 @@ fn wrong_keys_are_found_before_the_first_backup() {
     ] {
         let config = store.config("db.gz", json!({"encrypt_to": [public], "decrypt_with": file}));
         let config = write_config(directory.path(), "backup.json", &config);
-        let tried = run(env!("CARGO_BIN_EXE_rqlited"), &["-auto-backup-test", &config]);
+        let tried = run(programs::rqlited(), &["-auto-backup-test", &config]);
         let said = String::from_utf8(tried.stdout).unwrap();
         assert!(!tried.status.success() && said.contains(want), "{said}");
     }

@@ -4,10 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use harness::node::{Node, write_config};
+use harness::programs;
 use serde_json::json;
-
-use crate::node::Node;
-use crate::stores::write_config;
 
 /// Adds the SQL function `twice`. SQLite passes a table of its functions, whose order never changes.
 const SOURCE: &str = r#"
@@ -104,7 +103,7 @@ fn a_moment_needs_the_extensions_of_its_cluster() {
     let at = format!("{}/{}", history["line"].as_str().unwrap(), history["index"]);
     let file = directory.path().join("restored.db");
     let restore = |flags: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+        let mut command = Command::new(programs::rqlited());
         command.args(flags).args(["-restore-from", &config, "-at", &at]).arg(&file).output().unwrap()
     };
     let said = String::from_utf8(restore(&[]).stderr).unwrap();

@@ -1,9 +1,9 @@
 //! Flags of rqlited that no other test looks at: each changes what a node does.
 
+use harness::cluster::Cluster;
+use harness::node::{Node, get, try_post};
+use harness::wait::eventually;
 use serde_json::{Value, json};
-
-use crate::cluster::{Cluster, eventually, get};
-use crate::node::{Node, try_post};
 
 /// Starts a node with these flags.
 fn start(directory: &tempfile::TempDir, flags: &[&str]) -> Node {

@@ -3,10 +3,12 @@
 
 use std::thread;
 
+use harness::cluster::Cluster;
+use harness::node::{Node, get, try_post};
+use harness::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cluster::{CREATE, Cluster, eventually, get, sum, write};
-use crate::node::{Node, try_post};
+use crate::cluster::{CREATE, sum, write};
 
 fn error(node: &Node, path: &str) -> Value {
     get(node, path).json()["error"].clone()

@@ -8,10 +8,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use bucket::server::S3;
 use bucket::{Fate, Trouble};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
+use harness::cluster::Cluster;
+use harness::length::test_time;
+use harness::node::{Node, get, try_post, write_config};
+use harness::programs;
+use harness::wait::eventually;
 use parking_lot::Mutex;
 use prost::Message;
 use rqlite::command;
@@ -20,10 +26,6 @@ use rqlite::store::history::Decoder;
 use rqlite::world::os;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::cluster::{Cluster, eventually, get};
-use crate::node::{Node, try_post};
-use crate::stores::{S3, write_config};
 
 /// Starts a node that archives what is written every 50 ms.
 pub fn start(directory: &TempDir) -> Node {
@@ -48,7 +50,7 @@ pub fn config_file(directory: &TempDir) -> String {
 }
 
 fn rqlited(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_rqlited")).args(arguments).output().unwrap()
+    Command::new(programs::rqlited()).args(arguments).output().unwrap()
 }
 
 /// Waits until the archive has everything.
@@ -165,7 +167,7 @@ fn a_restore_that_is_interrupted_leaves_nothing_behind() {
     let target = directory.path().join("target");
     std::fs::create_dir(&target).unwrap();
     let file = target.join("new.db").display().to_string();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+    let mut command = Command::new(programs::rqlited());
     command.args(["-restore-from", &config_file(&directory), "-at", end, &file]).stdout(Stdio::piped());
     let mut restoring = command.spawn().unwrap();
     let mut said = [0];
@@ -392,8 +394,7 @@ fn a_stop_waits_for_the_last_upload() {
     configure(&directory, "1h");
     node.start();
     node.execute("INSERT INTO t VALUES(1)");
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     assert_eq!(restored_ends(&directory), [[1]]);
 }
 
@@ -567,25 +568,34 @@ fn moments_are_right_although_leaders_are_killed() {
 }
 
 #[test]
-#[ignore = "takes more than an hour: .ci/full runs it"]
-fn moments_are_right_after_an_hour_with_kills_in_s3() {
+#[ignore = "takes TEST_SECONDS, or an hour: `cargo xtask ci history` runs it"]
+fn moments_are_right_after_many_kills_in_s3() {
     let (directory, store) = (tempfile::tempdir().unwrap(), S3::start());
     let more = json!({"interval": "1m", "history": {"every": "1s"}});
     write_config(directory.path(), "backup.json", &store.config("db.gz", more));
-    check_moments(&directory, 180, Duration::from_secs(20), Duration::from_millis(10));
+    check_moments_for_long(&directory);
 }
 
 #[test]
-#[ignore = "takes more than an hour: .ci/full runs it"]
-fn moments_are_right_after_an_hour_with_kills_in_a_directory() {
+#[ignore = "takes TEST_SECONDS, or an hour: `cargo xtask ci history` runs it"]
+fn moments_are_right_after_many_kills_in_a_directory() {
     let directory = tempfile::tempdir().unwrap();
     configure(&directory, "1s");
-    check_moments(&directory, 180, Duration::from_secs(20), Duration::from_millis(10));
+    check_moments_for_long(&directory);
+}
+
+/// There is a kill every 20 seconds, or more often if the time is short.
+fn check_moments_for_long(directory: &TempDir) {
+    let time = test_time(Duration::from_secs(3600));
+    let kills = (time.as_secs() as u32 / 20).max(12);
+    let rows = check_moments(directory, kills as usize, time / kills, Duration::from_millis(10));
+    assert!(rows > 10 * kills as usize, "only {rows} rows were written beside {kills} kills");
 }
 
 /// Kills the leader again and again while a client writes, with these pauses between kills and between writes. A backup
-/// names the log entry whose state it is, so each one tells what the history must have at that moment.
-fn check_moments(directory: &TempDir, kills: usize, between_kills: Duration, between_writes: Duration) {
+/// names the log entry whose state it is, so each one tells what the history must have at that moment. Returns
+/// the number of rows at the last of these moments.
+fn check_moments(directory: &TempDir, kills: usize, between_kills: Duration, between_writes: Duration) -> usize {
     let mut cluster = Cluster::form_with(3, &["-auto-backup", &config_file(directory)]);
     cluster.nodes[0].execute("CREATE TABLE t(a INTEGER PRIMARY KEY, b DEFAULT 0)");
     wait_for_archive(&cluster.nodes[cluster.leader(0)]);
@@ -638,6 +648,7 @@ fn check_moments(directory: &TempDir, kills: usize, between_kills: Duration, bet
         assert!(rows(&restored) == rows(&file), "entry {index}");
         println!("entry {index} was restored");
     }
+    rows(&directory.path().join("backup.db")).len()
 }
 
 fn rows(file: &Path) -> Vec<(i64, i64)> {

@@ -3,11 +3,10 @@
 //!
 //! The recording is `fixtures/http/http-cases.jsonl`; `fixtures/README.md` describes its format.
 
+use harness::cluster::Cluster;
+use harness::node::{Node, try_get};
 use serde_json::{Value, json};
 use ureq::http::Response;
-
-use crate::cluster::Cluster;
-use crate::node::{Node, try_get};
 
 /// Cases that we answer differently on purpose, and how. All but one are marked `free` in the file, because no client
 /// relies on what rqlite answers.

@@ -5,10 +5,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use harness::cluster::{Cluster, node, wait_until_formed};
+use harness::node::{Node, get};
+use harness::wait::eventually;
 use serde_json::json;
 
-use crate::cluster::{CREATE, Cluster, eventually, get, node, sum, wait_until_formed, write};
-use crate::node::Node;
+use crate::cluster::{CREATE, sum, write};
 
 /// A node with a directory of its own and the id of another node.
 fn with_id(cluster: &Cluster, id: usize) -> Node {

@@ -6,9 +6,8 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-
-use crate::cluster::Cluster;
-use crate::node::Node;
+use harness::cluster::Cluster;
+use harness::node::Node;
 
 const DUMP: &str = "-- customers of the shop\nPRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n\
                     CREATE TABLE t(id INTEGER PRIMARY KEY, name TEXT);\nINSERT INTO t VALUES(1,'Zoë Müller');\n\

@@ -11,10 +11,9 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::node::Node;
 use rusqlite::Connection;
 use serde_json::{Value, json};
-
-use crate::node::Node;
 
 /// A node with one row, which bad loads must leave as it is.
 struct Old {

@@ -1,12 +1,13 @@
 //! `/db/log`: what was written, the newest first.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use harness::cluster::Cluster;
+use harness::node::{Node, get};
+use harness::wait::eventually;
 use serde_json::{Value, json};
 
 use crate::chinook::shell;
-use crate::cluster::{Cluster, eventually, get};
 use crate::history::{start, wait_for_archive};
-use crate::node::Node;
 
 /// What a node lists for a query string.
 #[track_caller]

@@ -35,26 +35,19 @@
 //!
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod content;
-#[allow(dead_code, reason = "shared with the tests of limits")]
-mod node;
-mod program;
-#[path = "../engine/random_sql.rs"]
-mod random_sql;
-mod stock;
-mod stores;
+mod database_content;
+mod system_sqlite;
 mod tls;
 
-mod access;
 mod api_description;
 mod auth;
 mod auto_backups;
 mod backup_formats;
 mod backups;
 mod boot;
-mod bounds;
 mod cdc;
 mod chinook;
+mod client_limits;
 mod clients;
 mod cluster;
 mod cluster_backups;
@@ -65,10 +58,11 @@ mod data_directory;
 #[cfg(target_os = "linux")]
 mod deployments;
 mod diagnostics;
-mod disaster;
+mod disaster_recovery;
 mod drill;
 mod dump_cases;
 mod dumps;
+mod emulated_stores;
 mod encryption;
 mod extensions;
 mod flags;
@@ -76,16 +70,16 @@ mod forwarding;
 mod history;
 mod http_cases;
 mod identity;
-mod kill;
+mod killed_node;
 mod load_text;
 mod loads;
 mod log;
+mod log_names;
 mod membership;
 mod monitoring;
 mod old_data;
 mod opened_files;
 mod other_sqlite;
-mod other_stores;
 mod packaging;
 mod past;
 mod profiles;
@@ -97,10 +91,12 @@ mod recovery;
 mod registries;
 mod repeated_reads;
 mod restore;
+mod rqlite_examples;
 mod shared_stores;
 mod shell;
-mod store_quirks;
+mod store_differences;
 mod transactions;
 mod unequal_flags;
 mod unequal_machines;
+mod untrusted_input;
 mod upgrade;

@@ -1,9 +1,11 @@
 //! The members of clusters of real processes: nodes join, move, leave, are removed, and find each other by DNS.
 
+use harness::cluster::{Cluster, node, wait_until_formed};
+use harness::node::{Node, free_address, get, try_get};
+use harness::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cluster::{CREATE, Cluster, eventually, get, node, sum, wait_until_formed, write};
-use crate::node::{Node, free_address, try_get};
+use crate::cluster::{CREATE, sum, write};
 
 fn counter(node: &Node, pointer: &str) -> Value {
     get(node, "/debug/vars").json().pointer(pointer).unwrap_or_else(|| panic!("no counter {pointer}")).clone()
@@ -187,8 +189,7 @@ fn a_cluster_comes_back_and_takes_one_more() {
     assert_eq!(voters(&cluster.nodes[0]).len(), 4);
 
     // The node removes itself when it stops, and joins again when it starts.
-    fourth.signal(libc::SIGTERM);
-    assert!(fourth.wait().success(), "{}", fourth.log());
+    fourth.stop();
     assert_eq!(voters(&cluster.nodes[0]), ["1", "2", "3"]);
     fourth.spawn();
     wait_until_formed(&mut fourth);
@@ -368,7 +369,7 @@ fn a_name_is_looked_up() {
     assert_eq!(disco["last_addresses"], json!([raft]));
     assert!(disco["last_contact"].is_string(), "{disco}");
 
-    let mut wrong = crate::cluster::node(directory.path(), 2);
+    let mut wrong = harness::cluster::node(directory.path(), 2);
     wrong.add_flags(&["-disco-mode=dns", "-bootstrap-expect", "1"]);
     wrong.set_env("RQLITE_DISCO_DNS_HOSTS", "nonsense");
     wrong.add_flags(&["-bootstrap-expect-timeout", "1500ms"]);

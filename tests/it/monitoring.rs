@@ -7,11 +7,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use flate2::read::GzDecoder;
+use harness::cluster::Cluster;
+use harness::node::{Node, free_address, get, try_get};
 
 use serde_json::{Value, json};
-
-use crate::cluster::{Cluster, get};
-use crate::node::{Node, free_address, try_get};
 
 const ALERTS: &str = include_str!("../../docs/monitoring/alerts.yaml");
 const DASHBOARD: &str = include_str!("../../docs/monitoring/dashboard.json");
@@ -19,7 +18,7 @@ const DASHBOARD: &str = include_str!("../../docs/monitoring/dashboard.json");
 /// `cargo xtask test` unpacks it there.
 const PROMETHEUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/prometheus/usr/bin/prometheus");
 
-/// Starts a node that makes a backup every second in `directory/backups`.
+/// Starts a node that makes a backup every second in `DIRECTORY/backups`.
 fn start(directory: &Path) -> Node {
     let backups = directory.join("backups");
     fs::create_dir(&backups).unwrap();

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use flate2::read::GzDecoder;
+use harness::node::{Node, get};
+use harness::programs::{self, program};
+use harness::wait::eventually;
 use serde_json::json;
 use tempfile::TempDir;
 
 use crate::cdc::Endpoint;
-use crate::cluster::{eventually, get};
-use crate::content::Content;
+use crate::database_content::Content;
 use crate::history::wait_for_archive;
-use crate::node::Node;
-use crate::program::program;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/old-data");
 
@@ -126,7 +126,7 @@ fn the_object_store_of_an_older_version_is_read_and_continued() {
                 for expected in fs::read_dir(&line).unwrap().map(|file| file.unwrap().path()) {
                     let at = format!("{}/{}", name(&line), name(&expected));
                     let restored = directory.join("restored.sqlite");
-                    let mut restore = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+                    let mut restore = Command::new(programs::rqlited());
                     let output = restore.args(["-restore-from", &backups, "-at", &at]).arg(&restored).output().unwrap();
                     assert!(output.status.success(), "{what}, {at}: {}", String::from_utf8_lossy(&output.stderr));
                     check_file(&restored, &expected, &format!("{what}, {at}"));

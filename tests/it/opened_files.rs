@@ -5,12 +5,13 @@ use std::process::Command;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use harness::cluster::Cluster;
+use harness::node::{Answer, Node, get};
+use harness::wait::eventually;
 use serde_json::{Value, json};
 
 use crate::chinook::shell;
-use crate::cluster::{Cluster, eventually, get};
 use crate::history::{start, wait_for_archive};
-use crate::node::{Answer, Node};
 
 const ORDERS: &str = "SELECT id FROM orders ORDER BY id";
 

@@ -2,15 +2,16 @@
 
 use std::fs;
 
+use harness::cluster::Cluster;
+use harness::node::{Answer, Node, get, write_config};
+use harness::programs;
+use harness::wait::eventually;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, ffi};
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
-use crate::cluster::{Cluster, eventually, get};
-use crate::node::{Answer, Node};
-use crate::stock;
-use crate::stores::write_config;
+use crate::system_sqlite;
 
 /// This SQLite rounds 2.675 to 2.67, because the nearest floating-point number is a little smaller. SQLite 3.40 gives 2.68.
 const ITEMS: &str = "CREATE TABLE item(id INTEGER PRIMARY KEY, price REAL, note TEXT);
@@ -204,7 +205,7 @@ fn boot_open_and_the_shell_say_what_was_rebuilt() {
 
     fs::write(&path, &file).unwrap();
     for command in [".restore", ".boot", ".compare --file"] {
-        let mut shell = std::process::Command::new(env!("CARGO_BIN_EXE_rqlite"));
+        let mut shell = std::process::Command::new(programs::rqlite());
         shell.args(["-p", node.port(), &format!("{command} {}", path.display())]);
         let output = shell.env("HOME", directory.path()).env_remove("RQLITE_HOST").output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
@@ -238,7 +239,7 @@ fn a_file_of_stock_sqlite_is_sound_after_its_load() {
          CREATE VIRTUAL TABLE f USING fts5(a, tokenize=trigram); INSERT INTO f VALUES('ab' || char(0) || 'cdef');",
         indexes.collect::<String>()
     );
-    let answer = node.post("/db/load", stock::create(&directory.path().join("stock.sqlite"), script));
+    let answer = node.post("/db/load", system_sqlite::create(&directory.path().join("stock.sqlite"), script));
     assert_eq!(answer.status, 200, "{}", answer.text());
     assert_eq!(node.query("PRAGMA integrity_check"), [json!(["ok"])]);
     node.execute("DELETE FROM n WHERE a > 1");

@@ -1,11 +1,12 @@
 //! `/db/query?at=`: reads of the database as it was.
 
+use harness::cluster::Cluster;
+use harness::node::{Answer, Node, get};
+use harness::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, eventually, get};
 use crate::history::{config_file, configure, now, start, wait_for_archive};
-use crate::node::{Answer, Node};
 
 /// Runs a query at a moment.
 fn query(node: &Node, at: &str, sql: &str) -> Answer {

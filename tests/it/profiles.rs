@@ -6,12 +6,10 @@ use std::io::Read;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
+use harness::node::{Node, get};
 use prost::Message;
 use rustfs_mimalloc_profiling::pprof::Profile;
 use serde_json::Value;
-
-use crate::cluster::get;
-use crate::node::Node;
 
 /// SQL that keeps a processor busy for a second or so.
 const WORK: &str = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3000000) SELECT count(*) FROM n";
@@ -33,7 +31,9 @@ fn check(cpu: &[u8], memory: &[u8]) {
     assert!(functions.contains("sqlite3VdbeExec"), "{functions:#?}");
     let (kinds, functions) = read(memory);
     assert_eq!(kinds, ["alloc_objects", "alloc_space", "inuse_objects", "inuse_space"]);
-    assert!(functions.iter().any(|name| name.contains("rqlite::")), "{functions:#?}");
+    // The server's crates are `rqlite` and `rqlite_NAME`.
+    let ours = regex_lite::Regex::new(r"\brqlite(_[a-z]+)?::").unwrap();
+    assert!(functions.iter().any(|name| ours.is_match(name)), "{functions:#?}");
 }
 
 #[test]
@@ -46,8 +46,7 @@ fn flags_write_profiles_of_the_whole_run() {
     node.execute("CREATE TABLE t(a)");
     node.query(WORK);
     assert!(get(&node, "/debug/pprof/profile").text().starts_with("cannot record a profile: "));
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success(), "{}", node.log());
+    node.stop();
 
     let file = |name: &str| fs::read(Path::new(&path(name))).unwrap();
     check(&file("cpu"), &file("memory"));

@@ -1,5 +1,5 @@
 //! Backups and other requests through proxies: nginx with a plain `proxy_pass`, and nginx and HAProxy with the settings in
-//! `docs/guide/proxies.md`. A test is skipped if its proxy isn't installed; `.ci/full` installs both.
+//! `docs/guide/proxies.md`. A test is skipped if its proxy isn't installed; `cargo xtask ci stores` installs both.
 
 mod proxy;
 mod relay;
@@ -11,8 +11,10 @@ use std::process::{Child, Command, Output, Stdio};
 
 use self::proxy::{Proxy, Settings};
 use self::relay::Relay;
-use crate::cluster::{Cluster, eventually};
-use crate::node::{Node, free_address};
+use harness::cluster::Cluster;
+use harness::node::{Node, free_address};
+use harness::programs;
+use harness::wait::eventually;
 
 /// The forms of a backup, and whether their length is known in advance.
 const FORMS: [(&str, bool); 8] = [
@@ -165,7 +167,7 @@ fn curl(proxy: &Proxy, path: &str, arguments: &[&str]) -> Child {
 }
 
 fn shell(proxy: &Proxy, directory: &Path, command: &str) -> Child {
-    let mut shell = Command::new(env!("CARGO_BIN_EXE_rqlite"));
+    let mut shell = Command::new(programs::rqlite());
     let (_, port) = proxy.address.split_once(':').unwrap();
     spawn(shell.args(["-p", port, "-t", "0", command]).current_dir(directory).env("HOME", directory))
 }

@@ -1,8 +1,7 @@
 //! Queued writes: when a batch is written, and what is still written when a node stops.
 
+use harness::node::{Answer, Node};
 use serde_json::json;
-
-use crate::node::{Answer, Node};
 
 const QUEUE: &str = "/db/execute?queue";
 
@@ -59,8 +58,7 @@ fn a_batch_that_is_a_transaction_is_all_or_nothing() {
 fn what_is_queued_is_written_before_a_node_stops() {
     let (mut node, _directory) = node(&["-write-queue-timeout", "1h"]);
     accepted(&node.post(QUEUE, insert(1)));
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success(), "{}", node.log());
+    node.stop();
     node.start();
     assert_eq!(node.query("SELECT a FROM t"), [json!([1])]);
 }

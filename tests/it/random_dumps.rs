@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use generator::{Generator, Key, Kind, Schema, Table, literal};
+use harness::node::Node;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::dumps::{dump, file_of, load, load_into_new};
-use crate::node::Node;
-use crate::stock::{self, exactly};
+use crate::system_sqlite::{self, exactly};
 
 /// The errors with which a generated write may fail.
 const CONSTRAINTS: [&str; 2] = ["constraint failed", "datatype mismatch"];
@@ -57,7 +57,7 @@ fn random_databases_come_back() {
         let writes = format!("PRAGMA foreign_keys=OFF;\n{}", case.writes(30));
         let [want, got] = [&case.original, &restored].map(|file| {
             write(file, &writes);
-            stock::run(file, &all)
+            system_sqlite::run(file, &all)
         });
         assert_equal(&want, &got, 0, &format!("{} after more writes", restored.display()));
         fs::remove_dir_all(files).unwrap();
@@ -131,10 +131,10 @@ fn the_generator_leaves_nothing_out() {
     for seed in 0..200 {
         let case = Case::new(seed, directory.path());
         let script: String = features.iter().map(|(_, query)| format!("SELECT coalesce(({query}), 0);\n")).collect();
-        let answers = stock::run(&case.original, script);
+        let answers = system_sqlite::run(&case.original, script);
         let mut answers = answers.lines();
         features.retain(|_| answers.next() == Some("0"));
-        let content = stock::run(&case.original, describe_all(&case.schema));
+        let content = system_sqlite::run(&case.original, describe_all(&case.schema));
         values.retain(|value| !content.contains(value));
         if features.is_empty() && values.is_empty() {
             return;
@@ -152,10 +152,10 @@ struct Case {
 
 impl Case {
     fn new(seed: u64, directory: &Path) -> Case {
-        let mut generator = Generator::new(seed, stock::version());
+        let mut generator = Generator::new(seed, system_sqlite::version());
         let schema = generator.schema();
         let original = directory.join("original.sqlite");
-        stock::create(&original, format!("{NO_SYNC}{}\n;\n", schema.statements.join("\n;\n")));
+        system_sqlite::create(&original, format!("{NO_SYNC}{}\n;\n", schema.statements.join("\n;\n")));
         let mut case = Case { generator, schema, original };
         // Without foreign keys, rows can lose their parents. A dump has to restore that, too.
         let (is_enforced, end) = (seed % 4 != 3, ["", "ANALYZE;", "VACUUM;"][seed as usize % 3]);
@@ -177,17 +177,17 @@ impl Case {
         assert!(str::from_utf8(dump).unwrap().ends_with("\nCOMMIT;\n"), "{}", path(".sql").display());
         load_into_new(node, dump);
         fs::write(&by_node, file_of(node)).unwrap();
-        stock::create(&by_stock, dump);
-        let want = stock::run(&self.original, want);
-        for (file, tolerance) in [(&by_node, 0), (&by_stock, u64::from(!stock::reads_numbers_exactly()))] {
-            assert_equal(&want, &stock::run(file, got), tolerance, &file.display().to_string());
+        system_sqlite::create(&by_stock, dump);
+        let want = system_sqlite::run(&self.original, want);
+        for (file, tolerance) in [(&by_node, 0), (&by_stock, u64::from(!system_sqlite::reads_numbers_exactly()))] {
+            assert_equal(&want, &system_sqlite::run(file, got), tolerance, &file.display().to_string());
         }
         by_node
     }
 }
 
 fn write(file: &Path, writes: &str) {
-    let (_, errors) = stock::try_run(file, format!("{NO_SYNC}{writes}"));
+    let (_, errors) = system_sqlite::try_run(file, format!("{NO_SYNC}{writes}"));
     // A name in a message can have a line break.
     let unexpected =
         errors.split("error near line ").skip(1).find(|error| !CONSTRAINTS.iter().any(|text| error.contains(text)));

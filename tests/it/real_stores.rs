@@ -6,15 +6,15 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Output};
 
+use harness::node::{Node, free_address, write_config};
+use harness::programs;
+use harness::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
 use crate::auto_backups::{NAME, counter, status, wait_until_backed_up};
-use crate::cluster::eventually;
 use crate::history::wait_for_archive;
-use crate::node::{Node, free_address};
-use crate::store_quirks::tested;
-use crate::stores::write_config;
+use crate::store_differences::tested;
 
 const CEPH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ceph");
 const WEED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/seaweedfs/bin/weed");
@@ -23,7 +23,7 @@ const WEED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/seaweedfs/bin/we
 const KEYS: [&str; 2] = ["id", "secret"];
 
 #[test]
-#[ignore = "starts a Ceph cluster: .ci/full runs it"]
+#[ignore = "starts a Ceph cluster: `cargo xtask ci stores` runs it"]
 fn a_database_is_recovered_from_ceph() {
     let Some(store) = Store::ceph() else { return };
     let said = store.recover();
@@ -33,7 +33,7 @@ fn a_database_is_recovered_from_ceph() {
 }
 
 #[test]
-#[ignore = "starts SeaweedFS: .ci/full runs it"]
+#[ignore = "starts SeaweedFS: `cargo xtask ci stores` runs it"]
 fn a_database_is_recovered_from_seaweedfs() {
     let Some(store) = Store::seaweedfs() else { return };
     let said = store.recover();
@@ -259,7 +259,7 @@ impl Store {
         wait_for_archive(&node);
         node.kill();
 
-        let rqlited = || Command::new(env!("CARGO_BIN_EXE_rqlited"));
+        let rqlited = || Command::new(programs::rqlited());
         succeed(rqlited().args(["-history", &config]));
         succeed(rqlited().args(["-drill", &config]));
         let file = directory.path().join("restored.db");

@@ -4,10 +4,12 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use harness::cluster::{Cluster, node, wait_until_formed};
+use harness::node::{Node, get, try_get};
+use harness::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cluster::{CREATE, Cluster, eventually, get, node, sum, wait_until_formed, write};
-use crate::node::{Node, try_get};
+use crate::cluster::{CREATE, sum, write};
 
 /// Writes a `peers.json` with the nodes `at` to each of them. They must not be running.
 fn give_peers(cluster: &Cluster, at: &[usize]) {

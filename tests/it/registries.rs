@@ -11,10 +11,10 @@ use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use harness::cluster::{node, wait_until_formed};
+use harness::node::{Node, free_address, get as ask};
+use harness::wait::eventually;
 use serde_json::{Value, json};
-
-use crate::cluster::{eventually, get as ask, node, wait_until_formed};
-use crate::node::{Node, free_address};
 
 const ETCD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/etcd-server/usr/bin/etcd");
 

@@ -1,7 +1,7 @@
 //! A node keeps the statement of a read prepared, in case the same text comes again. The answer must still follow
 //! the current schema.
 
-use crate::node::Node;
+use harness::node::Node;
 
 #[test]
 fn a_read_that_comes_again_sees_the_schema_as_it_is() {

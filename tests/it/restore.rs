@@ -3,12 +3,12 @@
 use std::fs;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use harness::cluster::Cluster;
+use harness::node::{Answer, Node, get};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, get};
 use crate::history::{config_file, configure, now, start, wait_for_archive};
-use crate::node::{Answer, Node};
 
 /// Compares or restores, and returns the answer.
 #[track_caller]

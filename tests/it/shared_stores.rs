@@ -8,17 +8,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use bucket::server::S3;
 use bucket::{Fate, Trouble};
+use harness::node::{Node, get, write_config};
+use harness::programs;
+use harness::wait::eventually;
 use serde_json::json;
 use tempfile::tempdir;
 
 use crate::auto_backups::{
     NAME, counter, forget_signs, node, own_name, started_from, status, wait_for_backup, wait_until_backed_up,
 };
-use crate::cluster::{eventually, get};
 use crate::history::wait_for_archive;
-use crate::node::Node;
-use crate::stores::{S3, write_config};
 
 #[test]
 fn a_copy_of_a_cluster_that_lives_gets_a_place_of_its_own() {
@@ -97,7 +98,7 @@ fn an_account_that_may_only_write_makes_backups() {
     for more in [json!({}), json!({"timestamp": true, "interval": "1s"})] {
         let (directory, store) = (tempdir().unwrap(), S3::start_with(Arc::new(WriteOnly)));
         let config = write_config(directory.path(), "backup.json", &store.config(NAME, more.clone()));
-        let tested = Command::new(env!("CARGO_BIN_EXE_rqlited")).args(["-auto-backup-test", &config]).output().unwrap();
+        let tested = Command::new(programs::rqlited()).args(["-auto-backup-test", &config]).output().unwrap();
         let said = String::from_utf8_lossy(&tested.stdout);
         assert!(tested.status.success() && said.contains("note    read: 403 Forbidden"), "{said}");
 
@@ -151,7 +152,7 @@ impl Trouble for Locked {
 fn objects_have_checksums_if_the_store_wants_them() {
     let (directory, store) = (tempdir().unwrap(), S3::start_with(Arc::new(Locked)));
     let config = write_config(directory.path(), "backup.json", &store.config(NAME, json!({})));
-    let tested = Command::new(env!("CARGO_BIN_EXE_rqlited")).args(["-auto-backup-test", &config]).output().unwrap();
+    let tested = Command::new(programs::rqlited()).args(["-auto-backup-test", &config]).output().unwrap();
     assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stdout));
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
@@ -287,7 +288,7 @@ fn stores_are_reached_through_a_proxy() {
     let (url, count) = proxy();
     for (exceptions, is_used) in [("", true), ("localhost", false)] {
         count.store(0, Ordering::Relaxed);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rqlited"));
+        let mut command = Command::new(programs::rqlited());
         command.args(["-auto-backup-test", &config]).env("AWS_CA_BUNDLE", &authority);
         let tested = command.env("HTTPS_PROXY", &url).env("NO_PROXY", exceptions).output().unwrap();
         assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stdout));

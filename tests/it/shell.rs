@@ -3,9 +3,12 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
+use harness::cluster::Cluster;
+use harness::programs;
+use harness::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cluster::{CREATE, Cluster, sum};
+use crate::cluster::{CREATE, sum};
 
 /// The shell talks to a follower, which passes everything on to the leader.
 #[test]
@@ -13,7 +16,7 @@ fn a_transaction_of_the_shell_ends_with_its_leader() {
     let cluster = Cluster::form(3);
     let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
     leader.post("/db/execute", CREATE);
-    let mut shell = Command::new(env!("CARGO_BIN_EXE_rqlite"))
+    let mut shell = Command::new(programs::rqlite())
         .args(["-p", follower.port()])
         .env("HOME", cluster.directory.path())
         .env_remove("RQLITE_HOST")
@@ -42,6 +45,6 @@ fn a_transaction_of_the_shell_ends_with_its_leader() {
     let said = String::from_utf8(ended.stderr).unwrap();
     assert!(said.lines().count() == 1 && said.ends_with("nothing of the transaction was written\n"), "{said}");
     assert_eq!(ended.status.code(), Some(1));
-    crate::cluster::eventually("there is a leader", || sum(follower, "linearizable") != Value::Null);
+    eventually("there is a leader", || sum(follower, "linearizable") != Value::Null);
     assert_eq!(sum(follower, "linearizable"), json!(7));
 }

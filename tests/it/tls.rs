@@ -6,12 +6,13 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use harness::cluster::{Cluster, node};
+use harness::node::{Node, free_address};
+use harness::programs;
+use harness::wait::eventually;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 use serde_json::json;
 use tempfile::TempDir;
-
-use crate::cluster::{Cluster, eventually, node};
-use crate::node::{Node, free_address};
 
 /// Signs certificates.
 struct Authority {
@@ -119,7 +120,7 @@ fn clients_use_http_1_and_http_2() {
     assert_eq!(text(&Command::new("python3").args(["-c", script, &url, &ca]).output().unwrap()), "200\n");
 
     let shell = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rqlite"));
+        let mut command = Command::new(programs::rqlite());
         command.args(["-s", "https", "-p", node.port()]).args(arguments).args([".mode csv", "SELECT 'here' AS it"]);
         let output = command.env_remove("RQLITE_HOST").output().unwrap();
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))

@@ -8,11 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use harness::cluster::Cluster;
+use harness::node::{Node, try_post};
+use harness::wait::eventually;
 use serde_json::{Value, json};
 use ureq::Agent;
-
-use crate::cluster::{Cluster, eventually};
-use crate::node::{Node, try_post};
 
 /// A stream of statements, as a client's connection.
 struct Stream {

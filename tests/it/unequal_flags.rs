@@ -1,6 +1,8 @@
 //! Nodes that were started with different flags. Clients see no difference, whichever node leads.
 
-use crate::cluster::{Cluster, eventually, get, wait_until_formed};
+use harness::cluster::{Cluster, wait_until_formed};
+use harness::node::get;
+use harness::wait::eventually;
 
 #[test]
 fn most_voters_decide_whether_foreign_keys_are_enforced() {

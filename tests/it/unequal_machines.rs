@@ -7,17 +7,19 @@
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use std::{env, fs, thread};
 
+use generator::random_sql::{Random, SCHEMA};
+use harness::cluster::{Cluster, wait_until_formed};
+use harness::length::rounds;
+use harness::node::{Node, get, try_post};
+use harness::wait::eventually;
 use rqlite::db::database::Paths;
 use rqlite::db::digest::digest;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 use ureq::Agent;
-
-use crate::cluster::{Cluster, eventually, get, wait_until_formed};
-use crate::node::{Node, try_post};
-use crate::random_sql::{Random, SCHEMA};
 
 struct Machine {
     environment: &'static [(&'static str, &'static str)],
@@ -51,11 +53,11 @@ fn unequal_machines_have_the_same_data() {
 
 /// The content grows with each statement, and with it the time for the next one. So there are many short rounds.
 #[test]
-#[ignore = "takes half an hour: .ci/full runs it"]
+#[ignore = "takes TEST_SECONDS, or half an hour: `cargo xtask ci unequal-machines` runs it"]
 fn unequal_machines_have_the_same_data_for_long() {
     let other_build = env::var_os("OTHER_RQLITED");
     let mut cluster = form(other_build.as_deref().map(Path::new));
-    for seed in 100..200 {
+    for seed in rounds(100, 2, Duration::from_secs(1800)) {
         write_and_compare(&mut cluster, seed, 500);
     }
 }

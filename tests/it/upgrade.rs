@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::cluster::Cluster;
+use harness::node::{Node, get, try_post};
+use harness::wait::eventually;
 use serde_json::json;
 
-use crate::cluster::{Cluster, eventually, get};
 use crate::extensions;
-use crate::node::{Node, try_post};
 
 fn engine(node: &Node) -> String {
     get(node, "/status?key=store.sqlite3.engine").text()

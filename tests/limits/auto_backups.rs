@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use bucket::server::S3;
+use harness::node::{Node, try_get, write_config};
 use serde_json::{Value, json};
 use tempfile::tempdir;
-
-use crate::node::{Node, try_get};
-use crate::stores::{S3, write_config};
 
 const ROWS: u64 = 1 << 20;
 
@@ -28,7 +27,7 @@ fn latency(node: &Node, mut goes_on: impl FnMut() -> bool) -> Duration {
 }
 
 #[test]
-#[ignore = "slow: .ci/full runs it"]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_gigabyte_is_uploaded_in_little_memory() {
     let (directory, store) = (tempdir().unwrap(), S3::start());
     let mut node = Node::new(directory.path(), &[]);

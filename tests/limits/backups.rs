@@ -4,14 +4,15 @@ use std::io::{Read, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::node::Node;
+use harness::node::Node;
+
 use crate::small_disk::SmallDisk;
 
 /// After a minute the node may end a backup that nobody reads. The second minute is for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[test]
-#[ignore = "slow: .ci/full runs it"]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn clients_that_stop_reading_backups_leave_room_for_writes() {
     let Some(disk) = SmallDisk::mount(600) else { return };
     let mut node = Node::new(disk.path(), &[]);

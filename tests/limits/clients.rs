@@ -3,10 +3,9 @@
 use std::io::Write;
 use std::net::TcpStream;
 
+use harness::cluster::Cluster;
+use harness::node::{Node, try_get};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-
-use crate::node::{Node, try_get};
-use crate::three_nodes;
 
 /// A low limit on open files, which the node can't raise.
 const FEW: &[&str] = &["-n 1024"];
@@ -81,7 +80,8 @@ fn a_queued_request_that_fits_into_no_batch_is_refused() {
 fn clients_leave_descriptors_to_other_nodes() {
     raise_own_limit();
     let directory = tempfile::tempdir().unwrap();
-    let nodes = three_nodes::form(directory.path(), [FEW; 3]);
+    let cluster = Cluster::form_in(directory, 3, |node| node.set_limits(FEW));
+    let nodes = &cluster.nodes;
     fill(&nodes[0]);
 
     // Two of the three nodes forward their reads to the leader.
@@ -89,7 +89,7 @@ fn clients_leave_descriptors_to_other_nodes() {
     let idle: Vec<_> = nodes.iter().flat_map(|node| (0..700).map(|_| node.connect())).collect();
     nodes.iter().for_each(check_serves);
     drop((reads, idle));
-    for node in &nodes {
+    for node in nodes {
         assert!(node.query("SELECT count(*) FROM u")[0][0].as_u64() >= Some(60));
     }
 }

@@ -3,9 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use harness::node::{Node, try_get};
 use serde_json::{Value, json};
-
-use crate::node::{Node, try_get};
 
 fn backups(field: &str, directory: &Path) -> Value {
     json!({"type": "file", field: "100ms", "sub": {"dir": directory, "name": "db"}})

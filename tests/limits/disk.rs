@@ -1,11 +1,11 @@
 //! A small disk, of which the database takes a large part. No request may stop the node for good.
 
 use std::fs;
-use std::path::Path;
 
+use harness::node::{Node, try_get, try_post};
+use harness::programs;
 use serde_json::json;
 
-use crate::node::{Node, try_get, try_post};
 use crate::small_disk::{Quota, SmallDisk};
 
 /// Size of the disk, and of the database on it, in megabytes.
@@ -75,7 +75,7 @@ fn a_node_whose_disk_others_have_filled_comes_back_by_itself() {
     let Some(disk) = SmallDisk::mount(DISK) else { return };
     let mut node = start(&disk);
     // An upgrade replaces the file of the program while the node runs.
-    let built = Path::new(env!("CARGO_BIN_EXE_rqlited"));
+    let built = &programs::rqlited();
     let directory = tempfile::tempdir_in(built.parent().unwrap()).unwrap();
     let program = directory.path().join("rqlited");
     let install = || fs::hard_link(built, &program).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::node::Node;
+use harness::node::Node;
 
 /// Number of tables.
 const TABLES: usize = 15_000;
@@ -11,7 +11,7 @@ const TABLES: usize = 15_000;
 const MOST: Duration = Duration::from_millis(300);
 
 #[test]
-#[ignore = "slow: .ci/full runs it"]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_schema_change_costs_little_with_many_tables() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(directory.path(), &[]);

@@ -2,8 +2,8 @@
 
 use std::thread;
 
-use crate::node::{Node, try_post};
-use crate::three_nodes;
+use harness::cluster::Cluster;
+use harness::node::{Node, try_post};
 
 /// 1.2 GiB of memory, as `ulimit -d` counts it.
 const LITTLE: &[&str] = &["-d 1258291"];
@@ -55,7 +55,9 @@ fn a_statement_that_makes_large_values() {
 #[test]
 fn the_voter_with_the_least_memory_decides() {
     let directory = tempfile::tempdir().unwrap();
-    let nodes = three_nodes::form(directory.path(), [&[], &[], &["-d 600000"]]);
+    let mut limits = [&[][..], &[], &["-d 600000"]].into_iter();
+    let cluster = Cluster::form_in(directory, 3, |node| node.set_limits(limits.next().unwrap()));
+    let nodes = &cluster.nodes;
     nodes[0].execute("CREATE TABLE t(a)");
     // The leader first has to hear from all. Any node can apply this statement.
     let want = "needs more than 174 MiB";
@@ -63,7 +65,7 @@ fn the_voter_with_the_least_memory_decides() {
     nodes[0].wait_until(|node| node.post("/db/execute", probe).text().contains(want));
     let large = br#"["INSERT INTO t VALUES(hex(randomblob(100000000)))"]"#;
     assert!(nodes[0].post("/db/execute", large).text().contains(want));
-    for node in &nodes {
+    for node in nodes {
         node.execute("INSERT INTO t VALUES(1)");
         assert_eq!(node.query("SELECT count(*) FROM t WHERE a <> 1")[0][0], 0);
     }
@@ -121,14 +123,14 @@ fn a_flag_replaces_what_the_machine_has() {
 }
 
 #[test]
-#[ignore = "slow: .ci/full runs it"]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn many_small_statements() {
     let body = repeated("[", r#""INSERT INTO t VALUES(1)""#, "]", 90 << 20);
     check("/db/execute", &body, |status, text| status == 413 || (status == 200 && text.contains("rows_affected")));
 }
 
 #[test]
-#[ignore = "slow: .ci/full runs it"]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn many_parameters_of_many_statements() {
     let statement = format!(r#"["INSERT INTO t VALUES(?)",{}1]"#, "1,".repeat(30_000));
     let body = repeated("[", &statement, "]", 47 << 20);

@@ -4,9 +4,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use harness::node::{Node, try_post};
 use serde_json::json;
-
-use crate::node::{Node, try_post};
 
 /// Number of statements between two kills.
 const LIFE: usize = 5_000;
@@ -26,7 +25,7 @@ fn two_thousand_random_statements_end_no_node() {
 }
 
 #[test]
-#[ignore = "slow: .ci/full runs it"]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_hundred_thousand_random_statements_end_no_node() {
     // There is a new seed each day, to find more. A failure prints it.
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());

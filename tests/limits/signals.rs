@@ -2,9 +2,8 @@
 
 use std::thread;
 
+use harness::node::{Node, try_post};
 use serde_json::json;
-
-use crate::node::{Node, try_post};
 
 /// In rqlite these signals do nothing either, except for SIGHUP.
 const HARMLESS: &[libc::c_int] = &[
@@ -31,13 +30,12 @@ fn most_signals_end_nothing() {
     }
     node.wait_until(|node| node.query("SELECT a FROM t") == [json!([1])]);
     assert!(node.log().contains("received SIGHUP"), "{}", node.log());
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
 }
 
 /// A statement can't be interrupted once it is in the log.
 #[test]
-#[ignore = "slow: .ci/full runs it"]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_stop_takes_a_minute_at_most() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(directory.path(), &[]);

@@ -1,9 +1,8 @@
 //! Statements that take SQLite's recursion to each of its limits, on the writer and on readers. Each must have an
 //! answer, and the node must go on, also after a restart that runs them again.
 
+use harness::node::Node;
 use serde_json::{Value, json};
-
-use crate::node::Node;
 
 /// Number of chained tables, and of nested levels: just below SQLite's limit of 1,000.
 const CHAIN: usize = 990;

@@ -2,9 +2,8 @@
 
 use std::thread;
 
+use harness::node::{Node, try_post};
 use serde_json::json;
-
-use crate::node::{Node, try_post};
 
 const READS: usize = 200;
 

@@ -1,9 +1,9 @@
 //! Runs the shell as a process, with `rqlited`, and with prepared answers where `rqlited` can't give them.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod data;
 mod downloads;
-mod habits;
+mod import_and_export;
+mod output;
 mod past;
 mod picture;
 mod process;
@@ -12,11 +12,14 @@ mod terminal;
 mod transactions;
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc;
 
-use process::{Node, Ran, finish, free_address, run, shell};
+use harness::node::free_address;
+
+use process::{Node, Ran, finish, run, shell};
 use stub::{Reply, Stub, held};
 
 #[test]
@@ -349,7 +352,7 @@ fn a_signal_during_a_backup_leaves_nothing() {
 #[test]
 fn another_host_takes_over() {
     let stub = Stub::start(|_| Reply::ok(r#"{"results":[{"columns":["2"],"types":[""],"values":[[2]]}]}"#));
-    let (directory, dead) = (tempfile::tempdir().unwrap(), free_address());
+    let (directory, dead) = (tempfile::tempdir().unwrap(), free_address().parse::<SocketAddr>().unwrap());
     let (stub_address, dead_address) = (stub.address.to_string(), dead.to_string());
     let hide = |text: &str| text.replace(&stub_address, "LIVE").replace(&dead_address, "DEAD");
     let child = shell(directory.path(), &["-p", &dead.port().to_string(), "-a", &stub_address]).spawn().unwrap();

@@ -1,9 +1,12 @@
-//! Runs the real binaries.
+//! Runs the real shell, and a node for it.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::io::{Read, Write};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+
+use harness::cluster::wait_until_formed;
+use harness::programs;
 
 pub struct Ran {
     pub code: i32,
@@ -13,7 +16,7 @@ pub struct Ran {
 
 /// The command that runs the shell in `directory`, which is also its home directory.
 pub fn shell(directory: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rqlite"));
+    let mut command = Command::new(programs::rqlite());
     command
         .args(arguments)
         .current_dir(directory)
@@ -64,7 +67,7 @@ pub fn finish(mut child: Child, input: &str) -> Ran {
 /// A server with an empty database. It is killed when it goes out of scope.
 pub struct Node {
     pub address: SocketAddr,
-    child: Child,
+    _process: harness::node::Node,
     _directory: tempfile::TempDir,
 }
 
@@ -75,39 +78,9 @@ impl Node {
 
     pub fn start_with(flags: &[&str]) -> Node {
         let directory = tempfile::tempdir().unwrap();
-        let (http, raft) = (free_address(), free_address());
-        let mut child = Command::new(env!("CARGO_BIN_EXE_rqlited"))
-            .args(["-http-addr", &http.to_string(), "-raft-addr", &raft.to_string()])
-            .args(flags)
-            .arg(directory.path().join("data"))
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
-        assert!(lines.any(|line| line.contains("HTTP API available")), "the node's log ended: it didn't start");
-        // Reads the rest of the log, so that the node never has to wait until somebody reads it.
-        std::thread::spawn(move || lines.for_each(drop));
-        let node = Node { address: http, child, _directory: directory };
-        node.wait_until_ready();
-        node
+        let mut process = harness::node::Node::new(directory.path(), flags);
+        process.spawn();
+        wait_until_formed(&mut process);
+        Node { address: process.http().parse().unwrap(), _process: process, _directory: directory }
     }
-
-    /// Each turn starts a shell, which takes a moment, so there is no need to sleep in between.
-    fn wait_until_ready(&self) {
-        let directory = tempfile::tempdir().unwrap();
-        let is_ready = |_: &u32| !run(directory.path(), self.address, &[], ".ready").stdout.contains("not ready");
-        assert!((0..1000).any(|turn| is_ready(&turn)), "the node never got ready");
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// An address on which nobody listens at the moment.
-pub fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }

@@ -8,9 +8,8 @@ use std::path::Path;
 
 use anyhow::ensure;
 
-use crate::level::LEVEL;
 use crate::older::{self, Older};
-use cluster::{Cluster, Stop};
+use cluster::{Cluster, Stop, highest_level};
 
 /// The nodes that form the cluster. One more joins it later.
 const NODES: usize = 3;
@@ -37,6 +36,7 @@ pub fn run(commits: &[String]) -> anyhow::Result<()> {
 
 /// Fails with a panic, which ends all processes.
 fn there_and_back(old: &Older, current: &Path, stop: Stop) {
+    let level = highest_level(current);
     let mut cluster = Cluster::form(NODES, &old.program, stop);
     let old_level = cluster.level(0);
     // What the clients notice of this is what they may notice of an upgrade.
@@ -64,10 +64,10 @@ fn there_and_back(old: &Older, current: &Path, stop: Stop) {
         cluster.step(&format!("upgrade node {}", at + 1), |cluster| cluster.restart(at, current));
     }
     cluster.replace_by_backup(3, 1);
-    if old_level == u64::from(LEVEL) {
-        eprintln!("both versions have level {LEVEL} of format, so nodes can still go back");
+    if old_level == level {
+        eprintln!("both versions have level {level} of format, so nodes can still go back");
     } else {
-        cluster.wait_for_level(LEVEL.into());
+        cluster.wait_for_level(level);
         cluster.step("the old version is refused", |cluster| cluster.try_to_go_back(2, &old.program, current));
         cluster.step("a new node with the old version is refused", |cluster| cluster.refuse_to_join(&old.program));
     }

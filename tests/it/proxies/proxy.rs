@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::{env, fs, thread};
 
+use harness::node::free_address;
+use harness::wait::eventually;
 use tempfile::TempDir;
-
-use crate::cluster::eventually;
-use crate::node::free_address;
 
 const GUIDE: &str = include_str!("../../../docs/guide/proxies.md");
 
@@ -47,7 +46,9 @@ impl Settings {
         let directories = [self.unpacked().join("usr/sbin")].into_iter().chain(env::split_paths(&path));
         let found = directories.map(|directory| directory.join(name)).find(|program| program.is_file());
         if found.is_none() {
-            eprintln!("skipped: {name} is neither in target/{name}/usr/sbin nor on PATH; .ci/full installs it");
+            eprintln!(
+                "skipped: {name} is neither in target/{name}/usr/sbin nor on PATH; `cargo xtask ci stores` installs it"
+            );
         }
         found
     }
@@ -56,7 +57,7 @@ impl Settings {
         if self == Self::Haproxy { "haproxy" } else { "nginx" }
     }
 
-    /// Returns the directory into which `.ci/full` unpacks Debian's packages.
+    /// Returns the directory into which `cargo xtask ci stores` unpacks Debian's packages.
     fn unpacked(self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("target").join(self.name())
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
 
-use crate::cluster::eventually;
-use crate::node::{Node, free_address};
+use harness::node::{Node, free_address};
+use harness::wait::eventually;
 
 /// Number of bytes after which a connection stalls.
 const STALL_AFTER: usize = 300_000;

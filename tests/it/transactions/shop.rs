@@ -5,11 +5,13 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
+use harness::cluster::Cluster;
+use harness::length::rounds;
+use harness::node::Node;
+use harness::wait::eventually;
 use serde_json::json;
-
-use crate::cluster::{Cluster, eventually};
-use crate::node::Node;
 
 /// The names of the clients, and their programs with their arguments. `cargo xtask test` installs what they need.
 const CLIENTS: [(&str, &[&str]); 3] = [
@@ -96,7 +98,9 @@ fn no_money_is_lost_in_three_languages() {
 }
 
 #[test]
-#[ignore = "slow: .ci/full runs it"]
-fn ten_thousand_transfers() {
-    run(3_334, 12);
+#[ignore = "takes TEST_SECONDS, or five minutes: `cargo xtask ci clients` runs it"]
+fn no_money_is_lost_in_three_languages_for_long() {
+    for _ in rounds(0, 1, Duration::from_secs(300)) {
+        run(500, 2);
+    }
 }

@@ -6,14 +6,11 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::node::{Answer, Node, try_get};
+use harness::wait::eventually;
 use serde_json::json;
-use tempfile::TempDir;
 
 use super::writers::Writers;
-use crate::node::{Answer, Node, try_get};
-
-/// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How much longer than at a restart with the same version clients may wait.
 const LONGER: Duration = Duration::from_secs(5);
@@ -48,8 +45,7 @@ pub enum Stop {
 pub struct Cluster {
     // Stops before the nodes do.
     writers: Writers,
-    nodes: Vec<Node>,
-    directory: TempDir,
+    members: harness::cluster::Cluster,
     stop: Stop,
     /// The longest time without a successful write in the first step.
     usual_gap: Option<Duration>,
@@ -66,18 +62,12 @@ impl Display for Stop {
 
 impl Cluster {
     pub fn form(count: usize, program: &Path, stop: Stop) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let mut nodes: Vec<Node> = (0..count).map(|at| node(&directory, at, program)).collect();
-        let join = nodes.iter().map(Node::raft).collect::<Vec<_>>().join(",");
-        for node in &mut nodes {
-            node.add_flags(&["-bootstrap-expect", &count.to_string(), "-join", &join]);
-            node.spawn();
-        }
-        nodes.iter_mut().for_each(Node::wait_until_ready);
+        let members = form(count, program);
+        let nodes = &members.nodes;
         let created = nodes[0].post("/db/execute", json!(SCHEMA).to_string());
         assert!(created.is_success(), "{}", created.text());
         let writers = Writers::start(nodes.iter().map(|node| node.url("/db/execute")).collect());
-        Self { writers, nodes, directory, stop, usual_gap: None }
+        Self { writers, members, stop, usual_gap: None }
     }
 
     /// Does something while clients write, waits until writes succeed again, and says how long there was none.
@@ -86,7 +76,7 @@ impl Cluster {
         self.writers.take_longest_gap();
         action(self);
         let done = self.writers.count();
-        self.eventually("writes succeed", |cluster| cluster.writers.count() >= done + WRITES);
+        eventually("writes succeed", || self.writers.count() >= done + WRITES);
         let (gap, writes) = (self.writers.take_longest_gap(), self.writers.count() - before);
         eprintln!(
             "{what:<45} {:5.1} s, {writes:5} writes, longest time without one {:4.1} s",
@@ -105,41 +95,41 @@ impl Cluster {
 
     /// Ends all nodes, and only then starts `program` in their places.
     pub fn restart_all(&mut self, program: &Path) {
-        for at in 0..self.nodes.len() {
+        for at in 0..self.members.nodes.len() {
             self.end(at);
         }
-        for node in &mut self.nodes {
+        for node in &mut self.members.nodes {
             node.program = program.into();
             node.spawn();
         }
-        self.nodes.iter_mut().for_each(Node::wait_until_ready);
+        self.members.nodes.iter_mut().for_each(Node::wait_until_ready);
     }
 
     fn end(&mut self, at: usize) {
-        self.nodes[at].signal(match self.stop {
+        self.members.nodes[at].signal(match self.stop {
             Stop::InOrder => libc::SIGTERM,
             Stop::Killed => libc::SIGKILL,
         });
-        self.nodes[at].wait();
+        self.members.nodes[at].wait();
     }
 
     fn start(&mut self, at: usize, program: &Path) {
-        self.nodes[at].program = program.into();
-        self.nodes[at].start();
+        self.members.nodes[at].program = program.into();
+        self.members.nodes[at].start();
     }
 
     /// Starts a new node, which joins through the last one.
     pub fn join(&mut self, program: &Path) {
         let mut node = self.newcomer(program);
         node.start();
-        self.nodes.push(node);
-        let at = self.nodes.len() - 1;
-        self.eventually("the new node has everything", |cluster| cluster.is_in_sync(at));
+        self.members.nodes.push(node);
+        let at = self.members.nodes.len() - 1;
+        eventually("the new node has everything", || self.is_in_sync(at));
     }
 
     fn newcomer(&self, program: &Path) -> Node {
-        let mut node = node(&self.directory, self.nodes.len(), program);
-        node.add_flags(&["-join", &self.nodes.last().expect("there is one").raft()]);
+        let mut node = self.members.newcomer();
+        node.program = program.into();
         node
     }
 
@@ -151,8 +141,8 @@ impl Cluster {
 
     /// Loads a file, and tries again while there is no leader, as any client would: then nothing has happened.
     fn load(&self, at: usize, file: &[u8]) {
-        self.eventually("a load succeeds", |cluster| {
-            let loaded = cluster.nodes[at].post("/db/load", file);
+        eventually("a load succeeds", || {
+            let loaded = self.members.nodes[at].post("/db/load", file);
             assert!(loaded.is_success() || loaded.status == 503, "{}: {}", loaded.status, loaded.text());
             loaded.is_success()
         });
@@ -161,23 +151,23 @@ impl Cluster {
     /// Replaces the database by its own backup. A write between the two would be lost, so the clients wait.
     pub fn replace_by_backup(&mut self, from: usize, to: usize) {
         self.writers.pause(|| {
-            self.eventually("there is a leader", |cluster| is_ready(&cluster.nodes[from], "/readyz"));
-            let backup = get(&self.nodes[from], "/db/backup");
+            eventually("there is a leader", || is_ready(&self.members.nodes[from], "/readyz"));
+            let backup = get(&self.members.nodes[from], "/db/backup");
             assert!(backup.body.starts_with(b"SQLite format 3\0"), "{}", backup.text());
             self.load(to, &backup.body);
         });
         eprintln!("backup from node {}, loaded through node {}", from + 1, to + 1);
     }
 
-    /// The cluster's level of format, as a node says. Versions before 0.2.0 say nothing.
+    /// The cluster's level of format, as a node says.
     pub fn level(&self, at: usize) -> u64 {
-        get(&self.nodes[at], "/status?key=store").json()["level"].as_u64().unwrap_or(1)
+        level(&self.members.nodes[at])
     }
 
     /// Waits until all nodes have this level of format.
     pub fn wait_for_level(&self, level: u64) {
-        self.eventually("the cluster's level of format rises", |cluster| {
-            (0..cluster.nodes.len()).all(|at| cluster.level(at) == level)
+        eventually("the cluster's level of format rises", || {
+            (0..self.members.nodes.len()).all(|at| self.level(at) == level)
         });
     }
 
@@ -185,12 +175,14 @@ impl Cluster {
     /// with the current version.
     pub fn try_to_go_back(&mut self, at: usize, old: &Path, current: &Path) {
         self.end(at);
-        let before = self.nodes[at].log().len();
-        self.nodes[at].program = old.into();
-        self.nodes[at].spawn();
-        let status = self.nodes[at].wait();
-        let log = self.nodes[at].log();
-        assert!(!status.success() && log[before..].contains("newer"), "the log must say why\n{}", &log[before..]);
+        let before = self.members.nodes[at].log().len();
+        self.members.nodes[at].program = old.into();
+        self.members.nodes[at].spawn();
+        let status = self.members.nodes[at].wait();
+        let log = self.members.nodes[at].log();
+        // Older versions have different words for it.
+        let says_why = ["newer", "this program knows levels up to"].iter().any(|why| log[before..].contains(why));
+        assert!(!status.success() && says_why, "the log must say why\n{}", &log[before..]);
         eprintln!("  {}", log.trim_end().lines().last().unwrap_or_default());
         self.start(at, current);
     }
@@ -206,10 +198,11 @@ impl Cluster {
         };
         node.wait_until(|node| refusal(node).is_some());
         eprintln!("  {}", refusal(&node).unwrap_or_default());
-        let members = get(&self.nodes[0], "/nodes?nonvoters").json();
-        assert_eq!(members.as_object().map_or(0, |members| members.len()), self.nodes.len(), "{members}");
+        let members = get(&self.members.nodes[0], "/nodes?nonvoters").json();
+        assert_eq!(members.as_object().map_or(0, |members| members.len()), self.members.nodes.len(), "{members}");
         drop(node);
-        std::fs::remove_dir_all(self.directory.path().join((self.nodes.len() + 1).to_string())).unwrap();
+        std::fs::remove_dir_all(self.members.directory.path().join((self.members.nodes.len() + 1).to_string()))
+            .unwrap();
     }
 
     /// Fails unless all nodes have all acknowledged writes, and the same content.
@@ -217,8 +210,8 @@ impl Cluster {
         self.writers.pause(|| {
             let acknowledged = self.writers.acknowledged();
             let mut first: Option<String> = None;
-            for (at, node) in self.nodes.iter().enumerate() {
-                self.eventually("the node has everything", |cluster| cluster.is_in_sync(at));
+            for (at, node) in self.members.nodes.iter().enumerate() {
+                eventually("the node has everything", || self.is_in_sync(at));
                 let rows = get(node, "/db/query?level=none&q=SELECT%20writer,%20number%20FROM%20written").json();
                 let rows: BTreeSet<(usize, u64)> =
                     serde_json::from_value(rows["results"][0]["values"].clone()).unwrap();
@@ -229,20 +222,16 @@ impl Cluster {
                 let difference = first.lines().zip(content.lines()).find(|(one, other)| one != other);
                 assert!(*first == content, "node {} differs from node 1: {difference:?}", at + 1);
             }
-            eprintln!("all {} nodes are equal, with {} acknowledged writes", self.nodes.len(), acknowledged.len());
+            eprintln!(
+                "all {} nodes are equal, with {} acknowledged writes",
+                self.members.nodes.len(),
+                acknowledged.len()
+            );
         });
     }
 
     fn is_in_sync(&self, at: usize) -> bool {
-        is_ready(&self.nodes[at], "/readyz?sync")
-    }
-
-    fn eventually(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let began = Instant::now();
-        while !holds(self) {
-            assert!(began.elapsed() < PATIENCE, "not in time: {what}");
-            thread::sleep(Duration::from_millis(20));
-        }
+        is_ready(&self.members.nodes[at], "/readyz?sync")
     }
 }
 
@@ -251,7 +240,7 @@ impl Drop for Cluster {
         if !thread::panicking() {
             return;
         }
-        for (at, node) in self.nodes.iter().enumerate() {
+        for (at, node) in self.members.nodes.iter().enumerate() {
             let log = node.log();
             let lines: Vec<&str> = log.lines().collect();
             eprintln!("── the log of node {}\n{}", at + 1, lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"));
@@ -259,13 +248,20 @@ impl Drop for Cluster {
     }
 }
 
-fn node(directory: &TempDir, at: usize, program: &Path) -> Node {
-    let number = (at + 1).to_string();
-    let directory = directory.path().join(&number);
-    std::fs::create_dir(&directory).unwrap();
-    let mut node = Node::new(&directory, &["-node-id", &number]);
-    node.program = program.into();
-    node
+/// Returns the highest level of format that the current version knows. A new cluster goes there in one step.
+pub fn highest_level(current: &Path) -> u64 {
+    let cluster = form(1, current);
+    cluster.nodes[0].wait_until(|node| level(node) > 1);
+    level(&cluster.nodes[0])
+}
+
+fn form(count: usize, program: &Path) -> harness::cluster::Cluster {
+    harness::cluster::Cluster::form_in(tempfile::tempdir().unwrap(), count, |node| node.program = program.into())
+}
+
+/// Versions before 0.2.0 say nothing about it.
+fn level(node: &Node) -> u64 {
+    get(node, "/status?key=store").json()["level"].as_u64().unwrap_or(1)
 }
 
 fn is_ready(node: &Node, path: &str) -> bool {
@@ -273,7 +269,7 @@ fn is_ready(node: &Node, path: &str) -> bool {
 }
 
 fn get(node: &Node, path: &str) -> Answer {
-    let answer = try_get(&node.agent(), &node.url(path)).unwrap();
+    let answer = harness::node::get(node, path);
     assert_eq!(answer.status, 200, "GET {path}: {}", answer.text());
     answer
 }

@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use harness::node::try_post;
 use serde_json::json;
 use ureq::Agent;
-
-use crate::node::try_post;
 
 /// Each client begins with another node, and goes on with the next one after a failure.
 const WRITERS: usize = 4;

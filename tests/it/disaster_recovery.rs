@@ -1,0 +1,352 @@
+//! Disaster recovery: all nodes are lost, and a new cluster begins with the newest state in the store.
+
+mod gaps;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::thread;
+
+use bucket::server::S3;
+use bucket::{Fate, Trouble};
+use chrono::DateTime;
+use harness::cluster::Cluster;
+use harness::node::{Node, get, try_post, write_config};
+use harness::programs;
+use harness::wait::eventually;
+use parking_lot::Mutex;
+use rqlite::world::os;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::auto_backups::wait_until_backed_up;
+use crate::history::wait_for_archive;
+
+const BUCKET: &str = "backups";
+const NAME: &str = "db.gz";
+
+/// Gives each read of an object the fate of the first rule whose text is in its key, and notes the keys.
+#[derive(Default)]
+struct Reads {
+    rules: Mutex<Vec<(String, Fate)>>,
+    keys: Mutex<BTreeSet<String>>,
+}
+
+impl Trouble for Reads {
+    fn fate(&self, what: &'static str, key: &str) -> Fate {
+        if what != "GetObject" {
+            return Fate::Done;
+        }
+        self.keys.lock().insert(key.into());
+        self.rules.lock().iter().find(|(part, _)| key.contains(part)).map_or(Fate::Done, |(_, fate)| *fate)
+    }
+}
+
+/// A store, and a file with settings for it: daily whole backups, and a log archive that is written quickly.
+struct Site {
+    store: S3,
+    reads: Arc<Reads>,
+    directory: TempDir,
+    files: AtomicU32,
+}
+
+impl Site {
+    fn new() -> Self {
+        let reads = Arc::new(Reads::default());
+        let (store, directory) = (S3::start_with(reads.clone()), tempfile::tempdir().unwrap());
+        Self { store, reads, directory, files: AtomicU32::new(0) }
+    }
+
+    fn new_name(&self) -> String {
+        self.files.fetch_add(1, Ordering::Relaxed).to_string()
+    }
+
+    /// Writes the settings with the fields of `more`, and returns their path.
+    fn settings(&self, more: Value) -> String {
+        let usual = json!({"interval": null, "history": {"every": "50ms"}, "timeout": "1ms"});
+        let mut settings = self.store.config(NAME, usual);
+        settings.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        write_config(self.directory.path(), &self.new_name(), &settings)
+    }
+
+    /// Returns a new node that has the settings in each of these `flags`. It isn't started.
+    fn node(&self, flags: &[&str], more: Value) -> Node {
+        let (directory, settings) = (self.directory.path().join(self.new_name()), self.settings(more));
+        fs::create_dir(&directory).unwrap();
+        Node::new(&directory, &flags.iter().flat_map(|flag| [flag, &*settings]).collect::<Vec<_>>())
+    }
+
+    fn start(&self, flags: &[&str]) -> Node {
+        let mut node = self.node(flags, json!({}));
+        node.start();
+        node
+    }
+
+    /// Starts a node whose whole backup has the row 1. Its log archive has the `later` rows too, each in a segment of its own.
+    fn production(&self, later: &[i64]) -> Node {
+        // The first whole backup is due at once when a node begins to lead.
+        let mut node = self.node(&["-auto-backup"], json!({"interval": "100ms"}));
+        node.start();
+        node.execute("CREATE TABLE t AS SELECT 1 AS a");
+        wait_until_backed_up(&node);
+        wait_for_archive(&node);
+        node.kill();
+        node.set_flags(&["-auto-backup", &self.settings(json!({}))]);
+        node.start();
+        insert(&node, later);
+        node
+    }
+
+    /// Runs `rqlited FLAG SETTINGS ARGUMENTS...`. Returns whether it has succeeded, and all that it has printed.
+    fn run(&self, flag: &str, more: Value, arguments: &[&str]) -> (bool, String) {
+        let mut command = Command::new(programs::rqlited());
+        let output = command.args([flag, &self.settings(more)]).args(arguments).output().unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    }
+
+    /// Restores a state to a file, and returns its rows.
+    fn restore(&self, at: &str, more: Value) -> Result<Vec<i64>, String> {
+        let file = self.directory.path().join(self.new_name());
+        let (is_done, said) = self.run("-restore-from", more, &["-at", at, file.to_str().unwrap()]);
+        assert_eq!(is_done, file.exists(), "{said}");
+        if is_done { Ok(rows_in(&file)) } else { Err(said) }
+    }
+
+    fn latest(&self) -> Result<Vec<i64>, String> {
+        self.restore("latest", json!({}))
+    }
+
+    /// Returns the keys that contain `part`, sorted.
+    fn keys(&self, part: &str) -> Vec<String> {
+        self.store.objects.names().into_iter().map(|(_, key)| key).filter(|key| key.contains(part)).collect()
+    }
+
+    /// From now on only the objects whose keys contain one of these texts are in cold storage.
+    fn freeze(&self, parts: &[&str]) {
+        *self.reads.rules.lock() = parts.iter().map(|part| (part.to_string(), Fate::Refused(403))).collect();
+    }
+}
+
+fn insert(node: &Node, rows: &[i64]) {
+    for row in rows {
+        node.execute(&format!("INSERT INTO t VALUES({row})"));
+        wait_for_archive(node);
+    }
+}
+
+fn rows(node: &Node) -> Vec<i64> {
+    node.query("SELECT a FROM t ORDER BY a").iter().map(|row| row[0].as_i64().unwrap()).collect()
+}
+
+fn rows_in(file: &Path) -> Vec<i64> {
+    let connection = rusqlite::Connection::open(file).unwrap();
+    let mut statement = connection.prepare("SELECT a FROM t ORDER BY a").unwrap();
+    statement.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
+}
+
+fn status(node: &Node, key: &str) -> Value {
+    get(node, "/status").json().pointer(key).cloned().unwrap_or_default()
+}
+
+fn cluster_id(node: &Node) -> String {
+    status(node, "/store/cluster_id").as_str().unwrap().into()
+}
+
+/// Plays `docs/guide/disaster-recovery.md` with the settings that the guide recommends.
+#[test]
+fn no_more_is_lost_than_the_drill_has_said() {
+    let site = Site::new();
+    let recommended = site.store.config(NAME, json!({"interval": null, "history": {"keep": "7d"}}));
+    let settings = write_config(site.directory.path(), "backup.json", &recommended);
+    let mut cluster = Cluster::form_with(3, &["-auto-backup", &settings]);
+    cluster.nodes[0].execute("CREATE TABLE t(a INTEGER PRIMARY KEY)");
+    let urls: Vec<String> = cluster.nodes.iter().map(|node| node.url("/db/execute")).collect();
+    let (agent, is_over) = (cluster.nodes[0].agent(), AtomicBool::new(false));
+    let acknowledged = thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let write = |row: i64| {
+                let body = format!(r#"["INSERT INTO t VALUES({row})"]"#);
+                let answer = try_post(&agent, &urls[row as usize % 3], body.as_bytes()).ok()?;
+                (answer.is_success() && !answer.text().contains("error")).then(|| (row, os::world().clock.unix_now()))
+            };
+            (1..).take_while(|_| !is_over.load(Ordering::Relaxed)).filter_map(write).collect::<Vec<_>>()
+        });
+        eventually("the log archive is ahead of the whole backup", || {
+            let backups = status(&cluster.nodes[cluster.leader(0)], "/auto_backups");
+            let whole: u64 = backups["last_index"].as_str().unwrap().parse().unwrap();
+            whole > 0 && backups["history"]["index"].as_u64().unwrap() > whole + 20
+        });
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        is_over.store(true, Ordering::Relaxed);
+        writer.join().unwrap()
+    });
+
+    let report = site.directory.path().join("report.json");
+    let drill = Command::new(programs::rqlited()).args(["-drill", &settings]).arg(&report).output().unwrap();
+    assert!(drill.status.success(), "{drill:?}");
+    let report: Value = serde_json::from_slice(&fs::read(report).unwrap()).unwrap();
+    let drilled = DateTime::parse_from_rfc3339(report["time"].as_str().unwrap()).unwrap().timestamp_millis() as f64;
+    let safe_until = drilled / 1000.0 - report["loss_seconds"].as_f64().unwrap();
+
+    let new = Cluster::form_with(3, &["-auto-restore", &settings, "-auto-backup", &settings]);
+    let recovered: BTreeSet<i64> = rows(&new.nodes[0]).into_iter().collect();
+    let safe: Vec<_> = acknowledged.iter().filter(|(_, time)| time.as_secs_f64() < safe_until).collect();
+    let lost: Vec<_> = safe.iter().filter(|(row, _)| !recovered.contains(row)).collect();
+    assert!(lost.is_empty(), "{report}: {lost:?}");
+    assert!(safe.len() > site.restore("backup", json!({})).unwrap().len() + 10, "{report}");
+}
+
+#[test]
+fn a_successor_goes_on_with_the_backups_and_can_be_lost_too() {
+    let site = Site::new();
+    let mut first = site.production(&[2]);
+    let first_id = cluster_id(&first);
+    first.kill();
+    // For five minutes, each of these waits whether the first cluster still lives, and makes no whole backup.
+    for row in [3, 4] {
+        let successor = site.start(&["-auto-restore", "-auto-backup"]);
+        assert_eq!(rows(&successor), (1..row).collect::<Vec<_>>());
+        insert(&successor, &[row]);
+    }
+    assert_eq!(site.restore("backup", json!({})), Ok(vec![1]));
+    assert_eq!(site.restore("latest", json!({"cluster": first_id})), Ok(vec![1, 2]));
+
+    site.store.objects.remove(BUCKET, "db.gz.owner/sign");
+    let mut last = site.node(&["-auto-restore", "-auto-backup"], json!({"interval": "100ms"}));
+    last.start();
+    wait_until_backed_up(&last);
+    assert_eq!(site.restore("backup", json!({})), Ok(vec![1, 2, 3, 4]));
+    // The whole backup of the first cluster was set aside, and still leads to its log archive.
+    let mut aside = site.store.config(&format!("{NAME}.{first_id}"), json!({}));
+    assert_eq!(site.restore("latest", json!({"sub": aside["sub"].take()})), Ok(vec![1, 2]));
+}
+
+#[test]
+fn what_other_clusters_have_written_is_not_recovered() {
+    let site = Site::new();
+    let mut production = site.production(&[2]);
+    let copy = site.start(&["-auto-restore", "-auto-backup"]);
+    wait_for_archive(&copy);
+    insert(&production, &[3]);
+    insert(&copy, &[-1]);
+    production.kill();
+    insert(&copy, &[-2]);
+    assert_eq!(site.latest(), Ok(vec![1, 2, 3]));
+    assert_eq!(site.restore("latest", json!({"cluster": cluster_id(&copy)})), Ok(vec![-2, -1, 1, 2]));
+
+    // In the hurry, somebody forgets -auto-restore.
+    let empty = site.start(&["-auto-backup"]);
+    empty.execute("CREATE TABLE t AS SELECT -3 AS a");
+    wait_for_archive(&empty);
+    assert_eq!(site.latest(), Ok(vec![1, 2, 3]));
+    let (is_ok, said) = site.run("-drill", json!({}), &[]);
+    assert!(!is_ok && said.contains(&format!("cluster {} began later", cluster_id(&empty))), "{said}");
+
+    // This one may be an experiment, or the new production.
+    let mut older = site.node(&["-auto-restore", "-auto-backup"], json!({"at": "backup"}));
+    older.start();
+    insert(&older, &[-4]);
+    let why = site.latest().unwrap_err();
+    assert!(why.contains("several clusters may have the newest state") && why.contains(&cluster_id(&older)), "{why}");
+}
+
+#[test]
+fn a_successor_is_never_passed_over() {
+    let site = Site::new();
+    let mut first = site.production(&[2]);
+    first.kill();
+    let mut successor = site.start(&["-auto-restore", "-auto-backup"]);
+    insert(&successor, &[3, 4]);
+    let id = cluster_id(&successor);
+    successor.kill();
+    // A copy of the store has the heartbeat of the first cluster as its newest object.
+    let sign = site.store.objects.get(BUCKET, "db.gz.owner/sign").unwrap();
+    site.store.objects.put(BUCKET, "db.gz.owner/sign", sign.body, sign.metadata);
+    assert_eq!(site.latest(), Ok(vec![1, 2, 3, 4]));
+
+    let base = site.keys(&id).into_iter().find(|key| key.contains("/base/")).unwrap();
+    site.store.objects.remove(BUCKET, &base);
+    let why = site.latest().unwrap_err();
+    assert!(why.contains(&format!("cluster {id} has later writes")) && why.contains("/base/ is missing"), "{why}");
+}
+
+#[test]
+fn a_cluster_that_outlives_its_successor_is_not_passed_over() {
+    let site = Site::new();
+    let mut production = site.production(&[2]);
+    production.kill();
+    site.store.objects.remove(BUCKET, "db.gz.owner/sign");
+    let mut copy = site.node(&["-auto-restore", "-auto-backup"], json!({"interval": "100ms"}));
+    copy.start();
+    insert(&copy, &[-1]);
+    wait_until_backed_up(&copy);
+    copy.kill();
+
+    production.start();
+    insert(&production, &[3]);
+    let why = site.latest().unwrap_err();
+    assert!(why.contains("several clusters may have the newest state"), "{why}");
+    assert_eq!(site.restore("latest", json!({"cluster": cluster_id(&production)})), Ok(vec![1, 2, 3]));
+}
+
+#[test]
+fn a_recovery_needs_only_the_objects_that_it_uses() {
+    let site = Site::new();
+    let mut node = site.production(&[2]);
+    let old = status(&node, "/auto_backups/history/line");
+    let file = get(&node, "/db/backup").body;
+    assert_eq!(node.post("/boot", file).status, 200);
+    insert(&node, &[3, 4, 5]);
+    node.kill();
+    let new = site.keys("/log/").into_iter().filter(|key| !key.contains(old.as_str().unwrap())).collect::<Vec<_>>();
+
+    site.freeze(&[old.as_str().unwrap()]);
+    site.store.objects.put(BUCKET, NAME, "nonsense", site.store.objects.get(BUCKET, NAME).unwrap().metadata);
+    assert_eq!(site.latest(), Ok(vec![1, 2, 3, 4, 5]));
+    let base = site.keys("/base/").into_iter().find(|key| !key.contains(old.as_str().unwrap())).unwrap();
+    for needed in [&new[0], new.last().unwrap(), &base] {
+        site.freeze(&[needed]);
+        let why = site.latest().unwrap_err();
+        assert!(why.contains(needed), "{why}");
+    }
+}
+
+#[test]
+fn either_source_will_do_if_both_have_the_newest_state() {
+    let site = Site::new();
+    site.production(&[]).kill();
+    let whole = site.store.objects.get(BUCKET, NAME).unwrap();
+    site.store.objects.put(BUCKET, NAME, whole.body.slice(..20), whole.metadata.clone());
+    assert_eq!(site.latest(), Ok(vec![1]));
+    site.store.objects.put(BUCKET, NAME, whole.body, whole.metadata);
+    site.keys(".history/").iter().for_each(|key| site.store.objects.remove(BUCKET, key));
+    assert_eq!(site.latest(), Ok(vec![1]));
+}
+
+#[test]
+fn a_copy_of_the_store_without_metadata_has_the_newest_state_too() {
+    let site = Site::new();
+    site.production(&[2]).kill();
+    site.store.objects.put(BUCKET, NAME, site.store.objects.get(BUCKET, NAME).unwrap().body, Default::default());
+    // Somebody may as well have put this file there.
+    assert!(site.latest().unwrap_err().contains("has lost its metadata"));
+    for key in site.keys("") {
+        site.store.objects.put(BUCKET, &key, site.store.objects.get(BUCKET, &key).unwrap().body, Default::default());
+    }
+    assert_eq!(site.latest(), Ok(vec![1, 2]));
+}
+
+#[test]
+fn segments_are_downloaded_side_by_side() {
+    let site = Site::new();
+    site.production(&[2, 3, 4, 5]).kill();
+    let segments = site.keys("/log/");
+    site.reads.keys.lock().clear();
+    site.reads.rules.lock().push((segments[0].clone(), Fate::Never));
+    let mut node = site.node(&["-auto-restore"], json!({}));
+    node.spawn();
+    eventually("all segments are asked for", || segments.iter().all(|key| site.reads.keys.lock().contains(key)));
+}

@@ -1,0 +1,58 @@
+//! Each line of the log names the part of the server that wrote it. Operators filter by these names, so they don't follow
+//! the crates: in text they are short, as in rqlite, and in JSON they are paths below `rqlite`.
+
+use harness::node::{Node, get, write_config};
+use serde_json::{Value, json};
+
+/// A part of a message, its name in text, and its target in JSON.
+const LINES: [(&str, &str, &str); 8] = [
+    ("node HTTP API available", "rqlited", "rqlited"),
+    ("opened the Raft log", "raft", "rqlite::raft::log"),
+    ("is now Leader", "store", "rqlite::store::leader"),
+    ("forming a new cluster", "cluster", "rqlite::cluster::form"),
+    ("starting upload to", "auto", "rqlite::auto::backups"),
+    ("delivering changes of rows", "cdc", "rqlite::cdc::deliver"),
+    ("a dump was asked for table", "db", "rqlite::db::dump::selection"),
+    ("refused a request to", "http", "rqlite::http::origin"),
+];
+
+#[test]
+fn a_line_of_text_begins_with_its_part() {
+    let log = log("text");
+    for (message, name, _) in LINES {
+        let line = line(&log, message);
+        assert!(line.starts_with(&format!("[{name}] ")), "not [{name}]: {line}");
+    }
+}
+
+#[test]
+fn a_line_of_json_has_its_module_as_the_target() {
+    let log = log("json");
+    for (message, _, target) in LINES {
+        let line: Value = serde_json::from_str(line(&log, message)).unwrap();
+        assert_eq!(line["target"], target, "{line}");
+    }
+    assert!(!log.contains(r#""target":"rqlite_"#), "{log}");
+}
+
+/// Has a node write all [`LINES`], and returns its log.
+fn log(format: &str) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let sub = json!({"dir": directory.path().join("backups"), "name": "db.gz"});
+    let backups = write_config(directory.path(), "backup.json", &json!({"type": "file", "interval": "1h", "sub": sub}));
+    let flags = ["-log-format", format, "-auto-backup", &backups, "-cdc-config", "stdout"];
+    let mut node = Node::new(directory.path(), &flags);
+    node.start();
+    node.execute("CREATE TABLE t(a)");
+    get(&node, "/db/backup?fmt=sql&tables=missing");
+    let from_a_page = [("Origin", "http://other.example"), ("Content-Type", "text/plain")];
+    node.request("POST", "/db/execute", &from_a_page, b"DROP TABLE t".to_vec());
+    node.wait_until(|node| LINES.iter().all(|(message, ..)| node.log().contains(message)));
+    // Only then is the last line sure to be whole.
+    node.stop();
+    node.log()
+}
+
+fn line<'a>(log: &'a str, message: &str) -> &'a str {
+    log.lines().find(|line| line.contains(message)).expect("the log has each message")
+}
