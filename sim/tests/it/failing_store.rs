@@ -9,6 +9,7 @@ use rqlite::auto::history::archiver::PACK;
 use serde_json::json;
 use sim::clients::http::Manner;
 use sim::cluster::object_store::BUCKET;
+use sim::world::clock;
 use tokio::time::sleep;
 
 use crate::shared_store::play_seeds;
@@ -52,10 +53,19 @@ fn a_late_pack_is_not_taken_for_a_longer_one() {
     play_seeds("failing_store::a_late_pack_is_not_taken_for_a_longer_one", "0..2", delay_a_pack);
 }
 
+/// No look at the test object succeeds until the node has decided whether it may read, however often it tries.
 async fn fail_the_probe(scene: Scene) {
-    scene.refuse(Some("HeadObject"), &format!("{NAME}.probe"));
+    let probe = format!("{NAME}.probe");
+    scene.decide(move |what, key| {
+        Some(if what == "HeadObject" && key == probe { Fate::Refused(503) } else { Fate::Done })
+    });
     let mut cluster = scene.start("first", scene.settings(true, NAME, &json!({})), BACKUP, 0).await;
     cluster.write().await;
+    let decided = cluster.wait_for("the test of the store", async |client| {
+        get(client, "/status?key=auto_backups").await?["may_read"].as_bool()
+    });
+    assert!(decided.await, "the account counts as write-only");
+    scene.decide(|_, _| None);
     let checked = cluster.wait_for("a backup that was read back", async |client| {
         let backups = get(client, "/status?key=auto_backups").await?;
         assert_ne!(backups["may_read"], false, "the account counts as write-only");
@@ -129,7 +139,16 @@ async fn fail_the_newest_pack(scene: Scene) {
     scene.lose(&cluster).await;
     // Without a backup, a cluster starts from the end of the history.
     scene.clean_up(&[NAME]);
-    scene.refuse_for_a_while(packs(&scene.objects).last().unwrap());
+    // The simulation adds bases by chance. Without them, only the packs have the last writes.
+    let bases = scene.objects.names().into_iter().filter(|(_, key)| key.contains("/base/"));
+    for (bucket, key) in bases.skip(1) {
+        scene.objects.remove(&bucket, &key);
+    }
+    // This outlasts several attempts to restore, however often each one repeats its requests.
+    let (newest, until) = (packs(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
+    scene.decide(move |_, key| {
+        Some(if key == newest && clock::elapsed() < until { Fate::Refused(503) } else { Fate::Done })
+    });
     assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
 }
 

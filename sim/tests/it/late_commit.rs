@@ -55,6 +55,18 @@ fn what_another_leader_has_refused_is_never_committed() {
     });
 }
 
+/// The answer is lost, and the client asks the next leader, which knows the transaction only from its log.
+#[test]
+fn a_commit_of_an_earlier_leader_is_not_denied() {
+    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+        let baton = insert(&mut leader, &mut follower).await;
+        assert_eq!(send(&mut leader, &baton, "COMMIT").await.1, None);
+        hand_over(&mut follower, VOTER).await;
+        assert_eq!(send(&mut follower, &baton, "COMMIT").await.1, None);
+        assert_eq!(rows(&mut follower).await, 1);
+    });
+}
+
 /// The client doesn't look at the first error, as if it had sent all statements together.
 #[test]
 fn nothing_of_a_lost_transaction_runs_by_itself() {
