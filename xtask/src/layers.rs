@@ -1,96 +1,140 @@
-//! Checks that the modules of the server use each other only as ARCHITECTURE.md says.
+//! Checks what the compiler doesn't: that the files of a crate form no cycle, that crates and modules stay away from
+//! what they must not know, and that the table of crates in ARCHITECTURE.md is true.
+
+mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
 
-use super::documents::texts;
+use serde_json::Value;
 
-/// Returns the code of each module in `src`, without comments. The programs count as the module `bin`.
-fn modules() -> BTreeMap<String, String> {
-    let mut modules = BTreeMap::<String, String>::new();
-    for (path, text) in texts() {
-        let Ok(path) = path.strip_prefix("src") else { continue };
-        let name = path.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
-        if path.extension().is_some_and(|ending| ending == "rs") && name != "lib" {
-            let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-            modules.entry(name.into()).or_default().extend(code.flat_map(|line| [line, "\n"]));
+use imports::Crate;
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// Dependencies, and the only crates of the product that may have them. Tests may have more.
+const ONLY_FOR: [(&str, &[&str]); 6] = [
+    ("openraft", &["raft"]),
+    ("openraft-rt", &["raft"]),
+    ("openraft-rt-tokio", &["raft"]),
+    ("raft", &["rqlite", "store"]),
+    ("shell", &["rqlite"]),
+    ("os", &["rqlite", "shell"]),
+];
+
+/// Crates, and what they don't depend on. `sqlite` is our build of `rusqlite`.
+const NEVER: [(&[&str], &[&str]); 3] = [
+    (&["raft", "store", "cluster", "backup", "http"], &["sqlite", "rusqlite"]),
+    (&["net", "peer"], &["storage", "store", "http"]),
+    (&["shell"], &["peer", "store", "cluster", "backup", "config", "http"]),
+];
+
+/// The modules of the crates that hold several subjects. Each uses only those after it.
+const ORDERS: [(&str, &[&str]); 3] = [
+    ("base", &["metrics", "panics", "reload", "world", "trust", "split", "escape", "secret", "go", "level", "version"]),
+    ("storage", &["db", "changes", "command"]),
+    ("net", &["objects", "auth", "otlp", "tls", "web"]),
+];
+
+/// Modules that use no other module, and no other crate of the product.
+const ALONE: [(&str, &[&str]); 2] =
+    [("base", &["panics", "world", "split", "secret", "go", "level", "version"]), ("storage", &["command"])];
+
+/// Returns the packages of the workspace, as cargo describes them.
+fn packages() -> Vec<Value> {
+    let arguments = ["metadata", "--no-deps", "--offline", "--format-version=1"];
+    let output = Command::new(env!("CARGO")).args(arguments).current_dir(ROOT).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice::<Value>(&output.stdout).unwrap()["packages"].as_array().unwrap().clone()
+}
+
+/// Returns the crates of the product with their normal dependencies. The names are without `rqlite-`.
+fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    let name = |package: &Value| package["name"].as_str().unwrap().trim_start_matches("rqlite-").to_string();
+    let product = packages().into_iter().filter(|package| package["name"].as_str().unwrap().starts_with("rqlite"));
+    let row = |package: Value| {
+        let normal = package["dependencies"].as_array().unwrap().iter().filter(|it| it["kind"].is_null());
+        (name(&package), normal.map(name).collect())
+    };
+    product.map(row).collect()
+}
+
+fn library(name: &str) -> Crate {
+    Crate::read(&Path::new(ROOT).join("src").join(name).join("lib.rs"))
+}
+
+/// This holds for all libraries and programs of the workspace. [`Crate::cycles`] has the exact rule.
+#[test]
+fn the_files_of_a_crate_form_no_cycle() {
+    let mut cycles = Vec::new();
+    for target in packages().iter().flat_map(|package| package["targets"].as_array().unwrap()) {
+        if target["kind"][0] == "lib" || target["kind"][0] == "bin" {
+            let found = Crate::read(Path::new(target["src_path"].as_str().unwrap())).cycles();
+            cycles.extend(found.iter().map(|import| format!("{}: {import}", target["name"].as_str().unwrap())));
         }
     }
-    modules
+    assert!(cycles.is_empty(), "these imports are part of a cycle:\n{}", cycles.join("\n"));
 }
 
-/// Returns the modules that `code` uses, and openraft and rusqlite if it uses them.
-fn used(code: &str) -> BTreeSet<&str> {
-    let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
-    let mut used = BTreeSet::new();
-    for (at, _) in code.match_indices("::") {
-        let before = code[..at].trim_end_matches(is_part);
-        let (root, rest) = (&code[before.len()..at], &code[at + 2..]);
-        match root {
-            _ if before.ends_with("::") => {}
-            "crate" if rest.starts_with('{') => {
-                let group = rest[1..].split('}').next().unwrap();
-                used.extend(group.split(',').map(|path| path.trim().split(':').next().unwrap()));
-            }
-            "crate" => drop(used.insert(rest.split(|letter| !is_part(letter)).next().unwrap())),
-            "rusqlite" => drop(used.insert(root)),
-            _ if root.starts_with("openraft") => drop(used.insert("openraft")),
-            _ => {}
+#[test]
+fn crates_dont_depend_on_what_they_must_not_know() {
+    let crates = dependencies();
+    for (dependency, allowed) in ONLY_FOR {
+        for (name, _) in crates.iter().filter(|(_, dependencies)| dependencies.contains(dependency)) {
+            assert!(allowed.contains(&name.as_str()), "{name} depends on {dependency}");
         }
     }
-    used
-}
-
-#[test]
-fn a_module_uses_only_those_after_it() {
-    let (texts, modules) = (texts(), modules());
-    let order: Vec<&str> = texts[std::path::Path::new("src/lib.rs")]
-        .lines()
-        .filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'))
-        .collect();
-    let mut earlier = Vec::new();
-    for (at, module) in order.iter().enumerate() {
-        let used = used(&modules[*module]);
-        earlier.extend(order[..at].iter().filter(|name| used.contains(*name)).map(|name| (*module, *name)));
+    for (names, never) in NEVER {
+        for name in names {
+            assert_eq!(never.iter().find(|it| crates[*name].contains(**it)), None, "{name} depends on it");
+        }
     }
-    assert!(earlier.is_empty(), "modules that use an earlier one: {earlier:?}");
 }
 
 #[test]
-fn only_raft_uses_openraft() {
-    let modules = modules();
-    let users: Vec<_> =
-        modules.iter().filter(|(_, code)| used(code).contains("openraft")).map(|(name, _)| name).collect();
-    assert_eq!(users, ["raft"]);
+fn modules_dont_use_what_they_must_not_know() {
+    for (name, order) in ORDERS {
+        let library = library(name);
+        for (at, module) in order.iter().enumerate() {
+            let used = library.used_by(module);
+            assert_eq!(order[..at].iter().find(|it| used.contains(**it)), None, "{module} uses it");
+        }
+    }
+    for (name, modules) in ALONE {
+        let library = library(name);
+        for module in modules {
+            assert_eq!(library.used_by(module), BTreeSet::new(), "{module} uses these");
+        }
+    }
+    let used = library("").used_by("extensions");
+    assert!(!used.contains("store") && !used.contains("http"), "extensions uses {used:?}");
 }
 
-/// The names in the last column of that table are modules and crates that a module doesn't use.
+/// The last column lists the crates of the product that a crate depends on, except for `base`.
 #[test]
-fn the_table_of_modules_is_true() {
-    let (texts, modules) = (texts(), modules());
-    let page = &texts[std::path::Path::new("ARCHITECTURE.md")];
-    let section = page.split("\n## ").find(|section| section.starts_with("Modules\n")).unwrap();
-    let mut checked = 0;
-    for line in section.lines().filter(|line| line.starts_with("| `")) {
+fn the_table_of_crates_is_true() {
+    let crates = dependencies();
+    let page = fs::read_to_string(Path::new(ROOT).join("ARCHITECTURE.md")).unwrap();
+    let section = page.split("\n## ").find(|section| section.starts_with("Crates\n")).expect("a section on crates");
+    let mut rows = BTreeMap::new();
+    let table = section.split("\n\n").find(|paragraph| paragraph.starts_with('|')).expect("a table");
+    for line in table.lines().skip(2) {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
-        let (module, never) = (columns[1].trim_matches('`'), columns[3]);
-        let used = used(&modules[module]);
-        for name in never.split('`').skip(1).step_by(2) {
-            assert!(!used.contains(name), "{module} uses {name}");
-            checked += 1;
-        }
-        if never.contains("another module") {
-            let others: Vec<_> = used.iter().filter(|name| **name != module && modules.contains_key(**name)).collect();
-            assert!(others.is_empty(), "{module} uses {others:?}");
-            checked += 1;
-        }
+        let (name, uses) = (columns[1].trim_matches('`'), columns[3]);
+        let uses: BTreeSet<&str> = match uses {
+            "all" => crates.keys().map(String::as_str).filter(|other| ![name, "base"].contains(other)).collect(),
+            _ => uses.split('`').skip(1).step_by(2).collect(),
+        };
+        rows.insert(name, uses);
     }
-    assert!(checked > 15);
-}
-
-#[test]
-fn paths_are_found() {
-    let code = "use crate::{go, peer::Hello};\nlet a = crate::db::open(rusqlite::version(), super::x, Self::y);";
-    let used = used(code);
-    assert!(["go", "peer", "db", "rusqlite"].iter().all(|name| used.contains(name)), "{used:?}");
-    assert!(!used.contains("Hello") && !used.contains("open"), "{used:?}");
+    for (name, dependencies) in &crates {
+        let ours = dependencies.iter().map(String::as_str).filter(|it| crates.contains_key(*it) && *it != "base");
+        assert_eq!(rows.remove(name.as_str()), Some(ours.collect()), "the row of {name}");
+    }
+    for (name, uses) in rows {
+        let is_crate = Path::new(ROOT).join("src").join(name).join("Cargo.toml").exists();
+        assert!(is_crate && uses.is_empty(), "the row of {name}");
+    }
 }

@@ -1,0 +1,190 @@
+//! Finds out from the text of a crate which of its files use which. It relies on the layout of `rustfmt`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+/// The parts of a path such as `super::log::Log`. For a module, they begin at the crate's root, which has none.
+type Parts = Vec<String>;
+
+/// The files of a crate by their modules, without tests.
+pub struct Crate(BTreeMap<Parts, File>);
+
+#[derive(Default)]
+struct File {
+    /// The paths in `use` declarations and in the code.
+    paths: Vec<Parts>,
+    /// The names that `use` declarations bring in, with their paths.
+    names: BTreeMap<String, Parts>,
+}
+
+impl Crate {
+    /// Reads the file `root`, and the files of the modules that it declares.
+    pub fn read(root: &Path) -> Self {
+        let (mut files, mut unread) = (BTreeMap::new(), vec![(Parts::new(), root.to_path_buf())]);
+        while let Some((module, path)) = unread.pop() {
+            let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+            for name in children(&text) {
+                let child = [&module[..], &[name.into()]].concat();
+                let stem = root.with_file_name(child.join("/"));
+                let path = Some(stem.with_extension("rs")).filter(|path| path.exists());
+                unread.push((child, path.unwrap_or(stem.join("mod.rs"))));
+            }
+            files.insert(module, File::parse(&text));
+        }
+        Self(files)
+    }
+
+    /// Returns the imports that are part of a cycle.
+    ///
+    /// A file imports another one if a path in it leads there, in a `use` or in the code, also through re-exports.
+    /// Comments, tests and `mod` declarations don't count. Nor does a path to a module that the file is part of, so
+    /// `machine.rs` and `machine/batch.rs` may use each other. Two files in `machine/` may not.
+    pub fn cycles(&self) -> Vec<String> {
+        let imports_of = |module: &Parts| -> BTreeSet<Parts> {
+            let found = self.0[module].paths.iter().filter_map(|path| self.resolve(module, path));
+            found.filter(|other| !module.starts_with(other)).collect()
+        };
+        let imports: BTreeMap<_, _> = self.0.keys().map(|module| (module, imports_of(module))).collect();
+        let leads_to = |from: &Parts, to: &Parts| {
+            let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+            while let Some(module) = next.pop() {
+                next.extend(imports[module].iter().filter(|other| seen.insert(*other)));
+            }
+            seen.contains(to)
+        };
+        let all = imports.iter().flat_map(|(from, others)| others.iter().map(move |to| (*from, to)));
+        let in_cycle = all.filter(|(from, to)| leads_to(to, from));
+        in_cycle.map(|(from, to)| format!("{} uses {}", from.join("::"), to.join("::"))).collect()
+    }
+
+    /// Returns the other modules at the crate's root, and the crates `rqlite_*`, that the module `top` uses.
+    pub fn used_by(&self, top: &str) -> BTreeSet<String> {
+        assert!(self.0.contains_key(&vec![top.to_string()]), "there is no module {top}");
+        let mut used = BTreeSet::new();
+        for (module, file) in self.0.iter().filter(|(module, _)| module.first().is_some_and(|first| first == top)) {
+            for path in &file.paths {
+                used.extend(match path[0].as_str() {
+                    "crate" => path.get(1).cloned(),
+                    first if first.starts_with("rqlite_") => Some(first["rqlite_".len()..].into()),
+                    _ => self.resolve(module, path).and_then(|other| other.first().cloned()),
+                });
+            }
+        }
+        used.remove(top);
+        used
+    }
+
+    /// Returns the module whose file defines what `path` means in `module`. `None`: it is in another crate.
+    fn resolve(&self, module: &Parts, path: &[String]) -> Option<Parts> {
+        let mut module = module.clone();
+        for (at, part) in path.iter().enumerate() {
+            let child = [&module[..], &path[at..=at]].concat();
+            match (part.as_str(), self.0[&module].names.get(part)) {
+                ("crate", _) => module.clear(),
+                ("super", _) => drop(module.pop()),
+                ("self", _) => {}
+                _ if self.0.contains_key(&child) => module = child,
+                // A name that is also its crate's, as in `use clap::clap;`, would be followed for ever.
+                (_, Some(named)) if named[0] != *part => {
+                    return self.resolve(&module, &[named, &path[at + 1..]].concat());
+                }
+                _ => return (at > 0).then_some(module),
+            }
+        }
+        Some(module)
+    }
+}
+
+/// Returns the modules that `text` declares, except for tests and for files that are borrowed from another crate.
+fn children(text: &str) -> Vec<&str> {
+    let (mut names, mut is_left_out) = (Vec::new(), false);
+    for line in text.lines() {
+        let declared = line.strip_suffix(';').and_then(|line| line.split_once("mod "));
+        let declared = declared.filter(|(before, _)| before.is_empty() || before.starts_with("pub"));
+        names.extend(declared.filter(|_| !is_left_out).map(|(_, name)| name));
+        is_left_out = line == "#[cfg(test)]" || line.starts_with("#[path") || is_left_out && line.starts_with("#[");
+    }
+    names
+}
+
+impl File {
+    fn parse(text: &str) -> Self {
+        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+        let code = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+        let (mut file, mut rest) = (Self::default(), code.as_str());
+        while let Some(at) = rest.find(is_letter) {
+            let is_use = rest[at..].starts_with("use ");
+            rest = file.take_path(&rest[at..][if is_use { 4 } else { 0 }..], Parts::new(), is_use);
+        }
+        file
+    }
+
+    /// Notes the path or the group of paths with which `text` begins, each after `path`. Returns the rest of the text.
+    fn take_path<'a>(&mut self, text: &'a str, mut path: Parts, is_use: bool) -> &'a str {
+        if let Some(mut rest) = text.strip_prefix('{') {
+            while let Some(at) = rest.find(|letter| is_letter(letter) || letter == '}') {
+                match rest[at..].strip_prefix('}') {
+                    Some(after) => return after,
+                    None => rest = self.take_path(&rest[at..], path.clone(), is_use),
+                }
+            }
+            return rest;
+        }
+        let (word, mut rest) = split_word(text);
+        if !word.is_empty() && (word != "self" || path.is_empty()) {
+            path.push(word.into());
+        }
+        if let Some(rest) = rest.strip_prefix("::") {
+            return self.take_path(rest, path, is_use);
+        }
+        if is_use && let Some(after) = rest.strip_prefix(" as ") {
+            let name;
+            (name, rest) = split_word(after);
+            self.names.insert(name.into(), path.clone());
+        } else if is_use && let Some(name) = path.last() {
+            self.names.insert(name.clone(), path.clone());
+        }
+        if path.len() > 1 {
+            self.paths.push(path);
+        }
+        rest
+    }
+}
+
+fn split_word(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|letter| !is_letter(letter)).unwrap_or(text.len()))
+}
+
+fn is_letter(letter: char) -> bool {
+    letter.is_alphanumeric() || letter == '_'
+}
+
+#[test]
+fn a_cycle_is_found_however_it_is_written() {
+    check("use crate::a::A;", true);
+    check("use super::{c::{self, C}, a::{A as Other}};", true);
+    check("fn f() { super::a::run() }", true);
+    check("use super::ReExported;", true);
+    check("use crate::a::child::Child;", true);
+    check("use crate::c::C;", false);
+    check("use super::InTheRoot;", false);
+    check("/// See [`crate::a::A`].", false);
+    check("#[cfg(test)]\nmod tests {\n    use crate::a::A;\n}", false);
+
+    #[track_caller]
+    fn check(b: &str, is_cycle: bool) {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("a")).unwrap();
+        let files = [
+            ("lib.rs", "mod a;\npub mod b;\nmod c;\n#[cfg(test)]\nmod tests;\npub use a::ReExported;"),
+            ("a/mod.rs", "pub(crate) mod child;\nuse child::Child;"),
+            ("a/child.rs", "use super::A;\nuse crate::b::B;"),
+            ("b.rs", b),
+            ("c.rs", ""),
+        ];
+        files.iter().for_each(|(name, text)| fs::write(folder.path().join(name), text).unwrap());
+        let cycles = Crate::read(&folder.path().join("lib.rs")).cycles();
+        assert_eq!(!cycles.is_empty(), is_cycle, "{cycles:?}");
+    }
+}
