@@ -18,8 +18,7 @@ use anyhow::{Context, bail, ensure};
 use harness::usage;
 
 use super::Options;
-use super::node::Node;
-use super::past::has_history;
+use super::node::{Node, has_history};
 
 /// Sizes of the databases, unless the command line names one.
 const SIZES: [u64; 2] = [512 << 20, 5 << 30];

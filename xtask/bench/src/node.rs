@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::Path;
 
+use anyhow::Context;
+
 /// Bytes that are read at once from an answer.
 const PIECE: usize = 256 << 10;
 
@@ -55,4 +57,16 @@ impl Node {
     pub fn peak_over_idle_kib(&self) -> u64 {
         self.process.peak_memory().saturating_sub(self.idle) >> 10
     }
+}
+
+/// Whether the history has begun.
+pub fn has_history(node: &Node) -> bool {
+    get(node, "/status?key=auto_backups.history.line").is_ok_and(|line| line != "")
+}
+
+/// Returns the answer to a GET of `path` as JSON.
+pub fn get(node: &Node, path: &str) -> anyhow::Result<serde_json::Value> {
+    let mut answer = Vec::new();
+    node.get(path, &mut answer).with_context(|| path.to_string())?;
+    Ok(serde_json::from_slice(&answer)?)
 }

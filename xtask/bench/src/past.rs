@@ -10,11 +10,11 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Options;
 use super::large::{WRITE, make};
-use super::node::Node;
+use super::node::{Node, get, has_history};
 
 const SIZE: u64 = 1 << 30;
 
@@ -82,17 +82,6 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
         ensure!(status.success(), "gzip: {status}");
         Ok(())
     })
-}
-
-/// Whether the history has begun.
-pub fn has_history(node: &Node) -> bool {
-    get(node, "/status?key=auto_backups.history.line").is_ok_and(|line| line != "")
-}
-
-fn get(node: &Node, path: &str) -> anyhow::Result<Value> {
-    let mut answer = Vec::new();
-    node.get(path, &mut answer).with_context(|| path.to_string())?;
-    Ok(serde_json::from_slice(&answer)?)
 }
 
 fn timed<T>(what: &str, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
