@@ -33,8 +33,8 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/old-dat
 /// How long anything may take.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// More than a few files of the log.
-const LOAD_BYTES: usize = 32 << 20;
+/// Twice as much as a segment of the log can grow to during a load.
+const LOAD_BYTES: usize = 64 << 20;
 
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     let [commit] = arguments else { anyhow::bail!("which older commit?") };
@@ -129,9 +129,14 @@ impl Maker {
         let mut node = self.started("loading", &[]);
         let text = format!("DROP TABLE orders;{}", " ".repeat(LOAD_BYTES));
         let (agent, url) = (node.agent(), node.url("/db/load"));
-        let load = thread::spawn(move || try_post(&agent, &url, text.as_bytes()).is_ok());
         let log = node.data_dir.join("raft/log");
-        eventually("a part of the load is in the log", || fs::read_dir(&log).unwrap().count() > 2);
+        let segments = || {
+            let files = fs::read_dir(&log).unwrap().map(|file| file.unwrap().path());
+            files.filter(|file| file.extension().is_some_and(|extension| extension == "seg"))
+        };
+        let before: Vec<PathBuf> = segments().collect();
+        let load = thread::spawn(move || try_post(&agent, &url, text.as_bytes()).is_ok());
+        eventually("the load has filled a segment of the log", || segments().any(|file| !before.contains(&file)));
         node.kill();
         assert!(!load.join().unwrap(), "the load was done before the node was killed; try again");
         self.keep_content("loading");
