@@ -174,7 +174,7 @@ pub fn install(programs: &[&str]) -> anyhow::Result<()> {
         bail!("this system has no apt-get");
     }
     apt_get(&["update", "-q"])?;
-    apt_get(&[&["install", "-q", "-y"], programs].concat())
+    apt_get(&[&["install", "-q", "-y", "--no-install-recommends"], programs].concat())
 }
 
 pub fn apt_get(arguments: &[&str]) -> anyhow::Result<()> {
