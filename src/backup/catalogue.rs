@@ -39,7 +39,7 @@ fn time_of(name: &str) -> Duration {
 
 /// What a store has, as far as its names and labels tell.
 #[derive(Clone, Debug, Default)]
-pub struct Catalogue(BTreeMap<String, Entry>);
+pub(crate) struct Catalogue(BTreeMap<String, Entry>);
 
 #[derive(Clone, Debug)]
 struct Entry {
@@ -68,7 +68,7 @@ impl Catalogue {
     }
 
     /// Looks at all backups of `name` that are new, and forgets what is gone.
-    pub async fn complete(&mut self, bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
+    pub(crate) async fn complete(&mut self, bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
         let there = self.list(bucket, name).await?;
         self.look_at(bucket, there).await
     }
@@ -113,7 +113,7 @@ impl Catalogue {
         Ok(())
     }
 
-    pub fn add(&mut self, name: String, labels: &Labels) {
+    pub(crate) fn add(&mut self, name: String, labels: &Labels) {
         let unknown = || State { cluster_id: String::new(), incarnation: String::new(), changed: (0, 0) };
         let state = identity::state(labels).unwrap_or_else(unknown);
         self.0.insert(name, Entry { number: identity::number(labels), state });
@@ -145,7 +145,7 @@ impl Catalogue {
     }
 
     /// Returns the name of the newest backup of `cluster`, or of any one. Fails if nobody can tell which one is the newest.
-    pub fn newest(&self, cluster: Option<&str>) -> Result<Option<&str>, String> {
+    pub(crate) fn newest(&self, cluster: Option<&str>) -> Result<Option<&str>, String> {
         let found = self.in_order(cluster);
         let Some(&(newest, entry)) = found.last() else { return Ok(None) };
         let cluster = entry.log().0;
@@ -164,7 +164,7 @@ impl Catalogue {
         Ok(Some(newest))
     }
 
-    pub fn state(&self, name: &str) -> Option<&State> {
+    pub(crate) fn state(&self, name: &str) -> Option<&State> {
         Some(&self.0.get(name)?.state)
     }
 

@@ -50,17 +50,17 @@ pub struct Backup {
     pub interval: Duration,
     /// Whether the file has `history` and no `interval`. Then the age of the newest backup decides when the next one is due, so that
     /// restarts neither add backups nor postpone them. Not in rqlite.
-    pub is_daily: bool,
-    pub compress: bool,
-    pub vacuum: bool,
+    pub(crate) is_daily: bool,
+    pub(crate) compress: bool,
+    pub(crate) vacuum: bool,
     /// Whether each backup becomes a new object, with the time in its name.
-    pub timestamp: bool,
+    pub(crate) timestamp: bool,
     /// Which of these objects are kept. Not in rqlite.
-    pub keep: Keep,
+    pub(crate) keep: Keep,
     /// Whether another cluster's backup may be replaced, after it was copied. Not in rqlite.
-    pub adopt: bool,
+    pub(crate) adopt: bool,
     /// Time after which a backup is read back and checked again. Not in rqlite.
-    pub verify: Duration,
+    pub(crate) verify: Duration,
     /// Not in rqlite.
     pub history: Option<history::Settings>,
 }
@@ -68,7 +68,7 @@ pub struct Backup {
 /// Which backups with a time in their names are kept. The newest one, and the last one that was read back without
 /// errors, always are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub(crate) enum Keep {
     All,
     Newest(u64),
     For(Duration),

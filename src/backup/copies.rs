@@ -32,8 +32,8 @@ pub struct Copies {
 /// What earlier attempts have found out.
 #[derive(Default)]
 pub struct Memory {
-    pub home: Home,
-    pub catalogue: Catalogue,
+    pub(crate) home: Home,
+    pub(crate) catalogue: Catalogue,
     /// State that the newest backup holds.
     pub(crate) known: Option<State>,
     /// When the newest backup was made, as time since 1970, if that is known.

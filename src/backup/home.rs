@@ -51,7 +51,7 @@ pub(crate) fn every(interval: Duration) -> Duration {
 
 /// Where the backups of this cluster go.
 #[derive(Default)]
-pub struct Home {
+pub(crate) struct Home {
     /// The name, once it is known.
     name: Option<String>,
     /// The sign that was found there.
@@ -94,7 +94,12 @@ async fn newest(bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error
 impl Home {
     /// Returns the name for the backups of `cluster`, if the settings say `name`. Returns `None` as long as another cluster may
     /// still live there.
-    pub async fn find(&mut self, bucket: &dyn Bucket, name: &str, cluster: &str) -> Result<Option<String>, Error> {
+    pub(crate) async fn find(
+        &mut self,
+        bucket: &dyn Bucket,
+        name: &str,
+        cluster: &str,
+    ) -> Result<Option<String>, Error> {
         if self.name.is_some() {
             return Ok(self.name.clone());
         }

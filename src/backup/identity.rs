@@ -35,7 +35,7 @@ pub(crate) enum Owner {
 
 /// What a cluster's database was loaded from. Its text is a part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Origin {
+pub(crate) struct Origin {
     /// SHA-256 of the file. After a recovery with a log archive, that of the whole backup beside it, which the cluster may replace.
     pub(crate) sha256: String,
     /// The timeline and the entry with which that log archive ended.
@@ -43,7 +43,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    pub fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let (sha256, end) = text.split_once(' ').unwrap_or((text, ""));
         let end = end.split_once('/').and_then(|(line, index)| Some((line.into(), index.parse().ok()?)));
         Self { sha256: sha256.into(), end }

@@ -73,11 +73,11 @@ pub trait Work {
 
 /// Publishes to one place. `T` is what only this use has.
 pub struct Publisher<T> {
-    pub world: World,
-    pub store: Store,
-    pub http: Http,
-    pub place: Place,
-    pub metrics: Arc<Metrics>,
+    pub(crate) world: World,
+    pub(crate) store: Store,
+    pub(crate) http: Http,
+    pub(crate) place: Place,
+    pub(crate) metrics: Arc<Metrics>,
     pub own: T,
     standing: Arc<Mutex<Standing>>,
     /// The store isn't as this node has left it.
@@ -110,7 +110,14 @@ impl Standing {
 }
 
 impl<T> Publisher<T> {
-    pub fn with(own: T, world: &World, store: &Store, http: &Http, place: &Place, metrics: &Arc<Metrics>) -> Self {
+    pub(crate) fn with(
+        own: T,
+        world: &World,
+        store: &Store,
+        http: &Http,
+        place: &Place,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
         Self {
             world: world.clone(),
             store: store.clone(),
@@ -128,7 +135,7 @@ impl<T> Publisher<T> {
     }
 
     /// Returns the timeline that the cluster writes, if it has one.
-    pub fn line(&self) -> Option<String> {
+    pub(crate) fn line(&self) -> Option<String> {
         Some(self.store.applied_end().line).filter(|line| has_begun(line))
     }
 
@@ -157,7 +164,7 @@ where
     }
 
     /// Publishes forever, in each `interval`. Looks after the newest objects in each interval `look`.
-    pub async fn run(&self, interval: Duration, look: Duration, memory: <Self as Work>::Memory) {
+    pub(crate) async fn run(&self, interval: Duration, look: Duration, memory: <Self as Work>::Memory) {
         tokio::join!(self.publish(interval, memory), self.look_after(look));
     }
 
@@ -246,7 +253,7 @@ where
     }
 
     /// Notes an error for /status and the log.
-    pub fn report(&self, text: &str) {
+    pub(crate) fn report(&self, text: &str) {
         self.errors().report(text);
     }
 

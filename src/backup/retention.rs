@@ -45,7 +45,7 @@ pub(crate) fn surplus(times: &[Duration], keep: Keep) -> Vec<bool> {
 
 impl Line {
     /// Removes what isn't needed to restore any moment of the last `keep`.
-    pub async fn clean_up(&mut self, bucket: &dyn Bucket, keep: Duration) -> Result<(), Error> {
+    pub(crate) async fn clean_up(&mut self, bucket: &dyn Bucket, keep: Duration) -> Result<(), Error> {
         let Some(kept) = first_kept(&self.bases, self.packs(bucket, 0), keep).await? else { return Ok(()) };
         let bases = self.bases.extract_if(.., |(index, _)| *index < kept);
         let proofs = self.proofs.extract_if(.., |(index, _)| *index < kept);

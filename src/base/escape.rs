@@ -100,7 +100,7 @@ impl<W: Write> Write for Screen<W> {
 mod tests {
     use super::*;
 
-    /// Texts with which somebody could do harm. Each way out of the program is tested with all of them, also in `tests/it/harmless.rs`.
+    /// Texts with which somebody could do harm. Each way out of the program is tested with all of them, also in `tests/it/untrusted_input.rs`.
     const NASTY: &[&str] = &[
         "a\n[rqlited] 2026/01/01 00:00:00 forged",
         "a\r\nforged",

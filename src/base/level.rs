@@ -25,8 +25,8 @@ pub fn release(level: u32) -> &'static str {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it needs rqlited {release} or later (level {level} of format; this program knows levels up to {LEVEL})")]
 pub struct TooNew {
-    pub level: u32,
-    pub release: String,
+    pub(crate) level: u32,
+    pub(crate) release: String,
 }
 
 /// Fails if this program doesn't know `level`. `release` is the first release that does, as the data says.

@@ -68,7 +68,7 @@ impl Waiting {
     }
 
     /// Handles the message of a node that waits. If enough nodes are waiting now, this node forms the cluster.
-    pub async fn notified(&self, store: &Store, notify: Notify) -> Result<(), members::Error> {
+    pub(crate) async fn notified(&self, store: &Store, notify: Notify) -> Result<(), members::Error> {
         if !notify.forming.is_empty() {
             return self.agree(store, notify).await;
         }

@@ -89,7 +89,7 @@ impl Discovery {
     }
 
     /// Creates the discovery that `options` describe. The error is a text for the operator.
-    pub fn new(world: &World, options: &Options) -> Result<Self, String> {
+    pub(crate) fn new(world: &World, options: &Options) -> Result<Self, String> {
         let text = read(world, options).map_err(|error| format!("failed to read discovery config: {error}"))?;
         let text = go::expand(&text, |name| world.host.env(name));
         let settings = if text.trim().is_empty() { "{}" } else { &text };
@@ -126,7 +126,7 @@ impl Discovery {
     }
 
     /// Returns the addresses that other nodes have now.
-    pub async fn look_up(&self, world: &World) -> io::Result<Vec<String>> {
+    pub(crate) async fn look_up(&self, world: &World) -> io::Result<Vec<String>> {
         let overridden = world.host.env(HOSTS).filter(|hosts| !hosts.is_empty());
         let (found, is_asked) = match (&self.source, overridden) {
             (Source::Fixed(addresses), _) => return Ok(addresses.clone()),

@@ -140,7 +140,7 @@ impl Client {
     ///
     /// Errors: [`Error::NotSent`], [`Error::Moved`], [`Error::Refused`] and [`Error::Unauthorized`]: nothing was
     ///         written; any other error: the outcome is unknown.
-    pub async fn write(
+    pub(crate) async fn write(
         &self,
         address: &str,
         credentials: Option<Credentials>,

@@ -37,7 +37,7 @@ const LOOK_RARELY: Duration = Duration::from_secs(24);
 pub(crate) const REPORT: Duration = Duration::from_secs(10);
 
 /// The key in Consul or etcd.
-pub struct Registry {
+pub(crate) struct Registry {
     service: Service,
     key: String,
 }
@@ -49,7 +49,7 @@ enum Service {
 
 /// What the key says about the leader. The first three fields are rqlite's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leader {
+pub(crate) struct Leader {
     pub id: String,
     pub(crate) api_addr: String,
     pub(crate) addr: String,
@@ -87,7 +87,7 @@ impl Registry {
     }
 
     /// Returns what the key says; `None` if there is no such key.
-    pub async fn read(&self) -> Result<Option<Leader>, String> {
+    pub(crate) async fn read(&self) -> Result<Option<Leader>, String> {
         let value = match &self.service {
             Service::Consul(consul) => consul.read().await?.map(Vec::from),
             Service::Etcd(etcd) => etcd.read().await?,
@@ -97,7 +97,7 @@ impl Registry {
     }
 
     /// Creates the key. Returns false if it exists.
-    pub async fn create(&self, leader: &Leader) -> Result<bool, String> {
+    pub(crate) async fn create(&self, leader: &Leader) -> Result<bool, String> {
         let value = json!(leader).to_string();
         match &self.service {
             Service::Consul(consul) => consul.create(value).await,
@@ -106,7 +106,7 @@ impl Registry {
     }
 
     /// Writes the key.
-    pub async fn write(&self, leader: &Leader) -> Result<(), String> {
+    pub(crate) async fn write(&self, leader: &Leader) -> Result<(), String> {
         let value = json!(leader).to_string();
         match &self.service {
             Service::Consul(consul) => consul.write(value).await,
@@ -221,7 +221,7 @@ impl Registry {
     }
 
     /// Returns `disco` in /status.
-    pub fn status(&self) -> Value {
+    pub(crate) fn status(&self) -> Value {
         let (mode, caller) = match &self.service {
             Service::Consul(consul) => ("consul-kv", &consul.caller),
             Service::Etcd(etcd) => ("etcd-kv", &etcd.caller),

@@ -75,7 +75,7 @@ pub(crate) enum Content {
 
 /// A request that has passed all checks, without its body.
 #[derive(Clone)]
-pub struct Call {
+pub(crate) struct Call {
     pub api: Arc<Api>,
     pub route: &'static Route,
     /// The table that has the route.
@@ -98,12 +98,12 @@ pub struct Call {
 
 impl Call {
     /// Returns what the node has once its store is open, or [`Failure::NotOpen`] before that.
-    pub fn open(&self) -> Result<&Open, Failure> {
+    pub(crate) fn open(&self) -> Result<&Open, Failure> {
         self.api.open.get().ok_or(Failure::NotOpen)
     }
 
     /// Returns the store, or [`Failure::NotOpen`] before it is open.
-    pub fn store(&self) -> Result<&Store, Failure> {
+    pub(crate) fn store(&self) -> Result<&Store, Failure> {
         Ok(&self.open()?.store)
     }
 

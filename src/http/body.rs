@@ -46,7 +46,7 @@ pub(crate) fn is_text(content_type: &[u8]) -> bool {
 
 /// Returns how many bytes the parser needs for copies of `body`. It makes copies only if the body isn't valid UTF-8, or
 /// has escapes of surrogates.
-pub fn copies(body: &[u8]) -> usize {
+pub(crate) fn copies(body: &[u8]) -> usize {
     // Each invalid byte becomes three, and there may be two copies.
     if std::str::from_utf8(body).is_err() {
         return 6 * body.len();

@@ -64,7 +64,7 @@ pub struct Clients {
 }
 
 /// Where a client's request comes from.
-pub struct Sender {
+pub(crate) struct Sender {
     pub address: IpAddr,
     /// Marks the client's connection as idle.
     pub(crate) idle: Idle,
@@ -78,7 +78,7 @@ impl Clients {
     }
 
     /// Answers a request.
-    pub async fn answer(self: Arc<Self>, mut request: Request, sender: Sender) -> Response {
+    pub(crate) async fn answer(self: Arc<Self>, mut request: Request, sender: Sender) -> Response {
         let mut response = if request.headers().len() > HEADERS_MAX {
             response::bare(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
         } else if let Some(why) = self.guard.refuse(request.method(), request.uri(), request.headers()) {

@@ -8,7 +8,7 @@ use rqlite_base::panics::Panicked;
 /// The kind of an endpoint. It decides how failures are answered, whether requests wait for a node that starts, and how
 /// forwarded ones are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Endpoint {
+pub(crate) enum Endpoint {
     Execute,
     /// `/db/execute?queue`.
     Queue,
@@ -37,7 +37,7 @@ impl Endpoint {
 
 /// Why a request failed. Errors of other modules are converted into this type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     #[error(transparent)]
     Params(#[from] params::Error),
     #[error(transparent)]
@@ -144,7 +144,7 @@ impl From<Panicked> for Failure {
 
 /// How a failed request is answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// 200 with `{"results":[],"error":text}`.
     Envelope(String),
     /// The status, with this text and a line break as text/plain.
@@ -158,7 +158,7 @@ pub enum Answer {
 /// rqlite has no 413, no 507, no 503 `too busy`, and no 408 for a body that doesn't arrive.
 ///
 /// Source: `docs/rqlite/http.md`, `docs/rqlite/backup-restore.md`, `docs/rqlite/server.md`.
-pub fn answer(endpoint: Endpoint, failure: &Failure) -> Answer {
+pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Answer {
     use Failure as F;
     match failure {
         F::Params(_) | F::Body(_) | F::QueryNotSpecified => plain(400, failure.to_string()),

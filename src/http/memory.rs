@@ -30,7 +30,7 @@ impl Memory {
     }
 
     /// Returns a reservation of zero bytes, for a new request.
-    pub fn enter(&self) -> Reservation {
+    pub(crate) fn enter(&self) -> Reservation {
         Reservation { free: self.free.clone(), bytes: 0 }
     }
 
@@ -46,7 +46,7 @@ impl Memory {
     ///
     /// Errors: [`Failure::TooLarge`] if this request alone would exceed the limit; [`Failure::TooBusy`] if too little
     ///         memory is free now.
-    pub fn add(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn add(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
         if held.bytes + bytes > self.most {
             return Err(Failure::TooLarge);
         }

@@ -11,11 +11,11 @@ use rqlite_base::go;
 pub struct Params {
     /// The SQL of a GET request. Never empty.
     pub(crate) q: Option<String>,
-    pub results: Options,
-    pub transaction: bool,
+    pub(crate) results: Options,
+    pub(crate) transaction: bool,
     pub(crate) raft_index: bool,
 
-    pub level: Level,
+    pub(crate) level: Level,
     /// How old the data may be that a node returns at level `none`. Zero means any age.
     pub(crate) freshness: go::Duration,
     pub(crate) freshness_strict: bool,
@@ -25,7 +25,7 @@ pub struct Params {
     pub(crate) db_timeout: go::Duration,
     /// How long to wait for other nodes, or for the write queue. Doesn't limit how long SQL runs on this node, or how
     /// long a write takes to be committed.
-    pub timeout: go::Duration,
+    pub(crate) timeout: go::Duration,
     /// Whether the client has set `timeout`. Otherwise this node waits for a leader as long as that works on the request.
     pub(crate) has_timeout: bool,
     /// Accepted and ignored: a request is sent to another node again only if it certainly was not executed.
@@ -49,47 +49,47 @@ pub struct Params {
     /// `/db/compare` and `/db/restore`: each `table`.
     pub(crate) named_tables: Vec<String>,
     /// `/console/table`: the table's columns for texts as a JSON array, and how to read the file.
-    pub texts: Option<String>,
-    pub options: Option<String>,
+    pub(crate) texts: Option<String>,
+    pub(crate) options: Option<String>,
     /// The tables in an SQL backup. Empty means all.
-    pub tables: Vec<String>,
+    pub(crate) tables: Vec<String>,
     /// The encoding of an SQL text that is loaded. rqlite doesn't have this parameter.
     pub(crate) encoding: Option<String>,
 
     /// `/db/query`: the moment that the client wants to read. `/db/compare` and `/db/restore`: the moment to go back to. rqlite
     /// doesn't have this parameter.
-    pub at: Option<String>,
+    pub(crate) at: Option<String>,
     /// `/db/compare` and `/db/restore`: the index of the write to take back.
     pub(crate) write: Option<String>,
     /// `/db/open`: the name of an automatic backup.
-    pub backup: Option<String>,
+    pub(crate) backup: Option<String>,
     /// `/db/log`: which writes the client wants to see, and where another answer goes on.
     pub(crate) from: Option<String>,
-    pub until: Option<String>,
-    pub text: Option<String>,
-    pub changed: Option<String>,
+    pub(crate) until: Option<String>,
+    pub(crate) text: Option<String>,
+    pub(crate) changed: Option<String>,
     pub(crate) deleted: Option<String>,
     pub(crate) limit: Option<String>,
-    pub next: Option<String>,
+    pub(crate) next: Option<String>,
 
     /// `/status` and `/debug/vars`: the part of the response that the client wants.
-    pub key: Option<String>,
+    pub(crate) key: Option<String>,
     /// The node whose state the client wants to see, by its id.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// `/nodes`: the version of the response's format.
     pub(crate) ver: Option<String>,
     pub(crate) nonvoters: bool,
     pub(crate) sync: bool,
     pub(crate) trailing_logs: Option<i64>,
     /// How long a profile is recorded.
-    pub seconds: Option<u64>,
+    pub(crate) seconds: Option<u64>,
     /// Accepted and ignored.
     pub(crate) bypass: bool,
 }
 
 /// How the client wants its results to be written.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Options {
+pub(crate) struct Options {
     pub pretty: bool,
     pub timings: bool,
     /// Rows as objects with column names as keys, not as arrays.
@@ -104,7 +104,7 @@ pub struct Options {
 
 /// Read consistency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
+pub(crate) enum Level {
     None,
     Weak,
     Strong,

@@ -68,7 +68,7 @@ pub struct Open {
 
 impl Api {
     /// Returns the store once it is open.
-    pub fn store(&self) -> Option<&Store> {
+    pub(crate) fn store(&self) -> Option<&Store> {
         self.open.get().map(|open| &open.store)
     }
 

@@ -64,7 +64,7 @@ impl Watch {
 }
 
 /// Returns whether a pragma switches foreign keys on or off. `None`: it is another statement.
-pub fn pragma(statement: &str) -> Option<bool> {
+pub(crate) fn pragma(statement: &str) -> Option<bool> {
     let mut words = words(statement);
     words.next().filter(|word| word.eq_ignore_ascii_case("PRAGMA"))?;
     let words: Vec<&str> = words.take(5).collect();

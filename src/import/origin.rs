@@ -12,7 +12,7 @@ pub enum Origin {
 
 impl Origin {
     /// Recognises the database by the comments at the beginning of a dump.
-    pub fn named(text: &str) -> Option<Origin> {
+    pub(crate) fn named(text: &str) -> Option<Origin> {
         let names = [
             ("PostgreSQL database", Origin::PostgreSql),
             ("MySQL dump", Origin::MySql),
@@ -25,7 +25,7 @@ impl Origin {
     }
 
     /// Recognises the database by a statement that SQLite can't run.
-    pub fn of(statement: &str) -> Option<Origin> {
+    pub(crate) fn of(statement: &str) -> Option<Origin> {
         let mut words = words(statement);
         let first = words.next()?.to_ascii_uppercase();
         let mut next = || words.next().unwrap_or_default().to_ascii_uppercase();

@@ -54,7 +54,7 @@ impl TextEncoding {
 }
 
 /// Whether a statement has a text that would change in a database with another encoding.
-pub fn depends_on_encoding(statement: &[u8]) -> bool {
+pub(crate) fn depends_on_encoding(statement: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(statement) else { return true };
     let is_cast = |at: usize| text[..at].ends_with("CAST(X") || text[..at].ends_with("CAST(x");
     memchr::memchr_iter(b'\'', statement).any(is_cast)

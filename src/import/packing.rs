@@ -11,9 +11,6 @@ use zip::result::ZipError;
 
 use super::Error;
 
-/// Number of bytes that show whether a file is compressed.
-pub const HEAD: usize = 8;
-
 /// Memory in KiB that a dictionary of xz may take. `xz -9` needs 64 MiB.
 const XZ_KIB_MAX: u32 = 256 << 10;
 

@@ -140,7 +140,7 @@ impl Connection {
     }
 
     /// Whether the other side has neither closed the connection nor sent anything since its last answer.
-    pub fn is_quiet(&mut self) -> bool {
+    pub(crate) fn is_quiet(&mut self) -> bool {
         self.framed.next().now_or_never().is_none()
     }
 

@@ -163,7 +163,7 @@ pub fn is_new(hello: &Hello) -> bool {
 /// A node that was never part of a cluster may talk to any other. Otherwise both must belong to the same cluster, have
 /// the same incarnation, and skip the same log entries. A boot or a recovery begins a new incarnation, because the data
 /// before and after it don't belong together. Each node must know the level of format that the other one's cluster has.
-pub fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
+pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
     check_level(ours, theirs)?;
     check_level(theirs, ours)?;
     if is_new(ours) || is_new(theirs) {

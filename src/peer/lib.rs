@@ -45,7 +45,7 @@ pub enum Purpose {
 
 impl Purpose {
     /// Returns the purpose that `byte` stands for.
-    pub fn of(byte: u8) -> Option<Self> {
+    pub(crate) fn of(byte: u8) -> Option<Self> {
         [Self::Raft, Self::Cluster].into_iter().find(|purpose| *purpose as u8 == byte)
     }
 }

@@ -67,7 +67,7 @@ impl Applied {
     }
 
     /// The part of the state that other nodes are told when they connect.
-    pub fn history(&self) -> History {
+    pub(crate) fn history(&self) -> History {
         let Self { cluster_id, incarnation, skipped, level, .. } = self.clone();
         History { cluster_id, incarnation, skipped, level }
     }

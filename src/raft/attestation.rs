@@ -51,7 +51,7 @@ struct State {
 
 impl Attestation {
     /// Notes digests of this node, in the order of their entries.
-    pub fn record(&self, marks: &[Mark]) {
+    pub(crate) fn record(&self, marks: &[Mark]) {
         let mut state = self.state();
         let index = state.findings.wanted;
         state.wanted = marks.iter().find(|mark| mark.index == index).copied().or(state.wanted);
@@ -61,7 +61,7 @@ impl Attestation {
     }
 
     /// Forgets the digests so far, because they belong to another database.
-    pub fn restart(&self) {
+    pub(crate) fn restart(&self) {
         let mut state = self.state();
         state.recent.clear();
         state.wanted = None;
@@ -84,7 +84,7 @@ impl Attestation {
     }
 
     /// Takes over what the leader says. A leader that was restarted has compared nothing yet.
-    pub fn hear(&self, findings: Findings) {
+    pub(crate) fn hear(&self, findings: Findings) {
         self.update(|known| {
             let before = std::mem::replace(known, findings);
             if known.equal_index == 0 {
@@ -160,7 +160,7 @@ impl fmt::Display for Mark {
 
 impl Mark {
     /// Reads what another node says; `None` if that isn't a digest.
-    pub fn read(message: &proto::Mark) -> Option<Self> {
+    pub(crate) fn read(message: &proto::Mark) -> Option<Self> {
         Some(Self { index: message.index, digest: message.digest.as_ref().try_into().ok()? })
     }
 }

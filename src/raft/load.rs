@@ -19,7 +19,7 @@ pub struct Spool {
 }
 
 /// A load in progress.
-pub struct Load {
+pub(crate) struct Load {
     /// The index of the load's `LoadBegin`.
     pub id: u64,
     /// Id of the received file, if this process is sending it.
@@ -46,7 +46,13 @@ enum Staging {
 
 impl Load {
     /// Begins a load. If this node hasn't received the file from the client, the chunks are staged at `path`.
-    pub fn begin(disk: &Arc<dyn Disk>, id: u64, begin: &LoadBegin, received: Option<Spool>, path: PathBuf) -> Self {
+    pub(crate) fn begin(
+        disk: &Arc<dyn Disk>,
+        id: u64,
+        begin: &LoadBegin,
+        received: Option<Spool>,
+        path: PathBuf,
+    ) -> Self {
         let spool = received.as_ref().map(|spool| spool.id);
         let (file, staging) = match received {
             Some(spool) => (spool.file, Staging::Received),
@@ -63,7 +69,7 @@ impl Load {
     }
 
     /// Adds a chunk. Returns false if it isn't the next one or makes the file too long.
-    pub fn append(&mut self, offset: u64, data: &[u8]) -> bool {
+    pub(crate) fn append(&mut self, offset: u64, data: &[u8]) -> bool {
         if offset != self.received || offset + data.len() as u64 > self.size {
             return false;
         }
@@ -85,7 +91,7 @@ impl Load {
     }
 
     /// Makes the staged file ready to become the database.
-    pub fn prepare(&mut self, disk: &dyn Disk) -> Result<(), String> {
+    pub(crate) fn prepare(&mut self, disk: &dyn Disk) -> Result<(), String> {
         self.check_staged()?;
         if self.content == LoadContent::Sql || matches!(self.staging, Staging::Prepared) {
             return Ok(());
@@ -111,7 +117,7 @@ impl Load {
     }
 
     /// The staged file.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.file.path()
     }
 }

@@ -285,7 +285,7 @@ impl Log {
     /// Makes small appends wait until [`Log::release`], so that several share one sync. Called while `bytes` of entries
     /// are being applied: newly appended entries could not be applied earlier anyway. If `bytes` is small, appends
     /// don't wait.
-    pub fn hold(&self, bytes: usize) {
+    pub(crate) fn hold(&self, bytes: usize) {
         if bytes >= HOLD_BYTES_MIN || self.chaos.should_inject("log held while little is applied") {
             self.shared.hold();
         } else {
@@ -294,7 +294,7 @@ impl Log {
     }
 
     /// Ends [`Log::hold`].
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         if self.shared.release() {
             self.writer.submit(Writer::drain);
         }

@@ -324,7 +324,7 @@ impl Machine {
     }
 
     /// The latest digests of this node.
-    pub fn attestation(&self) -> &Attestation {
+    pub(crate) fn attestation(&self) -> &Attestation {
         &self.attestation
     }
 

@@ -47,7 +47,7 @@ pub struct Network {
     /// Time limit of an append without entries.
     patience: Duration,
     pub promises: Acknowledgements,
-    pub addresses: Addresses,
+    pub(crate) addresses: Addresses,
     pub reports: Reports,
     /// The digests of this node. What is found out about them goes to the others with each append.
     pub attestation: Attestation,
@@ -59,7 +59,7 @@ pub struct Network {
 
 impl Network {
     /// Creates the connections of a node that sends its snapshots from `source`.
-    pub fn new(client: peer::Client, source: Source, attestation: Attestation, patience: Duration) -> Self {
+    pub(crate) fn new(client: peer::Client, source: Source, attestation: Attestation, patience: Duration) -> Self {
         Self {
             client,
             source,
@@ -77,7 +77,7 @@ impl Network {
 
 impl Network {
     /// Sends the last checkpoint to a node that had to pass over entries.
-    pub async fn share_database(&self, id: NodeId, node: &Node, vote: Vote) -> Result<(), SendError> {
+    pub(crate) async fn share_database(&self, id: NodeId, node: &Node, vote: Vote) -> Result<(), SendError> {
         let target = Target { id, instance: node.instance.clone() };
         self.source.send(&self.client, &target, &node.raft_addr, vote, None, true).await.map(drop)
     }
@@ -167,11 +167,11 @@ impl Leases {
 /// Current addresses of the nodes. openraft keeps using its existing links when a node's address changes in the
 /// membership, so each link looks the address up here.
 #[derive(Clone, Default)]
-pub struct Addresses(Arc<Mutex<BTreeMap<NodeId, String>>>);
+pub(crate) struct Addresses(Arc<Mutex<BTreeMap<NodeId, String>>>);
 
 impl Addresses {
     /// Sets the address at which `node` is reached from now on.
-    pub fn set(&self, node: &NodeId, address: &str) {
+    pub(crate) fn set(&self, node: &NodeId, address: &str) {
         self.0.lock().insert(node.clone(), address.into());
     }
 

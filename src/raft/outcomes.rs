@@ -32,7 +32,7 @@ pub struct Outcomes {
 
 impl Outcomes {
     /// Notes what the entry at `index` has done.
-    pub fn note(&mut self, index: u64, response: &Response) {
+    pub(crate) fn note(&mut self, index: u64, response: &Response) {
         if index != self.next {
             // A snapshot has taken the place of the entries between.
             self.last.clear();

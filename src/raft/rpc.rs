@@ -67,7 +67,7 @@ impl From<Entry> for proto::Entry {
     }
 }
 
-pub fn entry(entry: proto::Entry) -> Result<Entry, Error> {
+pub(crate) fn entry(entry: proto::Entry) -> Result<Entry, Error> {
     let log_id = log_id(&entry.id).ok_or(Error::Missing("log id"))?;
     let payload = match entry.payload {
         None => EntryPayload::Blank,

@@ -68,7 +68,7 @@ pub struct Staged {
 
 /// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]
-pub enum SendError {
+pub(crate) enum SendError {
     #[error(transparent)]
     Peer(#[from] peer::Error),
     #[error("cannot read the snapshot: {0}")]
@@ -84,11 +84,11 @@ pub enum SendError {
 /// Sends this node's snapshots. Cloning is cheap.
 #[derive(Clone)]
 pub struct Source {
-    pub world: World,
-    pub machine: Lane<Machine>,
+    pub(crate) world: World,
+    pub(crate) machine: Lane<Machine>,
     pub outgoing: Outgoing,
     /// Whether to compress what is sent.
-    pub compresses: bool,
+    pub(crate) compresses: bool,
 }
 
 /// The snapshots that are being sent. Until a snapshot has arrived, the log entries after it aren't purged. Otherwise
@@ -124,7 +124,7 @@ impl Drop for Hold {
 impl Source {
     /// Sends the last checkpoint to `target`, and waits until it is installed there. `known` is where openraft believes
     /// the checkpoint to be; it may be newer by now. `is_shared`: the target had to pass over entries.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         client: &peer::Client,
         target: &Target,

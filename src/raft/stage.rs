@@ -60,6 +60,6 @@ async fn answered(connection: &mut Connection) -> Result<String, peer::Error> {
 }
 
 /// Encodes the answer. An empty `refusal` means that the load can be committed.
-pub fn message(refusal: String) -> Bytes {
+pub(crate) fn message(refusal: String) -> Bytes {
     proto::Answer { kind: Some(Answer::Stage(proto::StageAnswer { refusal })) }.encode_to_vec().into()
 }

@@ -36,6 +36,10 @@ fn main() {
     for file in ["build.rs", "changes.rs", "depth.c", "depth.h", "scans.c", "schema.c", "sqlite.c"] {
         println!("cargo::rerun-if-changed={file}");
     }
+    // Clippy links nothing, and has its own copy of what this script makes.
+    if cfg!(clippy) {
+        return;
+    }
     let source = env::var_os("DEP_SQLITE3_INCLUDE").expect("libsqlite3-sys tells where its sqlite3.c is");
     let source = fs::read_to_string(Path::new(&source).join("sqlite3.c")).expect("sqlite3.c can be read");
     let directory = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));

@@ -1,4 +1,4 @@
-//! What the archive (`auto/history`) takes from the leader: the log as it was applied, and now and then the whole
+//! What the archive (`backup/history`) takes from the leader: the log as it was applied, and now and then the whole
 //! database. The cluster remembers how far the archive has got, so that every voter keeps the log from there on.
 
 use std::io;

@@ -16,7 +16,7 @@ const LOOK: Duration = Duration::from_millis(10);
 
 impl Store {
     /// Returns the cluster's level of format.
-    pub fn level(&self) -> u32 {
+    pub(crate) fn level(&self) -> u32 {
         level::named(self.observed.lock().level)
     }
 

@@ -28,7 +28,7 @@ const LEVEL: u32 = 2;
 
 /// Returns how many bytes a statement may hold in large values on a node with this much `memory`. What SQLite and the server make
 /// of these values takes as much again, and the node needs the rest for reads and for itself.
-pub fn own(memory: u64) -> u64 {
+pub(crate) fn own(memory: u64) -> u64 {
     // Whole megabytes, because the error names the limit.
     ((memory.saturating_sub(NODE) / 5 * 2) >> 20 << 20).clamp(LEAST, MOST)
 }

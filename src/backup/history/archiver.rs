@@ -47,7 +47,7 @@ pub type Archiver = Publisher<Archive>;
 
 /// What only the archive has.
 pub struct Archive {
-    pub settings: Settings,
+    pub(crate) settings: Settings,
     shown: Mutex<Shown>,
 }
 
@@ -122,14 +122,14 @@ pub(crate) fn rest(began: Instant, times: u32) -> Instant {
 }
 
 impl Archive {
-    pub fn new(settings: Settings) -> Self {
+    pub(crate) fn new(settings: Settings) -> Self {
         Self { settings, shown: Mutex::default() }
     }
 }
 
 impl Archiver {
     /// Goes on with the archive forever.
-    pub async fn watch(&self) {
+    pub(crate) async fn watch(&self) {
         let (every, now) = (self.own.settings.every, Instant::now());
         let memory = Memory { position: None, base_after: now, line_after: now, has_tried: false };
         tokio::join!(self.run(every, every * SEEN, memory), self.tidy(), self.watch_gaps());
@@ -266,7 +266,7 @@ impl Archiver {
     }
 
     /// Returns `history` in /status.
-    pub fn status(&self) -> Value {
+    pub(crate) fn status(&self) -> Value {
         let (shown, standing) = (self.shown().clone(), self.standing().clone());
         let [first, last] = shown.unbroken();
         let unhealed = shown.gaps.unhealed.and(shown.gaps.reasons.last()).cloned();

@@ -32,7 +32,7 @@ pub type Packs = Peekable<BoxStream<'static, Result<Numbered, objects::Error>>>;
 
 /// The last entry of a pack or a base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Last {
+pub(crate) struct Last {
     pub term: u64,
     pub index: u64,
     /// When it, or the last entry before it with a command, was proposed, as time since 1970.
@@ -43,7 +43,7 @@ pub struct Last {
 #[derive(Clone, Debug)]
 pub struct Line {
     /// The part of the names that all its objects share. It ends with a slash.
-    pub directory: String,
+    pub(crate) directory: String,
     pub name: String,
     /// Oldest first.
     pub bases: Vec<Numbered>,
@@ -62,7 +62,7 @@ pub(crate) fn root_of(name: &str) -> String {
 }
 
 /// Returns the directory of a line.
-pub fn directory(place: &Place, cluster: &str, line: &str) -> String {
+pub(crate) fn directory(place: &Place, cluster: &str, line: &str) -> String {
     format!("{}{cluster}/{line}/", root(place))
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn pack_name(directory: &str, first: u64) -> String {
 }
 
 /// Says that the line in `directory` lacks the pack that begins at `first`.
-pub fn missing(directory: &str, first: u64) -> String {
+pub(crate) fn missing(directory: &str, first: u64) -> String {
     format!("{}, with the log from entry {first} on, is missing", pack_name(directory, first))
 }
 
@@ -129,7 +129,7 @@ fn parse(name: &str) -> Option<(&str, &str, u64)> {
 
 impl Line {
     /// Looks up the line in `directory`. One that doesn't exist has no bases.
-    pub async fn open(bucket: &dyn Bucket, directory: &str) -> Result<Self, Error> {
+    pub(crate) async fn open(bucket: &dyn Bucket, directory: &str) -> Result<Self, Error> {
         let name = directory.trim_end_matches('/').rsplit('/').next().unwrap_or_default().into();
         let bases = numbered(bucket.below(&format!("{directory}base/"), "")).try_collect().await?;
         let proofs = numbered(bucket.below(&format!("{directory}proof/"), "")).try_collect().await?;
@@ -180,7 +180,7 @@ fn numbered(listing: Listing) -> BoxStream<'static, Result<Numbered, objects::Er
 
 /// Returns the first bytes of a base: an empty gzip file with the description in its header. The database follows as a
 /// second gzip file, and programs that unpack both see only the database.
-pub fn head(base: &Base) -> Vec<u8> {
+pub(crate) fn head(base: &Base) -> Vec<u8> {
     encoder(&base.encode()).finish().expect("writing to memory can't fail")
 }
 
@@ -195,13 +195,13 @@ fn encoder(description: &[u8]) -> GzEncoder<Vec<u8>> {
 }
 
 /// Reads the description of a base.
-pub async fn describe(bucket: &dyn Bucket, name: &str) -> Result<Base, Error> {
+pub(crate) async fn describe(bucket: &dyn Bucket, name: &str) -> Result<Base, Error> {
     let description = read_header(bucket, name).await?.ok_or_else(|| damaged(name, &"its header isn't ours"))?;
     Base::decode(&description).map_err(|why| damaged(name, &why))
 }
 
 /// Reads the number of a pack. Older versions gave none.
-pub async fn number(bucket: &dyn Bucket, name: &str) -> Result<Option<u64>, Error> {
+pub(crate) async fn number(bucket: &dyn Bucket, name: &str) -> Result<Option<u64>, Error> {
     Ok(read_header(bucket, name).await?.and_then(|number| Some(u64::from_le_bytes(*number.first_chunk()?))))
 }
 

@@ -40,7 +40,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// How often the leader uploads what was written.
-    pub every: Duration,
+    pub(crate) every: Duration,
     /// For how long every moment can be restored. `None`: nothing is ever removed.
     pub keep: Option<Duration>,
 }

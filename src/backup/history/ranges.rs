@@ -33,7 +33,7 @@ const RECENTLY: Duration = Duration::from_secs(24 * 3600);
 pub struct Unreadable {
     pub(crate) why: String,
     /// When its newest object was written, by the clock of the store.
-    pub written: Duration,
+    pub(crate) written: Duration,
 }
 
 /// Opens the store of the backups at `place`, and finds out where each line begins and ends. There may be gaps in between.
@@ -64,7 +64,7 @@ pub(crate) async fn ranges_of(bucket: &dyn Bucket, lines: Vec<Line>) -> Result<(
 
 /// Returns where a line begins and ends, or `None` if it has no base. Bases at the beginning, and packs at the end, that can't be read
 /// are left out. If no base is left, that is an error.
-pub async fn range(bucket: &dyn Bucket, line: Line) -> Result<Option<Range>, Error> {
+pub(crate) async fn range(bucket: &dyn Bucket, line: Line) -> Result<Option<Range>, Error> {
     if line.bases.is_empty() {
         return Ok(None);
     }

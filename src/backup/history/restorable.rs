@@ -37,7 +37,7 @@ pub struct Restorable {
 pub struct Stretch {
     line: String,
     base: Base,
-    pub last: (u64, Duration),
+    pub(crate) last: (u64, Duration),
     gap: Option<Error>,
 }
 

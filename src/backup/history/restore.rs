@@ -61,10 +61,10 @@ fn choose<'a>(ranges: &'a [Range], unreadable: &[Unreadable], moment: &Moment) -
 #[derive(Debug)]
 pub struct Restored {
     pub path: PathBuf,
-    pub line: String,
+    pub(crate) line: String,
     /// The last entry that it contains, and when that was proposed, as time since 1970.
     pub index: u64,
-    pub time: Duration,
+    pub(crate) time: Duration,
 }
 
 /// Restores `moment` from the archive beside the backups at `place`. Works in `directory`, which is empty or doesn't exist

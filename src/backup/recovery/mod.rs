@@ -41,7 +41,7 @@ pub struct Recovered {
     /// Everything that was written before this time, since 1970, is in the database. `None`: a backup of rqlite doesn't say it.
     pub until: Option<Duration>,
     /// What a cluster that begins with this database continues. `None`: the file's own checksum tells.
-    pub origin: Option<Origin>,
+    pub(crate) origin: Option<Origin>,
     /// Reasons why the store may have a newer state all the same.
     pub doubts: Vec<String>,
 }
@@ -94,7 +94,7 @@ pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, String
 
 /// An older state that may be recovered if the newest one can't.
 pub struct Alternative {
-    pub target: Target,
+    pub(crate) target: Target,
     /// The value of `at` that asks for it, and what it is.
     at: String,
     state: String,

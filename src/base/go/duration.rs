@@ -32,10 +32,6 @@ const MAGNITUDE_MAX: u64 = 1 << 63;
 impl Duration {
     pub const ZERO: Duration = Duration(0);
 
-    pub const fn from_nanos(nanos: i64) -> Duration {
-        Duration(nanos)
-    }
-
     pub const fn from_millis(millis: i64) -> Duration {
         Duration(millis * MILLISECOND as i64)
     }
@@ -234,7 +230,7 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_printed_reads_back(nanos: i64) {
-            let duration = Duration::from_nanos(nanos);
+            let duration = Duration(nanos);
             prop_assert_eq!(Duration::parse(&duration.to_string()), Ok(duration));
         }
     }

@@ -1,6 +1,6 @@
 //! Lanes run synchronous work (SQLite, files), one job after the other.
 //!
-//! In production a lane has a thread (`world/os/lanes`). The simulation runs a job inline, after a service time drawn
+//! In production a lane has a thread (`os/lanes`). The simulation runs a job inline, after a service time drawn
 //! from the seed. A submitted job always runs, even if its caller no longer waits.
 
 use std::sync::Arc;

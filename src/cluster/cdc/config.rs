@@ -18,34 +18,34 @@ use rqlite_net::web::address::Address;
 /// Settings of change data capture.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    pub sink: Sink,
+    pub(crate) sink: Sink,
     /// Added to each request.
-    pub service_id: String,
+    pub(crate) service_id: String,
     /// Whether to leave out the values of rows.
-    pub row_ids_only: bool,
+    pub(crate) row_ids_only: bool,
     /// Only changes of tables whose names match are delivered.
-    pub tables: Option<Regex>,
-    pub tls: Tls,
+    pub(crate) tables: Option<Regex>,
+    pub(crate) tls: Tls,
     /// The most transactions in one request, and how long to wait for more of them.
-    pub batch_size: usize,
-    pub batch_delay: Duration,
+    pub(crate) batch_size: usize,
+    pub(crate) batch_delay: Duration,
     /// How often the other nodes are told what is delivered.
-    pub mark_interval: Duration,
+    pub(crate) mark_interval: Duration,
     /// How long the endpoint may take to answer.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
     /// After this many retries a batch is dropped. `None`: it never is.
-    pub retries: Option<u64>,
+    pub(crate) retries: Option<u64>,
     /// Pause before a retry. It doubles with each, up to `longest_pause`, if the pauses grow.
-    pub pause: Duration,
-    pub pauses_grow: bool,
-    pub longest_pause: Duration,
+    pub(crate) pause: Duration,
+    pub(crate) pauses_grow: bool,
+    pub(crate) longest_pause: Duration,
     /// Bytes of disk space for changes that are not delivered yet. Not in rqlite.
     pub disk_bytes: u64,
 }
 
 /// Where changes go.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sink {
+pub(crate) enum Sink {
     Stdout,
     Endpoint(Box<Secret<Address>>),
 }
@@ -53,7 +53,7 @@ pub enum Sink {
 /// Settings of HTTPS.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Tls {
+pub(crate) struct Tls {
     #[serde(deserialize_with = "filled")]
     pub(crate) ca_cert_file: Option<PathBuf>,
     #[serde(deserialize_with = "filled")]
@@ -85,7 +85,7 @@ struct File {
 }
 
 /// Reads what `given` says. The errors are rqlite's.
-pub fn read(world: &World, given: &str) -> Result<Settings, String> {
+pub(crate) fn read(world: &World, given: &str) -> Result<Settings, String> {
     let is_sink = given == "stdout" || given.starts_with("http://") || given.starts_with("https://");
     let file = match is_sink {
         true => File { endpoint: given.into(), ..File::default() },
@@ -151,7 +151,7 @@ fn sink(endpoint: &str) -> Result<Sink, String> {
 
 impl Sink {
     /// Returns the sink as /status shows it, without a password.
-    pub fn shown(&self) -> String {
+    pub(crate) fn shown(&self) -> String {
         match self {
             Self::Stdout => "stdout".into(),
             Self::Endpoint(address) => address.reveal().shown().into(),

@@ -25,14 +25,14 @@ const DEPTH_MAX: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Settings {
     /// Begins all URLs, such as `http://127.0.0.1:8500`.
-    pub url: String,
-    pub datacenter: String,
-    pub namespace: String,
-    pub partition: String,
-    pub token: Secret,
+    pub(crate) url: String,
+    pub(crate) datacenter: String,
+    pub(crate) namespace: String,
+    pub(crate) partition: String,
+    pub(crate) token: Secret,
     /// The value of the header `Authorization`.
-    pub user: Option<HeaderValue>,
-    pub tls: Tls,
+    pub(crate) user: Option<HeaderValue>,
+    pub(crate) tls: Tls,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -18,7 +18,7 @@ impl Error {
     }
 
     /// An error of SQL of which only the text is known.
-    pub fn text(message: impl Into<String>) -> Self {
+    pub(crate) fn text(message: impl Into<String>) -> Self {
         Self::sql(&SqlError::of_text(message))
     }
 

@@ -34,7 +34,7 @@ pub(crate) struct Cursor {
 
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum Request {
+pub(crate) enum Request {
     Close,
     Execute { stmt: Statement },
     Batch { batch: Batch },
@@ -47,7 +47,7 @@ pub enum Request {
 
 /// SQL text, or the number of one that was stored.
 #[derive(Debug, Deserialize)]
-pub struct Text {
+pub(crate) struct Text {
     #[serde(default)]
     pub sql: Option<String>,
     #[serde(default)]
@@ -55,7 +55,7 @@ pub struct Text {
 }
 
 #[derive(Debug, Deserialize)]
-pub struct Statement {
+pub(crate) struct Statement {
     #[serde(flatten)]
     pub text: Text,
     #[serde(default)]
@@ -67,18 +67,18 @@ pub struct Statement {
 }
 
 #[derive(Debug, Deserialize)]
-pub struct Named {
+pub(crate) struct Named {
     pub name: String,
     pub(crate) value: Value,
 }
 
 #[derive(Debug, Deserialize)]
-pub struct Batch {
+pub(crate) struct Batch {
     pub steps: Vec<Step>,
 }
 
 #[derive(Debug, Deserialize)]
-pub struct Step {
+pub(crate) struct Step {
     #[serde(default)]
     pub condition: Option<Condition>,
     pub stmt: Statement,
@@ -87,7 +87,7 @@ pub struct Step {
 /// When a step runs. The numbers are those of earlier steps.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum Condition {
+pub(crate) enum Condition {
     Ok { step: usize },
     Error { step: usize },
     Not { cond: Box<Condition> },
@@ -114,7 +114,7 @@ pub(crate) struct Head {
 /// The lines that follow.
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum Entry {
+pub(crate) enum Entry {
     StepBegin {
         step: usize,
         cols: Vec<Column>,
@@ -135,7 +135,7 @@ pub enum Entry {
 
 impl BatchResult {
     /// Returns the result as lines.
-    pub fn entries(self) -> impl Iterator<Item = Entry> {
+    pub(crate) fn entries(self) -> impl Iterator<Item = Entry> {
         let steps = self.step_results.into_iter().zip(self.step_errors).enumerate();
         steps.flat_map(|(step, (result, error))| {
             let error = error.map(|error| Entry::StepError { step, error });
@@ -154,14 +154,14 @@ impl BatchResult {
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum Answer {
+pub(crate) enum Answer {
     Ok { response: Response },
     Error { error: Error },
 }
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum Response {
+pub(crate) enum Response {
     Close,
     Execute { result: Rows },
     Batch { result: BatchResult },
@@ -174,7 +174,7 @@ pub enum Response {
 
 /// The result of a statement.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Rows {
+pub(crate) struct Rows {
     pub cols: Vec<Column>,
     pub rows: Vec<Vec<Value>>,
     pub affected_row_count: u64,
@@ -183,20 +183,20 @@ pub struct Rows {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Column {
+pub(crate) struct Column {
     pub name: String,
     pub(crate) decltype: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize)]
-pub struct BatchResult {
+pub(crate) struct BatchResult {
     pub(crate) step_results: Vec<Option<Rows>>,
     pub(crate) step_errors: Vec<Option<Error>>,
 }
 
 /// What a statement would need and return.
 #[derive(Debug, Serialize)]
-pub struct Description {
+pub(crate) struct Description {
     pub(crate) params: Vec<Parameter>,
     pub(crate) cols: Vec<Column>,
     pub(crate) is_explain: bool,
@@ -209,15 +209,15 @@ pub(crate) struct Parameter {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Error {
-    pub message: String,
-    pub code: &'static str,
+pub(crate) struct Error {
+    pub(crate) message: String,
+    pub(crate) code: &'static str,
 }
 
 /// A value of SQLite. Integers are texts, because some clients would read them as floating-point numbers.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum Value {
+pub(crate) enum Value {
     Null,
     Integer {
         #[serde(deserialize_with = "read_integer", serialize_with = "write_integer")]

@@ -9,7 +9,7 @@ use rqlite_storage::db::read_memory::Held;
 use rqlite_store::transaction::{Name, Transaction};
 
 /// A stream.
-pub struct Stream {
+pub(crate) struct Stream {
     pub state: State,
     /// The name of the user who has opened it.
     pub(crate) user: Option<String>,
@@ -21,7 +21,7 @@ pub struct Stream {
     pub(crate) is_certain: bool,
 }
 
-pub enum State {
+pub(crate) enum State {
     /// Each statement has a transaction of its own. `forgives`: the last transaction has ended with an error, and some clients roll it
     /// back nevertheless.
     Autocommit {
@@ -40,12 +40,12 @@ pub enum State {
 }
 
 /// An open transaction.
-pub struct Open {
-    pub transaction: Box<Transaction>,
+pub(crate) struct Open {
+    pub(crate) transaction: Box<Transaction>,
     /// Whether a statement can have changed the database.
-    pub has_written: bool,
+    pub(crate) has_written: bool,
     /// The memory that the statements take.
-    pub held: Reservation,
+    pub(crate) held: Reservation,
 }
 
 /// The batons of streams that have nothing else to remember than whether they forgive a ROLLBACK.
@@ -56,7 +56,7 @@ const RANDOM: usize = 32;
 
 impl Stream {
     /// A new stream, or the one that `baton` names if this node doesn't have it.
-    pub fn new(user: Option<String>, baton: Option<&str>) -> Self {
+    pub(crate) fn new(user: Option<String>, baton: Option<&str>) -> Self {
         let state = match baton {
             None => State::Autocommit { forgives: false },
             Some(baton) => match IDLE.iter().position(|idle| *idle == baton) {
@@ -78,7 +78,7 @@ impl Stream {
     }
 
     /// Called after a request. Returns a baton that says everything about the stream, if there is one.
-    pub fn rest(&mut self) -> Option<&'static str> {
+    pub(crate) fn rest(&mut self) -> Option<&'static str> {
         if let State::NotBegun(_) = self.state {
             self.state = State::Autocommit { forgives: true };
         }

@@ -61,7 +61,7 @@ impl Stream {
     }
 
     /// Answers a request.
-    pub async fn answer(&mut self, call: &Call, request: Request) -> Answer {
+    pub(crate) async fn answer(&mut self, call: &Call, request: Request) -> Answer {
         match self.respond(call, request).await {
             Ok(response) => Answer::Ok { response },
             Err(error) => Answer::Error { error },

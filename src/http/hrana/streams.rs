@@ -35,7 +35,7 @@ struct Kept {
 }
 
 /// What a baton stands for.
-pub enum Taken {
+pub(crate) enum Taken {
     Stream(Stream),
     /// The same request has come before, and may have ended a transaction.
     Answered(Answer),
@@ -44,7 +44,7 @@ pub enum Taken {
 }
 
 /// The response to a request.
-pub struct Done {
+pub(crate) struct Done {
     pub body: Bytes,
     /// Whether it says if its COMMIT has happened.
     pub is_certain: bool,
@@ -53,7 +53,7 @@ pub struct Done {
 impl Streams {
     /// Returns the stream that `baton` names, for a request with this body. Nobody but the user who has opened a transaction may go on
     /// with it.
-    pub fn take(&self, user: Option<String>, baton: Option<&str>, body: &[u8]) -> Taken {
+    pub(crate) fn take(&self, user: Option<String>, baton: Option<&str>, body: &[u8]) -> Taken {
         let Some(baton) = baton else { return Taken::Stream(Stream::new(user, None)) };
         let mut kept = self.kept();
         if kept.streams.get(baton).is_some_and(|(_, stream)| stream.user == user) {
@@ -68,7 +68,7 @@ impl Streams {
 
     /// Runs `work`, which may commit the transaction of the stream that `baton` has named. If the same request comes again, it gets the
     /// same answer.
-    pub fn commit(
+    pub(crate) fn commit(
         &self,
         user: Option<String>,
         baton: String,
@@ -88,7 +88,7 @@ impl Streams {
 
     /// Keeps a stream until its next request. Returns its new baton. If there are too many streams, the next request finds that it is
     /// gone: what this request has done is done, so its answers must arrive.
-    pub fn keep(&self, world: &World, mut stream: Stream) -> String {
+    pub(crate) fn keep(&self, world: &World, mut stream: Stream) -> String {
         if let Some(baton) = stream.rest() {
             return baton.into();
         }

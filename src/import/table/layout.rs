@@ -118,7 +118,7 @@ pub(crate) fn check_totals(last: &Row, columns: usize) -> Result<(), Error> {
 
 impl Row {
     /// Number of cells up to the last one with a value.
-    pub fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         self.cells.iter().rposition(|cell| !cell.is_missing()).map_or(0, |last| last + 1)
     }
 

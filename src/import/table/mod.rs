@@ -48,7 +48,7 @@ const ROWS_NAMED: usize = 10;
 
 /// A value in a file.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Cell {
+pub(crate) enum Cell {
     Missing,
     /// A JSON object doesn't have this name. Then the column has its default.
     Absent,
@@ -79,7 +79,7 @@ impl Cell {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Row {
+pub(crate) struct Row {
     /// The line of a text or a sheet where the row begins.
     pub line: u64,
     pub cells: Vec<Cell>,

@@ -6,11 +6,11 @@ use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, Salt
 use rqlite_base::world::Entropy;
 
 /// The hash of a password. Computing it takes tens of milliseconds.
-pub struct Hash(String);
+pub(crate) struct Hash(String);
 
 impl Hash {
     /// Parses an argon2 or bcrypt hash. Returns `None` if `text` looks like neither: then it is the password itself.
-    pub fn parse(text: &str) -> Option<Result<Self, String>> {
+    pub(crate) fn parse(text: &str) -> Option<Result<Self, String>> {
         let hash = Self(text.into());
         if text.starts_with("$argon2") {
             return Some(PasswordHash::new(text).map(|_| hash).map_err(|error| error.to_string()));

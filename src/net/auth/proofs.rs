@@ -20,7 +20,7 @@ pub(crate) type Digest = [u8; 32];
 
 /// What is known about a password without computing its hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
+pub(crate) enum Known {
     Right,
     Wrong,
     /// The hash has to be computed.
@@ -37,7 +37,7 @@ pub struct Proofs {
 
 /// What is known about one user.
 #[derive(Default)]
-pub struct Proof {
+pub(crate) struct Proof {
     right: OnceLock<Digest>,
     wrong: Mutex<VecDeque<Digest>>,
     /// From where this user has logged in.
@@ -46,17 +46,17 @@ pub struct Proof {
 
 impl Proofs {
     /// `key` is random, and has to stay secret.
-    pub fn new(key: [u8; 32]) -> Self {
+    pub(crate) fn new(key: [u8; 32]) -> Self {
         Self { key, ..Self::default() }
     }
 
-    pub fn digest(&self, password: &str) -> Digest {
+    pub(crate) fn digest(&self, password: &str) -> Digest {
         Sha256::new().chain_update(self.key).chain_update(password).finalize().into()
     }
 
     /// Returns the proofs for the entries of a file: names, each with the password or the hash beside it. What belongs to other
     /// entries is forgotten.
-    pub fn of<'a>(&self, entries: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<Arc<Proof>> {
+    pub(crate) fn of<'a>(&self, entries: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<Arc<Proof>> {
         let mut by_entry = self.by_entry.lock();
         let before = std::mem::take(&mut *by_entry);
         let proof = |(name, secret): (&str, &str)| {
@@ -70,7 +70,7 @@ impl Proofs {
 
 impl Proof {
     /// What is known about the password with this digest.
-    pub fn check(&self, digest: &Digest) -> Known {
+    pub(crate) fn check(&self, digest: &Digest) -> Known {
         match self.right.get() {
             Some(right) if right == digest => Known::Right,
             Some(_) => Known::Wrong,
@@ -80,7 +80,7 @@ impl Proof {
     }
 
     /// Notes whether the password with this digest is right.
-    pub fn note(&self, digest: Digest, is_right: bool) {
+    pub(crate) fn note(&self, digest: Digest, is_right: bool) {
         if is_right {
             // There is only one right password.
             let _ = self.right.set(digest);

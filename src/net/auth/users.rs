@@ -79,29 +79,29 @@ impl Users {
     }
 
     /// Whether the user `username` has `permission`.
-    pub fn may(&self, username: &str, permission: Permission) -> bool {
+    pub(crate) fn may(&self, username: &str, permission: Permission) -> bool {
         let has = |user: &User| [Permission::All, permission].iter().any(|one| user.permissions.contains(one));
         self.by_name.get(username).is_some_and(has)
     }
 
     /// Whether somebody can log in as `username`.
-    pub fn has(&self, username: &str) -> bool {
+    pub(crate) fn has(&self, username: &str) -> bool {
         self.user(username).is_some()
     }
 
     /// Returns the digest of a password, for [`Users::check`].
-    pub fn digest(&self, password: &str) -> Digest {
+    pub(crate) fn digest(&self, password: &str) -> Digest {
         self.proofs.digest(password)
     }
 
     /// Checks the password with this digest without computing its hash. This works as soon as the right password was given
     /// once, so few hashes are ever computed.
-    pub fn check(&self, username: &str, digest: &Digest) -> Known {
+    pub(crate) fn check(&self, username: &str, digest: &Digest) -> Known {
         self.user(username).map_or(Known::Wrong, |user| user.proof.check(digest))
     }
 
     /// Whether the password is right. This may take tens of milliseconds.
-    pub fn verify(&self, given: &Credentials) -> bool {
+    pub(crate) fn verify(&self, given: &Credentials) -> bool {
         let digest = self.digest(&given.password);
         match (self.check(&given.username, &digest), self.user(&given.username)) {
             // While this request waited, another one may have given the same password.

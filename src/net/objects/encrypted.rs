@@ -79,7 +79,7 @@ impl Encrypted {
     }
 
     /// Checks that what is written could be read again.
-    pub fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         let (recipients, identities) = (self.recipients()?, self.identities()?);
         if identities.iter().any(|identity| recipients.contains(&identity.to_public())) {
             return Ok(());

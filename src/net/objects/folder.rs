@@ -71,7 +71,7 @@ impl Folder {
     }
 
     /// Creates the directory if it doesn't exist, and checks that it can be written to.
-    pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+    pub(crate) fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
         let touch = path.join(".touch");
         let tried = create(disk, path, &missing(disk, path)).and_then(|()| disk.open(&touch, Open::Create)).map(drop);
         let removed = tried.and_then(|()| match disk.remove(&touch) {

@@ -96,7 +96,7 @@ struct List {
 }
 
 impl Gcs {
-    pub fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
+    pub(crate) fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
         let failed = |error: object_store::Error| Error::Failed(reason(&error));
         let builder =
             || GoogleCloudStorageBuilder::new().with_bucket_name(&settings.bucket).with_http_connector(http.clone());

@@ -107,7 +107,7 @@ impl Http {
         &self.dialect
     }
 
-    pub fn world(&self) -> &World {
+    pub(crate) fn world(&self) -> &World {
         &self.world
     }
 

@@ -38,7 +38,7 @@ pub enum Error {
 
 impl Error {
     /// Kind of the underlying I/O error, so that callers can recognise, for example, a full disk.
-    pub fn kind(&self) -> io::ErrorKind {
+    pub(crate) fn kind(&self) -> io::ErrorKind {
         match self {
             Self::Io { source, .. } => source.kind(),
             Self::Damaged { .. } | Self::VoteDamaged { .. } => io::ErrorKind::InvalidData,

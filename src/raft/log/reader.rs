@@ -55,7 +55,7 @@ impl Log {
     }
 
     /// Whether the log has this entry, or begins right after it.
-    pub fn contains(&self, id: LogId) -> bool {
+    pub(crate) fn contains(&self, id: LogId) -> bool {
         let memory = self.shared.memory();
         let is_there = (memory.first..memory.next).contains(&id.index) && memory.terms.log_id(id.index) == id;
         memory.purged == Some(id) || is_there

@@ -62,20 +62,20 @@ pub struct Head {
 
 /// A record found in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub(crate) struct Found {
     pub head: Head,
     pub crc: u32,
 }
 
 impl Found {
     /// Bytes that the record takes in the segment.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         size(self.head.length as usize)
     }
 }
 
 /// Bytes that a record with `payload` bytes takes.
-pub fn size(payload: usize) -> usize {
+pub(crate) fn size(payload: usize) -> usize {
     (HEAD + payload).next_multiple_of(ALIGN)
 }
 
@@ -97,7 +97,7 @@ pub fn encode(head: &Head, payload: &[u8], seed: u32, offset: u64) -> ([u8; HEAD
 
 /// Reads the record at the start of `bytes`, which lie at `offset` in the segment; `None` if there is no complete and
 /// valid record.
-pub fn decode(bytes: &[u8], seed: u32, offset: u64) -> Option<Found> {
+pub(crate) fn decode(bytes: &[u8], seed: u32, offset: u64) -> Option<Found> {
     let head = peek(bytes)?;
     let (encoded, rest) = bytes.split_first_chunk::<HEAD>()?;
     let payload = rest.get(..head.length as usize)?;
@@ -123,7 +123,7 @@ pub(crate) fn peek(bytes: &[u8]) -> Option<Head> {
 }
 
 /// Where the payload of `found` lies within the record's bytes.
-pub fn payload(found: &Found) -> std::ops::Range<usize> {
+pub(crate) fn payload(found: &Found) -> std::ops::Range<usize> {
     HEAD..HEAD + found.head.length as usize
 }
 

@@ -41,7 +41,7 @@ pub struct Header {
 /// A header together with its checksums.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    pub header: Header,
+    pub(crate) header: Header,
     /// CRC of the header, which the first record names as its predecessor.
     pub crc: u32,
     /// Start value for the CRCs of the segment's records.
@@ -89,7 +89,7 @@ fn crc(bytes: &[u8; HEADER]) -> u32 {
 
 /// File name of the segment whose first entry is `first`. It has twenty digits, enough for every index, so that names
 /// sort as numbers.
-pub fn name(first: u64) -> String {
+pub(crate) fn name(first: u64) -> String {
     format!("{first:020}.seg")
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn create(
 /// What the memory holds of a segment: the offset of each entry (four bytes), never the entries. The file is open only
 /// while it is used, since a log can have more segments than a process may have open files.
 #[derive(Clone)]
-pub struct Segment {
+pub(crate) struct Segment {
     pub path: PathBuf,
     pub first: u64,
     /// Start value for the records' CRCs.
@@ -148,7 +148,7 @@ pub struct Segment {
 
 impl Segment {
     /// Opens the segment's file.
-    pub fn open(&self, disk: &dyn Disk, mode: Open) -> Result<Box<dyn File>, Error> {
+    pub(crate) fn open(&self, disk: &dyn Disk, mode: Open) -> Result<Box<dyn File>, Error> {
         disk.open(&self.path, mode).context("open", &self.path)
     }
 
@@ -158,7 +158,7 @@ impl Segment {
     }
 
     /// The index after the segment's last entry.
-    pub fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.first + self.offsets.len() as u64
     }
 }

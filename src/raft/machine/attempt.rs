@@ -67,7 +67,7 @@ impl Attempt {
     }
 
     /// Returns the entries that were being applied when earlier processes ended, if any.
-    pub fn suspect(&self) -> Option<Suspect> {
+    pub(crate) fn suspect(&self) -> Option<Suspect> {
         (self.suspect.ends > 0).then_some(self.suspect)
     }
 
@@ -77,12 +77,12 @@ impl Attempt {
     }
 
     /// Notes that the entries from `first` to `last` are about to be applied.
-    pub fn begin(&self, first: u64, last: u64) {
+    pub(crate) fn begin(&self, first: u64, last: u64) {
         self.write(Range { first, last });
     }
 
     /// Notes that everything up to `last` is applied.
-    pub fn end(&mut self, last: u64) {
+    pub(crate) fn end(&mut self, last: u64) {
         if self.suspect.ends > 0 && self.suspect.range.last <= last {
             self.suspect = Suspect::default();
         }

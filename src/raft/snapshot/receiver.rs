@@ -53,7 +53,7 @@ struct Incoming {
 impl Receiver {
     /// Handles a snapshot request on `connection`: receives the file and installs it. The inner error is a text for the
     /// sender; this node keeps its old state then.
-    pub async fn receive(
+    pub(crate) async fn receive(
         &self,
         connection: &mut Connection,
         request: proto::InstallSnapshot,

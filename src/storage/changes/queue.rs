@@ -62,7 +62,7 @@ pub struct Mark {
 
 impl Mark {
     /// Number of the next change at this position.
-    pub fn next(self) -> u64 {
+    pub(crate) fn next(self) -> u64 {
         self.next
     }
 }
@@ -150,13 +150,13 @@ impl Queue {
     }
 
     /// The present position.
-    pub fn mark(&self) -> Mark {
+    pub(crate) fn mark(&self) -> Mark {
         let file = self.current.as_ref().map(|current| current.first);
         Mark { next: self.next, file, length: self.current.as_ref().map_or(0, Current::length) }
     }
 
     /// Removes the changes after `mark`, which were undone. All of them belong to the open transaction.
-    pub fn cut(&mut self, mark: Mark) {
+    pub(crate) fn cut(&mut self, mark: Mark) {
         if mark.next >= self.next {
             return;
         }

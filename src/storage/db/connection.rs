@@ -178,12 +178,12 @@ impl Connection {
     }
 
     /// Whether foreign keys are enforced.
-    pub fn foreign_keys(&self) -> Result<bool, SqlError> {
+    pub(crate) fn foreign_keys(&self) -> Result<bool, SqlError> {
         Ok(self.raw.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?)
     }
 
     /// Sets whether foreign keys are enforced.
-    pub fn set_foreign_keys(&self, on: bool) -> Result<(), SqlError> {
+    pub(crate) fn set_foreign_keys(&self, on: bool) -> Result<(), SqlError> {
         self.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, on)?;
         Ok(())
     }
@@ -195,7 +195,7 @@ impl Connection {
     }
 
     /// Sets whether SQLite refuses such statements.
-    pub fn set_defensive(&self, on: bool) -> Result<(), SqlError> {
+    pub(crate) fn set_defensive(&self, on: bool) -> Result<(), SqlError> {
         self.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, on)?;
         Ok(())
     }
@@ -271,7 +271,7 @@ impl Connection {
     }
 
     /// Whether no transaction is open.
-    pub fn is_autocommit(&self) -> bool {
+    pub(crate) fn is_autocommit(&self) -> bool {
         self.raw.is_autocommit()
     }
 

@@ -28,7 +28,7 @@ use super::query::Progress;
 use rqlite_import::own_dump::{HEADER, TextEncoding};
 
 /// A dump in progress.
-pub struct Dump {
+pub(crate) struct Dump {
     /// Dropped before the connection.
     rows: Option<Rows>,
     steps: VecDeque<Step>,
@@ -48,14 +48,14 @@ impl Dump {
     /// tables and views, and what belongs to them.
     ///
     /// Errors: a table can't be read.
-    pub fn new(connection: Connection, tables: &[String]) -> Result<Self, SqlError> {
+    pub(crate) fn new(connection: Connection, tables: &[String]) -> Result<Self, SqlError> {
         let encoding = connection.encoding()?;
         let steps = connection.authorizer.internally(|| plan(&connection, tables, encoding))?;
         Ok(Self { rows: None, steps: steps.into(), encoding, connection })
     }
 
     /// Continues until `out` contains `enough` bytes, or the dump is complete.
-    pub fn advance(&mut self, out: &mut Vec<u8>, enough: usize) -> Result<Progress, SqlError> {
+    pub(crate) fn advance(&mut self, out: &mut Vec<u8>, enough: usize) -> Result<Progress, SqlError> {
         while out.len() < enough {
             if let Some(rows) = &mut self.rows {
                 if !rows.write(out)? {

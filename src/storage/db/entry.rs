@@ -42,7 +42,7 @@ pub fn scope<R>(now_ms: u64, seed: &[u8], work: impl FnOnce() -> R) -> R {
 }
 
 /// Sets both streams back to the beginning of the entry, after everything that was done for the entry was undone.
-pub fn restart() {
+pub(crate) fn restart() {
     with(|entry| [entry.stream, entry.hidden] = entry.drawn_from.clone());
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn begin_statement(number: u64) {
 pub struct Position([ChaCha8Rng; 2]);
 
 /// Returns the current position in the streams. `None`: this thread applies no entry.
-pub fn position() -> Option<Position> {
+pub(crate) fn position() -> Option<Position> {
     with(|entry| Position([entry.stream.clone(), entry.hidden.clone()]))
 }
 

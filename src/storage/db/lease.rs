@@ -305,12 +305,12 @@ impl Lease {
     }
 
     /// Announces that the whole file will be read twice. To be called before the first read.
-    pub fn read_twice(&self) {
+    pub(crate) fn read_twice(&self) {
         self.source().comes_again = true;
     }
 
     /// Goes back to the beginning for the second time.
-    pub fn rewind(&self) {
+    pub(crate) fn rewind(&self) {
         let mut source = self.source();
         (source.offset, source.comes_again) = (0, false);
         self.check(&source);

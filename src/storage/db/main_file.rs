@@ -69,7 +69,7 @@ impl<'a> MainFile<'a> {
     }
 
     /// Makes the file durable.
-    pub fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         // SAFETY: an open file.
         let code =
             unsafe { self.methods().xSync.expect("every VFS has it")(self.file.as_ptr(), ffi::SQLITE_SYNC_NORMAL) };
@@ -78,7 +78,7 @@ impl<'a> MainFile<'a> {
 
     /// Returns the size, inode, time and checksum of the file. They show whether another program has written to it.
     /// `path` is the path of this file.
-    pub fn identity(&self, disk: &dyn Disk, path: &Path) -> io::Result<proto::MainFile> {
+    pub(crate) fn identity(&self, disk: &dyn Disk, path: &Path) -> io::Result<proto::MainFile> {
         let mut start = [0; PAGE_MIN];
         self.read_at(&mut start, 0)?;
         let mut page1 = vec![0; page_size(&start)];

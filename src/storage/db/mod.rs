@@ -20,7 +20,7 @@ pub mod execute;
 pub mod extensions;
 pub mod fault;
 pub mod fingerprint;
-pub mod frames;
+pub(crate) mod frames;
 pub mod growth;
 pub mod lease;
 mod leased_file;

@@ -82,7 +82,7 @@ impl Outcome {
     }
 
     /// Whether a log entry has the same outcome for the statement `sql`.
-    pub fn is(&self, in_entry: &[u8], sql: &str, precision: Precision) -> bool {
+    pub(crate) fn is(&self, in_entry: &[u8], sql: &str, precision: Precision) -> bool {
         let agree = |part: std::ops::Range<usize>| in_entry.get(part.clone()) == self.bytes.get(part);
         let is_unordered = in_entry.len() == UNORDERED;
         match precision {

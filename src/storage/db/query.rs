@@ -271,7 +271,7 @@ pub enum Class {
 
 /// Asks SQLite for the class of `sql`. rqlite checks only the first statement of a text. If that is a read, it runs the
 /// whole text as a read, and silently skips the writes in it. Here, a text with a write is always run as a write.
-pub fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlError> {
+pub(crate) fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlError> {
     let mut rest = sql;
     while !rest.is_empty() {
         let (prepared, seen) = connection.prepare(rest, 0)?;

@@ -101,7 +101,7 @@ impl Current {
     }
 
     /// Returns what `PRAGMA foreign_keys` returns to readers.
-    pub fn foreign_keys(&self) -> bool {
+    pub(crate) fn foreign_keys(&self) -> bool {
         self.foreign_keys.load(Ordering::Acquire)
     }
 }

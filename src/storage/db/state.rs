@@ -53,7 +53,7 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<State>, Error> {
 }
 
 /// Replaces the state. It is durable when this function returns.
-pub fn write(disk: &dyn Disk, path: &Path, state: &State) -> io::Result<()> {
+pub(crate) fn write(disk: &dyn Disk, path: &Path, state: &State) -> io::Result<()> {
     let body = state.encode_to_vec();
     let mut bytes = MAGIC.to_vec();
     bytes.extend_from_slice(&level::named(state.level).to_le_bytes());

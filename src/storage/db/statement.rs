@@ -58,7 +58,7 @@ impl SqlError {
     ///
     /// # Safety
     /// `db` must be an open connection that no other thread uses.
-    pub unsafe fn of(db: *mut ffi::sqlite3, code: c_int) -> Self {
+    pub(crate) unsafe fn of(db: *mut ffi::sqlite3, code: c_int) -> Self {
         // SAFETY: the caller guarantees that `db` is open. The text is valid until the next call on the connection, and
         // is copied here.
         let message = unsafe { CStr::from_ptr(ffi::sqlite3_errmsg(db)) };

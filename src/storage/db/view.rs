@@ -65,7 +65,7 @@ impl View {
     }
 
     /// Describes a statement without running it.
-    pub fn describe(&self, sql: &str) -> Result<Description, SqlError> {
+    pub(crate) fn describe(&self, sql: &str) -> Result<Description, SqlError> {
         let statement = self.writer.connection.prepare(sql, 0)?.0.statement;
         Ok(Description {
             parameters: statement.as_ref().map_or_else(Vec::new, Statement::parameter_names),

@@ -16,13 +16,13 @@ const FRAME_HEADER: u64 = 24;
 /// A position in a WAL, as recorded in `db.state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    pub frames: u64,
+    pub(crate) frames: u64,
     /// Salts from the WAL's header. SQLite changes them each time it starts the WAL again from the beginning.
-    pub salts: (u32, u32),
+    pub(crate) salts: (u32, u32),
     /// Checksum in the last frame; it covers all frames up to there.
-    pub checksum: (u32, u32),
+    pub(crate) checksum: (u32, u32),
     /// Size of the database in pages, from the header of the last frame. Only a frame that ends a transaction has it.
-    pub pages: u32,
+    pub(crate) pages: u32,
 }
 
 /// Why a WAL can't be used.

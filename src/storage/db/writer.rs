@@ -83,7 +83,7 @@ pub(super) enum Scope {
 
 impl Writer {
     /// Wraps a connection that was opened as a writer.
-    pub fn new(connection: Connection) -> Self {
+    pub(crate) fn new(connection: Connection) -> Self {
         let (counters, shared) = (Counters::default(), Shared::default());
         let is_schema_ordinary = false;
         Self {

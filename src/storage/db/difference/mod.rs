@@ -123,7 +123,7 @@ pub struct Counts {
 
 impl Counts {
     /// Returns the number that `change` belongs to.
-    pub fn of(&mut self, change: Change) -> &mut u64 {
+    pub(crate) fn of(&mut self, change: Change) -> &mut u64 {
         match change {
             Change::Added => &mut self.added,
             Change::Removed => &mut self.removed,

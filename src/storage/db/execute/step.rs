@@ -22,9 +22,9 @@ pub struct Ran {
     pub last_insert_rowid: i64,
     pub outcome: Outcome,
     /// About how much memory the rows take.
-    pub rows_bytes: usize,
+    pub(crate) rows_bytes: usize,
     /// See [`super::Executed::rows_deleted`].
-    pub rows_deleted: u64,
+    pub(crate) rows_deleted: u64,
 }
 
 /// Runs step number `number` of the transaction that is open on `writer`, within an entry's time and randomness.

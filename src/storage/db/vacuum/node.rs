@@ -16,9 +16,9 @@ const FILE_HEADER: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kind {
-    pub is_leaf: bool,
+    pub(crate) is_leaf: bool,
     /// Otherwise it is an index, or a table `WITHOUT ROWID`.
-    pub is_table: bool,
+    pub(crate) is_table: bool,
 }
 
 impl Kind {
