@@ -52,7 +52,11 @@ const VERBS: &[Verb] = &[
             Ok(())
         },
     ),
-    ("bench", "[--size 256m|1g] [--rounds 5] [--only PART] [--against SERVER] [NAME...]: compares the speed with what the machine can do", bench::run),
+    (
+        "bench",
+        "[--size 256m|1g] [--rounds 5] [--only PART] [--against SERVER] [NAME...]: compares the speed with what the machine can do",
+        bench::run,
+    ),
     ("fuzz", "[--minutes 10] [TARGET...]: gives random input to all parsers, or to some", fuzz::run),
     ("dist", "[--no-test]: makes the packages of a release in target/dist, and tries the Debian package", dist::run),
     ("install", "installs the last commit as users do, and compares it with a build in the checkout", install::run),
