@@ -205,7 +205,7 @@ async fn live(
         Clients::new(&api, ROUTES),
         shares.connections,
         config.http_tls.is_some(),
-        asked(stop.clone()),
+        Box::pin(asked(stop.clone())),
     ));
 
     // Clients get answers from now on. The start of the store may take long, or wait for other nodes, and nobody who starts

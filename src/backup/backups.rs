@@ -5,6 +5,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -50,17 +51,19 @@ impl Backups {
     }
 
     /// Makes backups and writes the history, forever. Nothing goes on if this is dropped.
-    pub async fn watch(self: Arc<Self>) {
-        let interval = self.own.settings.interval;
-        tracing::info!("starting upload to {} every {}", self.place, go::Duration::from_std(interval));
-        let memory = Memory { begun: Some(Instant::now()), ..Memory::default() };
-        let history = async {
-            if let Some(archiver) = self.history() {
-                archiver.watch().await;
-            }
-        };
-        let poll_interval = if self.own.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
-        tokio::join!(history, self.run(poll_interval, home::every(interval), memory));
+    pub fn watch(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let interval = self.own.settings.interval;
+            tracing::info!("starting upload to {} every {}", self.place, go::Duration::from_std(interval));
+            let memory = Memory { begun: Some(Instant::now()), ..Memory::default() };
+            let history = async {
+                if let Some(archiver) = self.history() {
+                    archiver.watch().await;
+                }
+            };
+            let poll_interval = if self.own.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
+            tokio::join!(history, self.run(poll_interval, home::every(interval), memory));
+        })
     }
 
     /// Uploads a backup. Returns false if there is nothing new to upload.

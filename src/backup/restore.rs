@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -45,56 +46,62 @@ pub struct Restore {
 impl Restore {
     /// Returns when the cluster has started, with the backup or without it. An error means that the restore has failed
     /// and the settings forbid this node to go on without the backup.
-    pub async fn run(&self) -> Result<(), String> {
-        let place = &self.settings.place;
-        let mut asked = None;
-        loop {
-            if self.store.was_written() {
-                return Ok(());
-            }
-            if !self.store.has_read_lease() {
-                let leader =
-                    self.store.leader().filter(|leader| !self.store.is_leader() && asked.as_ref() != Some(&leader.id));
-                if let Some(leader) = leader {
-                    self.ask_to_lead(&leader).await;
-                    asked = Some(leader.id);
-                }
-                sleep(LOOK).await;
-                continue;
-            }
-            tracing::info!("this node is now leader, auto-restoring from {place}");
-            let (file, recovered) = match self.recover().await {
-                Ok(recovered) => recovered,
-                // Another node leads now, and restores the backup.
-                Err(_) if !self.store.is_leader() => continue,
-                Err(why) => return self.fail(&format!("{DOWNLOAD_FAILED}{why}")),
-            };
-            recovered.doubts.iter().for_each(|doubt| tracing::warn!("auto-restore: {doubt}"));
-            let origin = recovered.origin.as_ref().map(ToString::to_string);
-            self.recovered.send_replace(Some(recovered));
-            match self.store.begin_with(file, origin).await {
-                Ok(()) => {
-                    tracing::info!("node auto-restored successfully from {place}");
-                    self.metrics.store.num_auto_restores.increment();
+    pub fn run(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let place = &self.settings.place;
+            let mut asked = None;
+            loop {
+                if self.store.was_written() {
                     return Ok(());
                 }
-                // Either the database isn't empty any more, or the backup has to be loaded once more, maybe by another
-                // leader. The next round finds out.
-                Err(error @ (store::Error::Changed | store::Error::LoadUnknown(_))) => {
-                    tracing::warn!("auto-restore from {place}: {error}; trying again if the database is still empty");
+                if !self.store.has_read_lease() {
+                    let leader = self
+                        .store
+                        .leader()
+                        .filter(|leader| !self.store.is_leader() && asked.as_ref() != Some(&leader.id));
+                    if let Some(leader) = leader {
+                        self.ask_to_lead(&leader).await;
+                        asked = Some(leader.id);
+                    }
                     sleep(LOOK).await;
+                    continue;
                 }
-                Err(error) if error.is_refusal() || matches!(error, store::Error::LoadAlreadyInProgress) => {
-                    sleep(LOOK).await;
+                tracing::info!("this node is now leader, auto-restoring from {place}");
+                let (file, recovered) = match self.recover().await {
+                    Ok(recovered) => recovered,
+                    // Another node leads now, and restores the backup.
+                    Err(_) if !self.store.is_leader() => continue,
+                    Err(why) => return self.fail(&format!("{DOWNLOAD_FAILED}{why}")),
+                };
+                recovered.doubts.iter().for_each(|doubt| tracing::warn!("auto-restore: {doubt}"));
+                let origin = recovered.origin.as_ref().map(ToString::to_string);
+                self.recovered.send_replace(Some(recovered));
+                match self.store.begin_with(file, origin).await {
+                    Ok(()) => {
+                        tracing::info!("node auto-restored successfully from {place}");
+                        self.metrics.store.num_auto_restores.increment();
+                        return Ok(());
+                    }
+                    // Either the database isn't empty any more, or the backup has to be loaded once more, maybe by another
+                    // leader. The next round finds out.
+                    Err(error @ (store::Error::Changed | store::Error::LoadUnknown(_))) => {
+                        tracing::warn!(
+                            "auto-restore from {place}: {error}; trying again if the database is still empty"
+                        );
+                        sleep(LOOK).await;
+                    }
+                    Err(error) if error.is_refusal() || matches!(error, store::Error::LoadAlreadyInProgress) => {
+                        sleep(LOOK).await;
+                    }
+                    Err(store::Error::InvalidData(why)) => {
+                        return self.fail(&format!(
+                            "failed to preload auto-restore data: {place} is not a valid SQLite file: {why}"
+                        ));
+                    }
+                    Err(error) => return self.fail(&format!("failed to auto-restore from {place}: {error}")),
                 }
-                Err(store::Error::InvalidData(why)) => {
-                    return self.fail(&format!(
-                        "failed to preload auto-restore data: {place} is not a valid SQLite file: {why}"
-                    ));
-                }
-                Err(error) => return self.fail(&format!("failed to auto-restore from {place}: {error}")),
             }
-        }
+        })
     }
 
     /// Has the leader hand leadership to this node, unless it restores the backup itself.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
@@ -87,77 +88,79 @@ pub fn canceled(options: &Options) -> &'static str {
 }
 
 /// Makes the node part of a cluster. A node that already belongs to one stays in it.
-pub async fn form(
-    world: &World,
-    store: &Store,
-    client: &Client,
-    options: &Options,
-    discovery: Option<&Discovery>,
-) -> Result<(), Error> {
-    if !options.join.is_empty() {
-        tracing::info!("checking that `-join` has Raft addresses, not HTTP addresses");
-        for address in &options.join {
-            if serves_http(world, address).await {
-                return Err(Error::ServesHttp(address.clone()));
+pub fn form<'a>(
+    world: &'a World,
+    store: &'a Store,
+    client: &'a Client,
+    options: &'a Options,
+    discovery: Option<&'a Discovery>,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        if !options.join.is_empty() {
+            tracing::info!("checking that `-join` has Raft addresses, not HTTP addresses");
+            for address in &options.join {
+                if serves_http(world, address).await {
+                    return Err(Error::ServesHttp(address.clone()));
+                }
             }
         }
-    }
-    let has_peers = store.has_peers().await?;
-    let joining = joining(store, options, has_peers);
-    if has_peers {
-        if !options.voter && store.is_voter() {
-            tracing::warn!(
-                "-raft-non-voter has no effect: this node has had a vote since it joined. To take it away, remove the node from \
-                 the cluster, empty its data directory, and let it join again"
-            );
-        }
-        store.campaign_if_alone().await?;
-    }
-    if let Some(registry) = discovery.and_then(Discovery::registry).cloned() {
+        let has_peers = store.has_peers().await?;
+        let joining = joining(store, options, has_peers);
         if has_peers {
-            tracing::info!("preexisting node configuration detected, not registering with discovery service");
-            let (registry, store, client) = (registry.clone(), store.clone(), client.clone());
-            spawn(async move { registry.join_again(&store, &client, &joining).await });
-        } else {
-            registry.register(store, client, &joining).await?;
+            if !options.voter && store.is_voter() {
+                tracing::warn!(
+                    "-raft-non-voter has no effect: this node has had a vote since it joined. To take it away, remove the node from \
+                     the cluster, empty its data directory, and let it join again"
+                );
+            }
+            store.campaign_if_alone().await?;
         }
-        let store = store.clone();
-        spawn(async move { registry.report_leader(&store).await });
-        return Ok(());
-    }
-    if let Some(discovery) = discovery {
-        return Ok(bootstrap::run(world, store, client, discovery, &joining, options.expect_timeout).await?);
-    }
-    if !options.join.is_empty() {
-        if store.is_alone().await? {
-            return Err(Error::OnlyNode);
-        }
-        let joined = tokio::select! {
-            biased;
-            joined = joining.run(client, &options.join) => joined,
-            never = warn_of_silence(store) => never,
-        };
-        // The nodes that a member once joined through may be gone. A leader only calls its members, so this node still is one.
-        if has_peers
-            && matches!(joined, Err(join::Failed::Unreachable))
-            && bootstrap::wait_for_leader(store, LEADER).await
-        {
+        if let Some(registry) = discovery.and_then(Discovery::registry).cloned() {
+            if has_peers {
+                tracing::info!("preexisting node configuration detected, not registering with discovery service");
+                let (registry, store, client) = (registry.clone(), store.clone(), client.clone());
+                spawn(async move { registry.join_again(&store, &client, &joining).await });
+            } else {
+                registry.register(store, client, &joining).await?;
+            }
+            let store = store.clone();
+            spawn(async move { registry.report_leader(&store).await });
             return Ok(());
         }
-        return Ok(joined?);
-    }
-    if has_peers {
-        return Ok(());
-    }
-    if !options.voter {
-        return Err(Error::LonelyNonVoter);
-    }
-    if options.expect > 1 {
-        tracing::warn!("`-bootstrap-expect` has no effect without `-join`, so this node doesn't wait for others");
-    }
-    tracing::info!("forming a new cluster, which has only this node so far");
-    let node = store.node();
-    Ok(store.bootstrap(BTreeMap::from([(node.0, node.1)])).await?)
+        if let Some(discovery) = discovery {
+            return Ok(bootstrap::run(world, store, client, discovery, &joining, options.expect_timeout).await?);
+        }
+        if !options.join.is_empty() {
+            if store.is_alone().await? {
+                return Err(Error::OnlyNode);
+            }
+            let joined = tokio::select! {
+                biased;
+                joined = joining.run(client, &options.join) => joined,
+                never = warn_of_silence(store) => never,
+            };
+            // The nodes that a member once joined through may be gone. A leader only calls its members, so this node still is one.
+            if has_peers
+                && matches!(joined, Err(join::Failed::Unreachable))
+                && bootstrap::wait_for_leader(store, LEADER).await
+            {
+                return Ok(());
+            }
+            return Ok(joined?);
+        }
+        if has_peers {
+            return Ok(());
+        }
+        if !options.voter {
+            return Err(Error::LonelyNonVoter);
+        }
+        if options.expect > 1 {
+            tracing::warn!("`-bootstrap-expect` has no effect without `-join`, so this node doesn't wait for others");
+        }
+        tracing::info!("forming a new cluster, which has only this node so far");
+        let node = store.node();
+        Ok(store.bootstrap(BTreeMap::from([(node.0, node.1)])).await?)
+    })
 }
 
 fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {

@@ -76,7 +76,9 @@ mod render;
 mod cases;
 
 /// The table of endpoints. A request goes to the first one that matches.
-pub const ROUTES: &[&Route] = &[
+///
+/// As a `const`, all endpoints would be compiled in the crate that uses the table.
+pub static ROUTES: &[&Route] = &[
     &root::ROUTE,
     &queue::ROUTE,
     &execute::ROUTE,

@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::Either;
+use futures::future::{BoxFuture, Either};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -45,56 +45,57 @@ const RETRY: Duration = Duration::from_millis(100);
 const DRAIN: Duration = Duration::from_secs(5);
 
 /// Serves `clients` on the connections of `listener`, at most `connections_max` at once, until `stop` completes.
-pub async fn serve(
+pub fn serve(
     mut listener: Box<dyn Listener>,
     clients: Arc<Clients>,
     connections_max: usize,
     has_tls: bool,
-    stop: impl Future<Output = ()>,
-) {
-    let server = server(has_tls);
-    let all = Connections::new(connections_max);
-    // Each connection has a receiver until it ends.
-    let (stopping, _) = watch::channel(());
-    let mut stop = pin!(stop);
-    // Whether the last attempt to accept a connection failed. Only the first failure is logged.
-    let mut is_failing = false;
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut stop => break,
-            accepted = listener.accept() => accepted,
-        };
-        let (stream, address) = match accepted {
-            Ok(accepted) => {
-                is_failing = false;
-                accepted
-            }
-            Err(error) if is_connection_error(&error) => continue,
-            Err(error) => {
-                if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!("cannot accept connections from clients: {error}; trying again until it works");
+    mut stop: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let server = server(has_tls);
+        let all = Connections::new(connections_max);
+        // Each connection has a receiver until it ends.
+        let (stopping, _) = watch::channel(());
+        // Whether the last attempt to accept a connection failed. Only the first failure is logged.
+        let mut is_failing = false;
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = &mut stop => break,
+                accepted = listener.accept() => accepted,
+            };
+            let (stream, address) = match accepted {
+                Ok(accepted) => {
+                    is_failing = false;
+                    accepted
                 }
-                tokio::time::sleep(RETRY).await;
-                continue;
-            }
-        };
-        // While this waits, no other connection is accepted: new ones wait in the operating system's queue.
-        let entered = tokio::select! {
-            biased;
-            () = &mut stop => break,
-            entered = all.enter() => entered,
-        };
-        let (stream, served_by) = (entered.watch(stream), entered.served_by());
-        let (clients, address) = (clients.clone(), address.ip().to_canonical());
-        let answer = move |request, idle| clients.clone().answer(request, Sender { address, idle });
-        served_by(spawn(attend(stream, entered, server.clone(), answer, stopping.subscribe())).abort_handle());
-    }
-    drop(listener);
-    let _ = stopping.send(());
-    if timeout(DRAIN, stopping.closed()).await.is_err() {
-        tracing::warn!("some HTTP requests still run after {DRAIN:?}; the node stops without waiting for them");
-    }
+                Err(error) if is_connection_error(&error) => continue,
+                Err(error) => {
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!("cannot accept connections from clients: {error}; trying again until it works");
+                    }
+                    tokio::time::sleep(RETRY).await;
+                    continue;
+                }
+            };
+            // While this waits, no other connection is accepted: new ones wait in the operating system's queue.
+            let entered = tokio::select! {
+                biased;
+                () = &mut stop => break,
+                entered = all.enter() => entered,
+            };
+            let (stream, served_by) = (entered.watch(stream), entered.served_by());
+            let (clients, address) = (clients.clone(), address.ip().to_canonical());
+            let answer = move |request, idle| clients.clone().answer(request, Sender { address, idle });
+            served_by(spawn(attend(stream, entered, server.clone(), answer, stopping.subscribe())).abort_handle());
+        }
+        drop(listener);
+        let _ = stopping.send(());
+        if timeout(DRAIN, stopping.closed()).await.is_err() {
+            tracing::warn!("some HTTP requests still run after {DRAIN:?}; the node stops without waiting for them");
+        }
+    })
 }
 
 /// Returns hyper's options.

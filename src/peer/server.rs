@@ -72,47 +72,51 @@ impl Drop for Stranger {
 /// Serves at most `connections_max` connections at once. Never returns. Each purpose gets at most half of them, so that
 /// forwarded requests of clients can't keep Raft's messages out. If there are too many, one whose other side has not
 /// said yet who it is makes room, the oldest first.
-pub async fn serve(mut listener: Box<dyn Listener>, server: Server, connections_max: usize) {
-    let server = Arc::new(server);
-    let places = Arc::new(Semaphore::new(connections_max));
-    let permits = server.services.keys().map(|purpose| (*purpose, Semaphore::new(connections_max / 2)));
-    let permits: Arc<BTreeMap<Purpose, Semaphore>> = Arc::new(permits.collect());
-    let strangers = Strangers::default();
-    // Whether the last attempt to accept a connection failed. Only the first failure is logged.
-    let mut is_failing = false;
-    for number in 0.. {
-        match listener.accept().await {
-            Ok((stream, from)) => {
-                is_failing = false;
-                let place = match places.clone().try_acquire_owned() {
-                    Ok(place) => Some(place),
-                    Err(_) if strangers.close_oldest() => {
-                        timeout(PATIENCE, places.clone().acquire_owned()).await.ok().and_then(Result::ok)
-                    }
-                    Err(_) => None,
-                };
-                let Some(place) = place else {
-                    tracing::debug!(%from, "closing a connection from another node: there are too many");
-                    continue;
-                };
-                let (server, permits, stranger) =
-                    (server.clone(), permits.clone(), Stranger(strangers.clone(), number));
-                strangers.start(number, async move {
-                    let _place = place;
-                    if let Err(error) = converse(stream, &server, &permits, stranger).await {
-                        tracing::debug!(%from, %error, "a connection from another node has ended");
-                    }
-                });
-            }
-            Err(error) => {
-                if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!("cannot accept connections from other nodes: {error}; trying again until it works");
+pub fn serve(mut listener: Box<dyn Listener>, server: Server, connections_max: usize) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let server = Arc::new(server);
+        let places = Arc::new(Semaphore::new(connections_max));
+        let permits = server.services.keys().map(|purpose| (*purpose, Semaphore::new(connections_max / 2)));
+        let permits: Arc<BTreeMap<Purpose, Semaphore>> = Arc::new(permits.collect());
+        let strangers = Strangers::default();
+        // Whether the last attempt to accept a connection failed. Only the first failure is logged.
+        let mut is_failing = false;
+        for number in 0.. {
+            match listener.accept().await {
+                Ok((stream, from)) => {
+                    is_failing = false;
+                    let place = match places.clone().try_acquire_owned() {
+                        Ok(place) => Some(place),
+                        Err(_) if strangers.close_oldest() => {
+                            timeout(PATIENCE, places.clone().acquire_owned()).await.ok().and_then(Result::ok)
+                        }
+                        Err(_) => None,
+                    };
+                    let Some(place) = place else {
+                        tracing::debug!(%from, "closing a connection from another node: there are too many");
+                        continue;
+                    };
+                    let (server, permits, stranger) =
+                        (server.clone(), permits.clone(), Stranger(strangers.clone(), number));
+                    strangers.start(number, async move {
+                        let _place = place;
+                        if let Err(error) = converse(stream, &server, &permits, stranger).await {
+                            tracing::debug!(%from, %error, "a connection from another node has ended");
+                        }
+                    });
                 }
-                // Probably no more files can be opened, so the next connection would fail as well.
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                Err(error) => {
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!(
+                            "cannot accept connections from other nodes: {error}; trying again until it works"
+                        );
+                    }
+                    // Probably no more files can be opened, so the next connection would fail as well.
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
             }
         }
-    }
+    })
 }
 
 async fn converse(

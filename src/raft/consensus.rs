@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{
@@ -89,40 +90,42 @@ pub struct Changes(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl Raft {
     /// Applies the entries that were committed before this start, then starts Raft.
-    pub async fn start(start: Start<'_>) -> Result<Self, Error> {
-        let Start { world, node_id, heartbeat_timeout, lease_timeout, client, compresses, .. } = start;
-        let Start { mut log, machine, on_fatal, .. } = start;
-        // The process before this one has ended, so it can't have promised anything later than now.
-        let abstention = Abstention::begin(lease_timeout);
-        // If the node stopped right after a boot, the log that the boot discarded may still be on the disk.
-        if let Some(void) = machine.applied().void {
-            log.purge(void).await.map_err(other)?;
-        }
-        let attestation = machine.attestation().clone();
-        let machine = Lane::start(&*world.lanes, "writer", machine);
-        let checkpoint_due = Arc::<Notify>::default();
-        let mut state_machine = StateMachine {
-            machine: machine.clone(),
-            log: log.clone(),
-            checkpoint_due: checkpoint_due.clone(),
-            catching_up: Arc::default(),
-            on_fatal,
-        };
-        state_machine.replay().await.map_err(other)?;
-        let outgoing = Default::default();
-        let source = Source { world: world.clone(), machine: machine.clone(), outgoing, compresses };
-        let network = Network::new(client, source, attestation, lease_timeout);
-        let config = Config { enable_elect: false, ..config(heartbeat_timeout, lease_timeout) };
-        let config = Arc::new(config.validate().map_err(other)?);
-        // A node saves its leader's vote before it answers the first message.
-        let is_new = log.read_vote().await.map_err(other)?.is_none();
-        let core =
-            openraft::Raft::new(node_id.into(), config, network.clone(), log.clone(), state_machine.clone()).await?;
-        let (state, contact) = (core.metrics(), Contact::default());
-        let raft = Self { core, state, log, machine, state_machine, network, contact, abstention, checkpoint_due };
-        // Nobody else can be elected without the only voter.
-        let votes_alone = raft.membership().await?.membership().voter_ids().eq([node_id.into()]);
-        Ok(Self { abstention: abstention.unless(is_new || votes_alone), ..raft })
+    pub fn start(start: Start<'_>) -> BoxFuture<'_, Result<Self, Error>> {
+        Box::pin(async move {
+            let Start { world, node_id, heartbeat_timeout, lease_timeout, client, compresses, .. } = start;
+            let Start { mut log, machine, on_fatal, .. } = start;
+            // The process before this one has ended, so it can't have promised anything later than now.
+            let abstention = Abstention::begin(lease_timeout);
+            // If the node stopped right after a boot, the log that the boot discarded may still be on the disk.
+            if let Some(void) = machine.applied().void {
+                log.purge(void).await.map_err(other)?;
+            }
+            let attestation = machine.attestation().clone();
+            let machine = Lane::start(&*world.lanes, "writer", machine);
+            let checkpoint_due = Arc::<Notify>::default();
+            let mut state_machine = StateMachine {
+                machine: machine.clone(),
+                log: log.clone(),
+                checkpoint_due: checkpoint_due.clone(),
+                catching_up: Arc::default(),
+                on_fatal,
+            };
+            state_machine.replay().await.map_err(other)?;
+            let outgoing = Default::default();
+            let source = Source { world: world.clone(), machine: machine.clone(), outgoing, compresses };
+            let network = Network::new(client, source, attestation, lease_timeout);
+            let config = Config { enable_elect: false, ..config(heartbeat_timeout, lease_timeout) };
+            let config = Arc::new(config.validate().map_err(other)?);
+            // A node saves its leader's vote before it answers the first message.
+            let is_new = log.read_vote().await.map_err(other)?.is_none();
+            let core = openraft::Raft::new(node_id.into(), config, network.clone(), log.clone(), state_machine.clone())
+                .await?;
+            let (state, contact) = (core.metrics(), Contact::default());
+            let raft = Self { core, state, log, machine, state_machine, network, contact, abstention, checkpoint_due };
+            // Nobody else can be elected without the only voter.
+            let votes_alone = raft.membership().await?.membership().voter_ids().eq([node_id.into()]);
+            Ok(Self { abstention: abstention.unless(is_new || votes_alone), ..raft })
+        })
     }
 
     /// Returns Raft's current state.
@@ -284,16 +287,29 @@ impl Raft {
 
     /// Replaces the members `current`. Returns false if that has to be tried again: the members aren't `current` any
     /// more, or they can't be changed yet.
-    pub async fn change_members(&self, current: &StoredMembership, next: Membership) -> Result<bool, Error> {
-        is_changed(self.core.append_membership(next, EntryPayload::Blank, [unchanged(current)]).await)
+    pub fn change_members<'a>(
+        &'a self,
+        current: &'a StoredMembership,
+        next: Membership,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            is_changed(self.core.append_membership(next, EntryPayload::Blank, [unchanged(current)]).await)
+        })
     }
 
     /// Replaces the addresses and the data directory of the member `id`. Returns false as [`Raft::change_members`] does.
-    pub async fn update_member(&self, current: &StoredMembership, id: NodeId, node: Node) -> Result<bool, Error> {
-        // The node has moved, even if this change fails.
-        self.network.addresses.set(&id, &node.raft_addr);
-        let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
-        is_changed(self.core.change_membership_if(nodes, true, [unchanged(current)]).await)
+    pub fn update_member<'a>(
+        &'a self,
+        current: &'a StoredMembership,
+        id: NodeId,
+        node: Node,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            // The node has moved, even if this change fails.
+            self.network.addresses.set(&id, &node.raft_addr);
+            let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
+            is_changed(self.core.change_membership_if(nodes, true, [unchanged(current)]).await)
+        })
     }
 }
 

@@ -10,6 +10,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
 use super::{Error, Store};
@@ -79,32 +80,34 @@ pub enum Purge {
 }
 
 /// Makes a checkpoint whenever one is due. Returns only after a fault.
-pub async fn watch(store: Store) {
-    let interval = store.options.checkpoint.interval;
-    loop {
-        let jitter = store.world.entropy.next_u64() % (interval.as_millis() as u64).max(1);
-        let asked =
-            timeout(interval + Duration::from_millis(jitter), store.raft.checkpoint_due.notified()).await.is_ok();
-        if let Err(fault) = store.machine.call(|machine| machine.trim_changes()).await {
-            store.stop(fault);
-            return;
-        }
-        match if asked { Ok(true) } else { is_due(&store).await } {
-            Ok(true) => match waits_for_leases(&store).await {
-                Ok(true) => tokio::time::sleep(LEASED).await,
-                Ok(false) => run(&store, Purge::Window).await,
+pub fn watch(store: Store) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let interval = store.options.checkpoint.interval;
+        loop {
+            let jitter = store.world.entropy.next_u64() % (interval.as_millis() as u64).max(1);
+            let asked =
+                timeout(interval + Duration::from_millis(jitter), store.raft.checkpoint_due.notified()).await.is_ok();
+            if let Err(fault) = store.machine.call(|machine| machine.trim_changes()).await {
+                store.stop(fault);
+                return;
+            }
+            match if asked { Ok(true) } else { is_due(&store).await } {
+                Ok(true) => match waits_for_leases(&store).await {
+                    Ok(true) => tokio::time::sleep(LEASED).await,
+                    Ok(false) => run(&store, Purge::Window).await,
+                    Err(fault) => {
+                        store.stop(fault);
+                        return;
+                    }
+                },
+                Ok(false) => {}
                 Err(fault) => {
                     store.stop(fault);
                     return;
                 }
-            },
-            Ok(false) => {}
-            Err(fault) => {
-                store.stop(fault);
-                return;
             }
         }
-    }
+    })
 }
 
 /// Whether a periodic checkpoint had better wait until backups have read the main file. It would have to copy the rest of the

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::members::Member;
@@ -105,26 +106,28 @@ fn decide(ours: &str, agreed: &str, stuck: Option<Duration>, voters: &[Other], r
 }
 
 /// Watches over the cluster's SQLite. Never returns.
-pub async fn watch(store: Store) {
-    let (mut stuck_since, mut has_told) = (None, false);
-    loop {
-        let is_leader = store.is_leader();
-        sleep(if is_leader { LOOK } else { FOLLOWER_LOOK }).await;
-        if store.is_waiting() && store.machine.call(|machine| machine.missing()).await.is_some() {
-            // This node was chosen to apply what nobody else can.
-            let _ = store.raft.catch_up().await;
+pub fn watch(store: Store) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut stuck_since, mut has_told) = (None, false);
+        loop {
+            let is_leader = store.is_leader();
+            sleep(if is_leader { LOOK } else { FOLLOWER_LOOK }).await;
+            if store.is_waiting() && store.machine.call(|machine| machine.missing()).await.is_some() {
+                // This node was chosen to apply what nobody else can.
+                let _ = store.raft.catch_up().await;
+            }
+            stuck_since = stuck_since.filter(|_| is_leader && store.is_waiting());
+            if is_leader && store.is_waiting() {
+                stuck_since.get_or_insert_with(Instant::now);
+            }
+            let stuck = stuck_since.map(|since| since.elapsed());
+            has_told &= stuck.is_some();
+            let looked = if is_leader { lead(&store, stuck, &mut has_told).await } else { follow(&store).await };
+            if let Err(error) = looked {
+                tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
+            }
         }
-        stuck_since = stuck_since.filter(|_| is_leader && store.is_waiting());
-        if is_leader && store.is_waiting() {
-            stuck_since.get_or_insert_with(Instant::now);
-        }
-        let stuck = stuck_since.map(|since| since.elapsed());
-        has_told &= stuck.is_some();
-        let looked = if is_leader { lead(&store, stuck, &mut has_told).await } else { follow(&store).await };
-        if let Err(error) = looked {
-            tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
-        }
-    }
+    })
 }
 
 /// Requires another SQLite if most voters have it, hands over leadership if another voter can lead and this one can't, and

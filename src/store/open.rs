@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::consistency::Consistency;
@@ -26,63 +27,65 @@ use rqlite_storage::db::{engine, fingerprint};
 impl Store {
     /// Opens the log and the database in the data directory, and starts Raft. The caller has locked the directory and
     /// created its subdirectories.
-    pub async fn open(world: &World, options: Options) -> Result<Self, Error> {
-        let paths = Paths::new(&options.data_dir);
-        engine::initialize(&paths.temporary());
-        let (fatal, _) = watch::channel(None::<String>);
-        let on_fatal = on_fatal(&fatal);
-        // Reading the whole log and the database blocks, so it runs on a lane.
-        let lane = Lane::start(&*world.lanes, "open", ());
-        let data = read(&lane, world, &options, on_fatal.clone()).await?;
-        let client = client(world, &options, &data.1);
-        let (log, machine) = recover(&lane, world, &options, &client, data).await?;
-        if let Some(suspect) = machine.suspect() {
-            suspect::report(&log, suspect, options.memory, &options.obstacle).await;
-        }
+    pub fn open(world: &World, options: Options) -> BoxFuture<'_, Result<Self, Error>> {
+        Box::pin(async move {
+            let paths = Paths::new(&options.data_dir);
+            engine::initialize(&paths.temporary());
+            let (fatal, _) = watch::channel(None::<String>);
+            let on_fatal = on_fatal(&fatal);
+            // Reading the whole log and the database blocks, so it runs on a lane.
+            let lane = Lane::start(&*world.lanes, "open", ());
+            let data = read(&lane, world, &options, on_fatal.clone()).await?;
+            let client = client(world, &options, &data.1);
+            let (log, machine) = recover(&lane, world, &options, &client, data).await?;
+            if let Some(suspect) = machine.suspect() {
+                suspect::report(&log, suspect, options.memory, &options.obstacle).await;
+            }
 
-        let readers = Readers::new(world, &paths, machine.current().clone(), options.readers);
-        let (observed, last, leases) = (machine.observed().clone(), log.last(), machine.leases().clone());
-        let outcomes = machine.outcomes().clone();
-        let start = Start {
-            world,
-            node_id: &options.node_id,
-            heartbeat_timeout: options.timing.heartbeat_timeout,
-            lease_timeout: options.timing.leader_lease_timeout,
-            client: client.clone(),
-            compresses: options.compresses_snapshots,
-            log,
-            machine,
-            on_fatal,
-        };
-        let raft = Raft::start(start).await?;
-        let membership = raft.membership().await?;
-        let membership = membership.membership();
-        check_is_no_copy(&client, &options, membership).await?;
-        // A sole voter commits an entry as soon as the entry is in its log. So clients may have seen more than the
-        // saved commit index covers, and the whole log must be applied again.
-        let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
-        let parts = Parts {
-            world: world.clone(),
-            free_space: Arc::new(FreeSpace::new(world, &paths, observed.clone())),
-            paths,
-            metrics: options.metrics.clone(),
-            consistency: Arc::new(Consistency::new(ready_at, options.awaits_backup)),
-            options: Arc::new(options),
-            machine: raft.machine.clone(),
-            raft,
-            client,
-            readers,
-            leases,
-            outcomes,
-            vacuums: Arc::default(),
-            archive_wanted: Arc::default(),
-            observed,
-            last_pause_us: Arc::default(),
-            history: Arc::default(),
-            is_retired: Arc::default(),
-            fatal,
-        };
-        Ok(Self { parts: Arc::new(parts), author: None })
+            let readers = Readers::new(world, &paths, machine.current().clone(), options.readers);
+            let (observed, last, leases) = (machine.observed().clone(), log.last(), machine.leases().clone());
+            let outcomes = machine.outcomes().clone();
+            let start = Start {
+                world,
+                node_id: &options.node_id,
+                heartbeat_timeout: options.timing.heartbeat_timeout,
+                lease_timeout: options.timing.leader_lease_timeout,
+                client: client.clone(),
+                compresses: options.compresses_snapshots,
+                log,
+                machine,
+                on_fatal,
+            };
+            let raft = Raft::start(start).await?;
+            let membership = raft.membership().await?;
+            let membership = membership.membership();
+            check_is_no_copy(&client, &options, membership).await?;
+            // A sole voter commits an entry as soon as the entry is in its log. So clients may have seen more than the
+            // saved commit index covers, and the whole log must be applied again.
+            let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
+            let parts = Parts {
+                world: world.clone(),
+                free_space: Arc::new(FreeSpace::new(world, &paths, observed.clone())),
+                paths,
+                metrics: options.metrics.clone(),
+                consistency: Arc::new(Consistency::new(ready_at, options.awaits_backup)),
+                options: Arc::new(options),
+                machine: raft.machine.clone(),
+                raft,
+                client,
+                readers,
+                leases,
+                outcomes,
+                vacuums: Arc::default(),
+                archive_wanted: Arc::default(),
+                observed,
+                last_pause_us: Arc::default(),
+                history: Arc::default(),
+                is_retired: Arc::default(),
+                fatal,
+            };
+            Ok(Self { parts: Arc::new(parts), author: None })
+        })
     }
 }
 

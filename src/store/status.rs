@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use futures::future::BoxFuture;
 use serde_json::{Map, Value, json};
 
 use super::Store;
@@ -25,48 +26,50 @@ const PRAGMAS: [(&str, &str); 3] = [("busy_timeout", "5000"), ("journal_mode", "
 
 impl Store {
     /// Returns the object under `store` in /status, without the parts that come from the command line.
-    pub async fn status(&self) -> Value {
-        let observed = self.observed.lock().clone();
-        let members = self.members();
-        let leader = members.iter().find(|member| member.is_leader);
-        let dir = self.options.data_dir.clone();
-        let dir_size = self.size_of(&dir).await;
-        json!({
-            "open": {},
-            "node_id": self.options.node_id,
-            "addr": self.options.node.raft_addr,
-            "ready": self.is_ready() && !self.is_recovering() && leader.is_some(),
-            "leader": {
-                "addr": leader.map_or("", |leader| &leader.node.raft_addr),
-                "node_id": leader.map_or("", |leader| &leader.id),
-            },
-            "nodes": members.iter().map(node).collect::<Vec<_>>(),
-            "followers": self.lags().into_iter().map(follower).collect::<Map<_, _>>(),
-            "cluster_id": observed.cluster_id,
-            "level": self.level(),
-            "differences": self.differences(),
-            "attestation": self.attestation_status(),
-            "dir": dir.display().to_string(),
-            "dir_size": dir_size,
-            "dir_size_friendly": friendly(dir_size),
-            "db_applied_index": index(observed.last_change),
-            "db_conf": {"fk_constraints": observed.foreign_keys},
-            "fsm_index": index(observed.last_command),
-            "fsm_term": term(observed.last_command),
-            "fsm_update_time": rfc3339(observed.applied_at),
-            "leader_appended_at_time": rfc3339(observed.proposed_at),
-            "strong_read_term": self.consistency.strong_read_term.load(Ordering::Relaxed),
-            "no_freelist_sync": false,
-            "observer": {"dropped": 0, "observed": self.metrics.store.leader_changes_observed.get()},
-            "cdc": {"enabled": observed.captures, "registered": self.options.delivers_changes},
-            "snapshot_cas": {"owner": null},
-            "snapshot_store": self.snapshots(),
-            "raft": self.raft_status(&members),
-            "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.engine).await,
-            "checkpoints": {
-                "done": self.metrics.db.checkpoints.get(),
-                "last_pause_us": self.last_pause_us.load(Ordering::Relaxed),
-            },
+    pub fn status(&self) -> BoxFuture<'_, Value> {
+        Box::pin(async move {
+            let observed = self.observed.lock().clone();
+            let members = self.members();
+            let leader = members.iter().find(|member| member.is_leader);
+            let dir = self.options.data_dir.clone();
+            let dir_size = self.size_of(&dir).await;
+            json!({
+                "open": {},
+                "node_id": self.options.node_id,
+                "addr": self.options.node.raft_addr,
+                "ready": self.is_ready() && !self.is_recovering() && leader.is_some(),
+                "leader": {
+                    "addr": leader.map_or("", |leader| &leader.node.raft_addr),
+                    "node_id": leader.map_or("", |leader| &leader.id),
+                },
+                "nodes": members.iter().map(node).collect::<Vec<_>>(),
+                "followers": self.lags().into_iter().map(follower).collect::<Map<_, _>>(),
+                "cluster_id": observed.cluster_id,
+                "level": self.level(),
+                "differences": self.differences(),
+                "attestation": self.attestation_status(),
+                "dir": dir.display().to_string(),
+                "dir_size": dir_size,
+                "dir_size_friendly": friendly(dir_size),
+                "db_applied_index": index(observed.last_change),
+                "db_conf": {"fk_constraints": observed.foreign_keys},
+                "fsm_index": index(observed.last_command),
+                "fsm_term": term(observed.last_command),
+                "fsm_update_time": rfc3339(observed.applied_at),
+                "leader_appended_at_time": rfc3339(observed.proposed_at),
+                "strong_read_term": self.consistency.strong_read_term.load(Ordering::Relaxed),
+                "no_freelist_sync": false,
+                "observer": {"dropped": 0, "observed": self.metrics.store.leader_changes_observed.get()},
+                "cdc": {"enabled": observed.captures, "registered": self.options.delivers_changes},
+                "snapshot_cas": {"owner": null},
+                "snapshot_store": self.snapshots(),
+                "raft": self.raft_status(&members),
+                "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.engine).await,
+                "checkpoints": {
+                    "done": self.metrics.db.checkpoints.get(),
+                    "last_pause_us": self.last_pause_us.load(Ordering::Relaxed),
+                },
+            })
         })
     }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::future::{join_all, ready};
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -119,50 +120,64 @@ pub(crate) async fn replay(
 
 /// Replays each line from its last base but one to the newest, and compares the two. If they are equal, notes this in the
 /// archive. Works in `directory`, which is empty.
-pub async fn prove(world: &World, place: &Place, directory: &Path, tell: Tell<'_>) -> Result<(), String> {
-    let (bucket, ranges, unreadable) = ranges(world, place).await.map_err(text)?;
-    let bucket: Arc<dyn Bucket> = bucket.into();
-    let mut failed: Vec<String> = unreadable.into_iter().map(|line| line.why).collect();
-    for Range { line, .. } in &ranges {
-        let name = &line.name;
-        let [.., before, (index, newest)] = &line.bases[..] else {
-            tell(&format!("line {name} has only one copy of the database, so there is nothing to compare yet"));
-            continue;
-        };
-        if line.proofs.iter().any(|(proved, _)| proved == index) {
-            tell(&format!("line {name} was proved before"));
-            continue;
+pub fn prove<'a>(
+    world: &'a World,
+    place: &'a Place,
+    directory: &'a Path,
+    tell: Tell<'a>,
+) -> BoxFuture<'a, Result<(), String>> {
+    Box::pin(async move {
+        let (bucket, ranges, unreadable) = ranges(world, place).await.map_err(text)?;
+        let bucket: Arc<dyn Bucket> = bucket.into();
+        let mut failed: Vec<String> = unreadable.into_iter().map(|line| line.why).collect();
+        for Range { line, .. } in &ranges {
+            let name = &line.name;
+            let [.., before, (index, newest)] = &line.bases[..] else {
+                tell(&format!("line {name} has only one copy of the database, so there is nothing to compare yet"));
+                continue;
+            };
+            if line.proofs.iter().any(|(proved, _)| proved == index) {
+                tell(&format!("line {name} was proved before"));
+                continue;
+            }
+            let directory = directory.join(name);
+            let proving = async {
+                let base = lines::describe(&*bucket, &before.1.name).await.map_err(text)?;
+                if let Some(why) = replay::difference(world, &base).unwrap_or_else(Some) {
+                    tell(&format!("line {name} is left out, because its replay may differ: {why}"));
+                    return Ok(());
+                }
+                // What follows the last change may not be archived yet.
+                let end = lines::describe(&*bucket, &newest.name).await.map_err(text)?.changed;
+                let moment = Moment::Entry { line: name.clone(), index: end };
+                let mut received = 0;
+                let replaying = Replaying {
+                    world,
+                    bucket: &bucket,
+                    directory: &directory,
+                    received: &mut received,
+                    tell: &mut *tell,
+                };
+                let end = (end, Duration::MAX);
+                let replayed = replaying.run(line, std::slice::from_ref(before), end, &moment).await?;
+                let copy = directory.join("newest.sqlite");
+                fetch(world, &*bucket, &newest.name, Some(&copy), &mut received).await.map_err(text)?;
+                if !replay::are_equal(world, [replayed.path, copy]).await.map_err(text)? {
+                    return Err(format!("the replay up to entry {index} differs from {}", newest.name));
+                }
+                note_proof(&*bucket, &lines::proof_name(&line.directory, *index), &before.1.name)
+                    .await
+                    .map_err(text)?;
+                tell(&format!("line {name} is proved up to entry {index}"));
+                Ok(())
+            };
+            let proved: Result<(), String> = proving.await;
+            failed.extend(proved.err().map(|why| format!("line {name} can't be proved: {why}")));
+            // What can't be removed now goes with the whole directory.
+            let _ = remove_all(&*world.disk, &directory);
         }
-        let directory = directory.join(name);
-        let proving = async {
-            let base = lines::describe(&*bucket, &before.1.name).await.map_err(text)?;
-            if let Some(why) = replay::difference(world, &base).unwrap_or_else(Some) {
-                tell(&format!("line {name} is left out, because its replay may differ: {why}"));
-                return Ok(());
-            }
-            // What follows the last change may not be archived yet.
-            let end = lines::describe(&*bucket, &newest.name).await.map_err(text)?.changed;
-            let moment = Moment::Entry { line: name.clone(), index: end };
-            let mut received = 0;
-            let replaying =
-                Replaying { world, bucket: &bucket, directory: &directory, received: &mut received, tell: &mut *tell };
-            let end = (end, Duration::MAX);
-            let replayed = replaying.run(line, std::slice::from_ref(before), end, &moment).await?;
-            let copy = directory.join("newest.sqlite");
-            fetch(world, &*bucket, &newest.name, Some(&copy), &mut received).await.map_err(text)?;
-            if !replay::are_equal(world, [replayed.path, copy]).await.map_err(text)? {
-                return Err(format!("the replay up to entry {index} differs from {}", newest.name));
-            }
-            note_proof(&*bucket, &lines::proof_name(&line.directory, *index), &before.1.name).await.map_err(text)?;
-            tell(&format!("line {name} is proved up to entry {index}"));
-            Ok(())
-        };
-        let proved: Result<(), String> = proving.await;
-        failed.extend(proved.err().map(|why| format!("line {name} can't be proved: {why}")));
-        // What can't be removed now goes with the whole directory.
-        let _ = remove_all(&*world.disk, &directory);
-    }
-    if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
+        if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
+    })
 }
 
 async fn note_proof(bucket: &dyn Bucket, name: &str, from: &str) -> Result<(), Error> {

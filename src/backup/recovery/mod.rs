@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use super::config::Restore;
 use super::fetch::fetch;
 use super::history::restorable::Restorable;
@@ -48,42 +50,45 @@ pub struct Recovered {
 
 /// Recovers the state that `settings` ask for. Works in `directory`, which is empty or doesn't exist yet. Reports progress to `tell`, and
 /// adds the number of bytes that came from the store to `received`.
-pub async fn recover(
-    world: &World,
-    http: &Http,
-    settings: &Restore,
-    directory: &Path,
-    received: &mut u64,
-    tell: Tell<'_>,
-) -> Result<Recovered, String> {
-    let bucket: Arc<dyn Bucket> = settings.place.open(http).map_err(text)?.into();
-    let mut recovery = Recovery { world, bucket: &bucket, settings, directory, received, tell };
-    let only = match &settings.at {
-        Target::Moment(moment) => return recovery.moment(moment).await,
-        Target::Only(Source::Backup) => {
-            return recovery.backup(whole::find(&*bucket, settings).await?.as_ref()).await;
-        }
-        Target::Only(source) => Some(*source),
-        Target::Latest => None,
-    };
-    let newest = Newest::find(&*bucket, settings, &mut *recovery.tell).await?;
-    let Newest { backup, timeline, .. } = &newest;
-    let recovered = match (only.unwrap_or(newest.source), timeline) {
-        (Source::Archive, None) => return Err("there is none".into()),
-        (Source::Archive, Some(timeline)) => recovery.archive(timeline).await?,
-        (Source::Backup, _) => match (recovery.backup(backup.as_ref()).await, timeline) {
-            (Err(why), Some(timeline)) if newest.are_equal => {
-                (recovery.tell)(&format!("{why}; the log archive has the same state"));
-                remove_all(&*world.disk, directory).map_err(text)?;
-                recovery.archive(timeline).await.map_err(|also| format!("{why}; {also}"))?
+pub fn recover<'a>(
+    world: &'a World,
+    http: &'a Http,
+    settings: &'a Restore,
+    directory: &'a Path,
+    received: &'a mut u64,
+    tell: Tell<'a>,
+) -> BoxFuture<'a, Result<Recovered, String>> {
+    Box::pin(async move {
+        let bucket: Arc<dyn Bucket> = settings.place.open(http).map_err(text)?.into();
+        let mut recovery = Recovery { world, bucket: &bucket, settings, directory, received, tell };
+        let only = match &settings.at {
+            Target::Moment(moment) => return recovery.moment(moment).await,
+            Target::Only(Source::Backup) => {
+                return recovery.backup(whole::find(&*bucket, settings).await?.as_ref()).await;
             }
-            (recovered, _) => recovered?,
-        },
-    };
-    let sha256 = backup.as_ref().and_then(WholeBackup::sha256).unwrap_or_default();
-    let origin =
-        timeline.as_ref().map(|timeline| Origin { sha256, end: Some((timeline.line.name.clone(), timeline.end())) });
-    Ok(Recovered { origin, doubts: newest.doubts, ..recovered })
+            Target::Only(source) => Some(*source),
+            Target::Latest => None,
+        };
+        let newest = Newest::find(&*bucket, settings, &mut *recovery.tell).await?;
+        let Newest { backup, timeline, .. } = &newest;
+        let recovered = match (only.unwrap_or(newest.source), timeline) {
+            (Source::Archive, None) => return Err("there is none".into()),
+            (Source::Archive, Some(timeline)) => recovery.archive(timeline).await?,
+            (Source::Backup, _) => match (recovery.backup(backup.as_ref()).await, timeline) {
+                (Err(why), Some(timeline)) if newest.are_equal => {
+                    (recovery.tell)(&format!("{why}; the log archive has the same state"));
+                    remove_all(&*world.disk, directory).map_err(text)?;
+                    recovery.archive(timeline).await.map_err(|also| format!("{why}; {also}"))?
+                }
+                (recovered, _) => recovered?,
+            },
+        };
+        let sha256 = backup.as_ref().and_then(WholeBackup::sha256).unwrap_or_default();
+        let origin = timeline
+            .as_ref()
+            .map(|timeline| Origin { sha256, end: Some((timeline.line.name.clone(), timeline.end())) });
+        Ok(Recovered { origin, doubts: newest.doubts, ..recovered })
+    })
 }
 
 /// Whether the store has a log archive that a recovery would consider.
@@ -107,31 +112,33 @@ impl fmt::Display for Alternative {
 }
 
 /// Returns what else the store has after a recovery of the newest state has failed, the newest first.
-pub async fn alternatives(world: &World, http: &Http, settings: &Restore) -> Vec<Alternative> {
-    let (Target::Latest, Ok(bucket)) = (&settings.at, settings.place.open(http)) else { return Vec::new() };
-    let bucket: Arc<dyn Bucket> = bucket.into();
-    let newest = Newest::find(&*bucket, settings, &mut |_| ()).await.ok();
-    let mut found = Vec::new();
-    if newest.as_ref().is_none_or(|newest| newest.source == Source::Archive)
-        && let Ok(Some(backup)) = whole::find(&*bucket, settings).await
-        && backup.labels.is_some()
-    {
-        let index = backup.state().map_or(0, |state| state.changed.1);
-        let state = backup.describe(&settings.place);
-        found.push((index, Alternative { target: Target::Only(Source::Backup), at: "backup".into(), state }));
-    }
-    if let Some(Newest { timeline: Some(timeline), source, .. }) = &newest
-        && let Ok(restorable) = Restorable::find(world, &bucket, &timeline.line).await
-        && let Some((index, time)) = restorable.stretches.last().map(|stretch| stretch.last)
-        && (*source == Source::Backup || index < timeline.highest)
-    {
-        let line = timeline.line.name.clone();
-        let (at, state) =
-            (format!("{line}/{index}"), format!("the state of {}", rqlite_base::go::time::rfc3339(Some(time))));
-        found.push((index, Alternative { target: Target::Moment(Moment::Entry { line, index }), at, state }));
-    }
-    found.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
-    found.into_iter().map(|(_, alternative)| alternative).collect()
+pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore) -> BoxFuture<'a, Vec<Alternative>> {
+    Box::pin(async move {
+        let (Target::Latest, Ok(bucket)) = (&settings.at, settings.place.open(http)) else { return Vec::new() };
+        let bucket: Arc<dyn Bucket> = bucket.into();
+        let newest = Newest::find(&*bucket, settings, &mut |_| ()).await.ok();
+        let mut found = Vec::new();
+        if newest.as_ref().is_none_or(|newest| newest.source == Source::Archive)
+            && let Ok(Some(backup)) = whole::find(&*bucket, settings).await
+            && backup.labels.is_some()
+        {
+            let index = backup.state().map_or(0, |state| state.changed.1);
+            let state = backup.describe(&settings.place);
+            found.push((index, Alternative { target: Target::Only(Source::Backup), at: "backup".into(), state }));
+        }
+        if let Some(Newest { timeline: Some(timeline), source, .. }) = &newest
+            && let Ok(restorable) = Restorable::find(world, &bucket, &timeline.line).await
+            && let Some((index, time)) = restorable.stretches.last().map(|stretch| stretch.last)
+            && (*source == Source::Backup || index < timeline.highest)
+        {
+            let line = timeline.line.name.clone();
+            let (at, state) =
+                (format!("{line}/{index}"), format!("the state of {}", rqlite_base::go::time::rfc3339(Some(time))));
+            found.push((index, Alternative { target: Target::Moment(Moment::Entry { line, index }), at, state }));
+        }
+        found.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
+        found.into_iter().map(|(_, alternative)| alternative).collect()
+    })
 }
 
 /// Adds to the reason for a failure what the operator can do.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -104,16 +105,18 @@ impl Delivery {
     }
 
     /// Delivers changes forever.
-    pub async fn watch(self: Arc<Self>) {
-        tracing::info!("delivering changes of rows to {} while this node leads", self.settings.sink.shown());
-        loop {
-            if self.store.is_leader()
-                && let Err(error) = self.lead().await
-            {
-                self.report(&format!("cannot read the recorded changes: {error}"));
+    pub fn watch(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tracing::info!("delivering changes of rows to {} while this node leads", self.settings.sink.shown());
+            loop {
+                if self.store.is_leader()
+                    && let Err(error) = self.lead().await
+                {
+                    self.report(&format!("cannot read the recorded changes: {error}"));
+                }
+                sleep(LOOK).await;
             }
-            sleep(LOOK).await;
-        }
+        })
     }
 
     /// Delivers changes until this node leads no more.

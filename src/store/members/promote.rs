@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, is_other, promoted, update};
@@ -21,32 +22,35 @@ const PROMOTION: Duration = Duration::from_secs(10);
 /// Gives joined nodes their vote once they have caught up, and keeps the addresses of the members up to date: nodes that
 /// restart find each other by them. Also ends a recovery that this node leads: from then on a majority is enough. Never
 /// returns.
-pub async fn promote(store: Store) {
-    let mut outdated: Option<((NodeId, Node), Instant)> = None;
-    loop {
-        sleep(LOOK).await;
-        if let Some(Err(error)) = store.settle().await {
-            tracing::debug!(%error, "the recovery is not over yet");
-        }
-        let found = store.next_outdated();
-        if found != outdated.as_ref().map(|(found, _)| found.clone()) {
-            outdated = found.map(|found| (found, Instant::now()));
-        } else if let Some(((id, node), _)) = outdated.take_if(|(_, since)| since.elapsed() >= UPDATE_AFTER) {
-            let updated = store.change(Instant::now() + PROMOTION, |membership| update(membership, &id, &node)).await;
-            match updated {
-                Ok(()) => tracing::info!("node {id} is now at {}", node.raft_addr),
-                Err(error) => {
-                    tracing::debug!(%id, %error, "could not note the address or data directory of a member yet")
+pub fn promote(store: Store) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut outdated: Option<((NodeId, Node), Instant)> = None;
+        loop {
+            sleep(LOOK).await;
+            if let Some(Err(error)) = store.settle().await {
+                tracing::debug!(%error, "the recovery is not over yet");
+            }
+            let found = store.next_outdated();
+            if found != outdated.as_ref().map(|(found, _)| found.clone()) {
+                outdated = found.map(|found| (found, Instant::now()));
+            } else if let Some(((id, node), _)) = outdated.take_if(|(_, since)| since.elapsed() >= UPDATE_AFTER) {
+                let updated =
+                    store.change(Instant::now() + PROMOTION, |membership| update(membership, &id, &node)).await;
+                match updated {
+                    Ok(()) => tracing::info!("node {id} is now at {}", node.raft_addr),
+                    Err(error) => {
+                        tracing::debug!(%id, %error, "could not note the address or data directory of a member yet")
+                    }
                 }
             }
+            let Some(id) = store.next_voter() else { continue };
+            let promoted = store.change(Instant::now() + PROMOTION, |membership| Ok(promoted(membership, &id))).await;
+            match promoted {
+                Ok(()) => tracing::info!("node {id} has caught up and is now a voter"),
+                Err(error) => tracing::debug!(%id, %error, "a node that has joined could not get its vote yet"),
+            }
         }
-        let Some(id) = store.next_voter() else { continue };
-        let promoted = store.change(Instant::now() + PROMOTION, |membership| Ok(promoted(membership, &id))).await;
-        match promoted {
-            Ok(()) => tracing::info!("node {id} has caught up and is now a voter"),
-            Err(error) => tracing::debug!(%id, %error, "a node that has joined could not get its vote yet"),
-        }
-    }
+    })
 }
 
 impl Store {
