@@ -81,7 +81,8 @@ fn backups_and_restores_with_a_node() {
 
 #[test]
 fn a_recorded_rqlite_session_with_a_node() {
-    let node = Node::start();
+    // As in the recording, the node has the default id: its address.
+    let node = Node::start_with(&["-node-id", ""]);
     let directory = tempfile::tempdir().unwrap();
     let input = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/shell/s1.txt")).unwrap();
     let ran = run(directory.path(), node.address, &[], &input);
