@@ -43,7 +43,9 @@ fn a_stop_takes_a_minute_at_most() {
     node.execute("CREATE TABLE t(a)");
     let (agent, url) = (node.agent(), node.url("/db/execute"));
     let endless = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n) SELECT max(n) FROM n";
-    let client = thread::spawn(move || try_post(&agent, &url, json!([endless]).to_string().as_bytes()).is_ok());
+    // One of them reaches its limit of steps within the minute on a fast machine.
+    let request = json!(vec![endless; 100]).to_string();
+    let client = thread::spawn(move || try_post(&agent, &url, request.as_bytes()).is_ok());
     let applying = node.data_dir.join("applying");
     node.wait_until(|_| std::fs::read(&applying).is_ok_and(|note| note.iter().any(|byte| *byte != 0)));
     node.signal(libc::SIGTERM);
