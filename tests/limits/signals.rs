@@ -33,7 +33,7 @@ fn most_signals_end_nothing() {
     node.stop();
 }
 
-/// A statement can't be interrupted once it is in the log.
+/// A statement can't be interrupted once it is in the log. So the node doesn't wait for it, and applies it again at its next start.
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_stop_takes_a_minute_at_most() {
@@ -43,13 +43,11 @@ fn a_stop_takes_a_minute_at_most() {
     node.execute("CREATE TABLE t(a)");
     let (agent, url) = (node.agent(), node.url("/db/execute"));
     let endless = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n) SELECT max(n) FROM n";
-    // One of them reaches its limit of steps within the minute on a fast machine.
-    let request = json!(vec![endless; 100]).to_string();
-    let client = thread::spawn(move || try_post(&agent, &url, request.as_bytes()).is_ok());
+    let client = thread::spawn(move || try_post(&agent, &url, json!([endless]).to_string().as_bytes()).is_ok());
     let applying = node.data_dir.join("applying");
     node.wait_until(|_| std::fs::read(&applying).is_ok_and(|note| note.iter().any(|byte| *byte != 0)));
     node.signal(libc::SIGTERM);
-    assert_eq!(node.wait().code(), Some(1));
-    assert!(node.log().contains("has not stopped within 50s"), "{}", node.log());
+    assert_eq!(node.wait().code(), Some(0));
+    assert!(node.log().contains("stopping without a last checkpoint"), "{}", node.log());
     client.join().unwrap();
 }
