@@ -144,10 +144,11 @@ async fn fail_the_newest_pack(scene: Scene) {
     for (bucket, key) in bases.skip(1) {
         scene.objects.remove(&bucket, &key);
     }
-    // This outlasts several attempts to restore, however often each one repeats its requests.
+    // A request is repeated after 503 until the store is back. After 403 it fails, and the whole restore begins again.
+    let status = [403, 503][scene.seed as usize % 2];
     let (newest, until) = (packs(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
     scene.decide(move |_, key| {
-        Some(if key == newest && clock::elapsed() < until { Fate::Refused(503) } else { Fate::Done })
+        Some(if key == newest && clock::elapsed() < until { Fate::Refused(status) } else { Fate::Done })
     });
     assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
 }

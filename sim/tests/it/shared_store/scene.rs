@@ -102,6 +102,7 @@ pub fn run<F: Future<Output = ()> + 'static>(seed: u64, story: impl FnOnce(Scene
     sim::world::libc::enter(seed);
     rqlite::db::engine::initialize(Path::new("/nowhere"));
     let shared = Shared::new(trace, 1);
+    let traced = shared.clone();
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(3600))
         .tick_duration(TICK)
@@ -147,6 +148,8 @@ pub fn run<F: Future<Output = ()> + 'static>(seed: u64, story: impl FnOnce(Scene
             break;
         }
     }
+    // This also writes the end of the trace.
+    traced.trace.digest();
     // The process ends soon, so all destructors are skipped. They would only get in the way.
     std::mem::forget(sim);
 }
