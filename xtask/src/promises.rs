@@ -79,7 +79,7 @@ fn items(page: &str) -> Vec<String> {
 }
 
 fn pages(texts: &BTreeMap<PathBuf, String>) -> impl Iterator<Item = (&PathBuf, &String)> {
-    texts.iter().filter(|(path, _)| path.starts_with("docs/guide") || path.starts_with("docs/rqlite"))
+    texts.iter().filter(|(path, _)| path.starts_with("docs/guide") || path.starts_with("docs/reference"))
 }
 
 #[test]
