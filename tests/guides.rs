@@ -5,6 +5,9 @@
 //! one of them is its output.
 #![allow(clippy::disallowed_methods)]
 
+#[path = "guides/tables.rs"]
+mod tables;
+
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::{env, fs};
@@ -140,6 +143,11 @@ fn clusters() {
 #[test]
 fn http_api() {
     check("docs/guide/http-api.md");
+}
+
+#[test]
+fn monitoring() {
+    check("docs/guide/monitoring.md");
 }
 
 #[test]
