@@ -1,4 +1,4 @@
-# Alerts for Prometheus. They expect a job with the name rqlite, see docs/guide/operations.md.
+# Alerts for Prometheus. They expect a job with the name rqlite, see docs/guide/monitoring.md.
 groups:
   - name: rqlite
     rules:
