@@ -1,5 +1,5 @@
-//! Compiles SQLite with the options in `sqlite.c`. Flags for the C compiler that are set outside, such as those of a
-//! package's build, can change the speed and the size of SQLite, but no result.
+//! Patches SQLite (`changes.rs`), and compiles it with the options in `sqlite.c`. Flags for the C compiler that are set
+//! outside, such as those of a package's build, can change the speed and the size of SQLite, but no result.
 #![allow(clippy::disallowed_methods)]
 
 mod changes;
@@ -55,7 +55,7 @@ fn main() {
         assert!(
             !name.contains("SQLITE_"),
             "`{flag}` in CFLAGS would change what SQLite computes, and all nodes of a cluster must compute the same; \
-             remove it, and see sqlite/sqlite.c for the options that are set"
+             remove it, and see src/sqlite/sqlite.c for the options that are set"
         );
     }
     let mut command = compiler.to_command();

@@ -17,7 +17,7 @@
 **   virtual tables read each other.
 ** - Using a virtual table costs as much as connecting it, even if it is connected already.
 **
-** A thread that runs SQL has more stack than all this takes together (`src/world/stack.rs`). `changes.rs` lists where
+** A thread that runs SQL has more stack than all this takes together (`src/base/world/stack.rs`). `changes.rs` lists where
 ** SQLite calls these functions.
 */
 

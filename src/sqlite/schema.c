@@ -14,7 +14,7 @@
 **   final columns of the key and the size of the table.
 ** - Views remember the names of their columns, and whether some of them are generated. A start knows none of this.
 **
-** This is enough for ordinary tables, indexes, views and triggers. `src/db/schema.rs` decides when it is used.
+** This is enough for ordinary tables, indexes, views and triggers. `src/storage/db/schema.rs` decides when it is used.
 **
 ** Everything else is the same: in both cases, SQLite parses the text in sqlite_schema, and the newest index, trigger or
 ** foreign key comes first.

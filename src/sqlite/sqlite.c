@@ -104,7 +104,7 @@ double rqlite_trunc(double);
 #undef __VERSION__
 #undef __clang_major__
 
-/* The source with the changes in `changes.rs`, which count how deep SQLite recurses. */
+/* The source with the changes in `changes.rs`. */
 #include "depth.h"
 #include "sqlite3.c"
 #include "depth.c"

@@ -1,9 +1,10 @@
 //! rusqlite, with a SQLite that computes the same on every machine.
 //!
 //! rusqlite brings its own copy of SQLite, whose options come from environment variables and whose mathematical
-//! functions come from the C library. This crate compiles the same source with fixed options (`sqlite.c`) and with
-//! mathematical functions in Rust (`math`). All crates of the workspace depend on it under the name `rusqlite`, so no
-//! program gets the other copy.
+//! functions come from the C library. This crate patches that source (`changes.rs`), adds C code that uses SQLite's
+//! private structures, and compiles it with fixed options (`sqlite.c`) and with mathematical functions in Rust (`math`).
+//! `docs/design/sqlite.md` lists each change. All crates of the workspace depend on this one under the name `rusqlite`,
+//! so no program gets the other copy.
 
 mod math;
 pub mod scans;
