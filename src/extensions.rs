@@ -1,6 +1,6 @@
 //! Collects SQLite extensions in the data directory (`-extensions-path`), and loads them.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};

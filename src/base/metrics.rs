@@ -3,7 +3,7 @@
 //!
 //! Counters of features that don't exist yet are always 0.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;

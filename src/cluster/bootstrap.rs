@@ -5,7 +5,7 @@
 //! A node that finds an existing cluster doesn't say that it waits. It joins as soon as that cluster has a leader.
 //! Otherwise a node that comes back without its data could form a second cluster beside its own.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::collections::BTreeMap;
 use std::future::pending;

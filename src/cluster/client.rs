@@ -13,7 +13,7 @@ use rqlite_peer as peer;
 
 /// Number of nodes that a join tries while each one names another leader.
 ///
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 const REDIRECTS: usize = 10;
 
 /// Why a request failed. Where rqlite has the same error, the text is rqlite's to the byte.

@@ -1,6 +1,6 @@
 //! Finds the addresses of other nodes.
 //!
-//! Source: `docs/rqlite/server.md`; rqlite-disco-clients `dns`, `dnssrv`.
+//! Source: `docs/reference/server.md`; rqlite-disco-clients `dns`, `dnssrv`.
 
 use std::io;
 use std::path::PathBuf;

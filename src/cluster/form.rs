@@ -1,7 +1,7 @@
 //! Makes a node part of a cluster when it starts. What it does for that depends on the command line, and on what the
 //! node was part of before.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::collections::BTreeMap;
 use std::future::pending;

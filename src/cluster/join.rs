@@ -1,6 +1,6 @@
 //! Joins an existing cluster.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

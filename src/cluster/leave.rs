@@ -1,6 +1,6 @@
 //! What a node does for the other nodes before it stops.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::time::Duration;
 

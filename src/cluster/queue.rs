@@ -9,7 +9,7 @@
 //! requests come from the same user, because the leader checks who may write. After an error, the batch is tried again
 //! only if it was certainly not written. If that is unknown, the batch is given up: trying again could write it twice.
 //!
-//! Source: rqlite `queue/queue.go`, `http/service.go` `runQueue`; `docs/rqlite/http.md`.
+//! Source: rqlite `queue/queue.go`, `http/service.go` `runQueue`; `docs/reference/http.md`.
 
 use std::mem;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub const REQUEST_BYTES_MAX: usize = cluster::forward::BATCH_MAX - BATCH_BYTES;
 
 /// How long another node that leads may take to receive a batch. Writing it has no limit.
 ///
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a batch is tried again while the leader refuses its user. This node has let the user in, so an operator is

@@ -3,7 +3,7 @@
 //! A new node joins the cluster of the leader that the key names. If there is no such key, the first node that creates it
 //! forms the cluster. From then on each leader writes its name there.
 //!
-//! Source: `docs/rqlite/server.md`; the HTTP APIs of Consul (`/v1/kv`) and etcd (`/v3/kv`).
+//! Source: `docs/reference/server.md`; the HTTP APIs of Consul (`/v1/kv`) and etcd (`/v3/kv`).
 
 mod caller;
 mod consul;

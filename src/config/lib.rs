@@ -166,7 +166,7 @@ pub enum Outcome {
 
 /// Parses the arguments that follow the program's name. Relative paths start at `cwd`.
 ///
-/// Source: `docs/rqlite/server.md`; rqlite `cmd/rqlited/flags.go` `Config.Validate`; v10, df4edc42.
+/// Source: `docs/reference/server.md`; rqlite `cmd/rqlited/flags.go` `Config.Validate`; v10, df4edc42.
 pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
     if arguments.is_empty() {
         return exit(1, "failed to parse command-line flags: missing required argument: DataPath\n");

@@ -71,7 +71,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
 
 /// Returns the format that the client asks for.
 ///
-/// Source: `docs/rqlite/backup-restore.md`.
+/// Source: `docs/reference/backup-and-restore.md`.
 fn format(params: &Params) -> Result<Format, Failure> {
     match params.fmt {
         params::Format::Binary if params.vacuum => Ok(Format::Vacuumed),

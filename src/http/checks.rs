@@ -9,7 +9,7 @@
 //! The order of the checks is rqlite's: OPTIONS is answered at once, then come the query string, the path, the
 //! permissions and the method.
 //!
-//! Source: `docs/rqlite/http.md`.
+//! Source: `docs/reference/http.md`.
 
 use std::borrow::Cow;
 use std::mem;

@@ -157,7 +157,7 @@ pub(crate) enum Answer {
 ///
 /// rqlite has no 413, no 507, no 503 `too busy`, and no 408 for a body that doesn't arrive.
 ///
-/// Source: `docs/rqlite/http.md`, `docs/rqlite/backup-restore.md`, `docs/rqlite/server.md`.
+/// Source: `docs/reference/http.md`, `docs/reference/backup-and-restore.md`, `docs/reference/server.md`.
 pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Answer {
     use Failure as F;
     match failure {

@@ -50,7 +50,7 @@ async fn show(call: &Call) -> Result<Response, Failure> {
 
 /// Makes the leader hand over to the node that the client names, or to any other voter.
 ///
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
     let store = call.store()?;
     // Quirk: as in rqlite, a body with any other Content-Type is ignored.

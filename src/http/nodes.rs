@@ -53,7 +53,7 @@ impl Node {
 
     /// Writes the member as JSON.
     ///
-    /// Source: `docs/rqlite/server.md`; rqlite `http/nodes.go` `Node`.
+    /// Source: `docs/reference/server.md`; rqlite `http/nodes.go` `Node`.
     pub(crate) fn write(&self, json: &mut Json) {
         let Node { member, asked, api_url, version } = self;
         json.open(b'{');

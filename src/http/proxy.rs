@@ -5,7 +5,7 @@
 //! error the request may have been executed, and sending it again could write twice (`docs/design/hazards.md#h14`). A
 //! forwarded request is never forwarded again by the node that receives it.
 //!
-//! Source: `docs/rqlite/http.md`.
+//! Source: `docs/reference/http.md`.
 
 use bytes::Bytes;
 use hyper::header::{CONTENT_LENGTH, HeaderValue};

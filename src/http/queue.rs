@@ -34,7 +34,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
 ///
 /// Unlike rqlite, this refuses invalid JSON, and disallowed pragmas: a batch with such a pragma could never be written.
 ///
-/// Source: `docs/rqlite/http.md`.
+/// Source: `docs/reference/http.md`.
 async fn push(call: &Call, body: Body) -> Result<i64, Failure> {
     let (params, counters) = (&call.params, &call.api.metrics.http);
     let store = call.store()?;

@@ -32,7 +32,7 @@ pub(crate) const ROUTE: Route = Route {
 /// Checks the node step by step; the response has a line for each step. Quirk: as in rqlite, a failed step begins with
 /// `[+]` too.
 ///
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let mut lines = vec!["[+]node ok"];
     if call.params.noleader {

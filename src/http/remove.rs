@@ -25,7 +25,7 @@ pub(crate) const ROUTE: Route = Route {
     }),
 };
 
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let (bytes, _held) = receive::collect(&call, body).await?;
     let fields: BTreeMap<String, String> = serde_json::from_slice(&bytes).unwrap_or_default();

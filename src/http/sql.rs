@@ -35,7 +35,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     Ok(response::ok(response::JSON, print(&call, &statements, &errors)))
 }
 
-/// Source: `docs/rqlite/http.md`.
+/// Source: `docs/reference/http.md`.
 fn print(call: &Call, statements: &Statements, errors: &[Option<String>]) -> bytes::Bytes {
     let mut json = Json::new(call.params.results.pretty);
     json.open(b'{');

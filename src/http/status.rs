@@ -1,6 +1,6 @@
 //! GET /status: the state of this node, in the same structure as rqlite's. What this server doesn't have is left out.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,7 @@ const IDLE: Duration = Duration::from_secs(25);
 
 /// Maximum number of idle connections to one node.
 ///
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 pub const IDLE_MAX: usize = 64;
 
 /// Longest wait for a sign of life from the cluster service. While it works on a request, it sends keep-alives more

@@ -36,7 +36,7 @@ pub use proto::Hello;
 
 /// What a connection is for, which its first byte says.
 ///
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
     Raft = 1,

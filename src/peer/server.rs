@@ -18,7 +18,7 @@ use rqlite_base::world::{Listener, Stream, spawn};
 
 /// How long a caller may take to say what it wants, and how long to say who it is.
 ///
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 const INTRODUCTION: Duration = Duration::from_secs(30);
 
 /// The service closes a connection on which no request comes for this long.

@@ -3,7 +3,7 @@
 //!
 //! Any mistake here ends the shell with exit code 1. In rqlite the code is 0.
 //!
-//! Source: `docs/rqlite/shell.md`.
+//! Source: `docs/reference/shell.md`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -12,7 +12,7 @@
 //!                     results ◄────────────────┘ ─► render ─► standard output, or the file that .output names
 //! ```
 //!
-//! Source: `docs/rqlite/shell.md`.
+//! Source: `docs/reference/shell.md`.
 // The shell is no part of a node, so it may use clocks, files and sockets directly.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -3,7 +3,7 @@
 //! `column`, `csv`, `json` and `line` are those of rqlite, since scripts read them. What looks wrong but is kept for
 //! that reason is marked as a quirk.
 //!
-//! Source: `docs/rqlite/shell.md`.
+//! Source: `docs/reference/shell.md`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};

@@ -1,6 +1,6 @@
 //! Checks whether a node's own state is fresh enough for a read.
 //!
-//! Source: `docs/rqlite/http.md`; rqlite `store/store.go` `isStaleRead`.
+//! Source: `docs/reference/http.md`; rqlite `store/store.go` `isStaleRead`.
 
 use std::time::Duration;
 

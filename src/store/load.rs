@@ -1,7 +1,7 @@
 //! Loads a database file or SQL text. The body is stored in a spool file, checked, and then sent through the log.
 //!
 //! Nothing is proposed before the file is known to be valid, and nothing is committed before a majority of the voters
-//! can take it. `docs/rqlite/backup-restore.md` lists the answers to a load that is refused.
+//! can take it. `docs/reference/backup-and-restore.md` lists the answers to a load that is refused.
 
 mod check;
 pub(super) mod intake;

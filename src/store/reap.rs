@@ -1,6 +1,6 @@
 //! Removes dead nodes: the leader removes each member that has not answered for too long.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@
 //! rqlite makes a snapshot of each log instead, and takes whichever node is elected first. This can lose an
 //! acknowledged write.
 //!
-//! Source: `docs/rqlite/server.md`; hashicorp/raft `ReadConfigJSON`. What can go wrong: `docs/design/hazards.md#h19`.
+//! Source: `docs/reference/server.md`; hashicorp/raft `ReadConfigJSON`. What can go wrong: `docs/design/hazards.md#h19`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -35,7 +35,7 @@ impl Store {
     /// Runs reads and writes in their order. `query` has the statements that [`Store::classify`] returned.
     ///
     /// Errors: those of [`Store::query`] and [`Store::execute`].
-    /// Source: rqlite `store/store.go` `Store.Request`; `docs/rqlite/http.md`.
+    /// Source: rqlite `store/store.go` `Store.Request`; `docs/reference/http.md`.
     pub async fn request(&self, query: Query, reads_only: bool) -> Result<Requested, Error> {
         if reads_only {
             // Quirk: as in rqlite, `auto` reads this node's own state here, even if the node doesn't lead.

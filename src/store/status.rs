@@ -1,7 +1,7 @@
 //! The store's part of /status. It never waits for the writer's lane, because operators look at /status when that lane
 //! is busy.
 //!
-//! The keys are rqlite's. What only rqlite has is left out. Source: `docs/rqlite/server.md`.
+//! The keys are rqlite's. What only rqlite has is left out. Source: `docs/reference/server.md`.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;

@@ -21,7 +21,7 @@ fn same_after_restart(history: &[&str], entry: &[&str], in_transaction: bool) ->
     let command = command(entry, in_transaction);
     let answer = warm.apply(command.clone());
     let again = cold.apply(command);
-    // The write counters belong to the connection and may differ (`docs/rqlite/http.md`), so only errors are compared.
+    // The write counters belong to the connection and may differ (`docs/reference/http.md`), so only errors are compared.
     let errors = |executed: &Executed| {
         let error = |result: &_| match result {
             StatementResult::Error(text) => Some(text.clone()),

@@ -303,7 +303,7 @@ pub fn executed(response: Response) -> Executed {
     }
 }
 
-/// The answer without the counters, which belong to the connection (`docs/rqlite/http.md`).
+/// The answer without the counters, which belong to the connection (`docs/reference/http.md`).
 pub fn without_counters(mut executed: Executed) -> Executed {
     for result in &mut executed.results {
         if let StatementResult::Write { last_insert_id, rows_affected, .. } = result {

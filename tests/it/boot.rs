@@ -46,7 +46,7 @@ fn a_booted_database_is_there_after_a_kill_and_nothing_of_before() {
     assert!(std::fs::read_dir(node.data_dir.join("tmp")).unwrap().next().is_none(), "temporary files are left");
 }
 
-/// Source: `docs/rqlite/backup-restore.md`.
+/// Source: `docs/reference/backup-and-restore.md`.
 #[test]
 fn what_is_no_database_is_refused_and_changes_nothing() {
     let directory = tempfile::tempdir().unwrap();

@@ -75,7 +75,7 @@ fn a_redirect_follows_the_leader() {
 }
 
 /// When a leader is restarted, the connections that a follower had to it are dead. The follower opens a new one, once,
-/// and its client doesn't notice. rqlite's tools read the counter (`docs/rqlite/server.md`).
+/// and its client doesn't notice. rqlite's tools read the counter (`docs/reference/server.md`).
 #[test]
 fn a_stale_connection_is_seen_by_nobody() {
     let mut cluster = Cluster::form(3);

@@ -1,7 +1,7 @@
 //! Loads database files and SQL texts into the real binary. After each load the tests check the content of the
 //! database, and which files are in `tmp/` and `db/`.
 //!
-//! `docs/rqlite/backup-restore.md` says what rqlite does with the files that are refused here. The S numbers in names
+//! `docs/differences-from-rqlite.md` says what rqlite does with the files that are refused here. The S numbers in names
 //! are those of `docs/design/known-bugs.md`.
 
 use std::fs;

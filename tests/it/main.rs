@@ -1,6 +1,6 @@
 //! Black-box tests: the real binaries, real processes, real disk and network. What can be simulated is tested in `sim`.
 //!
-//! rqlite's tools rely on how its clusters behave (`docs/rqlite/server.md`). These tests show that ours behave the
+//! rqlite's tools rely on how its clusters behave (`docs/reference/server.md`). These tests show that ours behave the
 //! same:
 //!
 //! | behaviour | shown by |

@@ -72,7 +72,7 @@ pub async fn two_loads(clients: [&mut Client; 2], random: &mut Random, filler_by
 
 /// Whether the answer promises that nothing was loaded, and that nothing will be.
 ///
-/// Source: `docs/rqlite/backup-restore.md`.
+/// Source: `docs/reference/backup-and-restore.md`.
 fn is_certain_refusal(answer: &Answer) -> bool {
     let refusals: [(u16, &[u8]); 5] = [
         (503, b"not single-node"),

@@ -1,6 +1,6 @@
 //! Parses `-cdc-config`: `stdout`, the endpoint's URL, or the path of a JSON file.
 //!
-//! Source: `docs/rqlite/server.md`. Besides rqlite's numbers, durations may be texts such as `250ms`.
+//! Source: `docs/reference/server.md`. Besides rqlite's numbers, durations may be texts such as `250ms`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

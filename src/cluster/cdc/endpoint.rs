@@ -44,7 +44,7 @@ impl From<String> for Failure {
 
 /// Sends a batch to the endpoint at `address`, and follows its redirects. `now` is the time since 1970.
 ///
-/// Source: `docs/rqlite/server.md`.
+/// Source: `docs/reference/server.md`.
 pub(crate) async fn send(
     client: &web::Client<Body>,
     address: &Address,

@@ -9,7 +9,7 @@
 //! A transaction can have changed any number of rows. So the text is made piece by piece, and its length is found out
 //! by making it once before.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 use std::io;
 

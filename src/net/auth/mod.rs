@@ -6,7 +6,7 @@
 //!  cluster: nodes that join or leave, and queued writes ──────────┘                    └─► guesses
 //! ```
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/permissions.md`.
 
 pub mod hash;
 pub(crate) mod proofs;

@@ -3,7 +3,7 @@
 //! The official exporter opens its own connections, which the simulation couldn't control. A report is a single gRPC
 //! call, so only the protocol's messages are defined here, and `hyper` sends them.
 //!
-//! Source: `docs/rqlite/server.md`.
+//! Source: `docs/reference/server.md`.
 
 mod answer;
 mod environment;

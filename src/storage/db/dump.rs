@@ -4,7 +4,7 @@
 //! little as it can. Each row is written as soon as it is read, from a file that doesn't change, and the same file always
 //! gives the same text.
 //!
-//! Source: rqlite `db/db.go` `Dump`; v10, df4edc42; `docs/rqlite/backup-restore.md`. Virtual tables: `.dump` of the
+//! Source: rqlite `db/db.go` `Dump`; v10, df4edc42; `docs/reference/backup-and-restore.md`. Virtual tables: `.dump` of the
 //! sqlite3 shell.
 
 mod counters;

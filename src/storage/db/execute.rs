@@ -420,7 +420,7 @@ fn collect(
 
 /// Fails if the name of a parameter doesn't begin with a letter, for example because it has a prefix such as `:`.
 ///
-/// Source: Go's `database/sql` `validateNamedValueName`; `docs/rqlite/http.md`.
+/// Source: Go's `database/sql` `validateNamedValueName`; `docs/reference/http.md`.
 pub(super) fn check_names(parameters: &[Parameter]) -> Result<(), String> {
     for parameter in parameters.iter().filter(|parameter| !parameter.name.is_empty()) {
         if !parameter.name.starts_with(char::is_alphabetic) {

@@ -9,7 +9,7 @@
 //! fails would leave `user_version` behind, and `defer_foreign_keys` would end whenever SQLite reads the schema, which
 //! depends on what the node did before.
 //!
-//! Source: `docs/rqlite/backup-restore.md`. Unlike here, rqlite keeps what ran before an error.
+//! Source: `docs/reference/backup-and-restore.md`. Unlike here, rqlite keeps what ran before an error.
 
 use std::io;
 use std::path::Path;

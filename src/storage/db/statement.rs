@@ -190,7 +190,7 @@ impl Statement {
     /// if it belongs to this statement's part of the arguments. A named value is bound wherever it stands in
     /// `arguments`. The caller has checked that there are enough arguments. Errors are texts for the client.
     ///
-    /// Source: go-sqlite3's `exec` and `query` loops and `bind`; `docs/rqlite/http.md`.
+    /// Source: go-sqlite3's `exec` and `query` loops and `bind`; `docs/reference/http.md`.
     pub(crate) fn bind(&mut self, arguments: &[Parameter], start: usize) -> Result<(), SqlError> {
         // SAFETY: live, and not running.
         unsafe { ffi::sqlite3_clear_bindings(self.raw()) };

@@ -58,7 +58,7 @@ impl Store {
 
     /// Makes `joiner` a member. Returns once it is one, and has its vote if it joins as a voter.
     ///
-    /// Source: `docs/rqlite/server.md`, on the node that receives a join request.
+    /// Source: `docs/reference/server.md`, on the node that receives a join request.
     pub async fn join(&self, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
         let (store, joiner) = (self.clone(), joiner.clone());
         run_to_completion(async move { store.admit(&joiner, timeout).await }).await

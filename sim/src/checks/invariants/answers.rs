@@ -3,7 +3,7 @@
 //!
 //! This is checked at the end, when the place of every answer in the log is known.
 //!
-//! Source: `docs/rqlite/http.md`. Requests that share a transaction must not notice it (`docs/design/hazards.md#h4`).
+//! Source: `docs/reference/http.md`. Requests that share a transaction must not notice it (`docs/design/hazards.md#h4`).
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! A backup is the database at the index that its header names, and holds everything that was acknowledged before it
 //! was requested. Whatever arrives complete with status 200 must be a valid backup.
 //!
-//! Source: `docs/rqlite/backup-restore.md`; `docs/design/known-bugs.md#s36`, `#s37`.
+//! Source: `docs/reference/backup-and-restore.md`; `docs/design/known-bugs.md#s36`, `#s37`.
 
 use crate::checks::operations::{Index, State};
 use crate::database::backup_form::Form;

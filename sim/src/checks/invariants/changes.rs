@@ -1,7 +1,7 @@
 //! Whoever follows the delivered changes has the same rows as the database. So none is missing, and none comes before it
 //! is committed or after later ones.
 //!
-//! Source: `docs/rqlite/server.md`; rqlite's issues about lost events (`docs/design/known-bugs.md#s26`).
+//! Source: `docs/reference/server.md`; rqlite's issues about lost events (`docs/design/known-bugs.md#s26`).
 
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@
 //! never older than what the same process has shown before, and one that is forwarded counts as the leader's. With
 //! `freshness` it is also no older than the client allows, as far as the node can know.
 //!
-//! Source: `docs/rqlite/http.md`.
+//! Source: `docs/reference/http.md`.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub fn check(level: &str, floor: Index, mark: Mark, operations: &Operations) -> 
 /// Checks that `node` was allowed to answer a read with `freshness` that began at `began`: either it leads, or it last
 /// heard from another node (at `heard`) at most `freshness` before the read began.
 ///
-/// Source: `docs/rqlite/http.md`; `docs/design/known-bugs.md#s21`.
+/// Source: `docs/reference/http.md`; `docs/design/known-bugs.md#s21`.
 pub fn check_fresh(
     node: &str,
     leader: Option<&str>,

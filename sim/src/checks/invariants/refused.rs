@@ -1,7 +1,7 @@
 //! What was refused never takes effect: a failed transaction or SQL text leaves nothing behind, and a refused load
 //! changes nothing. The same holds for a load of which the client sent only a part.
 //!
-//! Source: `docs/rqlite/backup-restore.md`.
+//! Source: `docs/reference/backup-and-restore.md`.
 
 use crate::checks::operations::{Index, Operation, Outcome, Work};
 use crate::database::ops::OpId;
