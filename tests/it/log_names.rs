@@ -1,6 +1,7 @@
 //! Each line of the log names the part of the server that wrote it. Operators filter by these names, so they don't follow
 //! the crates: in text they are short, as in rqlite, and in JSON they are paths below `rqlite`.
 
+use harness::cluster::Cluster;
 use harness::node::{Node, get, write_config};
 use serde_json::{Value, json};
 
@@ -33,6 +34,18 @@ fn a_line_of_json_has_its_module_as_the_target() {
         assert_eq!(line["target"], target, "{line}");
     }
     assert!(!log.contains(r#""target":"rqlite_"#), "{log}");
+}
+
+#[test]
+fn the_types_of_errors_in_rafts_lines_have_such_paths_too() {
+    for format in ["text", "json"] {
+        let mut cluster = Cluster::form_with(2, &["-log-format", format, "-raft-log-level", "INFO"]);
+        let leader = cluster.leader(0);
+        cluster.nodes[1 - leader].kill();
+        cluster.nodes[leader].wait_until(|node| node.log().contains("peer::error::Error: "));
+        let log = cluster.nodes[leader].log();
+        assert!(log.contains(" rqlite::peer::error::Error: ") && !log.contains("rqlite_peer"), "{log}");
+    }
 }
 
 /// Has a node write all [`LINES`], and returns its log.

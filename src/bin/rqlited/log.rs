@@ -56,6 +56,11 @@ fn exported(target: &str) -> String {
     renamed.unwrap_or_else(|| target.into())
 }
 
+/// openraft puts the name of an error's type before its message. Returns `text` with the [`exported`] paths of these types.
+fn with_exported_types(text: &str) -> String {
+    ["rqlite_peer::", "rqlite_raft::"].iter().fold(text.into(), |text, path| text.replace(path, &exported(path)))
+}
+
 /// rqlite's format: `[rqlited] 2026/11/22 21:42:43 message`. The level of a warning or an error comes before its message,
 /// such as `WARN: `.
 struct Text;
@@ -78,8 +83,13 @@ where
         if level <= Level::WARN {
             write!(writer, "{level}: ")?;
         }
-        context.format_fields(writer.by_ref(), event)?;
-        writeln!(writer)
+        if !target.starts_with("openraft") {
+            context.format_fields(writer.by_ref(), event)?;
+            return writeln!(writer);
+        }
+        let mut message = String::new();
+        context.format_fields(Writer::new(&mut message), event)?;
+        writeln!(writer, "{}", with_exported_types(&message))
     }
 }
 
@@ -97,6 +107,9 @@ where
         // No text can look like this member, because its quotes would be escaped.
         let member = |target: &str| format!(r#""target":"{target}""#);
         let target = event.metadata().target();
+        if target.starts_with("openraft") {
+            return writer.write_str(&with_exported_types(&line));
+        }
         writer.write_str(&line.replace(&member(target), &member(&exported(target))))
     }
 }
