@@ -73,8 +73,18 @@ const VERBS: &[Verb] = &[
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let Some((verb, rest)) = arguments.split_first() else { return usage() };
-    let Some((_, _, run)) = VERBS.iter().find(|(name, _, _)| name == verb) else { return usage() };
+    let Some((verb, rest)) = arguments.split_first() else { return usage(VERBS, ExitCode::from(2)) };
+    let is_help = |argument: &String| matches!(argument.as_str(), "-h" | "--help" | "help");
+    if is_help(verb) {
+        return usage(VERBS, ExitCode::SUCCESS);
+    }
+    let Some(known @ (_, _, run)) = VERBS.iter().find(|(name, _, _)| name == verb) else {
+        eprintln!("there is no verb {verb}");
+        return usage(VERBS, ExitCode::from(2));
+    };
+    if rest.first().is_some_and(|first| first.starts_with('-') && is_help(first)) {
+        return usage(&[*known], ExitCode::SUCCESS);
+    }
     match run(rest) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -84,10 +94,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn usage() -> ExitCode {
+fn usage(verbs: &[Verb], code: ExitCode) -> ExitCode {
     eprintln!("usage: cargo xtask VERB [ARGUMENTS]\n");
-    for (name, what, _) in VERBS {
+    for (name, what, _) in verbs {
         eprintln!("  {name:<8} {what}");
     }
-    ExitCode::from(2)
+    code
 }
