@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn the_changelog_has_a_section_for_this_release() {
         let changelog = include_str!("../../CHANGELOG.md");
-        let newest = changelog.lines().filter_map(|line| line.strip_prefix("## ")).find(|title| *title != "Unreleased");
+        let newest = changelog.lines().find_map(|line| line.strip_prefix("## "));
         assert_eq!(newest, Some(RELEASE));
     }
 }

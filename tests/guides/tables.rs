@@ -1,6 +1,6 @@
 //! Keeps the tables of flags and metrics in `docs/reference` equal to what the server says.
 //!
-//! `UPDATE_TABLES=1 cargo test --workspace --test guides tables` rewrites them.
+//! `INSTA_UPDATE=always cargo test --workspace --test guides tables` rewrites them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -113,14 +113,14 @@ fn code(text: &str) -> String {
     format!("`{text}`")
 }
 
-/// Checks that `page` has `table` between its marks, or writes it there if `UPDATE_TABLES` is set.
+/// Checks that `page` has `table` between its marks, or writes it there with `INSTA_UPDATE=always`.
 #[track_caller]
 fn check(page: &str, table: &str) {
     let path = Path::new(super::ROOT).join(page);
     let text = fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(BEGIN).expect("the page marks where its table begins");
     let (shown, after) = rest.split_once(END).expect("the page marks where its table ends");
-    if env::var_os("UPDATE_TABLES").is_some() {
+    if env::var("INSTA_UPDATE").is_ok_and(|update| update == "always") {
         fs::write(path, format!("{before}{BEGIN}\n{table}\n{END}{after}")).unwrap();
         return;
     }
@@ -130,7 +130,7 @@ fn check(page: &str, table: &str) {
     };
     assert!(
         shown.trim() == table.trim(),
-        "{page} is out of date; run `UPDATE_TABLES=1 cargo test --workspace --test guides tables`\n\
+        "{page} is out of date; run `INSTA_UPDATE=always cargo test --workspace --test guides tables`\n\
          only in the page:\n{}\nonly in the server:\n{}",
         lines_only_in(shown, table),
         lines_only_in(table, shown),

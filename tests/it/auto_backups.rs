@@ -253,8 +253,8 @@ fn s13_a_clock_that_jumps_by_months_removes_few_backups() {
     }
     node.execute("INSERT INTO t VALUES (1)");
     // The months since then count as a quarter of the 30 days.
-    node.wait_until(|_| ours().first().is_some_and(|first| first.as_str() >= "dir/20260206"));
-    // The removals go one by one. They have ended when the next upload has.
+    node.wait_until(|_| ours().first().is_some_and(|first| first.starts_with("dir/20260206")));
+    // The node removes backups one by one, and is done with that before its next upload.
     let uploads = counter(&node, "num_uploads_ok");
     node.execute("INSERT INTO t VALUES (2)");
     node.wait_until(|node| counter(node, "num_uploads_ok") > uploads);

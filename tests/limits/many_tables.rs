@@ -5,11 +5,13 @@ use std::time::Duration;
 use harness::node::Node;
 
 /// Number of tables.
-const TABLES: usize = 4_000;
+const TABLES: usize = 15_000;
 
-/// A virtual table makes the node read the whole schema again. An ordinary change takes 0.4 of that time.
+/// A build without optimisation takes 115 ms. If the node read the whole schema anew each time, even an optimised one would take 450 ms.
+const MOST: Duration = Duration::from_millis(300);
+
 #[test]
-#[ignore = "it measures time: `cargo xtask ci limits` runs it"]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_schema_change_costs_little_with_many_tables() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(directory.path(), &[]);
@@ -18,17 +20,11 @@ fn a_schema_change_costs_little_with_many_tables() {
     let loaded = node.post("/db/load", (0..TABLES).map(table).collect::<String>());
     assert!(loaded.is_success() && !loaded.text().contains("error"), "{}", loaded.text());
     node.execute("INSERT INTO customer_7(name) VALUES(1)");
-    let cost = |change: &str| {
-        let before = node.processor_time();
-        node.execute(change);
+    let (before, changes) = (node.processor_time(), 20);
+    for n in 0..changes {
+        node.execute(&format!("CREATE TABLE another_{n}(a)"));
         node.execute("INSERT INTO customer_7(name) VALUES(1)");
-        node.processor_time() - before
-    };
-    // They take turns, so that a busy machine slows both alike.
-    let [mut ordinary, mut whole] = [Duration::ZERO; 2];
-    for n in 0..30 {
-        ordinary += cost(&format!("CREATE TABLE one_{n}(a)")) + cost(&format!("CREATE TABLE another_{n}(a)"));
-        whole += cost("CREATE VIRTUAL TABLE words USING fts5vocab(texts, row)") + cost("DROP TABLE words");
     }
-    assert!(ordinary < whole * 3 / 4, "ordinary changes take {ordinary:?}, and reading the schema {whole:?}");
+    let took = (node.processor_time() - before) / changes;
+    assert!(took < MOST, "a change and a write take {took:?}");
 }

@@ -3,6 +3,7 @@
 use std::thread;
 
 use harness::node::{Node, try_post};
+use harness::programs::program;
 use serde_json::json;
 
 /// In rqlite these signals do nothing either, except for SIGHUP.
@@ -50,4 +51,19 @@ fn a_stop_takes_a_minute_at_most() {
     assert_eq!(node.wait().code(), Some(0));
     assert!(node.log().contains("stopping without a last checkpoint"), "{}", node.log());
     client.join().unwrap();
+}
+
+/// Opening a named pipe blocks until somebody writes to it, as opening a file does on a disk that hangs.
+#[test]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
+fn a_node_that_hangs_ends_within_a_minute_of_the_signal() {
+    let directory = tempfile::tempdir().unwrap();
+    let users = directory.path().join("users.json");
+    assert!(program("mkfifo").arg(&users).status().unwrap().success());
+    let mut node = Node::new(directory.path(), &["-auth", users.to_str().unwrap()]);
+    node.spawn();
+    node.wait_until(|node| node.log().contains("launch command"));
+    node.signal(libc::SIGTERM);
+    assert_eq!(node.wait().code(), Some(1));
+    assert!(node.log().contains("has not stopped within 50s"), "{}", node.log());
 }

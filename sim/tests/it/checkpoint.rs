@@ -323,7 +323,7 @@ fn s57_a_full_disk_leaves_a_node_that_starts_again() {
 
 /// `CRASH_SEEDS=100..200 cargo xtask test --test it -- --ignored more_seeds --nocapture`
 #[test]
-#[ignore = "takes minutes: run it by hand after a change of the protocol"]
+#[ignore = "takes minutes: `cargo xtask ci seeds` runs it"]
 fn more_seeds() {
     let seeds = std::env::var("CRASH_SEEDS").unwrap_or_else(|_| "100..600".into());
     let (start, end) = seeds.split_once("..").expect("CRASH_SEEDS=A..B");

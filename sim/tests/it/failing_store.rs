@@ -40,7 +40,7 @@ fn a_damaged_backup_is_replaced_although_uploads_fail() {
 
 #[test]
 fn a_restore_waits_for_the_newest_pack() {
-    play_seeds("failing_store::a_restore_waits_for_the_newest_pack", "0..2", fail_the_newest_pack);
+    play_seeds("failing_store::a_restore_waits_for_the_newest_pack", "0..4", fail_the_newest_pack);
 }
 
 #[test]

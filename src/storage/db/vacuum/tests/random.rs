@@ -436,7 +436,7 @@ fn the_locked_page_stays_empty() {
 
 /// Runs for some minutes, or for as many seconds as `VACUUM_SECONDS` says.
 #[test]
-#[ignore = "takes some minutes: .ci/full runs it"]
+#[ignore = "takes some minutes: `cargo xtask ci vacuum` runs it"]
 fn parts_change_no_row_for_long() {
     let seconds = env::var("VACUUM_SECONDS").map_or(300, |seconds| seconds.parse().expect("a number of seconds"));
     let (began, mut n) = (Instant::now(), 0);
