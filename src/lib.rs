@@ -20,7 +20,8 @@ pub mod descriptors;
 pub mod extensions;
 
 pub use rqlite_backup as auto;
-pub use rqlite_base::{escape, go, level, metrics, panics, reload, secret, split, trust, version};
+pub use rqlite_base::sql::split;
+pub use rqlite_base::{escape, go, level, metrics, panics, reload, secret, sql, trust, version};
 pub use rqlite_cluster as cluster;
 pub use rqlite_cluster::{cdc, queue};
 pub use rqlite_http as http;

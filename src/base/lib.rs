@@ -7,7 +7,7 @@ pub mod metrics;
 pub mod panics;
 pub mod reload;
 pub mod secret;
-pub mod split;
+pub mod sql;
 pub mod trust;
 pub mod version;
 pub mod world;

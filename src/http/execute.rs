@@ -4,7 +4,7 @@ use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permissi
 use super::receive::Received;
 use super::slow::Slow;
 use super::{proxy, receive, results};
-use rqlite_base::split;
+use rqlite_base::sql::{self, Class, classify};
 use rqlite_storage::command::{Execute, Statements};
 
 pub(crate) const ROUTE: Route = Route {
@@ -47,7 +47,5 @@ pub(crate) fn is_transaction(call: &Call, statements: &Statements) -> bool {
 /// Whether there is only one statement, and it is a pragma.
 fn is_pragma(statements: &Statements) -> bool {
     let sql = statements.texts().next().filter(|_| statements.len() == 1).unwrap_or_default();
-    let mut words = split::words(sql);
-    words.next().is_some_and(|first| first.eq_ignore_ascii_case("PRAGMA"))
-        && words.skip_while(|&word| word != ";").all(|word| word == ";")
+    matches!(classify(sql), Class::Pragma(_)) && sql::statements(sql).count() == 1
 }

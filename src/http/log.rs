@@ -7,7 +7,6 @@
 //! ```
 
 mod page;
-mod tables;
 mod values;
 
 use std::collections::VecDeque;

@@ -10,7 +10,7 @@ use super::foreign_keys::{self, Watch};
 use super::origin::Origin;
 use super::own_dump::{self, TextEncoding};
 use super::{Error, signs};
-use rqlite_base::split::{Splitter, tokens, words};
+use rqlite_base::sql::{Class, Splitter, Token, classify, tokens};
 
 /// Number of bytes that are read at once. For a longer statement, the pieces grow with its length.
 const PIECE: usize = 256 << 10;
@@ -194,7 +194,7 @@ impl Cleaner<'_> {
             let line = self.line(&text);
             match judge(&text, self.origin) {
                 Verdict::Nothing => {}
-                Verdict::Run if self.has_late_pragma && foreign_keys::pragma(&text).is_some() => {
+                Verdict::Run if self.has_late_pragma && foreign_keys::switched_to(&text).is_some() => {
                     self.lines += memchr::memchr_iter(b'\n', statement).count();
                     return Ok(());
                 }
@@ -240,7 +240,7 @@ impl Cleaner<'_> {
 
 /// Returns where a statement begins, after white space and comments.
 fn start(text: &str) -> usize {
-    tokens(text).take_while(|(_, is_space)| *is_space).map(|(space, _)| space.len()).sum()
+    tokens(text).take_while(Token::is_blank).map(|blank| blank.text.len()).sum()
 }
 
 /// What to do with a statement.
@@ -261,21 +261,12 @@ pub enum Verdict {
 
 /// Decides about a statement. `origin` is the database that the text has named, if any.
 pub fn judge(statement: &str, origin: Option<Origin>) -> Verdict {
-    let mut words = words(statement);
-    let Some(first) = words.next().filter(|first| *first != ";") else { return Verdict::Nothing };
-    let mut upper = |_: i32| words.next().unwrap_or_default().to_ascii_uppercase();
-    match first.to_ascii_uppercase().as_str() {
-        "PRAGMA" => {
-            let [name, dot, other] = [0; 3].map(&mut upper);
-            let name = if dot == "." { other } else { name };
-            match LEFT_OUT.iter().any(|known| known.eq_ignore_ascii_case(&name)) {
-                true => Verdict::LeaveOut,
-                false => Verdict::Run,
-            }
-        }
+    match classify(statement) {
+        Class::Empty => Verdict::Nothing,
+        Class::Pragma(pragma) if LEFT_OUT.contains(&pragma.name.as_str()) => Verdict::LeaveOut,
         // A transaction can't contain it, and texts are loaded in one.
-        "VACUUM" if matches!(upper(0).as_str(), "" | ";") => Verdict::LeaveOut,
-        "." => judge_command(statement),
+        Class::Vacuum => Verdict::LeaveOut,
+        Class::Other if statement[start(statement)..].starts_with('.') => judge_command(statement),
         _ => match Origin::of(statement) {
             Some(guess) => Verdict::Foreign(origin.unwrap_or(guess)),
             None => Verdict::Run,
@@ -309,6 +300,7 @@ mod tests {
         });
         check("PRAGMA synchronous = OFF;\nPRAGMA main.journal_mode = MEMORY;\nBEGIN;\nEND;", "\nBEGIN;\nEND;");
         check("INSERT INTO t VALUES('PRAGMA encoding;');\nVACUUM;\n", "INSERT INTO t VALUES('PRAGMA encoding;');");
+        check("PRAGMA \"Journal_Mode\"(OFF);\nVACUUM main;\nSELECT 1;", "\nSELECT 1;");
         check("PRAGMA case_sensitive_like=ON;", "PRAGMA case_sensitive_like=ON;");
         check("-- old Mac\rCREATE TABLE t(a);\r", "-- old Mac\nCREATE TABLE t(a);");
         check("ALTER TABLE a ADD b;\nPRAGMA foreign_keys=OFF;\nDROP TABLE c;\nPRAGMA foreign_keys=ON;", {

@@ -5,7 +5,7 @@
 //! it makes no difference whether foreign keys are enforced, so the pragma can move to the beginning. Otherwise the text is refused.
 
 use super::Error;
-use rqlite_base::split::words;
+use rqlite_base::sql::{Class, Pragma, Verb, classify};
 
 /// Watches the statements of a text.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ impl Watch {
     }
 
     pub(crate) fn add(&mut self, line: usize, statement: &str) {
-        if let Some(is_on) = pragma(statement) {
+        if let Some(is_on) = switched_to(statement) {
             self.are_wanted = is_on;
             if self.is_beginning {
                 self.are_enforced = is_on;
@@ -38,10 +38,9 @@ impl Watch {
             }
             return;
         }
-        let first = words(statement).next().unwrap_or_default().to_ascii_uppercase();
-        match first.as_str() {
-            "PRAGMA" | "BEGIN" | "COMMIT" | "END" => return,
-            "ALTER" | "CREATE" | "SELECT" | ";" | "" => {}
+        match classify(statement) {
+            Class::Pragma(_) | Class::Begin | Class::Commit => return,
+            Class::Write(Verb::Alter | Verb::Create, _) | Class::Select | Class::Empty => {}
             _ if self.are_enforced && self.are_wanted => {
                 self.needs_them.get_or_insert(line);
             }
@@ -64,13 +63,8 @@ impl Watch {
 }
 
 /// Returns whether a pragma switches foreign keys on or off. `None`: it is another statement.
-pub(crate) fn pragma(statement: &str) -> Option<bool> {
-    let mut words = words(statement);
-    words.next().filter(|word| word.eq_ignore_ascii_case("PRAGMA"))?;
-    let words: Vec<&str> = words.take(5).collect();
-    let words = if words.get(1) == Some(&".") { &words[2..] } else { &words[..] };
-    let [name, "=" | "(", value, ..] = words else { return None };
-    name.eq_ignore_ascii_case("foreign_keys").then(|| is_on(value.trim_matches(['\'', '"'])))
+pub fn switched_to(statement: &str) -> Option<bool> {
+    Pragma::assigned(statement, "foreign_keys").map(|value| is_on(&value))
 }
 
 /// Whether a flag is on after a pragma has set it to `value`.
@@ -96,6 +90,7 @@ mod tests {
         check(true, &format!("ALTER TABLE posts ADD a;\n{rebuild}\nCREATE INDEX i ON users(a);"), "Ok(true)");
         check(true, &format!("DELETE FROM users;\n{rebuild}"), "line 2: PRAGMA foreign_keys=OFF has no effect here");
         check(true, &format!("ALTER TABLE posts ADD a;\n{rebuild}\nDELETE FROM users;"), "line 2: PRAGMA");
+        check(true, "DELETE FROM users;\nPRAGMA \"foreign_keys\"=[no];", "line 2: PRAGMA");
         check(false, &format!("DELETE FROM users;\n{rebuild}"), "Ok(false)");
         check(false, &format!("PRAGMA foreign_keys=1;\nCREATE TABLE t(a);\n{rebuild}"), "Ok(true)");
         check(true, "DELETE FROM users;\nPRAGMA foreign_keys;", "Ok(false)");

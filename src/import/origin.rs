@@ -1,6 +1,6 @@
 //! Recognises SQL that only another database understands, because SQLite's syntax error about it doesn't help anybody.
 
-use rqlite_base::split::words;
+use rqlite_base::sql::{Token, words};
 
 /// The database that a text comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,15 +27,16 @@ impl Origin {
     /// Recognises the database by a statement that SQLite can't run.
     pub(crate) fn of(statement: &str) -> Option<Origin> {
         let mut words = words(statement);
-        let first = words.next()?.to_ascii_uppercase();
-        let mut next = || words.next().unwrap_or_default().to_ascii_uppercase();
+        let first = words.next()?.text.to_ascii_uppercase();
+        let mut next = || words.next().map_or("", |word| word.text).to_ascii_uppercase();
         match first.as_str() {
             // Commands of psql.
             "\\" | "COPY" => Some(Origin::PostgreSql),
             "SET" => Some(match next().as_str() {
                 "ANSI_NULLS" | "IDENTITY_INSERT" | "NOCOUNT" | "QUOTED_IDENTIFIER" => Origin::SqlServer,
-                "@" | "AUTOCOMMIT" | "CHARACTER" | "FOREIGN_KEY_CHECKS" | "GLOBAL" | "NAMES" | "SESSION"
-                | "SQL_MODE" | "TIME_ZONE" | "UNIQUE_CHECKS" => Origin::MySql,
+                variable if variable.starts_with('@') => Origin::MySql,
+                "AUTOCOMMIT" | "CHARACTER" | "FOREIGN_KEY_CHECKS" | "GLOBAL" | "NAMES" | "SESSION" | "SQL_MODE"
+                | "TIME_ZONE" | "UNIQUE_CHECKS" => Origin::MySql,
                 _ => Origin::PostgreSql,
             }),
             "DELIMITER" | "LOCK" | "START" | "UNLOCK" | "USE" => Some(Origin::MySql),
@@ -70,18 +71,17 @@ impl Origin {
 /// column's type.
 fn is_table_of_mysql(statement: &str) -> bool {
     let options = statement.rfind(')').map_or("", |end| &statement[end + 1..]);
-    let has_engine = words(options).next().is_some_and(|word| word.eq_ignore_ascii_case("ENGINE"));
-    let mut last = "";
-    let mut follows = |word| std::mem::replace(&mut last, word).eq_ignore_ascii_case("NULL");
-    has_engine || words(statement).any(|word| follows(word) && word.eq_ignore_ascii_case("AUTO_INCREMENT"))
+    let has_engine = words(options).next().is_some_and(|word| word.is("ENGINE"));
+    let mut pairs = words(statement).zip(words(statement).skip(1));
+    has_engine || pairs.any(|(before, word)| before.is("NULL") && word.is("AUTO_INCREMENT"))
 }
 
 /// Whether a statement is about a table in the schema `public`. SQLite would need another database with this name.
 fn is_in_public(statement: &str) -> bool {
-    let start: Vec<&str> = words(statement).take(8).collect();
+    let start: Vec<Token<'_>> = words(statement).take(8).collect();
     start.windows(3).any(|words| {
-        let is_table = ["TABLE", "INTO", "EXISTS", "VIEW"].iter().any(|before| before.eq_ignore_ascii_case(words[0]));
-        is_table && words[1].trim_matches('"').eq_ignore_ascii_case("public") && words[2] == "."
+        let is_table = ["TABLE", "INTO", "EXISTS", "VIEW"].iter().any(|before| words[0].is(before));
+        is_table && words[2].is(".") && words[1].name().is_some_and(|schema| schema.eq_ignore_ascii_case("public"))
     })
 }
 

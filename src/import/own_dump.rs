@@ -3,7 +3,7 @@
 //! The text of a dump is always UTF-8. But a database stores its texts in UTF-8 or UTF-16, and doesn't check them. A value that
 //! isn't valid in its encoding is dumped as bytes, which mean something else in a database with another one.
 
-use rqlite_base::split::words;
+use rqlite_base::sql::Pragma;
 
 /// The first lines of a dump. rqlite and the `sqlite3` shell write the same.
 pub const HEADER: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
@@ -46,10 +46,7 @@ impl TextEncoding {
 
     /// Returns the encoding that a statement sets, if it is such a pragma.
     pub(crate) fn set_by(statement: &str) -> Option<TextEncoding> {
-        let words: Vec<&str> = words(statement).take(6).collect();
-        let ([_, name, "=" | "(", value, ..] | [_, _, ".", name, "=" | "(", value]) = words[..] else { return None };
-        let is_pragma = words[0].eq_ignore_ascii_case("PRAGMA") && name.eq_ignore_ascii_case("encoding");
-        TextEncoding::named(value.trim_matches(['\'', '"'])).filter(|_| is_pragma)
+        TextEncoding::named(&Pragma::assigned(statement, "encoding")?)
     }
 }
 

@@ -2,7 +2,7 @@
 //! word, and takes a no-break space for a letter.
 
 use super::Error;
-use rqlite_base::split::tokens;
+use rqlite_base::sql::{TokenKind, words};
 
 const ESCAPE: char = '\u{1b}';
 const NO_BREAK_SPACE: char = '\u{a0}';
@@ -10,27 +10,23 @@ const NO_BREAK_SPACE: char = '\u{a0}';
 /// Fails if a statement has a sign that SQLite would misunderstand. If it has zero bytes after that, these are between its words, and
 /// may be replaced by spaces.
 pub fn check(statement: &str) -> Result<(), Error> {
-    let first = tokens(statement).find(|(_, is_space)| !is_space);
-    if first.is_some_and(|(word, _)| !is_quoted(word) && word.contains(NO_BREAK_SPACE)) {
+    if words(statement).next().is_some_and(|first| first.kind == TokenKind::Word && first.text.contains(NO_BREAK_SPACE))
+    {
         return Err(Error::unusable("there is a no-break space, as in text from a web page; write a space instead"));
     }
     if memchr::memchr2(0, ESCAPE as u8, statement.as_bytes()).is_none() {
         return Ok(());
     }
-    for (token, _) in tokens(statement).filter(|(_, is_space)| !is_space) {
-        if is_quoted(token) && token.contains('\0') {
+    for token in words(statement) {
+        if token.kind != TokenKind::Sign && token.text.contains('\0') {
             let why = "there is a zero byte in a text, where SQLite would stop reading; write the value as CAST(x'..' AS TEXT)";
             return Err(Error::unusable(why));
         }
-        if token.starts_with(ESCAPE) {
+        if token.text.starts_with(ESCAPE) {
             return Err(Error::unusable("there are colours for a terminal in the text; save it again without them"));
         }
     }
     Ok(())
-}
-
-fn is_quoted(token: &str) -> bool {
-    token.starts_with(['\'', '"', '`', '['])
 }
 
 #[cfg(test)]

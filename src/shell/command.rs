@@ -5,7 +5,7 @@ use futures::future::LocalBoxFuture;
 use super::error::Error;
 use super::session::Session;
 use super::{backup, cluster, compare, export, import, log, past, restore, set, sql, sysdump};
-use rqlite_base::split::Splitter;
+use rqlite_base::sql::Splitter;
 
 /// A dot command.
 pub(crate) struct Command {
@@ -214,7 +214,7 @@ fn exit(_session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::{Line, help_text, is_needless, parse, unknown};
-    use rqlite_base::split::Splitter;
+    use rqlite_base::sql::Splitter;
 
     #[test]
     fn lines_are_understood() {

@@ -14,10 +14,11 @@ use super::error::Error;
 use super::moment::Past;
 use super::names;
 use super::past;
-use super::quoting::escape;
+use super::query_string::escape;
 use super::session::Session;
 use super::upload::{Source, warn};
 use rqlite_base::escape;
+use rqlite_base::sql::identifier;
 
 /// What the user types before data is replaced.
 const WORD: &str = "restore";
@@ -166,7 +167,7 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
 fn offer(undo: &str) -> String {
     let mut parameters = form_urlencoded::parse(undo.split_once('?').unwrap_or_default().1.as_bytes());
     let Some((name, value)) = parameters.next() else { return String::new() };
-    let tables: Vec<_> = parameters.map(|(_, table)| format!("\"{}\"", table.replace('"', "\"\""))).collect();
+    let tables: Vec<_> = parameters.map(|(_, table)| identifier(&table)).collect();
     format!(
         "To take this back: {}\n",
         escape::line(format!(".restore --{name} {value} {}", tables.join(",")).trim_end())

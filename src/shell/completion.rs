@@ -8,8 +8,9 @@ use tokio::task::block_in_place;
 
 use super::client::{Client, Request};
 use super::command::COMMANDS;
-use super::quoting::{escape, quoted};
+use super::query_string::escape;
 use super::results::{Names, Spool};
+use rqlite_base::sql::identifier;
 
 /// A person who has pressed Tab doesn't wait longer than this for names.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -100,7 +101,7 @@ fn sql_words(prefix: &str) -> impl Iterator<Item = String> {
 fn as_typed(name: String) -> String {
     let is_bare = name.chars().all(|letter| letter.is_alphanumeric() || letter == '_')
         && !sql_words(&name).any(|word| word.eq_ignore_ascii_case(&name));
-    if is_bare { name } else { quoted(&name) }
+    if is_bare { name } else { identifier(&name) }
 }
 
 fn pairs(texts: impl Iterator<Item = String>) -> Vec<Pair> {

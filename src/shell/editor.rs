@@ -20,7 +20,7 @@ use super::command::{self, Line};
 use super::completion::Completion;
 use super::error::Error;
 use super::highlight;
-use rqlite_base::split::{self, Splitter};
+use rqlite_base::sql::Splitter;
 
 /// Number of statements that are kept by default, as in rqlite.
 const HISTORY: usize = 1000;
@@ -129,8 +129,7 @@ fn continuation(prompt: &str, text: &str) -> String {
     let mut splitter = Splitter::default();
     splitter.push(text.as_bytes());
     while splitter.next_statement().is_some() {}
-    let last = split::tokens(text).last().and_then(|(token, _)| token.chars().next());
-    let open = last.filter(|_| !splitter.is_between_tokens()).map(String::from).unwrap_or_default();
+    let open = splitter.open_quote().map(String::from).unwrap_or_default();
     format!("{:>1$}", format!("{open}...> "), prompt.chars().count())
 }
 

@@ -9,7 +9,6 @@ use rusqlite::types::ValueRef;
 use super::error::Error;
 use super::measure::Measure;
 use super::names;
-use super::quoting::quoted;
 use super::render::Writer;
 use super::results::{Sink, Value};
 use super::session::Session;
@@ -17,7 +16,7 @@ use super::settings::{Mode, Settings};
 use super::sql::ask;
 use super::target_file::TargetFile;
 use rqlite_base::escape::cell;
-use rqlite_base::split;
+use rqlite_base::sql::{Class, classify, identifier};
 use rqlite_storage::db::dump::write_value;
 
 /// Formats by the extension of the file.
@@ -48,13 +47,10 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
         let known: Vec<&str> = FORMATS.iter().map(|(extension, _)| *extension).collect();
         Error::Usage(format!("the format depends on the file's name: it must end with one of {}", known.join(", ")))
     })?;
-    let is_query = ["SELECT", "VALUES", "WITH"].iter().any(|verb| {
-        let first = split::words(what).next().unwrap_or_default();
-        first.eq_ignore_ascii_case(verb)
-    });
+    let is_query = classify(what) == Class::Select;
     // The line break ends a comment.
     let table = (!is_query).then(|| names::only(what));
-    let source = table.as_deref().map_or_else(|| format!("({}\n)", what.trim_end_matches([';', ' '])), quoted);
+    let source = table.as_deref().map_or_else(|| format!("({}\n)", what.trim_end_matches([';', ' '])), identifier);
     let file = TargetFile::create(path)?;
 
     // An empty field is NULL in most programs, and in `.import`.
@@ -72,7 +68,7 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
     let mut out = BufWriter::new(file);
     match mode {
         Mode::Insert => {
-            let table = quoted(settings.table.as_deref().unwrap_or("table"));
+            let table = identifier(settings.table.as_deref().unwrap_or("table"));
             let start = format!("INSERT INTO {table}({}) VALUES(", columns.0.join(","));
             session.parse(&mut spool, &mut Inserts { out: &mut out, start })?;
         }
@@ -181,7 +177,7 @@ struct Columns(Vec<String>);
 
 impl Sink for Columns {
     fn columns(&mut self, names: &[Value]) -> io::Result<()> {
-        self.0 = names.iter().map(|name| quoted(&name.text())).collect();
+        self.0 = names.iter().map(|name| identifier(&name.text())).collect();
         Ok(())
     }
 

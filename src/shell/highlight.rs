@@ -3,29 +3,25 @@
 use console::{Color, style};
 
 use super::completion::WORDS;
-use rqlite_base::split;
+use rqlite_base::sql::{Token, TokenKind, tokens};
 
 /// Colours a line. Its length on the terminal stays the same.
 pub(crate) fn sql(line: &str) -> String {
-    let coloured = split::tokens(line).map(|(part, is_space)| match colour(part, is_space) {
-        Some(colour) => style(part).fg(colour).to_string(),
-        None => part.to_string(),
+    let coloured = tokens(line).map(|token| match colour(token) {
+        Some(colour) => style(token.text).fg(colour).to_string(),
+        None => token.text.to_string(),
     });
     coloured.collect()
 }
 
-fn colour(part: &str, is_space: bool) -> Option<Color> {
-    match part.chars().next()? {
-        '-' | '/' if is_space => Some(Color::Color256(244)),
-        '\'' => Some(Color::Green),
-        '0'..='9' => Some(Color::Magenta),
-        'A'..='Z' | 'a'..='z' if is_keyword(part) => Some(Color::Cyan),
+fn colour(token: Token<'_>) -> Option<Color> {
+    match token.kind {
+        TokenKind::Comment => Some(Color::Color256(244)),
+        TokenKind::String | TokenKind::Blob => Some(Color::Green),
+        TokenKind::Number => Some(Color::Magenta),
+        TokenKind::Word if WORDS.split(' ').any(|keyword| token.is(keyword)) => Some(Color::Cyan),
         _ => None,
     }
-}
-
-fn is_keyword(word: &str) -> bool {
-    WORDS.split(' ').any(|keyword| keyword.eq_ignore_ascii_case(word))
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use super::client::{Request, ResponseTimeout, accepted};
 use super::error::Error;
 use super::hrana::Statement;
 use super::names;
-use super::quoting::{literal, quoted};
 use super::results::{Names, Writes};
 use super::session::Session;
 use super::source_file::{self, in_file, temporary};
@@ -22,6 +21,7 @@ use super::sql::ask;
 use super::transaction;
 use super::upload::{Source, loaded};
 use rqlite_base::escape;
+use rqlite_base::sql::{identifier, literal};
 use rqlite_import as intake;
 use rqlite_import::table::sql::{self, columns};
 use rqlite_import::table::{Limits, Options, Table, separator};
@@ -159,7 +159,7 @@ impl Ready {
         let read = table.rows(&mut |line, values| {
             let given = names.iter().zip(values).filter_map(|(name, value)| Some((name.as_str(), value?)));
             let (names, values): (Vec<&str>, Vec<Value>) = given.unzip();
-            let insert = format!("INSERT INTO {}{} VALUES", quoted(target), columns(&names));
+            let insert = format!("INSERT INTO {}{} VALUES", identifier(target), columns(&names));
             // The API would take some texts for BLOBs, so they go into the statement.
             let statement: Vec<Value> = match values.iter().any(is_like_blob) {
                 true => {

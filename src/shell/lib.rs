@@ -43,7 +43,7 @@ mod names;
 mod past;
 mod pending;
 mod progress;
-mod quoting;
+mod query_string;
 mod ready;
 mod render;
 mod restore;

@@ -8,7 +8,7 @@ use super::client::{Request, status_line};
 use super::error::Error;
 use super::moment::Past;
 use super::names;
-use super::quoting;
+use super::query_string;
 use super::session::Session;
 use rqlite_base::escape;
 
@@ -30,7 +30,7 @@ pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result
         let answer: Value = serde_json::from_slice(&body).map_err(|error| Error::Unexpected(error.to_string()))?;
         let found = answer["writes"].as_array().ok_or_else(|| Error::Unexpected("no list of writes".into()))?;
         writes.extend_from_slice(found);
-        next = answer["next"].as_str().map(|next| format!("&next={}", quoting::escape(next)));
+        next = answer["next"].as_str().map(|next| format!("&next={}", query_string::escape(next)));
     }
     let shown = writes.iter().rev().map(describe).collect::<String>();
     session.print(if shown.is_empty() { "nothing found\n" } else { &shown })
@@ -51,11 +51,11 @@ fn parameters(mut argument: &str) -> Result<String, Error> {
             }
             _ => value,
         };
-        parameters += &format!("&{name}={}", quoting::escape(&value));
+        parameters += &format!("&{name}={}", query_string::escape(&value));
         argument = rest.trim_start();
     }
     if !argument.is_empty() {
-        parameters += &format!("&text={}", quoting::escape(argument));
+        parameters += &format!("&text={}", query_string::escape(argument));
     }
     Ok(parameters)
 }

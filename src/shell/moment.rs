@@ -3,7 +3,7 @@
 use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeDelta, TimeZone, Utc};
 
 use super::error::Error;
-use super::quoting::escape;
+use super::query_string::escape;
 use rqlite_base::go;
 
 /// A moment, as the user has chosen it.

@@ -11,7 +11,7 @@ use super::client::{Answer, Request, ResponseTimeout, accepted};
 use super::error::Error;
 use super::explain::explained;
 use super::moment::Past;
-use super::quoting::escape;
+use super::query_string::escape;
 use super::results::Spool;
 use super::session::Session;
 use rqlite_base::escape;

@@ -5,7 +5,7 @@ use super::hrana::Stream;
 use super::length::{LENGTH_MAX, too_long};
 use super::ready::Ready;
 use super::source::Place;
-use rqlite_base::split;
+use rqlite_base::sql::Class;
 
 /// Number of bytes that wait if a node has the transaction anyway.
 const PORTION: usize = 1 << 20;
@@ -55,8 +55,8 @@ pub(crate) struct Waiting {
 
 impl Transaction {
     /// A transaction that begins with `SAVEPOINT`.
-    pub(crate) fn of_savepoint(statement: &str) -> Transaction {
-        Transaction { savepoints: vec![savepoint(statement)], ..Transaction::default() }
+    pub(crate) fn of_savepoint(name: String) -> Transaction {
+        Transaction { savepoints: vec![name], ..Transaction::default() }
     }
 
     /// Adds a statement. Returns what to do if too much waits.
@@ -96,30 +96,22 @@ impl Transaction {
     }
 
     /// Follows the savepoints. Returns whether a statement releases the one that has begun the transaction.
-    pub(crate) fn is_ended_by(&mut self, statement: &str) -> bool {
+    pub(crate) fn is_ended_by(&mut self, class: &Class) -> bool {
         if self.savepoints.is_empty() {
             return false;
         }
-        let first = split::words(statement).next().unwrap_or_default().to_uppercase();
-        let kept = match first.as_str() {
-            "SAVEPOINT" => {
-                self.savepoints.push(savepoint(statement));
+        let (name, kept) = match class {
+            Class::Savepoint(name) => {
+                self.savepoints.push(name.clone());
                 return false;
             }
-            "RELEASE" => 0,
-            "ROLLBACK" => 1,
+            Class::Release(name) => (name, 0),
+            Class::RollbackTo(name) => (name, 1),
             _ => return false,
         };
-        let name = savepoint(statement);
-        let kept = self.savepoints.iter().rposition(|savepoint| *savepoint == name).map(|at| at + kept);
+        let kept = self.savepoints.iter().rposition(|savepoint| savepoint == name).map(|at| at + kept);
         // Otherwise the node says that there is no such savepoint.
         self.savepoints.truncate(kept.unwrap_or(usize::MAX).max(1));
         kept == Some(0)
     }
-}
-
-/// Returns the name at the end of `SAVEPOINT name` and its kin.
-fn savepoint(statement: &str) -> String {
-    let last = split::words(statement).filter(|word| *word != ";").last().unwrap_or_default();
-    last.trim_matches(['"', '\'', '`', '[', ']']).to_lowercase()
 }

@@ -12,10 +12,9 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use super::cell::{Frame, cell, frame, visible};
 use super::measure::{Measure, Measured};
-use super::quoting::{literal, quoted};
 use super::results::{Sink, Value, Written};
-use super::script::changes_rows;
 use super::settings::{Mode, Settings};
+use rqlite_base::sql::{classify, identifier, literal};
 
 /// Writes results to `out`.
 pub(crate) struct Writer<'a> {
@@ -168,8 +167,8 @@ impl Sink for Writer<'_> {
                 writeln!(self.out, "{{{}}}", fields.join(","))?;
             }
             (Mode::Insert, _) => {
-                let columns: Vec<String> = self.columns.iter().map(|column| quoted(&column.name)).collect();
-                let table = quoted(settings.table.as_deref().unwrap_or("table"));
+                let columns: Vec<String> = self.columns.iter().map(|column| identifier(&column.name)).collect();
+                let table = identifier(settings.table.as_deref().unwrap_or("table"));
                 write!(self.out, "INSERT INTO {table}({}) VALUES(", columns.join(","))?;
                 let values: Vec<String> = row.iter().map(sql_literal).collect();
                 writeln!(self.out, "{});", values.join(","))?;
@@ -202,7 +201,7 @@ impl Sink for Writer<'_> {
 
     fn written(&mut self, written: Written) -> io::Result<()> {
         // After a statement that changes no rows, the node repeats the numbers of the one before.
-        let is_own = self.statements.get(self.results).is_none_or(|statement| changes_rows(statement));
+        let is_own = self.statements.get(self.results).is_none_or(|statement| classify(statement).counts_rows());
         let written = if is_own { written } else { Written { seconds: written.seconds, ..Written::default() } };
         self.results += 1;
         let affected = written.rows_affected;

@@ -14,7 +14,7 @@ use super::confirm::confirm;
 use super::error::Error;
 use super::explain::explained;
 use super::names;
-use super::quoting::escape;
+use super::query_string::escape;
 use super::results::Writes;
 use super::session::Session;
 use super::upload::{Source, loaded, warn};

@@ -9,7 +9,7 @@ use super::length::{LENGTH_MAX, too_long};
 use super::pending::{Stage, Transaction};
 use super::ready::Ready;
 use super::source::Place;
-use rqlite_base::split::{self, Splitter};
+use rqlite_base::sql::{Class, Pragma, Splitter, classify};
 use rqlite_import::dump::{self, Verdict};
 use rqlite_import::signs;
 
@@ -19,19 +19,6 @@ pub(crate) struct Script {
     transaction: Option<Transaction>,
     /// Where the current statement begins. `None`: it is typed.
     pub place: Option<Place>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Kind {
-    /// There is nothing but white space, comments and a semicolon.
-    Nothing,
-    Begin,
-    Commit,
-    Rollback,
-    Savepoint,
-    /// It surely changes nothing.
-    Read,
-    Other,
 }
 
 impl Script {
@@ -92,39 +79,35 @@ impl Script {
             statement = statement.replace('\0', " ").trim().to_string();
         }
         let refused = |text: &str| Err(Error::Sql(text.to_string()));
-        let kind = match kind(&statement) {
-            Kind::Nothing => return Ok(None),
-            Kind::Savepoint | Kind::Other
-                if self.transaction.as_mut().is_some_and(|open| open.is_ended_by(&statement)) =>
-            {
-                Kind::Commit
-            }
-            kind => kind,
+        let class = match classify(&statement) {
+            Class::Empty => return Ok(None),
+            class if self.transaction.as_mut().is_some_and(|open| open.is_ended_by(&class)) => Class::Commit,
+            class => class,
         };
         let place = self.place.clone();
-        match (kind, &mut self.transaction) {
-            (Kind::Begin, None | Some(Transaction { stage: Stage::Undone, .. })) => {
+        match (class, &mut self.transaction) {
+            (Class::Begin, None | Some(Transaction { stage: Stage::Undone, .. })) => {
                 self.transaction = Some(Transaction::default());
                 Ok(None)
             }
-            (Kind::Begin, Some(_)) => refused("cannot start a transaction within a transaction"),
+            (Class::Begin, Some(_)) => refused("cannot start a transaction within a transaction"),
             // As in SQLite, it begins a transaction.
-            (Kind::Savepoint, None) => {
-                let begun = self.transaction.insert(Transaction::of_savepoint(&statement));
+            (Class::Savepoint(name), None) => {
+                let begun = self.transaction.insert(Transaction::of_savepoint(name));
                 Ok(begun.add(statement, place))
             }
-            (Kind::Commit, None) => refused("cannot commit - no transaction is active"),
-            (Kind::Rollback, None) => refused("cannot rollback - no transaction is active"),
+            (Class::Commit, None) => refused("cannot commit - no transaction is active"),
+            (Class::Rollback, None) => refused("cannot rollback - no transaction is active"),
             (_, None) => Ok(Some(Ready::Statement(statement))),
-            (Kind::Commit, Some(_)) => self.commit(),
-            (Kind::Rollback, Some(open)) if open.stage.is_on_a_node() => Ok(Some(Ready::Rollback)),
-            (Kind::Rollback, Some(open)) => {
+            (Class::Commit, Some(_)) => self.commit(),
+            (Class::Rollback, Some(open)) if open.stage.is_on_a_node() => Ok(Some(Ready::Rollback)),
+            (Class::Rollback, Some(open)) => {
                 let count = open.count();
                 self.transaction = None;
                 Ok(Some(Ready::Forgotten(count)).filter(|_| count > 0))
             }
             (_, Some(Transaction { stage: Stage::Undone, .. })) => Ok(Some(Ready::Refused)),
-            (Kind::Read, Some(open)) => Ok(Some(Ready::Read(statement, open.count()))),
+            (Class::Select | Class::Explain, Some(open)) => Ok(Some(Ready::Read(statement, open.count()))),
             (_, Some(open)) => Ok(open.add(statement, place)),
         }
     }
@@ -142,16 +125,9 @@ impl Script {
     }
 }
 
-/// Whether a statement can change rows, so that the number of those counts.
-pub(crate) fn changes_rows(statement: &str) -> bool {
-    const VERBS: [&str; 5] = ["INSERT", "REPLACE", "UPDATE", "DELETE", "WITH"];
-    let first = split::words(statement).next().unwrap_or_default();
-    VERBS.iter().any(|verb| verb.eq_ignore_ascii_case(first))
-}
-
 /// Whether a statement surely changes nothing.
 pub(crate) fn is_read(statement: &str) -> bool {
-    kind(statement) == Kind::Read
+    matches!(classify(statement), Class::Select | Class::Explain)
 }
 
 /// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a file.
@@ -159,24 +135,9 @@ pub(crate) fn is_read(statement: &str) -> bool {
 pub(crate) fn is_for_sqlite(statement: &str) -> Result<bool, Error> {
     match dump::judge(statement, None) {
         // Without a value, a pragma is a question.
-        Verdict::LeaveOut => Ok(!split::words(statement).any(|word| matches!(word, "=" | "("))),
+        Verdict::LeaveOut => Ok(!matches!(classify(statement), Class::Pragma(Pragma { value: Some(_), .. }))),
         Verdict::Foreign(origin) => Err(Error::Usage(origin.message().into())),
         _ => Ok(true),
-    }
-}
-
-fn kind(statement: &str) -> Kind {
-    let mut words = split::words(statement).map(str::to_uppercase);
-    let first = words.next();
-    match first.as_deref() {
-        None | Some(";") => Kind::Nothing,
-        Some("BEGIN") => Kind::Begin,
-        Some("COMMIT" | "END") => Kind::Commit,
-        // `ROLLBACK TO` goes back to a savepoint.
-        Some("ROLLBACK") if !words.take(2).any(|word| word == "TO") => Kind::Rollback,
-        Some("SAVEPOINT") => Kind::Savepoint,
-        Some("SELECT" | "VALUES" | "EXPLAIN") => Kind::Read,
-        Some(_) => Kind::Other,
     }
 }
 

@@ -10,14 +10,15 @@ use super::explain::{DISALLOWED, explained};
 use super::moment::Past;
 use super::names;
 use super::past;
-use super::quoting::{escape, literal};
+use super::query_string::escape;
 use super::ready::Ready;
 use super::results::{Names, Sink, Spool, Value, Written};
 use super::script::{is_for_sqlite, is_read};
 use super::session::Session;
 use super::settings::{Consistency, Settings, shows_bytes};
 use super::transaction;
-use rqlite_base::split;
+use rqlite_base::sql::{Class, Verb, classify, literal, words};
+use rqlite_import::foreign_keys::switched_to;
 
 /// Sends statements, and shows their results.
 pub(crate) async fn run(session: &mut Session, ready: Ready) -> Result<(), Error> {
@@ -27,7 +28,6 @@ pub(crate) async fn run(session: &mut Session, ready: Ready) -> Result<(), Error
                 return Ok(());
             }
             refuse_counters(&statement)?;
-            note_foreign_keys(session, &statement).await?;
             (vec![statement], false)
         }
         Ready::Forgotten(count) => {
@@ -73,6 +73,9 @@ pub(crate) async fn run(session: &mut Session, ready: Ready) -> Result<(), Error
         let parameters = parameters(&session.settings, None).join("&");
         return past::run(session, statements.swap_remove(0), &parameters).await;
     }
+    if !session.sources.is_empty() && statements.iter().any(|statement| switched_to(statement) == Some(false)) {
+        note_foreign_keys(session).await?;
+    }
     let endpoint = if session.settings.force_writes { "db/execute" } else { "db/request" };
     let mut query = parameters(&session.settings, None);
     if is_transaction {
@@ -117,13 +120,14 @@ pub(crate) fn for_sqlite(session: &Session, mut statements: Vec<String>) -> Resu
 /// Fails if a statement asks what the one before has done: to the node, each statement is a request of its own. The
 /// value would be 0, and a script would go on with it.
 fn refuse_counters(statement: &str) -> Result<(), Error> {
-    let words: Vec<&str> = split::words(statement).collect();
     // A trigger asks when it runs.
-    if words.first().is_some_and(|first| first.eq_ignore_ascii_case("CREATE")) {
+    if matches!(classify(statement), Class::Write(Verb::Create, _)) {
         return Ok(());
     }
-    let is_counter = |pair: &&[&str]| pair[1] == "(" && pair[0].eq_ignore_ascii_case("last_insert_rowid");
-    match words.windows(2).find(is_counter) {
+    let mut called = words(statement).zip(words(statement).skip(1)).filter(|(_, next)| next.is("("));
+    match called
+        .find(|(function, _)| function.name().is_some_and(|name| name.eq_ignore_ascii_case("last_insert_rowid")))
+    {
         Some(_) => Err(Error::Usage(
             "last_insert_rowid() would be 0 here; write BEGIN before the INSERT, and COMMIT after this statement"
                 .into(),
@@ -134,13 +138,7 @@ fn refuse_counters(statement: &str) -> Result<(), Error> {
 
 /// Notes that a script switches off foreign keys. Dumps begin with that, and expect it to end with their session. Here
 /// it holds for the whole cluster, so [`end_source`] switches them on again.
-async fn note_foreign_keys(session: &mut Session, statement: &str) -> Result<(), Error> {
-    let words: Vec<String> = split::words(statement).map(str::to_lowercase).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let ["pragma", "foreign_keys", "=" | "(", "off" | "0" | "no" | "false", ..] = words[..] else { return Ok(()) };
-    if session.sources.is_empty() {
-        return Ok(());
-    }
+async fn note_foreign_keys(session: &mut Session) -> Result<(), Error> {
     let (settings, mut state) = (session.settings.clone(), Names::default());
     ask(session, &settings, "PRAGMA foreign_keys").await?.parse(&mut state)?;
     if let Some(source) = session.sources.last_mut() {

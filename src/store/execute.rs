@@ -84,6 +84,7 @@ pub fn check_pragmas(statements: &Statements) -> Result<(), Error> {
 
 /// Refuses a text that begins with such a pragma, as rqlite does. SQLite's authorizer refuses what these patterns miss.
 ///
+/// Quirk:  the patterns are rqlite's, which a comment or another spelling gets past. So this doesn't ask `sql::classify`.
 /// Source: rqlite `db/db_common.go` `BreakingPragmas`; `docs/reference/http.md`.
 pub(super) fn check_pragma(sql: &str) -> Result<(), Error> {
     static PATTERNS: LazyLock<Vec<Regex>> = LazyLock::new(|| {

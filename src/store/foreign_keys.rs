@@ -7,8 +7,8 @@
 //! old entries again.
 
 use super::{Error, Store};
-use rqlite_base::split::{Splitter, words};
-use rqlite_import::foreign_keys::is_on;
+use rqlite_base::sql::{Class, classify, statements};
+use rqlite_import::foreign_keys::switched_to;
 use rqlite_storage::command::Statements;
 use rqlite_storage::db::SqlError;
 
@@ -37,47 +37,23 @@ fn names_pragma(sql: &str) -> bool {
     let sql = sql.as_bytes();
     let is_there = |at: usize| {
         let start = at.checked_sub("foreign".len());
-        start.and_then(|start| sql.get(start..start + PRAGMA.len())).is_some_and(is_pragma)
+        start
+            .and_then(|start| sql.get(start..start + PRAGMA.len()))
+            .is_some_and(|name| name.eq_ignore_ascii_case(PRAGMA.as_bytes()))
     };
     memchr::memchr_iter(b'_', sql).any(is_there)
-}
-
-fn is_pragma(name: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(PRAGMA.as_bytes())
 }
 
 /// Whether a pragma that switches off foreign keys is ignored. `are_enforced`: foreign keys are on before the request.
 fn is_ignored<'a>(texts: impl Iterator<Item = &'a str>, is_transaction: bool, mut are_enforced: bool) -> bool {
     let mut has_begun = is_transaction;
-    for text in texts {
-        let mut splitter = Splitter::default();
-        splitter.push(text.as_bytes());
-        // A text may have several statements, and the last one needs no semicolon.
-        splitter.push(b"\n;");
-        while let Some(statement) = splitter.next_statement() {
-            let statement = String::from_utf8_lossy(statement);
-            let mut words = words(&statement).map(str::to_ascii_uppercase);
-            match words.next().as_deref() {
-                Some("BEGIN" | "SAVEPOINT") => has_begun = true,
-                Some("COMMIT" | "END") => has_begun = is_transaction,
-                Some("ROLLBACK") if !words.any(|word| word == "TO") => has_begun = is_transaction,
-                Some("PRAGMA") => {
-                    let words: Vec<String> = words.collect();
-                    let words = if words.get(1).is_some_and(|word| word == ".") { &words[2..] } else { &words[..] };
-                    let [name, sign, value, ..] = words else { continue };
-                    if !is_pragma(name.as_bytes()) || !matches!(sign.as_str(), "=" | "(") {
-                        continue;
-                    }
-                    let is_on = is_on(value.trim_matches(['\'', '"']));
-                    if has_begun && are_enforced && !is_on {
-                        return true;
-                    }
-                    if !has_begun {
-                        are_enforced = is_on;
-                    }
-                }
-                _ => {}
-            }
+    for statement in texts.flat_map(statements) {
+        match (switched_to(statement), classify(statement)) {
+            (Some(false), _) if has_begun && are_enforced => return true,
+            (Some(is_on), _) if !has_begun => are_enforced = is_on,
+            (_, Class::Begin | Class::Savepoint(_)) => has_begun = true,
+            (_, Class::Commit | Class::Rollback) => has_begun = is_transaction,
+            _ => {}
         }
     }
     false
@@ -93,6 +69,7 @@ mod tests {
         check(&rebuild, true, true);
         check(&rebuild, false, false);
         check(&["PRAGMA main.Foreign_Keys('no');\nDROP TABLE users;"], true, true);
+        check(&["\u{feff}PRAGMA [foreign_keys] == `off`", "DROP TABLE users"], true, true);
         check(&["PRAGMA foreign_keys = 1", "DROP TABLE users"], true, false);
         check(&["PRAGMA foreign_keys", "INSERT INTO t VALUES('PRAGMA foreign_keys=OFF;')"], true, false);
         check(&["BEGIN; PRAGMA foreign_keys=0; DROP TABLE users; COMMIT"], false, true);

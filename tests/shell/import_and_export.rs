@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc;
 
-use crate::process::{Node, finish, shell};
+use crate::process::{self, Node, finish, shell};
 use crate::stub::{Reply, Stub, held};
 
 /// Runs commands, and returns them with what they print.
@@ -231,6 +231,22 @@ fn databases_with_unfinished_changes() {
     // The last connection moves the changes into the database's file.
     drop(database);
     insta::assert_snapshot!(run(&[".restore used.db", ".backup used.db", ".tables"]));
+}
+
+#[test]
+fn no_spelling_in_a_script_leaves_foreign_keys_off() {
+    let node = Node::start_with(&["-fk"]);
+    let directory = tempfile::tempdir().unwrap();
+    for script in [
+        "PRAGMA main.foreign_keys='off';",
+        "/* tool */ pragma \"foreign_keys\"(-1);",
+        "BEGIN; PRAGMA foreign_keys=OFF; COMMIT;",
+        "EXPLAIN PRAGMA foreign_keys=OFF;",
+    ] {
+        fs::write(directory.path().join("script.sql"), script).unwrap();
+        let ran = process::run(directory.path(), node.address, &[], ".read script.sql\n.mode csv\nPRAGMA foreign_keys");
+        assert_eq!(ran.stdout.lines().last(), Some("1"), "{script}\n{}", ran.stdout);
+    }
 }
 
 /// Scripts that rely on a connection of their own.

@@ -7,7 +7,6 @@
 //! ```
 
 mod commits;
-mod control;
 mod errors;
 mod messages;
 mod rows;

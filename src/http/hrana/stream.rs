@@ -1,7 +1,6 @@
 //! A stream of statements, as if a client had a connection to SQLite of its own. Outside of a transaction, a statement goes the same
 //! way as in a request to `/db/request`.
 
-use super::control::{self, Control};
 use super::messages::{
     Answer, Batch, BatchResult, Condition, Description, Error, Request, Response, Rows, Statement, Text, Work,
 };
@@ -10,6 +9,7 @@ use super::state::{Open, State, Stream};
 use crate::api::Call;
 use crate::error::Failure;
 use crate::query::{LINEARIZABLE_TIMEOUT, query};
+use rqlite_base::sql::{self, Class, classify};
 use rqlite_net::auth::Permission;
 use rqlite_storage::command::{self, Author, Parameter, Statements};
 use rqlite_storage::db::execute::step::Ran;
@@ -26,8 +26,7 @@ impl Stream {
         // Only that leader knew the stored texts.
         let is_elsewhere = matches!(self.state, State::Elsewhere(_));
         let is_commit = |text: &Text| {
-            let has_commit =
-                |text: &str| control::statements(text).iter().any(|sql| Control::of(sql) == Some(Control::Commit));
+            let has_commit = |text: &str| sql::statements(text).any(|sql| classify(sql) == Class::Commit);
             self.stored(text).map_or(is_elsewhere, has_commit)
         };
         let in_batch = |batch: &Batch| batch.steps.iter().any(|step| is_commit(&step.stmt.text));
@@ -78,8 +77,9 @@ impl Stream {
             Request::Execute { stmt } => Response::Execute { result: self.execute(call, stmt).await? },
             Request::Batch { batch } => Response::Batch { result: self.batch(call, batch).await },
             Request::Sequence(text) => {
-                for sql in control::statements(&self.text(text)?) {
-                    self.run(call, sql, Vec::new(), Wanted::Nothing).await?;
+                let text = self.text(text)?;
+                for sql in sql::statements(&text) {
+                    self.run(call, sql.into(), Vec::new(), Wanted::Nothing).await?;
                 }
                 Response::Sequence
             }
@@ -124,7 +124,7 @@ impl Stream {
     async fn execute(&mut self, call: &Call, statement: Statement) -> Done<Rows> {
         let Statement { text, args, named_args, want_rows } = statement;
         let sql = self.text(text)?;
-        if control::statements(&sql).len() > 1 {
+        if sql::statements(&sql).count() > 1 {
             return Err(Error {
                 message: "only one statement may be sent at once".into(),
                 code: "SQL_MANY_STATEMENTS",
@@ -164,11 +164,11 @@ impl Stream {
 
     /// Runs one statement.
     async fn run(&mut self, call: &Call, sql: String, parameters: Vec<Parameter>, wanted: Wanted) -> Done<Rows> {
-        match Control::of(&sql) {
-            Some(Control::Begin) => return self.begin(call).await,
-            Some(Control::Commit) => return self.commit(call).await,
-            Some(Control::Rollback) => return self.roll_back(),
-            None => {}
+        match classify(&sql) {
+            Class::Begin => return self.begin(call).await,
+            Class::Commit => return self.commit(call).await,
+            Class::Rollback => return self.roll_back(),
+            _ => {}
         }
         match &self.state {
             State::Lost(error) | State::NotBegun(error) => Err(error.clone()),
@@ -244,7 +244,7 @@ impl Stream {
         };
         let size = sql.len() + parameters.iter().map(rows::size).sum::<usize>();
         call.api.memory.add(held, size)?;
-        let is_change = control::counts_rows(&sql);
+        let is_change = classify(&sql).counts_rows();
         let ended = match transaction.run(sql, parameters).await {
             Ok(answer) if answer.ran.is_write && !may_write(call).await => Err(Error::unauthorized()),
             Ok(answer) => {
@@ -295,7 +295,7 @@ fn author(call: &Call) -> Author {
 
 /// Runs a statement outside of a transaction.
 async fn alone(call: &Call, statement: command::Statement, wanted: Wanted, results: &mut Vec<Held>) -> Done<Rows> {
-    let is_change = control::counts_rows(&statement.sql);
+    let is_change = classify(&statement.sql).counts_rows();
     let store = store(call)?;
     let Classified { statements, reads_only } = store.classify(Statements::from([statement])).await?;
     if !reads_only {

@@ -6,13 +6,13 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use super::tables;
 use super::values::hidden;
 use crate::moment;
 use crate::params::Params;
 use rqlite_backup::history::archiver::has_begun;
 use rqlite_backup::history::writes::SKEW;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::sql::{self, Class, classify};
 use rqlite_storage::command::writes::{self, Origin, Write, Written};
 use rqlite_storage::command::{self, Author, Parameter};
 use rqlite_store::history::Archived;
@@ -252,8 +252,10 @@ impl Page {
                 room.is_exceeded = true;
                 break;
             }
-            for name in tables::changed(&written.sql[..written.sql.floor_char_boundary(room.bytes)]) {
-                if !names.contains(&name) {
+            for class in sql::statements(&written.sql[..written.sql.floor_char_boundary(room.bytes)]).map(classify) {
+                if let Class::Write(_, Some(name)) = class
+                    && !names.contains(&name)
+                {
                     room.take(name.len());
                     names.push(name);
                 }

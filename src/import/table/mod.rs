@@ -30,7 +30,7 @@ pub use self::options::{Options, separator};
 use self::workbook::Sheet;
 use super::Error;
 use super::encoding::{self, Found, Utf8};
-use rqlite_base::split::words;
+use rqlite_base::sql::words;
 
 const UTF_8: Found = Found { encoding: encoding_rs::UTF_8, is_marked: false, guessed_from: None };
 
@@ -440,7 +440,7 @@ fn refuse_others(start: &str) -> Result<(), Error> {
 
 /// Whether a text begins with a statement, after comments.
 fn is_sql(text: &str) -> bool {
-    let mut words = words(text).filter(|word| *word != ";").map(str::to_ascii_uppercase);
+    let mut words = words(text).filter(|word| !word.is(";")).map(|word| word.text.to_ascii_uppercase());
     let [first, second] = [0; 2].map(|_| words.next().unwrap_or_default());
     let seconds: &[&str] = match first.as_str() {
         "ALTER" | "CREATE" | "DROP" => &["DATABASE", "INDEX", "TABLE", "TEMP", "TRIGGER", "UNIQUE", "VIEW", "VIRTUAL"],

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Seek, Write};
 
+use rqlite_base::sql::{self, identifier};
 use serde_json::Value;
 
 use super::Table;
@@ -15,7 +16,7 @@ impl<R: Read + Seek> Table<R> {
     /// Writes all rows as statements for the table `target`.
     pub fn write_sql(&mut self, target: &str, to: &mut dyn Write) -> Result<(), Error> {
         let (create, names) = (self.definition(target), self.names());
-        let target = quoted(target);
+        let target = identifier(target);
         let mut text = create;
         // The columns of the last row, and the number of rows in its statement.
         let (mut last, mut count, mut length) = (None, 0, 0);
@@ -42,14 +43,14 @@ impl<R: Read + Seek> Table<R> {
 
     /// Returns the statement that creates the table `target`, unless it exists.
     pub fn definition(&self, target: &str) -> String {
-        let columns: Vec<String> = self.columns.iter().map(|it| quoted(&it.name) + it.kind.sql()).collect();
-        format!("CREATE TABLE IF NOT EXISTS {}({})", quoted(target), columns.join(", "))
+        let columns: Vec<String> = self.columns.iter().map(|it| identifier(&it.name) + it.kind.sql()).collect();
+        format!("CREATE TABLE IF NOT EXISTS {}({})", identifier(target), columns.join(", "))
     }
 
     /// Returns the names of the columns for [`columns`]. If the file has none, they are empty, and the values go to the columns
     /// of the database's table in their order.
     pub fn names(&self) -> Vec<String> {
-        let name = |name: &String| if self.options.has_names { quoted(name) } else { String::new() };
+        let name = |name: &String| if self.options.has_names { identifier(name) } else { String::new() };
         self.columns.iter().map(|column| name(&column.name)).collect()
     }
 }
@@ -62,11 +63,6 @@ pub fn columns(names: &[&str]) -> String {
     }
 }
 
-/// Returns a name as SQL has it.
-pub fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 /// Returns a value as SQL has it.
 pub fn literal(value: &Value) -> String {
     match value {
@@ -75,7 +71,7 @@ pub fn literal(value: &Value) -> String {
             let digits: String = text.bytes().map(|byte| format!("{byte:02X}")).collect();
             format!("CAST(X'{digits}' AS TEXT)")
         }
-        Value::String(text) => format!("'{}'", text.replace('\'', "''")),
+        Value::String(text) => sql::literal(text),
         Value::Bool(is_true) => i64::from(*is_true).to_string(),
         value => value.to_string(),
     }

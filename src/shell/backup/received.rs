@@ -52,7 +52,7 @@ struct Content {
     sql: Sql,
 }
 
-/// Follows SQL text. `split` would hold a whole statement, which can have gigabytes.
+/// Follows SQL text. `Splitter` would hold a whole statement, which can have gigabytes.
 #[derive(Default)]
 struct Sql {
     place: Place,

@@ -215,10 +215,6 @@ fn shown(name: &CStr) -> String {
     one_line(&name.to_string_lossy())
 }
 
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }

@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use super::SqlError;
 use super::statement::Statement;
 use super::value::ValueRef;
+use rqlite_base::sql::identifier_bytes;
 
 /// Pragmas whose values are stored in the header of the file, and which are the same on all nodes.
 const HEADER: [&str; 4] = ["application_id", "auto_vacuum", "encoding", "user_version"];
@@ -87,7 +88,7 @@ impl Reader<'_> {
         // Views and virtual tables have no root page. The tables in which a virtual table keeps its data have one.
         let tables = b"SELECT name FROM main.sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY 1";
         for table in self.list(tables, |row| bytes(row.value(0)))? {
-            self.hash_table(&quoted(&table))?;
+            self.hash_table(&identifier_bytes(&table))?;
         }
         Ok(())
     }
@@ -100,7 +101,7 @@ impl Reader<'_> {
         // VACUUM gives a table new rowids if it has no index. An INTEGER PRIMARY KEY stays, and is a column.
         let rowid = ROWID.into_iter().find(|name| !is_hidden(name)).filter(|_| !indexes.is_empty());
         let rowid = rowid.map(|name| name.as_bytes().to_vec());
-        let stored = columns.iter().filter(|column| !column.is_virtual).map(|column| quoted(&column.name));
+        let stored = columns.iter().filter(|column| !column.is_virtual).map(|column| identifier_bytes(&column.name));
 
         // A table WITHOUT ROWID is stored as the index of its primary key.
         let has_rowid = |index: &Index| index.parts.iter().any(|part| part.number == ROWID_NUMBER);
@@ -121,7 +122,9 @@ impl Reader<'_> {
             let is_whole = own.is_none() || index.origin != b"u";
             let parts = index.parts.iter().filter(|part| part.is_key || is_whole);
             let found = parts.filter_map(|part| match usize::try_from(part.number) {
-                Ok(at) => columns.get(at).filter(|column| !column.is_generated).map(|column| quoted(&column.name)),
+                Ok(at) => {
+                    columns.get(at).filter(|column| !column.is_generated).map(|column| identifier_bytes(&column.name))
+                }
                 Err(_) => rowid.clone().filter(|_| part.number == ROWID_NUMBER),
             });
             let found: Vec<_> = found.collect();
@@ -151,7 +154,7 @@ impl Reader<'_> {
         })?;
         for index in &mut indexes {
             let part = |row: &Statement| Part { number: integer(row.value(1)), is_key: integer(row.value(5)) != 0 };
-            index.parts = self.list(&pragma("index_xinfo", &quoted(&index.name)), part)?;
+            index.parts = self.list(&pragma("index_xinfo", &identifier_bytes(&index.name)), part)?;
         }
         indexes.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(indexes)
@@ -223,21 +226,11 @@ fn select(columns: Vec<Vec<u8>>, table: &[u8], how: &[u8]) -> Vec<u8> {
 
 /// Makes SQLite read the whole index in its order.
 fn indexed_by(index: &[u8]) -> Vec<u8> {
-    text(&[b"INDEXED BY ", &quoted(index)])
+    text(&[b"INDEXED BY ", &identifier_bytes(index)])
 }
 
 fn text(parts: &[&[u8]]) -> Vec<u8> {
     parts.concat()
-}
-
-/// Returns the name in double quotes.
-pub(super) fn quoted(name: &[u8]) -> Vec<u8> {
-    let mut quoted = vec![b'"'];
-    for &byte in name {
-        quoted.extend(std::iter::repeat_n(byte, if byte == b'"' { 2 } else { 1 }));
-    }
-    quoted.push(b'"');
-    quoted
 }
 
 fn bytes(value: ValueRef<'_>) -> Vec<u8> {

@@ -28,7 +28,7 @@ use super::growth::{self, Count};
 use super::value::StatementResult;
 use super::writer::{OPTIMIZE, Writer};
 use crate::command::Limits;
-use rqlite_base::split::Splitter;
+use rqlite_base::sql::Splitter;
 use rqlite_base::world::{Disk, File, Open};
 use rqlite_import::foreign_keys::is_on;
 use rqlite_import::own_dump::TextEncoding;

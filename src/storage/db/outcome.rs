@@ -6,7 +6,7 @@
 use sha2::{Digest, Sha256};
 
 use super::value::{StatementResult, Value};
-use rqlite_base::split::words;
+use rqlite_base::sql::words;
 
 /// Bytes of both digests.
 const EXACT: usize = 16;
@@ -89,7 +89,7 @@ impl Outcome {
             Precision::Exact => agree(0..UNORDERED) && (is_unordered || agree(UNORDERED..UNORDERED + ORDER)),
             // Another SQLite may choose another plan, which decides the order unless the statement does.
             Precision::Rough => {
-                let sorts = || words(sql).any(|word| word.eq_ignore_ascii_case("ORDER"));
+                let sorts = || words(sql).any(|word| word.is("ORDER"));
                 agree(EXACT..UNORDERED) && (is_unordered || agree(UNORDERED + ORDER..self.bytes.len()) || !sorts())
             }
         }

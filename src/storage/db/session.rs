@@ -28,7 +28,7 @@ use super::value::StatementResult;
 pub use super::view::Description;
 use super::view::View;
 use crate::command::{Limits, Parameter, Step, Transaction};
-use rqlite_base::split::words;
+use rqlite_base::sql::{Class, Pragma, classify};
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Lane, World};
 
@@ -411,32 +411,26 @@ impl Effect {
     fn of(sql: &str, is_write: bool) -> Self {
         /// Pragmas that only read, even with an argument.
         const READING: [&str; 8] = [
-            "FOREIGN_KEY_CHECK",
-            "FOREIGN_KEY_LIST",
-            "INDEX_INFO",
-            "INDEX_LIST",
-            "INDEX_XINFO",
-            "TABLE_INFO",
-            "TABLE_LIST",
-            "TABLE_XINFO",
+            "foreign_key_check",
+            "foreign_key_list",
+            "index_info",
+            "index_list",
+            "index_xinfo",
+            "table_info",
+            "table_list",
+            "table_xinfo",
         ];
-        let mut words = words(sql).map(|word| word.trim_matches(['"', '\'', '`', '[', ']']).to_ascii_uppercase());
-        match words.next().as_deref() {
-            None | Some("EXPLAIN") => Effect::Nothing,
+        match classify(sql) {
+            Class::Empty | Class::Explain => Effect::Nothing,
             _ if is_write => Effect::Acts,
-            Some("SELECT" | "VALUES" | "WITH") => Effect::Reads,
-            Some("PRAGMA") => {
-                let words: Vec<_> = words.take(4).collect();
-                let words = if words.get(1).is_some_and(|word| word == ".") { &words[2..] } else { &words[..] };
-                let (name, has_value) = (words.first().map_or("", |name| name), words.len() > 1 && words[1] != ";");
-                match name {
-                    "DATA_VERSION" => Effect::Nothing,
-                    "OPTIMIZE" => Effect::Acts,
-                    name if READING.contains(&name) || !has_value => Effect::Reads,
-                    _ => Effect::Acts,
-                }
-            }
-            Some(_) => Effect::Acts,
+            Class::Select => Effect::Reads,
+            Class::Pragma(Pragma { name, value }) => match name.as_str() {
+                "data_version" => Effect::Nothing,
+                "optimize" => Effect::Acts,
+                name if READING.contains(&name) || value.is_none() => Effect::Reads,
+                _ => Effect::Acts,
+            },
+            _ => Effect::Acts,
         }
     }
 }

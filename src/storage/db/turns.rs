@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use rqlite_base::split::words;
+use rqlite_base::sql::{Class, Verb, classify};
 use rqlite_base::world::spawn;
 
 /// A turn ends if the client pauses for this long between two requests.
@@ -93,18 +93,8 @@ impl Turns {
 /// Returns the table into which a statement inserts rows that may get their numbers from SQLite. `REPLACE` isn't one of them: it needs
 /// to know which row it replaces.
 pub(super) fn target(sql: &str) -> Option<String> {
-    let mut words = words(sql);
-    let first = words.next()?;
-    if !["INSERT", "WITH"].iter().any(|word| word.eq_ignore_ascii_case(first)) {
-        return None;
-    }
-    let before = words.by_ref().find(|word| ["INTO", "REPLACE"].iter().any(|end| end.eq_ignore_ascii_case(word)))?;
-    if before.eq_ignore_ascii_case("REPLACE") {
-        return None;
-    }
-    let name = words.next()?;
-    let name = if words.next() == Some(".") { words.next()? } else { name };
-    Some(name.trim_matches(['"', '\'', '`', '[', ']']).to_lowercase())
+    let Class::Write(Verb::Insert, table) = classify(sql) else { return None };
+    Some(table?.to_ascii_lowercase())
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Error, Proposed, Store};
+use rqlite_base::sql::{Class, classify, statements};
 use rqlite_raft::machine::Response;
 use rqlite_storage::command::{Execute, Kind, Limits, Vacuum};
 use rqlite_storage::db::execute::Executed;
@@ -34,7 +35,7 @@ const FEW: u32 = 100;
 pub(super) fn is_vacuum(request: &Execute) -> bool {
     let mut texts = request.statements.texts();
     let (Some(sql), None, false) = (texts.next(), texts.next(), request.transaction) else { return false };
-    sql.trim().trim_end_matches(';').trim_end().eq_ignore_ascii_case("vacuum")
+    classify(sql) == Class::Vacuum && statements(sql).count() == 1
 }
 
 impl Store {
@@ -180,6 +181,8 @@ mod tests {
     fn only_a_vacuum_by_itself_is_divided() {
         check(&["VACUUM"], true);
         check(&[" vacuum ; "], true);
+        check(&["VACUUM /* app=shop */"], true);
+        check(&["-- weekly\nVACUUM \"main\"; -- done"], true);
         check(&["VACUUM INTO 'a'"], false);
         check(&["VACUUM", "VACUUM"], false);
         check(&["VACUUM; SELECT 1"], false);

@@ -10,8 +10,9 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
 use super::structure::each_complaint;
-use super::{Findings, describe, is_of_expression, quoted, shown};
+use super::{Findings, describe, is_of_expression, shown};
 use crate::db::engine::sqlite_version;
+use rqlite_base::sql::identifier;
 
 /// Whether [`check`] has anything to do for this item.
 pub(crate) fn needs_check(item: &Item) -> bool {
@@ -69,12 +70,12 @@ fn index_differs(connection: &Connection, index: &Item) -> rusqlite::Result<bool
 /// example for lack of its tokenizer.
 fn full_text_differs(connection: &Connection, table: &Item) -> rusqlite::Result<bool> {
     let name = table.name.to_str()?;
-    let mut content = connection.prepare(&format!("SELECT * FROM {}", quoted(&format!("{name}_content"))))?;
+    let mut content = connection.prepare(&format!("SELECT * FROM {}", identifier(&format!("{name}_content"))))?;
     let columns = content.column_count();
     let mut rows = content.raw_query();
     while let Some(row) = rows.next()? {
         if (0..columns).any(|column| depends_on_version(row.get_ref_unwrap(column))) {
-            let sql = format!("PRAGMA integrity_check({})", quoted(name));
+            let sql = format!("PRAGMA integrity_check({})", identifier(name));
             return connection.query_row(&sql, [], |row| Ok(row.get::<_, String>(0)? != "ok"));
         }
     }
@@ -111,5 +112,5 @@ fn damage(connection: &Connection, index: &Item) -> String {
 }
 
 fn integrity_check(index: &Item) -> String {
-    format!("integrity_check({})", quoted(&index.table.to_string_lossy()))
+    format!("integrity_check({})", identifier(&index.table.to_string_lossy()))
 }

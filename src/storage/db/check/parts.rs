@@ -18,6 +18,7 @@ use rusqlite::scans::{self, Item};
 
 use super::{CheckError, Findings, check_header, derived, describe, open_hostile, structure, unreadable, watch_faults};
 use crate::db::auto_vacuum;
+use rqlite_base::sql::identifier;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
 
 /// Most lanes of one check. Each takes two file descriptors and a cache of 2 MiB, and the structure can't be divided anyway.
@@ -132,7 +133,7 @@ fn unusable_tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
     let (mut names, mut unusable) = (statement.query([])?, Vec::new());
     while let Some(row) = names.next()? {
         let name: String = row.get(0)?;
-        if let Err(error) = connection.prepare(&format!("SELECT 1 FROM {}", super::quoted(&name))) {
+        if let Err(error) = connection.prepare(&format!("SELECT 1 FROM {}", identifier(&name))) {
             unusable.push(format!("table {name}, which can't be used: {error}"));
         }
     }

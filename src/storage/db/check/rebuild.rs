@@ -13,9 +13,9 @@ use rusqlite::scans::{self, Item, Kind};
 use super::{CheckError, Findings, describe, one_line, open_hostile, shown, watch_faults};
 use crate::db::SqlError;
 use crate::db::connection::CACHE_BYTES;
-use crate::db::digest::quoted;
 use crate::db::engine::sqlite_version;
 use crate::db::statement::Statement;
+use rqlite_base::sql::identifier_bytes;
 use rqlite_base::world::Disk;
 
 /// Rebuilds what the check has found stale in the file at `path`, and returns a sentence about each. The file must be a temporary
@@ -54,7 +54,7 @@ fn rebuild_item(connection: &Connection, item: &Item) -> Result<String, String> 
             recompute(connection, &item.table),
         ),
         Kind::FullText => {
-            let name = quoted(item.name.to_bytes());
+            let name = identifier_bytes(item.name.to_bytes());
             let sql = [b"INSERT INTO ", &name[..], b"(", &name, b") VALUES('rebuild')"].concat();
             (format!("the full-text index of table {table}"), "create the table again", run(connection, &sql))
         }
@@ -75,17 +75,17 @@ fn rebuild_item(connection: &Connection, item: &Item) -> Result<String, String> 
 }
 
 fn reindex(connection: &Connection, index: &CStr) -> Result<(), SqlError> {
-    run(connection, &[b"REINDEX main.", &quoted(index.to_bytes())[..]].concat())
+    run(connection, &[b"REINDEX main.", &identifier_bytes(index.to_bytes())[..]].concat())
 }
 
 /// Recomputes the stored generated columns of a table. Any update of a row would do that, but SQLite then changes only the indexes on
 /// the columns that the update names, and so would damage the other ones.
 fn recompute(connection: &Connection, table: &CStr) -> Result<(), SqlError> {
-    let name = quoted(table.to_bytes());
+    let name = identifier_bytes(table.to_bytes());
     // This list leaves out generated columns.
     let mut column = Vec::new();
     each_row(connection, &[b"PRAGMA table_info(", &name[..], b")"].concat(), |row| {
-        column = quoted(row.value(1).as_bytes().unwrap_or_default());
+        column = identifier_bytes(row.value(1).as_bytes().unwrap_or_default());
     })?;
     let before = count_orphans(connection);
     run(connection, &[b"UPDATE OR ABORT ", &name[..], b" SET ", &column, b" = ", &column].concat())?;

@@ -8,8 +8,9 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::scans::{self, Item, Kind};
 use rusqlite::{Connection, PrepFlags, ffi};
 
-use super::{Findings, describe, one_line, quoted, shown};
+use super::{Findings, describe, one_line, shown};
 use crate::db::engine::sqlite_version;
+use rqlite_base::sql::identifier;
 
 /// How SQLite complains about a text that it would have stored as a number.
 const TEXT_FOR_NUMBER: &str = "TEXT value in ";
@@ -132,7 +133,7 @@ fn explain_text(connection: &Connection, column: &str) -> rusqlite::Result<Optio
     let mut names = statement.query([column])?;
     let mut warning = None;
     while let Some(row) = names.next()? {
-        let (table, name) = (quoted(&row.get::<_, String>(0)?), quoted(&row.get::<_, String>(1)?));
+        let (table, name) = (identifier(&row.get::<_, String>(0)?), identifier(&row.get::<_, String>(1)?));
         let unexplained = format!(
             "SELECT 1 FROM {table} NOT INDEXED
              WHERE typeof({name}) = 'text' AND instr({name}, char(0)) = 0 AND {name} || '' = CAST({name} AS NUMERIC)"

@@ -29,6 +29,7 @@ use super::connection::Connection;
 use super::lease::Lease;
 use super::leased_file;
 use super::value::{Value, ValueRef};
+use rqlite_base::sql::{VirtualTable, literal};
 use schema::{Object, Table};
 
 /// The names of the databases on the connection. If `after` is the state now, that has only one name.
@@ -179,8 +180,8 @@ impl Comparison {
         let _ = stop.0.set(connection.interrupt_handle());
         check_encoding(&connection, &states.now)?;
         if let Some(after) = &states.after {
-            let path = after.display().to_string().replace('\'', "''");
-            connection.run(&format!("ATTACH '{path}' AS {AFTER}"))?;
+            let path = literal(&after.display().to_string());
+            connection.run(&format!("ATTACH {path} AS {AFTER}"))?;
         }
         leased_file::attach(&connection, &states.now, NOW)?;
         let after = if states.after.is_some() { AFTER } else { NOW };
@@ -286,13 +287,7 @@ fn is_index_only(sql: &str) -> bool {
 
 /// Returns the table that has the texts of a full-text search, if the search doesn't keep them itself. Empty: there is none.
 fn content(sql: &str) -> Option<String> {
-    let mut rest = sql.to_ascii_lowercase();
-    rest.retain(|sign| !sign.is_whitespace());
-    let is_search = rest.starts_with("createvirtualtable") && rest.contains("usingfts");
-    let at = rest.find(",content=").or_else(|| rest.find("(content=")).filter(|_| is_search)?;
-    let name: &str = &rest[at + ",content=".len()..];
-    let name = name.split([',', ')']).next().unwrap_or_default();
-    Some(name.trim_matches(['"', '\'', '`', '[', ']']).into())
+    VirtualTable::of(sql)?.content().map(String::from)
 }
 
 impl Sample {

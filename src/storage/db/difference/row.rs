@@ -2,10 +2,11 @@
 
 use rusqlite::types::ValueRef;
 
-use super::schema::{self, ForeignKey, Identity, Object, Table, identifier};
+use super::schema::{self, ForeignKey, Identity, Object, Table};
 use super::{BEFORE, Change, Comparison, Error, NOW, Row};
 use crate::command::{Parameter, Statement, Value as Given};
 use crate::db::dump::write_value;
+use rqlite_base::sql::identifier;
 
 /// How tables refer to each other.
 pub(super) struct Relations {

@@ -2,9 +2,10 @@
 
 use rusqlite::Row as Found;
 
-use super::schema::{Identity, identifier};
+use super::schema::Identity;
 use super::{BEFORE, Change, Comparison, Error, NOW, Pair, Row};
 use crate::db::value::ValueRef;
+use rqlite_base::sql::identifier;
 
 impl Comparison {
     /// Gives `each` the rows of a table that differ, or `only` those with one kind of change: first those that come back or change,

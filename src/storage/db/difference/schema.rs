@@ -3,6 +3,7 @@
 use rusqlite::{Connection, Row};
 
 use crate::db::SqlError;
+use rqlite_base::sql::identifier;
 
 /// The names of the rowid. A column can hide each of them.
 const ROWID: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -213,9 +214,4 @@ pub(crate) fn list<T>(
         items.push(item(row)?);
     }
     Ok(items)
-}
-
-/// Returns the name in double quotes.
-pub(crate) fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use super::schema::{identifier, list, objects, table};
+use super::schema::{list, objects, table};
 use super::writes::{Purpose, Script};
 use super::*;
 use crate::command::{Execute, Limits, Statements};
@@ -14,6 +14,7 @@ use crate::db::engine;
 use crate::db::execute::{Options, Reads};
 use crate::db::lease::Leases;
 use crate::db::writer::Writer;
+use rqlite_base::sql::identifier;
 use rqlite_base::world::Open;
 use rqlite_os as os;
 

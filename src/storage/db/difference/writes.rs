@@ -12,11 +12,12 @@
 use std::io::Write;
 
 use super::row::{Form, Relations};
-use super::schema::{self, Identity, Object, Table, identifier};
+use super::schema::{self, Identity, Object, Table};
 use super::{BEFORE, Change, Comparison, Counts, Difference, Error, NOW, Pair, content};
 use crate::command::{Statement, Statements};
 use crate::db::execute::Executed;
 use crate::db::value::StatementResult;
+use rqlite_base::sql::{identifier, literal};
 
 /// The error of [`fails_if_any`].
 const OVERFLOW: &str = "integer overflow";
@@ -305,11 +306,6 @@ impl Comparison {
             Ok(schema::list(raw, &sql, |row| row.get(0))?.pop())
         })
     }
-}
-
-/// Returns the text in single quotes.
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Returns a statement that fails if there are `rows`. Its error isn't shown: see [`Purpose`].

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use super::Step;
-use super::literal::{identifier, write_text, write_value};
+use super::literal::{write_text, write_value};
 use super::rows::Table;
 use super::schema::{Kind, Object, bytes, pragma, query};
 use crate::db::SqlError;
 use crate::db::connection::Connection;
 use crate::db::value::Value;
-use rqlite_base::split::words;
+use rqlite_base::sql::{identifier_bytes, words};
 
 /// Makes SQLite create `sqlite_sequence` if no table of the dump does.
 const CREATE: &str = "CREATE TABLE rqlite_needs_sqlite_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT);\n\
@@ -92,12 +92,12 @@ impl Counted<'_> {
 /// Without quotes, the word can't be a name.
 fn has_autoincrement(table: &Object) -> bool {
     matches!(table.kind, Kind::Table | Kind::Reserved)
-        && words(&String::from_utf8_lossy(&table.sql)).any(|word| word.eq_ignore_ascii_case("AUTOINCREMENT"))
+        && words(&String::from_utf8_lossy(&table.sql)).any(|word| word.is("AUTOINCREMENT"))
 }
 
 fn implied(connection: &Connection, table: &[u8]) -> Result<Option<i64>, SqlError> {
     let columns = pragma(connection, "table_info", table)?;
     let Some(key) = columns.iter().find(|row| row[5] == Value::Integer(1)) else { return Ok(None) };
-    let sql = [b"SELECT max(", &identifier(bytes(&key[1]))[..], b") FROM ", &identifier(table)].concat();
+    let sql = [b"SELECT max(", &identifier_bytes(bytes(&key[1]))[..], b") FROM ", &identifier_bytes(table)].concat();
     Ok(query(connection, &sql)?[0][0].borrow().as_i64().ok().map(|highest| highest.max(0)))
 }

@@ -7,6 +7,7 @@ use rusqlite::ffi;
 use super::refusal;
 use crate::db::SqlError;
 use crate::db::value::ValueRef;
+use rqlite_base::sql::write_quoted;
 use rqlite_import::own_dump::{NONCHARACTERS, TextEncoding};
 
 /// Writes a value like SQLite's `quote()`, wherever that gives the value back. A text that isn't UTF-8 is written as its
@@ -60,24 +61,6 @@ pub(crate) fn write_text(text: &[u8], out: &mut Vec<u8>) {
     for (_, escape, original) in escapes {
         out.extend(format!(",'{escape}',{original})").bytes());
     }
-}
-
-/// Returns the name in double quotes.
-pub(crate) fn identifier(name: &[u8]) -> Vec<u8> {
-    let mut quoted = Vec::new();
-    write_quoted(name, b'"', &mut quoted);
-    quoted
-}
-
-fn write_quoted(text: &[u8], quote: u8, out: &mut Vec<u8>) {
-    out.push(quote);
-    for part in text.split_inclusive(|&byte| byte == quote) {
-        out.extend_from_slice(part);
-        if part.ends_with(&[quote]) {
-            out.push(quote);
-        }
-    }
-    out.push(quote);
 }
 
 fn write_cast(stored: &[u8], out: &mut Vec<u8>) {

@@ -3,13 +3,14 @@
 //! Search indexes and applications refer to rows by their rowids, also if no column holds them. A load gives each row the
 //! rowid after that of the row before, so only a row that follows a gap names its own.
 
-use super::literal::{identifier, write_utf16, write_value};
+use super::literal::{write_utf16, write_value};
 use super::refusal;
 use super::schema::{bytes, pragma, prepare};
 use crate::db::SqlError;
 use crate::db::connection::Connection;
 use crate::db::statement::Statement;
 use crate::db::value::Value;
+use rqlite_base::sql::identifier_bytes;
 use rqlite_import::dump::LENGTH_MAX;
 use rqlite_import::own_dump::TextEncoding;
 
@@ -46,14 +47,14 @@ impl Table {
         let columns = pragma(connection, "table_xinfo", name)?;
         let is_set = |value: &Value| *value != Value::Integer(0);
         let stored: Vec<_> =
-            columns.iter().filter(|row| !is_set(&row[6])).map(|row| identifier(bytes(&row[1]))).collect();
+            columns.iter().filter(|row| !is_set(&row[6])).map(|row| identifier_bytes(bytes(&row[1]))).collect();
         // Each primary key has an index, except for the one that is the rowid.
         let is_column = columns.iter().any(|row| is_set(&row[5]))
             && !pragma(connection, "index_list", name)?.iter().any(|row| bytes(&row[3]) == b"pk");
         let is_without_rowid = !pragma(connection, "index_info", name)?.is_empty();
         let is_free = |rowid: &&str| !columns.iter().any(|row| bytes(&row[1]).eq_ignore_ascii_case(rowid.as_bytes()));
         let rowid = ["rowid", "_rowid_", "oid"].into_iter().find(is_free).filter(|_| !is_column && !is_without_rowid);
-        Ok(Table { name: identifier(name), columns: stored.join(&b','), rowid })
+        Ok(Table { name: identifier_bytes(name), columns: stored.join(&b','), rowid })
     }
 
     /// Leaves out the rowids, where nothing refers to them.

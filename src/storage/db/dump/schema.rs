@@ -1,11 +1,10 @@
 //! Reads what the schema's table says about a database.
 
-use super::literal::identifier;
 use crate::db::SqlError;
 use crate::db::connection::Connection;
 use crate::db::statement::Statement;
 use crate::db::value::Value;
-use rqlite_base::split::Splitter;
+use rqlite_base::sql::{Splitter, identifier_bytes};
 
 /// A row of the schema's table.
 pub(crate) struct Object {
@@ -69,7 +68,7 @@ impl Object {
 
 /// Returns the rows of a pragma about `table`. Its table function could be hidden by a table of the same name.
 pub(crate) fn pragma(connection: &Connection, name: &str, table: &[u8]) -> Result<Vec<Vec<Value>>, SqlError> {
-    query(connection, &[b"PRAGMA ", name.as_bytes(), b"(", &identifier(table), b")"].concat())
+    query(connection, &[b"PRAGMA ", name.as_bytes(), b"(", &identifier_bytes(table), b")"].concat())
 }
 
 /// Returns all rows of a query about the schema.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::schema::{Kind, Object, bytes, query};
 use crate::db::SqlError;
 use crate::db::connection::Connection;
-use rqlite_base::split::tokens;
+use rqlite_base::sql::{VirtualTable, words};
 
 /// SQLite's own modules, for which it can tell all shadow tables.
 const MODULES: &[&str] =
@@ -34,9 +34,9 @@ pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[Str
         let Some(object) = tables.get(&name).filter(|_| followed.insert(name.clone())) else { continue };
         match object.kind {
             Kind::Virtual => {
-                let words = names(&object.sql);
-                let (module, arguments) = module(&words);
-                needed.extend(source(module, arguments).cloned());
+                let definition = VirtualTable::of(&String::from_utf8_lossy(&object.sql));
+                let module = definition.as_ref().map_or("", |definition| &definition.module);
+                needed.extend(definition.as_ref().and_then(VirtualTable::source).map(String::from));
                 let is_shadow = |table: &&String| {
                     let suffix = table.strip_prefix(&name).and_then(|rest| rest.strip_prefix('_'));
                     // The module of an extension may keep its data in any table that begins with the name.
@@ -64,28 +64,6 @@ fn shadows(connection: &Connection) -> Result<BTreeSet<String>, SqlError> {
     Ok(tables.iter().filter(|row| bytes(&row[2]) == b"shadow").map(|row| key(bytes(&row[1]))).collect())
 }
 
-/// Returns the module of a virtual table and the words that follow it. SQLite stores the statement as `CREATE VIRTUAL TABLE name
-/// USING module(...)`.
-fn module(words: &[String]) -> (&str, &[String]) {
-    match words {
-        [_, _, _, _, _, module, arguments @ ..] => (module, arguments),
-        _ => ("", &[]),
-    }
-}
-
-/// Returns the table or view whose rows a virtual table shows.
-fn source<'a>(module: &str, arguments: &'a [String]) -> Option<&'a String> {
-    match (module, arguments) {
-        ("fts4" | "fts5", _) => arguments.windows(3).find_map(|words| {
-            // FTS5 also takes the beginning of an option's name.
-            let is_content = "content".starts_with(&words[0]) && words[1] == "=" && !words[2].is_empty();
-            is_content.then_some(&words[2])
-        }),
-        ("fts4aux", [.., table, _]) | ("fts5vocab", [.., table, _, _, _]) => Some(table),
-        _ => None,
-    }
-}
-
 /// Returns the words of a query that stand where the name of a table can. Some may be columns.
 fn possible_tables(words: &[String]) -> impl Iterator<Item = &String> {
     let first = words.iter().position(|word| word == "from" || word == "in").unwrap_or(words.len());
@@ -100,20 +78,5 @@ fn possible_tables(words: &[String]) -> impl Iterator<Item = &String> {
 
 /// Returns the words and signs of a statement, in lower case and without their quotes.
 fn names(sql: &[u8]) -> Vec<String> {
-    let mut names: Vec<String> = Vec::new();
-    let mut last_quote = None;
-    for (token, is_space) in tokens(&key(sql)) {
-        let quote = token.chars().next().filter(|first| "'\"`[".contains(*first));
-        let name = quote.and_then(|_| token.get(1..token.len() - 1)).unwrap_or(token);
-        match (quote, names.last_mut()) {
-            // A doubled quote ends one token and begins the next.
-            (Some(quote), Some(last)) if last_quote == Some(quote) && quote != '[' => {
-                *last += &format!("{quote}{name}")
-            }
-            _ if is_space => {}
-            _ => names.push(name.into()),
-        }
-        last_quote = quote;
-    }
-    names
+    words(&key(sql)).map(|word| word.name().unwrap_or(word.text.into()).into()).collect()
 }

@@ -1,12 +1,35 @@
-//! Splits SQL text into statements while the text arrives in pieces.
+//! Splits SQL text into statements.
 //!
 //! The rule is that of `sqlite3_complete`: a statement ends at a semicolon outside of literals, names and comments,
-//! except that a `CREATE TRIGGER` ends at `;END;`. SQLite's function reads the whole text at each call. This module
-//! keeps its state between the pieces.
+//! except that a `CREATE TRIGGER` ends at `;END;`.
 //!
 //! Source: SQLite 3.54.1 `src/complete.c`, states and table.
 
-/// Splits SQL text into statements. See the module's documentation.
+use super::token::{TokenKind, first_piece, tokens};
+
+/// Returns the statements of a text, each with the blanks before it and its semicolon. Empty ones are left out.
+pub fn statements(text: &str) -> impl Iterator<Item = &str> {
+    let mut tokens = tokens(text);
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let mut start = end;
+        let mut state = State::Invalid;
+        for token in tokens.by_ref() {
+            end += token.text.len();
+            match state.after(Symbol::of(token.kind, token.text.as_bytes())) {
+                Some(next) => state = next,
+                None if state == State::Invalid => start = end,
+                None => break,
+            }
+        }
+        (state != State::Invalid).then(|| &text[start..end])
+    })
+}
+
+/// Splits SQL text that arrives in pieces, and keeps its state between them.
+///
+/// Loads are applied with it, so it must always cut a text at the same places: exactly where `sqlite3_complete` does, which knows
+/// neither byte-order marks nor parameters.
 #[derive(Default)]
 pub struct Splitter {
     buffer: Vec<u8>,
@@ -30,8 +53,9 @@ enum State {
     End,
 }
 
+/// What a token means for the end of a statement.
 #[derive(Clone, Copy)]
-enum Token {
+enum Symbol {
     Semi,
     White,
     Other,
@@ -71,14 +95,17 @@ impl Splitter {
         self.seen == self.buffer.len()
     }
 
+    /// Returns the first character of the literal, quoted name or comment in which the text so far ends.
+    pub fn open_quote(&self) -> Option<char> {
+        self.buffer.get(self.seen).filter(|first| first.is_ascii_punctuation()).map(|&first| first.into())
+    }
+
     /// Returns the next complete statement with its semicolon. `None`: more text is needed.
     pub fn next_statement(&mut self) -> Option<&[u8]> {
         let from = self.start;
         loop {
-            // A token at the end of the buffer may continue in the next piece.
-            let (token, length) = token(&self.buffer[self.seen..], false)?;
-            self.seen += length;
-            if self.advance(token) {
+            let (kind, length) = first_piece(&self.buffer[self.seen..])?;
+            if self.advance(kind, length?) {
                 self.state = State::Invalid;
                 self.start = self.seen;
                 return Some(&self.buffer[from..self.seen]);
@@ -89,25 +116,34 @@ impl Splitter {
     /// Returns what is left after the last semicolon when the text has ended. `None`: only white space and comments are
     /// left.
     pub fn finish(&mut self) -> Option<&[u8]> {
-        while let Some((token, length)) = token(&self.buffer[self.seen..], true) {
-            self.seen += length;
-            self.advance(token);
+        while let Some((kind, length)) = first_piece(&self.buffer[self.seen..]) {
+            self.advance(kind, length.unwrap_or(self.buffer.len() - self.seen));
         }
         (self.state != State::Invalid).then_some(&self.buffer[self.start..])
     }
 
-    /// Moves to the next state. Returns true at the end of a statement.
-    fn advance(&mut self, token: Token) -> bool {
+    /// Moves past the next token. Returns true at the end of a statement.
+    fn advance(&mut self, kind: TokenKind, length: usize) -> bool {
+        let next = self.state.after(Symbol::of(kind, &self.buffer[self.seen..self.seen + length]));
+        self.seen += length;
+        self.state = next.unwrap_or(self.state);
+        next.is_none()
+    }
+}
+
+impl State {
+    /// Returns the next state, or `None` at the end of a statement.
+    fn after(self, symbol: Symbol) -> Option<State> {
         use State as S;
-        use Token as T;
-        let next = match (self.state, token) {
+        use Symbol as T;
+        Some(match (self, symbol) {
             (state, T::White) => state,
             (S::Trigger, T::Semi) => S::Semi,
             (S::Semi, T::Semi) => S::Semi,
             (S::Semi, T::End) => S::End,
-            (S::End, T::Semi) => return true,
+            (S::End, T::Semi) => return None,
             (S::Trigger | S::Semi | S::End, _) => S::Trigger,
-            (_, T::Semi) => return true,
+            (_, T::Semi) => return None,
             (S::Invalid, T::Explain) => S::Explain,
             (S::Invalid, T::Create) => S::Create,
             (S::Explain, T::Create) => S::Create,
@@ -115,70 +151,23 @@ impl Splitter {
             (S::Create, T::Temp) => S::Create,
             (S::Create, T::Trigger) => S::Trigger,
             _ => S::Normal,
-        };
-        self.state = next;
-        false
+        })
     }
 }
 
-/// Returns the first token of `text`, and its length. `None`: the text is empty, or the token may continue in the next
-/// piece.
-fn token(text: &[u8], is_end: bool) -> Option<(Token, usize)> {
-    let complete = |token, length: Option<usize>| match length {
-        Some(length) => Some((token, length)),
-        None if is_end => Some((token, text.len())),
-        None => None,
-    };
-    let find = |needle: u8, from: usize| Some(from + memchr::memchr(needle, text.get(from..)?)? + 1);
-    let first = *text.first()?;
-    let second = text.get(1);
-    match first {
-        b';' => Some((Token::Semi, 1)),
-        b' ' | b'\r' | b'\t' | b'\n' | 0x0c => Some((Token::White, 1)),
-        b'/' | b'-' if second.is_none() && !is_end => None,
-        b'/' if second == Some(&b'*') => {
-            complete(Token::White, memchr::memmem::find(&text[2..], b"*/").map(|at| at + 4))
+impl Symbol {
+    fn of(kind: TokenKind, text: &[u8]) -> Symbol {
+        let is = |keyword: &str| text.eq_ignore_ascii_case(keyword.as_bytes());
+        match kind {
+            TokenKind::Space | TokenKind::Comment => Symbol::White,
+            TokenKind::Sign if text == b";" => Symbol::Semi,
+            TokenKind::Word if is("CREATE") => Symbol::Create,
+            TokenKind::Word if is("TRIGGER") => Symbol::Trigger,
+            TokenKind::Word if is("TEMP") || is("TEMPORARY") => Symbol::Temp,
+            TokenKind::Word if is("END") => Symbol::End,
+            TokenKind::Word if is("EXPLAIN") => Symbol::Explain,
+            _ => Symbol::Other,
         }
-        b'-' if second == Some(&b'-') => complete(Token::White, find(b'\n', 2)),
-        b'[' => complete(Token::Other, find(b']', 1)),
-        b'`' | b'"' | b'\'' => complete(Token::Other, find(first, 1)),
-        _ if is_name(first) => {
-            let length = text.iter().position(|&byte| !is_name(byte));
-            let length = if is_end { Some(length.unwrap_or(text.len())) } else { length }?;
-            Some((keyword(&text[..length]), length))
-        }
-        _ => Some((Token::Other, 1)),
-    }
-}
-
-/// Returns the words and signs of a statement, without white space and comments.
-pub fn words(text: &str) -> impl Iterator<Item = &str> {
-    tokens(text).filter(|(_, is_space)| !is_space).map(|(word, _)| word)
-}
-
-/// Returns all parts of a text, and whether each is white space or a comment.
-pub fn tokens(text: &str) -> impl Iterator<Item = (&str, bool)> {
-    let mut rest = text;
-    std::iter::from_fn(move || {
-        let (token, length) = token(rest.as_bytes(), true)?;
-        let (word, after) = rest.split_at(length);
-        rest = after;
-        Some((word, matches!(token, Token::White)))
-    })
-}
-
-fn is_name(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || byte >= 0x80
-}
-
-fn keyword(word: &[u8]) -> Token {
-    match word.to_ascii_lowercase().as_slice() {
-        b"create" => Token::Create,
-        b"trigger" => Token::Trigger,
-        b"temp" | b"temporary" => Token::Temp,
-        b"end" => Token::End,
-        b"explain" => Token::Explain,
-        _ => Token::Other,
     }
 }
 
@@ -205,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn statements() {
+    fn statements_end_at_semicolons() {
         check("", &[]);
         check(" \n-- comment", &[]);
         check("a;b", &["a;", "b"]);
@@ -225,6 +214,7 @@ mod tests {
             for size in [1, 2, 3, 1000] {
                 assert_eq!(cut(text, size), want, "in pieces of {size}");
             }
+            assert!(statements(text).eq(want.iter().copied().filter(|statement| *statement != ";")));
         }
     }
 

@@ -1,15 +1,8 @@
-//! Writes a text as a part of a statement or of a query string.
+//! Writes a text as a part of a query string.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-pub(crate) use rqlite_import::table::sql::quoted;
-
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b' ');
-
-/// Returns a text as SQL has it.
-pub(crate) fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
 
 /// Escapes text for a query string.
 ///

@@ -1,0 +1,185 @@
+//! Says what kind of statement a text is, however it is spelled. Whether its syntax is right is left to SQLite.
+
+use std::iter::Peekable;
+
+use super::token::{Token, TokenKind, words};
+
+/// The kind of a statement. SQLite ignores the case of ASCII letters in names, so those of savepoints and pragmas are in lower
+/// case.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// There are only white space, comments and semicolons.
+    Empty,
+    Begin,
+    Commit,
+    Rollback,
+    Savepoint(String),
+    Release(String),
+    RollbackTo(String),
+    Pragma(Pragma),
+    /// A `VACUUM` of the main database, without `INTO`.
+    Vacuum,
+    Explain,
+    /// `SELECT` or `VALUES`.
+    Select,
+    /// Also has the table whose rows or definition the statement changes. There is none for an index, a view or a trigger.
+    Write(Verb, Option<String>),
+    Other,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    Insert,
+    /// `REPLACE` or `INSERT OR REPLACE`.
+    Replace,
+    Update,
+    Delete,
+    Create,
+    Alter,
+    Drop,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pragma {
+    pub name: String,
+    /// Without quotes. `None`: the pragma has no argument.
+    pub value: Option<String>,
+}
+
+impl Class {
+    /// Whether SQLite counts the rows that the statement changes. After any other statement, it repeats an earlier count.
+    pub fn counts_rows(&self) -> bool {
+        matches!(self, Class::Write(Verb::Insert | Verb::Replace | Verb::Update | Verb::Delete, _))
+    }
+}
+
+impl Pragma {
+    /// Returns the value that the first statement of `sql` gives the pragma `name`. Most pragmas have their effect as soon as they
+    /// are prepared, so this counts one after `EXPLAIN` too.
+    pub fn assigned(sql: &str, name: &str) -> Option<String> {
+        let mut statement = first_statement(sql);
+        if statement.take("EXPLAIN") && statement.take("QUERY") {
+            statement.take("PLAN");
+        }
+        let pragma = statement.take("PRAGMA").then(|| statement.pragma())??;
+        pragma.value.filter(|_| pragma.name == name)
+    }
+}
+
+/// Returns the class of the first statement in `sql`. It reads no more of the text than that needs.
+pub fn classify(sql: &str) -> Class {
+    first_statement(sql).class().unwrap_or(Class::Other)
+}
+
+/// The words of a statement that aren't read yet.
+struct Parser<I: Iterator>(Peekable<I>);
+
+fn first_statement(sql: &str) -> Parser<impl Iterator<Item = Token<'_>>> {
+    Parser(words(sql).skip_while(|word| word.is(";")).take_while(|word| !word.is(";")).peekable())
+}
+
+impl<'a, I: Iterator<Item = Token<'a>>> Parser<I> {
+    fn class(&mut self) -> Option<Class> {
+        let Some(mut first) = self.0.next() else { return Some(Class::Empty) };
+        if first.is("WITH") {
+            first = self.after_common_tables()?;
+        }
+        Some(match first.text.to_ascii_uppercase().as_str() {
+            "BEGIN" => Class::Begin,
+            "COMMIT" | "END" => Class::Commit,
+            "ROLLBACK" if self.0.any(|word| word.is("TO")) => Class::RollbackTo(self.savepoint()?),
+            "ROLLBACK" => Class::Rollback,
+            "SAVEPOINT" => Class::Savepoint(self.savepoint()?),
+            "RELEASE" => Class::Release(self.savepoint()?),
+            "PRAGMA" => Class::Pragma(self.pragma()?),
+            "VACUUM" => self.is_only_main().then_some(Class::Vacuum)?,
+            "EXPLAIN" => Class::Explain,
+            "SELECT" | "VALUES" => Class::Select,
+            "INSERT" => {
+                let replaces = self.take("OR") && self.0.next()?.is("REPLACE");
+                Class::Write(if replaces { Verb::Replace } else { Verb::Insert }, self.table_after("INTO"))
+            }
+            "REPLACE" => Class::Write(Verb::Replace, self.table_after("INTO")),
+            "UPDATE" => {
+                if self.take("OR") {
+                    self.0.next();
+                }
+                Class::Write(Verb::Update, self.name_in_schema())
+            }
+            "DELETE" => Class::Write(Verb::Delete, self.table_after("FROM")),
+            "CREATE" => Class::Write(Verb::Create, self.defined_table()),
+            "ALTER" => Class::Write(Verb::Alter, self.table_after("TABLE")),
+            "DROP" => Class::Write(Verb::Drop, self.defined_table()),
+            _ => Class::Other,
+        })
+    }
+
+    /// Skips the next word if it is this keyword or sign.
+    fn take(&mut self, text: &str) -> bool {
+        self.0.next_if(|word| word.is(text)).is_some()
+    }
+
+    /// Skips `name(columns) AS (query), ...`, and returns the statement's verb.
+    fn after_common_tables(&mut self) -> Option<Token<'a>> {
+        let mut depth = 0_usize;
+        loop {
+            match self.0.next()?.text {
+                "(" => depth += 1,
+                ")" => {
+                    depth = depth.checked_sub(1)?;
+                    if depth == 0 && !self.take("AS") && !self.take(",") {
+                        return self.0.next();
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// The keyword `SAVEPOINT` may come first, and may also be the name.
+    fn savepoint(&mut self) -> Option<String> {
+        Some(self.0.by_ref().last()?.name()?.to_ascii_lowercase())
+    }
+
+    fn is_only_main(&mut self) -> bool {
+        self.0.next_if(|word| word.name().is_some_and(|schema| schema.eq_ignore_ascii_case("main")));
+        self.0.next().is_none()
+    }
+
+    fn pragma(&mut self) -> Option<Pragma> {
+        let name = self.name_in_schema()?.to_ascii_lowercase();
+        if !(self.take("=") || self.take("==") || self.take("(")) {
+            return Some(Pragma { name, value: None });
+        }
+        self.take("+");
+        let sign = if self.take("-") { "-" } else { "" };
+        let value = self.0.next()?;
+        let value =
+            if value.kind == TokenKind::Number { format!("{sign}{}", value.text) } else { value.name()?.into() };
+        Some(Pragma { name, value: Some(value) })
+    }
+
+    fn defined_table(&mut self) -> Option<String> {
+        self.0.next_if(|word| word.is("TEMP") || word.is("TEMPORARY") || word.is("VIRTUAL"));
+        self.take("TABLE").then_some(())?;
+        if self.take("IF") {
+            self.take("NOT");
+            self.take("EXISTS");
+        }
+        self.name_in_schema()
+    }
+
+    fn table_after(&mut self, keyword: &str) -> Option<String> {
+        self.take(keyword).then(|| self.name_in_schema())?
+    }
+
+    /// Reads `name` or `schema.name`, and returns the name.
+    fn name_in_schema(&mut self) -> Option<String> {
+        let first = self.0.next()?;
+        let name = if self.take(".") { self.0.next()? } else { first };
+        Some(name.name()?.into())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,16 @@
+//! The one module that knows SQL's syntax. Other code asks it, and never looks for words in a statement's text.
+//!
+//! Where a statement is prepared on a connection, SQLite itself says what it does, through its authorizer. This module is for the
+//! places before that: a client, a file, or a request that hasn't reached a database. Its tests compare it with SQLite.
+
+mod class;
+mod quote;
+pub mod split;
+mod token;
+mod virtual_table;
+
+pub use class::{Class, Pragma, Verb, classify};
+pub use quote::{identifier, identifier_bytes, literal, write_quoted};
+pub use split::{Splitter, statements};
+pub use token::{Token, TokenKind, tokens, words};
+pub use virtual_table::VirtualTable;

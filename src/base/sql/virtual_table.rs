@@ -1,0 +1,69 @@
+//! Reads the definition of a virtual table, for which SQLite has no pragma.
+
+use super::token::words;
+
+/// The module of a virtual table, and the words that follow it. All are in lower case, and without their quotes.
+pub struct VirtualTable {
+    pub module: String,
+    arguments: Vec<String>,
+}
+
+impl VirtualTable {
+    /// Takes a statement from `sqlite_schema`, where SQLite stores it as `CREATE VIRTUAL TABLE name USING module(...)`. `None`: it
+    /// defines something else.
+    pub fn of(sql: &str) -> Option<Self> {
+        let mut words = words(sql);
+        words.nth(1).filter(|word| word.is("VIRTUAL"))?;
+        let mut names = words.skip(3).map(|word| word.name().unwrap_or(word.text.into()).to_ascii_lowercase());
+        Some(Self { module: names.next()?, arguments: names.collect() })
+    }
+
+    /// Returns the table that has the texts of a full-text index. Empty: the texts are stored nowhere. `None`: the virtual table
+    /// stores them itself, or is no full-text index.
+    pub fn content(&self) -> Option<&str> {
+        if !matches!(self.module.as_str(), "fts4" | "fts5") {
+            return None;
+        }
+        // FTS5 also takes the beginning of an option's name.
+        let option = self.arguments.windows(3).find(|words| "content".starts_with(&words[0]) && words[1] == "=")?;
+        Some(if matches!(option[2].as_str(), "," | ")") { "" } else { &option[2] })
+    }
+
+    /// Returns the table or view whose rows the virtual table shows.
+    pub fn source(&self) -> Option<&str> {
+        match (self.module.as_str(), &self.arguments[..]) {
+            ("fts4aux", [.., table, _]) | ("fts5vocab", [.., table, _, _, _]) => Some(table),
+            _ => self.content().filter(|table| !table.is_empty()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A full-text index that stores its texts has a shadow table for them.
+    #[test]
+    fn the_content_is_where_sqlite_has_it() {
+        for (definition, want) in [
+            ("fts5(a)", None),
+            ("fts5(a /* ,content=t */)", None),
+            ("fts3(a, content=t)", None),
+            ("fts5(a, content='')", Some("")),
+            ("fts4(a, content=)", Some("")),
+            ("FTS5(a, /**/ cont = [My Table])", Some("my table")),
+            ("\"fts4\"(content=\"a,\"\"b\", a)", Some("a,\"b")),
+        ] {
+            let connection = rusqlite::Connection::open_in_memory().unwrap();
+            connection
+                .execute_batch(&format!("create virtual table if not exists main.'f' using {definition}"))
+                .unwrap();
+            let sql =
+                |name| connection.query_row("SELECT sql FROM sqlite_schema WHERE name=?", [name], |row| row.get(0));
+            let (stored, shadow): (Result<String, _>, Result<String, _>) = (sql("f"), sql("f_content"));
+            assert_eq!(VirtualTable::of(&stored.unwrap()).unwrap().content(), want, "{definition}");
+            assert_eq!(shadow.is_ok(), want.is_none(), "{definition}");
+        }
+        assert!(VirtualTable::of("CREATE TABLE t(a, b, content)").is_none());
+    }
+}
