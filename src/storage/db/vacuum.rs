@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The free pages at the end of the file are then cut off. Rows, their rowids and their order stay as they are, so nobody who reads or
-//! writes notices anything.
+//! writes notices anything. Each part proves this before it is committed (`proof`).
 //!
 //! A part depends only on the file, which is the same on all nodes, and on where the part before has ended. So it can be an entry of
 //! the log. It doesn't matter if other entries have changed the file since: at worst, some pages are left out or come twice. The
@@ -24,6 +24,7 @@ mod file;
 mod free;
 mod node;
 mod pack;
+mod proof;
 mod schema;
 mod walk;
 
@@ -56,6 +57,14 @@ impl Writer {
         let (vacuumed, moved_root) = match self.vacuum_part(part) {
             Ok(done) => done,
             Err(Stop::Unfit) => {
+                self.internal("ROLLBACK")?;
+                return Ok(None);
+            }
+            // A panic would end all nodes, and again at each start. SQLite's own VACUUM takes over instead.
+            Err(Stop::Disproved(what)) => {
+                tracing::error!(
+                    "a part of a VACUUM was rolled back, because {what}; run PRAGMA integrity_check, and report a bug if it finds nothing"
+                );
                 self.internal("ROLLBACK")?;
                 return Ok(None);
             }

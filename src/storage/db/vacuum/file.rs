@@ -1,5 +1,7 @@
 //! The pages of the database in the open transaction, and how to read numbers in them.
 
+use std::collections::BTreeMap;
+
 use rusqlite::PAGE_BYTES_MAX;
 
 use crate::db::connection::Connection;
@@ -19,8 +21,13 @@ const RESERVED: usize = 20;
 pub(crate) enum Stop {
     /// The database is in auto-vacuum mode, or damaged. That is the same on every node.
     Unfit,
+    /// The part would do this harm, because of a bug or of damage that it hasn't noticed.
+    Disproved(&'static str),
     Fault(Fault),
 }
+
+/// The pages that were read or written. Those that were written have their earlier content.
+pub(crate) type Touched = BTreeMap<u32, Option<Vec<u8>>>;
 
 /// The database file.
 pub(crate) struct File<'a> {
@@ -36,16 +43,24 @@ pub(crate) struct File<'a> {
     /// A part reads inner pages once for each leaf below them, and others a few times. More reads would mean that pages refer to each
     /// other in a circle.
     reads_left: u64,
+    touched: Touched,
 }
 
 impl<'a> File<'a> {
     /// Begins to read in the open transaction of `connection`.
     pub(crate) fn open(connection: &'a Connection) -> Result<Self, Stop> {
         let count = connection.pragma("page_count").map_err(fault)?.unwrap_or_default() as u32;
-        let (page_size, usable, locked, is_changed) = (0, 0, 0, false);
-        let buffer = Box::new([0; PAGE_BYTES_MAX]);
-        let reads_left = 32 * u64::from(count) + 1_000;
-        let mut file = Self { connection, buffer, page_size, usable, count, locked, is_changed, reads_left };
+        let mut file = Self {
+            connection,
+            buffer: Box::new([0; PAGE_BYTES_MAX]),
+            page_size: 0,
+            usable: 0,
+            count,
+            locked: 0,
+            is_changed: false,
+            reads_left: 32 * u64::from(count) + 1_000,
+            touched: Touched::new(),
+        };
         let first = file.read(1)?;
         file.page_size = main_file::page_size(&first);
         file.usable = first.len() - usize::from(first[RESERVED]);
@@ -67,13 +82,37 @@ impl<'a> File<'a> {
         if page == 0 || page > self.count || page == self.locked {
             return Err(Stop::Unfit);
         }
+        self.touched.entry(page).or_default();
         let size = rusqlite::read_page(&self.connection.raw, page, &mut self.buffer).map_err(fault)?;
         if size == 0 { Err(Stop::Unfit) } else { Ok(&self.buffer[..size]) }
     }
 
-    pub(crate) fn write(&mut self, page: u32, content: &[u8]) -> Result<(), Stop> {
+    /// Writes a page that the proof doesn't look at. The list of free pages may be too long to keep a copy.
+    pub(crate) fn write_untracked(&mut self, page: u32, content: &[u8]) -> Result<(), Stop> {
         self.is_changed = true;
         rusqlite::write_page(&self.connection.raw, page, content).map_err(fault)
+    }
+
+    /// Writes a page, and keeps its earlier content for the proof.
+    pub(crate) fn write(&mut self, page: u32, content: &[u8]) -> Result<(), Stop> {
+        if self.touched.get(&page).is_none_or(Option::is_none) {
+            let original = self.uncounted(|file| file.read(page))?;
+            self.touched.insert(page, Some(original));
+        }
+        self.write_untracked(page, content)
+    }
+
+    /// Returns the pages that were touched since the last call.
+    pub(crate) fn take_touched(&mut self) -> Touched {
+        std::mem::take(&mut self.touched)
+    }
+
+    /// Runs `work` without the limit on reads, which must be reached at the same point in every version.
+    pub(crate) fn uncounted<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let left = std::mem::replace(&mut self.reads_left, u64::MAX);
+        let result = work(self);
+        self.reads_left = left;
+        result
     }
 
     /// Shortens the file to `count` pages. Nothing can be read or written after this.

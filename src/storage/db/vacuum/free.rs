@@ -114,7 +114,7 @@ impl FreePages {
                 }
                 set(&mut page, 0, &next.to_be_bytes())?;
                 set(&mut page, 4, &count.to_be_bytes())?;
-                file.write(trunk, &page)?;
+                file.write_untracked(trunk, &page)?;
             }
             next = trunk;
         }
@@ -142,8 +142,13 @@ impl FreePages {
         Ok(())
     }
 
-    fn has(&self, page: u32) -> bool {
-        self.bits[page as usize / 64] >> (page % 64) & 1 == 1
+    pub(crate) fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// The number may be any, as in a damaged tree.
+    pub(crate) fn has(&self, page: u32) -> bool {
+        self.bits.get(page as usize / 64).is_some_and(|bits| bits >> (page % 64) & 1 == 1)
     }
 
     /// Returns the first free page from `page` on.

@@ -11,6 +11,9 @@ use std::ops::Range;
 
 use super::file::{File, Stop, number, set, short, varint};
 
+/// Most levels of a b-tree, as in SQLite.
+pub(crate) const DEPTH: usize = 20;
+
 /// Bytes before the b-tree's header in the first page.
 const FILE_HEADER: usize = 100;
 
@@ -68,10 +71,13 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn read(file: &mut File<'_>, page: u32) -> Result<Self, Stop> {
-        let bytes = file.read(page)?;
+        Self::of(page, file.read(page)?, file.usable)
+    }
+
+    pub(crate) fn of(page: u32, bytes: Vec<u8>, usable: usize) -> Result<Self, Stop> {
         let header = if page == 1 { FILE_HEADER } else { 0 };
         let (kind, cells) = (Kind::of(bytes[header])?, short(&bytes, header + 3)?);
-        Ok(Self { page, bytes, kind, cells, usable: file.usable, header })
+        Ok(Self { page, bytes, kind, cells, usable, header })
     }
 
     pub(crate) fn save(&self, file: &mut File<'_>) -> Result<(), Stop> {

@@ -43,7 +43,7 @@ const DELETES: &str = "
     DELETE FROM r WHERE rowid % 7 > 1;
     DELETE FROM f WHERE rowid % 2 = 0;";
 
-fn open(directory: &TempDir, name: &str, page_size: u32) -> Writer {
+pub(super) fn open(directory: &TempDir, name: &str, page_size: u32) -> Writer {
     engine::initialize(&std::env::temp_dir());
     let path = directory.path().join(name);
     let raw = rusqlite::Connection::open(&path).unwrap();

@@ -5,13 +5,11 @@
 
 use super::file::{File, SCHEMA_VERSION, Stop, number, set};
 use super::free::FreePages;
-use super::node::Node;
+use super::node::{DEPTH, Node};
 use super::pack::pack;
-use super::schema::{self, Root};
+use super::proof::Proof;
+use super::schema::{self, Row};
 use crate::command::{Vacuum, VacuumPlace};
-
-/// Most levels of a b-tree, as in SQLite.
-const DEPTH: usize = 20;
 
 /// A long value is read from its beginning again until all of its pages have moved. So that this doesn't take a time that grows with the
 /// square of the length, one more page may move for so many that are already in their places.
@@ -62,16 +60,19 @@ impl<'a, 'b> Walk<'a, 'b> {
                 return Ok(None);
             }
             self.done += 1;
-            let root = if place.table == 0 {
-                1
-            } else {
-                let Some(row) = schema::find(self.file, place.table)? else { return Ok(None) };
-                if row.id != place.table {
-                    place = VacuumPlace { table: row.id, ..VacuumPlace::default() };
+            let mut row = None;
+            if place.table != 0 {
+                let Some(found) = schema::find(self.file, place.table)? else { return Ok(None) };
+                if found.id != place.table {
+                    place = VacuumPlace { table: found.id, ..VacuumPlace::default() };
                 }
-                self.move_root(&row.root)?
-            };
-            if !self.tree(root, &mut place.path)? {
+                row = Some(found);
+            }
+            let proof = Proof::begin(self.file, &self.free, row.as_ref().map_or(1, |row| row.root.page));
+            let root = row.map_or(Ok(1), |row| self.move_root(&row))?;
+            let is_done = self.tree(root, &mut place.path)?;
+            proof.check(self.file, &self.free, root)?;
+            if !is_done {
                 break;
             }
             let Some(table) = place.table.checked_add(1) else { return Ok(None) };
@@ -90,7 +91,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         Ok((self.free.save(self.file)?, self.moved_root))
     }
 
-    fn move_root(&mut self, root: &Root) -> Result<u32, Stop> {
+    fn move_root(&mut self, Row { id, root }: &Row) -> Result<u32, Stop> {
         let page = self.moved(root.page)?;
         if page != root.page {
             root.set(self.file, page)?;
@@ -100,6 +101,9 @@ impl<'a, 'b> Walk<'a, 'b> {
             set(&mut header, SCHEMA_VERSION, &version.to_be_bytes())?;
             self.file.write(1, &header)?;
             self.moved_root = true;
+            if self.file.uncounted(|file| schema::find(file, *id))?.is_none_or(|row| row.root.page != page) {
+                return Err(Stop::Disproved("the schema doesn't name a root page that has moved"));
+            }
         }
         Ok(page)
     }
