@@ -7,10 +7,19 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use tokio::time::{sleep, timeout};
+
 use super::Store;
 use super::members::Member;
 use rqlite_raft::state::{Role, State};
 use rqlite_raft::types::NodeId;
+
+/// How often a wait checks whether a leader has its quorum, or is heard from. Raft publishes that only with the state that
+/// changes with each write.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The same after Raft has stopped. The only voter may still begin to lead then; see [`Store::leads`].
+const STOPPED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What else the read lease depends on, beside the time: whether this node has caught up in the term that it leads, and
 /// whether it has begun to hand over leadership.
@@ -80,6 +89,57 @@ impl Store {
         self.role() == Role::Leader
     }
 
+    /// Waits until [`Store::is_leader`] is true. On a follower, only an election or a change of members wakes the task.
+    pub async fn wait_for_leadership(&self) {
+        let mut changes = self.raft.changes();
+        while !self.is_leader() {
+            if changes.led_term().is_some() {
+                sleep(POLL_INTERVAL).await;
+            } else if !changes.next().await {
+                sleep(STOPPED_POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Waits until the term, the known leader or this node's role differs from what it is now. A lease that expires counts
+    /// as a change. Writes don't wake the task. Once Raft has stopped, this never returns.
+    pub async fn wait_for_role_change(&self) {
+        let current = || {
+            let role = self.role();
+            let state = self.raft.state();
+            (role, state.term(), self.leader_id(&state).cloned())
+        };
+        let mut changes = self.raft.changes();
+        let before = current();
+        loop {
+            let is_running = match timeout(self.leader_valid_for(), changes.next()).await {
+                // Raft announces a change just before it publishes the state. Its core answers only after both.
+                Ok(is_running) => is_running && self.raft.membership().await.is_ok(),
+                Err(_) => true,
+            };
+            if current() != before {
+                return;
+            }
+            if !is_running {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Returns how long [`Store::leader_id`] is expected to stay as it is, unless Raft announces a change.
+    fn leader_valid_for(&self) -> Duration {
+        let state = self.raft.state();
+        let left = match state.leader() {
+            None => return Duration::MAX,
+            Some(leader) if leader.as_str() != self.options.node_id => {
+                self.last_contact().map(|age| self.options.timing.heartbeat_timeout.saturating_sub(age))
+            }
+            Some(_) if self.votes_alone(&state) => return Duration::MAX,
+            Some(_) => state.quorum_answered().map(|age| self.lease_timeout(&state).saturating_sub(age)),
+        };
+        left.unwrap_or_default().max(POLL_INTERVAL)
+    }
+
     /// Whether this node leads and its read lease is valid. While it is, this node's own state holds everything that
     /// was ever acknowledged, also by earlier leaders.
     pub fn has_read_lease(&self) -> bool {
@@ -133,11 +193,16 @@ impl Store {
     }
 
     fn has_quorum(&self, state: &State<'_>) -> bool {
-        let ours = self.options.timing.leader_lease_timeout;
-        // A voter with a shorter lease may elect somebody else sooner.
-        let lease = || self.raft.network.leases.shortest(state.voters(), ours);
-        let is_alone = state.voters().all(|voter| voter.as_str() == self.options.node_id);
-        is_alone || state.quorum_answered().is_some_and(|ago| ago < lease())
+        self.votes_alone(state) || state.quorum_answered().is_some_and(|ago| ago < self.lease_timeout(state))
+    }
+
+    fn votes_alone(&self, state: &State<'_>) -> bool {
+        state.voters().all(|voter| voter.as_str() == self.options.node_id)
+    }
+
+    /// Returns the shortest lease of all voters, because that voter may elect another leader soonest.
+    fn lease_timeout(&self, state: &State<'_>) -> Duration {
+        self.raft.network.leases.shortest(state.voters(), self.options.timing.leader_lease_timeout)
     }
 }
 
