@@ -15,7 +15,7 @@ fn is_harmful(letter: char) -> bool {
         || matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Makes a line for the log out of any text. It has no line break, so nobody can forge another line, and no password in a
+/// Escapes any text for a log line. The result has no line break, so nobody can forge another line, and no password in a
 /// URL. A line of JSON stays valid.
 pub fn line(text: &str) -> Cow<'_, str> {
     let text = secret::hide_passwords(text);
@@ -35,7 +35,7 @@ pub fn line(text: &str) -> Cow<'_, str> {
     line.into()
 }
 
-/// Makes a text for a terminal out of any text. Its lines stay, and other control characters become their pictures.
+/// Escapes any text for a terminal. Line breaks stay, and other control characters become their pictures.
 pub fn screen(text: &str) -> Cow<'_, str> {
     if !text.chars().any(|letter| picture(letter) != letter) {
         return text.into();
@@ -53,7 +53,7 @@ fn picture(letter: char) -> char {
     }
 }
 
-/// Makes a text for a cell of a spreadsheet out of any text. Spreadsheets run a cell that begins like a formula, also one
+/// Escapes any text for a cell of a spreadsheet. Spreadsheets run a cell that begins like a formula, also one
 /// from a CSV file, and a formula can send other cells elsewhere. The apostrophe makes it a text.
 ///
 /// Source: <https://owasp.org/www-community/attacks/CSV_Injection>.
@@ -64,7 +64,7 @@ pub fn cell(text: &str) -> Cow<'_, str> {
     text.into()
 }
 
-/// Passes text on to a terminal, as [`screen`] has it.
+/// Passes text on to a terminal, escaped by [`screen`].
 pub struct Screen<W: Write> {
     out: W,
     /// The beginning of a character whose end is still to come.

@@ -1,37 +1,37 @@
-//! The level of format: one number for all that one version of the program writes and another may have to read, such as
-//! messages between nodes, entries of the log, and files. `docs/design/levels.md` says what each level brought, and how to
-//! add one.
+//! The format version: one number for all that one release writes and another may have to read, such as messages between
+//! nodes, log entries and files. `docs/design/format-versions.md` lists the versions, and says how to add one. In
+//! `/status` and in the protocols it is called `level`.
 
-/// The highest level that this program knows.
+/// The highest format version that this program knows.
 pub const LEVEL: u32 = RELEASES.len() as u32;
 
-/// The level of whatever doesn't name one.
+/// The format version of data that names none.
 pub const FIRST: u32 = 1;
 
-/// The first release that knows each level, from [`FIRST`] on.
-const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.2.0", "0.2.0"];
+/// The first release that knows each format version, from [`FIRST`] on.
+const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.2.0", "0.3.0"];
 
-/// Returns the level that a message or file names. 0 means that it names none.
-pub fn named(level: u32) -> u32 {
-    level.max(FIRST)
+/// Returns the format version that a message or file names. 0 means that it names none.
+pub fn named(version: u32) -> u32 {
+    version.max(FIRST)
 }
 
-/// Returns the first release that knows `level`, which this program must know.
-pub fn release(level: u32) -> &'static str {
-    RELEASES[named(level) as usize - 1]
+/// Returns the first release that knows `version`, which this program must know.
+pub fn release(version: u32) -> &'static str {
+    RELEASES[named(version) as usize - 1]
 }
 
-/// Data of a level that this program doesn't know.
+/// Data in a format version that this program doesn't know.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it needs rqlited {release} or later (level {level} of format; this program knows levels up to {LEVEL})")]
+#[error("it needs rqlited {release} or later (format version {version}; this program knows versions up to {LEVEL})")]
 pub struct TooNew {
-    pub(crate) level: u32,
-    pub(crate) release: String,
+    version: u32,
+    release: String,
 }
 
-/// Fails if this program doesn't know `level`. `release` is the first release that does, as the data says.
-pub fn check(level: u32, release: &str) -> Result<(), TooNew> {
-    if level <= LEVEL { Ok(()) } else { Err(TooNew { level, release: release.into() }) }
+/// Fails if this program doesn't know `version`. `release` is the first release that does, according to the data.
+pub fn check(version: u32, release: &str) -> Result<(), TooNew> {
+    if version <= LEVEL { Ok(()) } else { Err(TooNew { version, release: release.into() }) }
 }
 
 #[cfg(test)]
@@ -39,9 +39,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_level_has_a_release() {
+    fn each_format_version_has_a_release() {
         assert_eq!(release(0), "0.1.0");
         assert_eq!(release(FIRST), "0.1.0");
-        assert_eq!(release(LEVEL), env!("CARGO_PKG_VERSION"), "a new level belongs to the release in the making");
+        assert_eq!(release(LEVEL), env!("CARGO_PKG_VERSION"), "a new format version belongs to the upcoming release");
     }
 }

@@ -1,5 +1,7 @@
 //! Files that are read again when they change, such as the credentials of users.
 
+use std::error::Error;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +14,20 @@ use crate::world::disk::read_small;
 use crate::world::{Disk, Lane, World};
 
 /// How often the files are read, to see whether they have changed.
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The contents of the files, or why one of them can't be read.
-type Contents = Result<Vec<Vec<u8>>, String>;
+/// A file can't be read. The texts are Go's.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error("open {}: no such file or directory", .0.display())]
+    Missing(PathBuf),
+    #[error("open {}: {source}", file.display())]
+    Io { file: PathBuf, source: io::Error },
+}
 
-type Parse<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync>;
+type Contents = Result<Vec<Vec<u8>>, ReadError>;
+
+type Parse<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, Box<dyn Error + Send + Sync>> + Send + Sync>;
 
 /// A value that is parsed from files, and parsed again when they change. Cloning is cheap.
 pub struct Reloaded<T> {
@@ -39,35 +49,36 @@ impl<T> Clone for Reloaded<T> {
 
 impl<T: Send + Sync + 'static> Reloaded<T> {
     /// Reads `files`, and parses their contents with `parse`.
-    pub fn read(
+    pub fn read<E: From<ReadError> + Into<Box<dyn Error + Send + Sync>>>(
         disk: &dyn Disk,
         files: Vec<PathBuf>,
-        parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
-    ) -> Result<Self, String> {
+        parse: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + Sync + 'static,
+    ) -> Result<Self, E> {
         let contents = contents(disk, &files)?;
         let value = parse(&contents)?;
         Ok(Self::new(files, Ok(contents), value, parse))
     }
 
-    /// Does the same with a `value` that was parsed from `files` a moment ago.
-    pub fn parsed(
+    /// Does the same with a `value` that was just parsed from `files`.
+    pub fn parsed<E: Into<Box<dyn Error + Send + Sync>>>(
         disk: &dyn Disk,
         files: Vec<PathBuf>,
         value: T,
-        parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
+        parse: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + Sync + 'static,
     ) -> Self {
         let contents = contents(disk, &files);
         Self::new(files, contents, value, parse)
     }
 
-    fn new(
+    fn new<E: Into<Box<dyn Error + Send + Sync>>>(
         files: Vec<PathBuf>,
         last: Contents,
         value: T,
-        parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
+        parse: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + Sync + 'static,
     ) -> Self {
-        let (last, value) = (Mutex::new(last), watch::Sender::new(Arc::new(value)));
-        Self { shared: Arc::new(Shared { files, parse: Box::new(parse), last, value }) }
+        let parse: Parse<T> = Box::new(move |contents| parse(contents).map_err(E::into));
+        let value = watch::Sender::new(Arc::new(value));
+        Self { shared: Arc::new(Shared { files, parse, last: Mutex::new(last), value }) }
     }
 
     /// Returns the value from the last time that the files could be parsed.
@@ -86,7 +97,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     pub async fn watch(self, world: World) {
         let lane = Lane::serial_queue(&*world.lanes, "reload", ());
         loop {
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             let (files, disk) = (self.clone(), world.disk.clone());
             lane.call(move |()| files.refresh(&*disk)).await;
         }
@@ -96,19 +107,22 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         let Shared { files, parse, last, value } = &*self.shared;
         let now = contents(disk, files);
         let mut last = last.lock();
-        if now == *last {
+        // An error is logged once, not at each poll.
+        if now.as_ref().map_err(ReadError::to_string) == last.as_ref().map_err(ReadError::to_string) {
             return;
         }
         let names: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
         let names = names.join(", ");
-        match now.as_deref().map_err(String::clone).and_then(parse) {
-            Ok(parsed) => {
+        let refuse = |error: &dyn Error| {
+            tracing::error!("cannot use the new content of {names}: {error}; the old content stays in use");
+        };
+        match now.as_deref().map(parse) {
+            Ok(Ok(parsed)) => {
                 value.send_replace(Arc::new(parsed));
                 tracing::info!("{names} changed; the new content is in use");
             }
-            Err(why) => {
-                tracing::error!("cannot use the new content of {names}: {why}; the old content stays in use")
-            }
+            Ok(Err(error)) => refuse(&*error),
+            Err(error) => refuse(error),
         }
         *last = now;
     }
@@ -118,8 +132,8 @@ fn contents(disk: &dyn Disk, files: &[PathBuf]) -> Contents {
     files.iter().map(|file| content(disk, file)).collect()
 }
 
-/// Reads a small file. The errors have Go's texts.
-pub fn content(disk: &dyn Disk, file: &Path) -> Result<Vec<u8>, String> {
-    let bytes = read_small(disk, file).map_err(|error| format!("open {}: {error}", file.display()))?;
-    bytes.ok_or_else(|| format!("open {}: no such file or directory", file.display()))
+/// Reads a small file.
+pub fn content(disk: &dyn Disk, file: &Path) -> Result<Vec<u8>, ReadError> {
+    let bytes = read_small(disk, file).map_err(|source| ReadError::Io { file: file.into(), source })?;
+    bytes.ok_or_else(|| ReadError::Missing(file.into()))
 }

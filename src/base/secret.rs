@@ -23,7 +23,7 @@ impl<T> Secret<T> {
         Self(value)
     }
 
-    /// Returns the value itself, for whoever has to use it. It must not get into a message.
+    /// Returns the value itself, which must not get into a message.
     pub fn reveal(&self) -> &T {
         &self.0
     }
@@ -58,7 +58,7 @@ impl From<&str> for Secret {
     }
 }
 
-/// Hides who logs in, and with which password, in all URLs of a text.
+/// Hides user and password in all URLs of a text.
 pub fn hide_passwords(text: &str) -> Cow<'_, str> {
     if !text.contains('@') || !text.contains("://") {
         return text.into();

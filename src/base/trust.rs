@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+use tokio_rustls::rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{
@@ -13,7 +13,22 @@ use tokio_rustls::rustls::{
 };
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
-/// A certificate, the certificates of those that have signed it, and its private key.
+/// Certificates or keys can't be used. Where Go has the same error, the text is Go's.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificatesError {
+    #[error("tls: failed to find any PEM data in key input")]
+    NoKey(#[source] pem::Error),
+    #[error("tls: failed to find any PEM data in certificate input")]
+    NoCertificate,
+    #[error("tls: invalid certificate: {0}")]
+    Pem(#[from] pem::Error),
+    #[error("{}", describe(.0))]
+    Tls(#[from] Error),
+    #[error("{0}")]
+    Verifier(#[from] VerifierBuilderError),
+}
+
+/// A certificate chain and its private key.
 pub struct Identity {
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
@@ -21,18 +36,16 @@ pub struct Identity {
 
 impl Identity {
     /// Reads a certificate and a key, both in PEM.
-    pub fn parse(certificate: &[u8], key: &[u8]) -> Result<Self, String> {
-        let key = PrivateKeyDer::from_pem_slice(key);
-        let key = key.map_err(|_| "tls: failed to find any PEM data in key input")?;
+    pub fn parse(certificate: &[u8], key: &[u8]) -> Result<Self, CertificatesError> {
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(CertificatesError::NoKey)?;
         Ok(Self { chain: certificates(certificate)?, key })
     }
 }
 
 /// Returns the certificates in a PEM file.
-pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|error| format!("tls: invalid certificate: {error}"))?;
-    if found.is_empty() { Err("tls: failed to find any PEM data in certificate input".into()) } else { Ok(found) }
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificatesError> {
+    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
+    if found.is_empty() { Err(CertificatesError::NoCertificate) } else { Ok(found) }
 }
 
 /// Returns the TLS configuration of a client. It accepts servers whose certificate is in `trusted`, or signed by one of
@@ -41,15 +54,15 @@ pub fn client(
     trusted: Vec<CertificateDer<'static>>,
     no_verify: bool,
     identity: Option<Identity>,
-) -> Result<ClientConfig, String> {
-    let servers = Servers::new(trusted, no_verify)?;
+) -> Result<ClientConfig, CertificatesError> {
+    let servers = ServerVerifier::new(trusted, no_verify)?;
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(servers));
     match identity {
-        Some(Identity { chain, key }) => config.with_client_auth_cert(chain, key).map_err(|error| describe(&error)),
+        Some(Identity { chain, key }) => Ok(config.with_client_auth_cert(chain, key)?),
         None => Ok(config.with_no_client_auth()),
     }
 }
@@ -95,7 +108,7 @@ fn parsed<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>
 
 /// Decides which certificates of servers are accepted.
 #[derive(Debug)]
-struct Servers {
+struct ServerVerifier {
     /// Checks certificates that an authority has signed. `None` if no authority is trusted, or if any certificate is
     /// accepted.
     signed: Option<Arc<WebPkiServerVerifier>>,
@@ -104,21 +117,20 @@ struct Servers {
     provider: Arc<CryptoProvider>,
 }
 
-impl Servers {
-    fn new(trusted: Vec<CertificateDer<'static>>, no_verify: bool) -> Result<Self, String> {
-        let (provider, roots) = (provider(), roots(&trusted));
-        let signed = match no_verify || roots.is_empty() {
-            true => None,
-            false => {
-                let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-                Some(builder.build().map_err(|error| error.to_string())?)
-            }
+impl ServerVerifier {
+    fn new(trusted: Vec<CertificateDer<'static>>, no_verify: bool) -> Result<Self, CertificatesError> {
+        let provider = provider();
+        let roots = roots(&trusted);
+        let signed = if no_verify || roots.is_empty() {
+            None
+        } else {
+            Some(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?)
         };
         Ok(Self { signed, trusted, no_verify, provider })
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -129,7 +141,9 @@ impl ServerCertVerifier for Servers {
     ) -> Result<ServerCertVerified, Error> {
         // webpki refuses a server's certificate that may also sign others. But `openssl req -x509` makes such
         // certificates, and they work with rqlite.
-        if self.no_verify || (self.trusted.iter().any(|one| one == certificate) && fits(certificate, name, now)?) {
+        if self.no_verify
+            || (self.trusted.iter().any(|one| one == certificate) && is_valid_for(certificate, name, now)?)
+        {
             return Ok(ServerCertVerified::assertion());
         }
         match &self.signed {
@@ -162,7 +176,7 @@ impl ServerCertVerifier for Servers {
 }
 
 /// Whether a trusted certificate is valid now and belongs to `name`.
-fn fits(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<bool, Error> {
+fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<bool, Error> {
     verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
     is_valid_at(certificate, now)
 }
@@ -185,7 +199,7 @@ mod tests {
         let other = params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone();
         let in_year = |year: u64| UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 31_557_600));
         let check = |trusted: &CertificateDer<'static>, no_verify, name: &'static str, year| {
-            let servers = Servers::new(vec![trusted.clone()], no_verify).unwrap();
+            let servers = ServerVerifier::new(vec![trusted.clone()], no_verify).unwrap();
             let name = ServerName::try_from(name).unwrap();
             servers.verify_server_cert(&own, &[], &name, &[], in_year(year)).is_ok()
         };

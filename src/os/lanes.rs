@@ -11,7 +11,7 @@
 //! waits. Jobs go to the lane's thread if there is more to do, or if recent jobs took long.
 //!
 //! Nobody knows how long a job takes before it runs. So only one job at a time may take a tokio thread, there are at
-//! least two of those, and the lane's thread keeps watch: if the job takes long, it wakes another tokio thread, which
+//! least two of those, and the lane's thread is the watchdog: if the job takes long, it wakes another tokio thread, which
 //! then waits for the network and for timers in place of the busy one.
 //!
 //! If the system refuses another thread, a lane becomes a serial queue. Its work may take longer then, but it is done.
@@ -25,16 +25,16 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use super::pace::{CALM, SLOW};
+use super::pace::{QUICK_STREAK, SLOW_JOB};
 use super::serial_queues::Pool;
 use rqlite_base::world::lanes::{Job, Jobs, Lanes};
 use rqlite_base::world::stack;
 
-/// How often a lane's thread looks whether a tokio thread is held up by one of its jobs.
-const WATCH: Duration = Duration::from_millis(5);
+/// How often a lane's thread checks whether a tokio thread is held up by one of its jobs.
+const WATCHDOG_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The watch ends when no job has taken a tokio thread for this long.
-const UNUSED: Duration = Duration::from_secs(1);
+/// The watchdog stops when no job has taken a tokio thread for this long.
+const WATCHDOG_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How much less of a busy processor a lane for background work gets (its `nice` value): about a tenth of what another thread
 /// gets.
@@ -60,18 +60,18 @@ struct Thread(Arc<Queue>);
 
 /// What a lane's thread and the tasks share.
 struct Queue {
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     /// Wakes the lane's thread.
     called: Condvar,
     is_taken: Arc<AtomicBool>,
 }
 
-struct State {
+struct QueueState {
     jobs: VecDeque<Job>,
     runner: Runner,
-    /// Number of jobs since the last one that was slow or had to wait, up to [`CALM`].
+    /// Number of jobs since the last one that was slow or had to wait, up to [`QUICK_STREAK`].
     calm: u32,
-    /// When a job last took a tokio thread, while the lane's thread keeps watch.
+    /// When a job last took a tokio thread, while the lane's thread is the watchdog.
     watched: Option<Instant>,
     is_closed: bool,
 }
@@ -97,7 +97,8 @@ impl Threads {
     /// Starts a lane whose thread first calls `begin`.
     fn start_thread(&self, name: &str, begin: fn()) -> Arc<dyn Jobs> {
         self.serial_queues.begin();
-        let state = State { jobs: VecDeque::new(), runner: Runner::Nobody, calm: 0, watched: None, is_closed: false };
+        let state =
+            QueueState { jobs: VecDeque::new(), runner: Runner::Nobody, calm: 0, watched: None, is_closed: false };
         let queue =
             Arc::new(Queue { state: Mutex::new(state), called: Condvar::new(), is_taken: self.is_taken.clone() });
         let thread = thread::Builder::new().name(name.into()).stack_size(stack::BYTES);
@@ -161,7 +162,7 @@ impl Jobs for Thread {
     fn submit_quick(&self, job: Job) {
         let runtime = Handle::try_current();
         let mut state = self.0.state();
-        let is_alone = matches!(state.runner, Runner::Nobody) && state.calm == CALM;
+        let is_alone = matches!(state.runner, Runner::Nobody) && state.calm == QUICK_STREAK;
         let Some(runtime) = runtime.ok().filter(|_| is_alone && !self.0.is_taken.swap(true, Ordering::AcqRel)) else {
             drop(state);
             return self.submit(job);
@@ -173,7 +174,7 @@ impl Jobs for Thread {
             self.0.called.notify_one();
         }
         drop(state);
-        let turn = Turn(self.0.clone());
+        let turn = InlineRun(self.0.clone());
         // Tokio runs this next on the same thread, as soon as the current task waits.
         runtime.spawn(async move { turn.0.run_next() });
     }
@@ -186,10 +187,10 @@ impl Drop for Thread {
     }
 }
 
-/// A task's turn to run the lane's next job. However it ends, the lane's thread does what is left.
-struct Turn(Arc<Queue>);
+/// Lets a task run the lane's next job. However it ends, the lane's thread does what is left.
+struct InlineRun(Arc<Queue>);
 
-impl Drop for Turn {
+impl Drop for InlineRun {
     fn drop(&mut self) {
         self.0.is_taken.store(false, Ordering::Release);
         let mut state = self.0.state();
@@ -201,12 +202,12 @@ impl Drop for Turn {
 }
 
 impl Queue {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock()
     }
 
     /// Lets the lane's thread run the jobs.
-    fn call(&self, mut state: MutexGuard<'_, State>) {
+    fn call(&self, mut state: MutexGuard<'_, QueueState>) {
         state.runner = Runner::Thread;
         // Release the lock, because the thread that wakes up needs it at once.
         drop(state);
@@ -219,10 +220,10 @@ impl Queue {
         let began = Instant::now();
         job();
         let mut state = self.state();
-        state.calm = if began.elapsed() > SLOW { 0 } else { (state.calm + 1).min(CALM) };
+        state.calm = if began.elapsed() > SLOW_JOB { 0 } else { (state.calm + 1).min(QUICK_STREAK) };
     }
 
-    /// The lane's thread: runs jobs when it is called, and otherwise keeps watch.
+    /// The lane's thread: runs jobs when it is called, and otherwise is the watchdog.
     fn run(&self) {
         loop {
             let mut state = self.state();
@@ -235,13 +236,13 @@ impl Queue {
                 state.runner = Runner::Nobody;
             }
             match &state.runner {
-                Runner::Task(runtime, began) if began.elapsed() >= WATCH => drop(runtime.spawn(async {})),
+                Runner::Task(runtime, began) if began.elapsed() >= WATCHDOG_INTERVAL => drop(runtime.spawn(async {})),
                 Runner::Nobody if state.is_closed => return,
                 _ => {}
             }
-            state.watched = state.watched.filter(|last| last.elapsed() < UNUSED);
+            state.watched = state.watched.filter(|last| last.elapsed() < WATCHDOG_IDLE_TIMEOUT);
             if state.watched.is_some() {
-                self.called.wait_for(&mut state, WATCH);
+                self.called.wait_for(&mut state, WATCHDOG_INTERVAL);
             } else {
                 self.called.wait(&mut state);
             }
@@ -281,8 +282,8 @@ mod tests {
         run(async |lane| {
             calm(&lane).await;
             let began = Instant::now();
-            lane.begin_quick(move |_| while began.elapsed() <= SLOW * 2 {}).await.unwrap();
-            for _ in 0..CALM {
+            lane.begin_quick(move |_| while began.elapsed() <= SLOW_JOB * 2 {}).await.unwrap();
+            for _ in 0..QUICK_STREAK {
                 assert!(!is_on_tokio(&lane).await);
             }
             calm(&lane).await;

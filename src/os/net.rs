@@ -26,21 +26,21 @@ const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(15)).with_retries(9);
 
 /// How long a lookup may take if the last address of the name is known. Other nodes wait little longer for a connection.
-const LOOKUP: Duration = Duration::from_millis(500);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// After a lookup has failed, the last address is used for this long without another one. A lookup that hangs keeps a thread
 /// busy for up to half a minute.
-const RETRY: Duration = Duration::from_secs(5);
+const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Tcp {
-    /// What names last led to.
-    known: Mutex<BTreeMap<String, Known>>,
+    /// The last address of each name.
+    known: Mutex<BTreeMap<String, LastAddress>>,
 }
 
 /// The last connection to a name (`host:port`).
 #[derive(Clone, Copy, Debug)]
-struct Known {
+struct LastAddress {
     address: SocketAddr,
     /// When a lookup of the name last failed, if none has succeeded since.
     failed: Option<Instant>,
@@ -73,7 +73,7 @@ impl Net for Tcp {
                 known.failed = failed;
             }
             let stream = prepared(TcpStream::connect(&addresses[..]).await?)?;
-            let known = Known { address: stream.peer_addr()?, failed };
+            let known = LastAddress { address: stream.peer_addr()?, failed };
             self.known.lock().insert(name.into_owned(), known);
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
@@ -107,14 +107,14 @@ impl Listener for Port {
 
 /// Returns the addresses that `lookup` finds. If it fails or hangs, they are the last known one, with the time of the failure.
 async fn addresses(
-    known: Option<Known>,
+    known: Option<LastAddress>,
     lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>,
 ) -> io::Result<(Vec<SocketAddr>, Option<Instant>)> {
-    let Some(Known { address, failed }) = known else { return Ok((lookup.await?, None)) };
-    if failed.is_some_and(|failed| failed.elapsed() < RETRY) {
+    let Some(LastAddress { address, failed }) = known else { return Ok((lookup.await?, None)) };
+    if failed.is_some_and(|failed| failed.elapsed() < LOOKUP_RETRY_INTERVAL) {
         return Ok((vec![address], failed));
     }
-    match timeout(LOOKUP, lookup).await {
+    match timeout(LOOKUP_TIMEOUT, lookup).await {
         Ok(Ok(found)) => Ok((found, None)),
         _ => Ok((vec![address], Some(Instant::now()))),
     }
@@ -169,7 +169,7 @@ mod tests {
         let (old, new): (SocketAddr, SocketAddr) = ("10.0.0.1:1".parse().unwrap(), "10.0.0.2:1".parse().unwrap());
         let (fails, hangs) = (|| async { Err(io::ErrorKind::NotFound.into()) }, std::future::pending);
         assert!(addresses(None, fails()).await.is_err());
-        let known = |failed| Some(Known { address: old, failed });
+        let known = |failed| Some(LastAddress { address: old, failed });
         assert_eq!(addresses(known(None), async { Ok(vec![new]) }).await.unwrap(), (vec![new], None));
         let (found, failed) = addresses(known(None), fails()).await.unwrap();
         assert!(found == [old] && failed.is_some());
@@ -177,7 +177,7 @@ mod tests {
         assert!(found == [old] && failed.is_some());
         // The next lookup is some seconds later.
         assert_eq!(addresses(known(failed), async { Ok(vec![new]) }).await.unwrap().0, [old]);
-        tokio::time::advance(RETRY).await;
+        tokio::time::advance(LOOKUP_RETRY_INTERVAL).await;
         assert_eq!(addresses(known(failed), async { Ok(vec![new]) }).await.unwrap(), (vec![new], None));
     }
 

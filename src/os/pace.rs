@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A job that takes longer than this is slow: handing it to another thread costs little in comparison.
-pub(crate) const SLOW: Duration = Duration::from_millis(1);
+pub(crate) const SLOW_JOB: Duration = Duration::from_millis(1);
 
 /// After this many jobs that were neither slow nor queued, the next quick job may run on a tokio thread.
-pub(crate) const CALM: u32 = 16;
+pub(crate) const QUICK_STREAK: u32 = 16;

@@ -3,7 +3,7 @@
 //! ```text
 //!   submit ─► the lane's queue ─► queues that are ready ─► a thread runs all jobs of a queue
 //!                                          ▲
-//!                   watch: replaces a thread while a long job keeps it busy
+//!                watchdog: replaces a thread while a long job keeps it busy
 //!
 //!   submit_quick ─► the same, or the tokio thread that submits the job (`lanes` says when, and why)
 //! ```
@@ -11,7 +11,7 @@
 //! If each reader had its own thread, each read would have to wake one. With 64 readers on two cores, that costs more
 //! than the read. A few shared threads are mostly awake when there is much to do.
 //!
-//! The first thread and the watch run from the start. If the system refuses more threads, jobs wait for those that
+//! The first thread and the watchdog run from the start. If the system refuses more threads, jobs wait for those that
 //! exist.
 
 use std::collections::VecDeque;
@@ -24,32 +24,32 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
-use super::pace::{CALM, SLOW};
+use super::pace::{QUICK_STREAK, SLOW_JOB};
 use rqlite_base::world::lanes::{Job, Jobs};
 use rqlite_base::world::stack;
 
 /// A thread that works on one queue for longer than this no longer counts against the limit on threads, until it is
-/// done with the queue. Also the interval at which the watch looks for such threads.
-const LONG: Duration = Duration::from_millis(5);
+/// done with the queue. Also the interval at which the watchdog looks for such threads.
+const LONG_RUN: Duration = Duration::from_millis(5);
 
-/// A thread that has had nothing to do for this long ends. The watch pauses after the same time.
-const UNUSED: Duration = Duration::from_secs(5);
+/// A thread that has had nothing to do for this long ends. The watchdog pauses after the same time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The threads of all serial queues.
 pub(crate) struct Pool {
     /// Number of threads that may be busy at once, not counting those that were replaced.
     most: usize,
-    state: Mutex<State>,
+    state: Mutex<PoolState>,
     /// Wakes threads that wait for work.
     work: Condvar,
-    /// Wakes the watch from its pause.
+    /// Wakes the watchdog from its pause.
     runs: Condvar,
     /// Whether a job has taken a tokio thread.
     is_taken: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
-struct State {
+struct PoolState {
     /// Queues that have jobs, and no thread that runs them.
     ready: VecDeque<Arc<Mutex<Queue>>>,
     /// The busy threads that count against the limit. A thread's work on one queue is a run; this is the run's number,
@@ -63,13 +63,13 @@ struct State {
     runs: u64,
     /// The runtime of which a run has taken a thread, and since when.
     taken: Option<(Handle, Instant)>,
-    /// Number of runs since the last slow one, up to [`CALM`].
+    /// Number of runs since the last slow one, up to [`QUICK_STREAK`].
     calm: u32,
-    /// Whether the watch is active, and not in its pause.
+    /// Whether the watchdog is active, and not in its pause.
     is_watched: bool,
     /// Whether the system refused the last thread.
     is_short: bool,
-    /// Whether the first thread and the watch were started.
+    /// Whether the first thread and the watchdog were started.
     has_begun: bool,
     /// Whether all threads may end.
     is_closed: bool,
@@ -84,7 +84,7 @@ struct SerialQueue {
 #[derive(Default)]
 struct Queue {
     jobs: VecDeque<Job>,
-    /// Whether the queue is in [`State::ready`], or a thread runs its jobs.
+    /// Whether the queue is in [`PoolState::ready`], or a thread runs its jobs.
     is_ready: bool,
 }
 
@@ -94,7 +94,7 @@ impl Pool {
         Arc::new(Self { most, state: Mutex::default(), work: Condvar::new(), runs: Condvar::new(), is_taken })
     }
 
-    /// Starts the first thread and the watch, if this wasn't done before. They stay until [`Pool::close`], because the
+    /// Starts the first thread and the watchdog, if this wasn't done before. They stay until [`Pool::close`], because the
     /// system may refuse new threads later.
     pub(crate) fn begin(self: &Arc<Self>) {
         if std::mem::replace(&mut self.state().has_begun, true) {
@@ -115,18 +115,18 @@ impl Pool {
         Arc::new(SerialQueue { pool: self.clone(), queue: Arc::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PoolState> {
         self.state.lock()
     }
 
     /// Lets a thread run the jobs of a queue.
-    fn run_soon(self: &Arc<Self>, mut state: MutexGuard<'_, State>, queue: &Arc<Mutex<Queue>>) {
+    fn run_soon(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>, queue: &Arc<Mutex<Queue>>) {
         state.ready.push_back(queue.clone());
         self.call(state);
     }
 
     /// Wakes or starts a thread, if a queue is ready and there may be one more busy thread.
-    fn call(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+    fn call(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
         if state.ready.len() <= state.called || state.counted.len() + state.called >= self.most {
             return;
         }
@@ -152,7 +152,7 @@ impl Pool {
         let was_short = std::mem::replace(&mut state.is_short, spawned.is_err());
         if let Err(error) = spawned {
             // The new thread doesn't come, so it is no longer called. Another thread may have begun to work in its
-            // place: then this cancels the call of a third one, and the watch repeats that call.
+            // place: then this cancels the call of a third one, and the watchdog repeats that call.
             state.called = state.called.saturating_sub(1);
             if !was_short {
                 tracing::warn!(
@@ -182,7 +182,7 @@ impl Pool {
     fn keep_watch(self: &Arc<Self>) {
         loop {
             let mut state = self.state();
-            self.runs.wait_while_for(&mut state, |state| !state.is_watched, UNUSED);
+            self.runs.wait_while_for(&mut state, |state| !state.is_watched, IDLE_TIMEOUT);
             if state.is_watched {
                 drop(state);
                 self.watch();
@@ -192,13 +192,13 @@ impl Pool {
         }
     }
 
-    /// Runs queues whenever there are some, and returns after [`UNUSED`] without work. When a thread is called, any of
+    /// Runs queues whenever there are some, and returns after [`IDLE_TIMEOUT`] without work. When a thread is called, any of
     /// the idle ones may come.
     fn run(self: &Arc<Self>) {
         let mut state = self.state();
         loop {
             state.idle += 1;
-            self.work.wait_while_for(&mut state, |state| state.called == 0, UNUSED);
+            self.work.wait_while_for(&mut state, |state| state.called == 0, IDLE_TIMEOUT);
             state.idle -= 1;
             if state.called == 0 {
                 return;
@@ -219,15 +219,15 @@ impl Pool {
         }
     }
 
-    /// Replaces threads that are busy for long, until there were no runs for [`UNUSED`].
+    /// Replaces threads that are busy for long, until there were no runs for [`IDLE_TIMEOUT`].
     fn watch(self: &Arc<Self>) {
         let (mut runs, mut since) = (0, Instant::now());
         loop {
-            thread::sleep(LONG);
+            thread::sleep(LONG_RUN);
             let mut state = self.state();
-            state.counted.retain(|(_, began)| began.elapsed() < LONG);
+            state.counted.retain(|(_, began)| began.elapsed() < LONG_RUN);
             if let Some((runtime, began)) = &state.taken
-                && began.elapsed() >= LONG
+                && began.elapsed() >= LONG_RUN
             {
                 // This wakes another tokio thread, which then waits for the network and for timers.
                 drop(runtime.spawn(async {}));
@@ -235,7 +235,7 @@ impl Pool {
             if state.runs != runs || !state.counted.is_empty() {
                 (runs, since) = (state.runs, Instant::now());
             }
-            let is_over = since.elapsed() > UNUSED;
+            let is_over = since.elapsed() > IDLE_TIMEOUT;
             state.is_watched = !is_over;
             self.call(state);
             if is_over {
@@ -245,10 +245,10 @@ impl Pool {
     }
 }
 
-impl State {
+impl PoolState {
     /// Notes whether a run that `began` then was slow.
     fn end_run(&mut self, began: Instant) {
-        self.calm = if began.elapsed() > SLOW { 0 } else { (self.calm + 1).min(CALM) };
+        self.calm = if began.elapsed() > SLOW_JOB { 0 } else { (self.calm + 1).min(QUICK_STREAK) };
     }
 }
 
@@ -286,7 +286,7 @@ impl Jobs for SerialQueue {
             return;
         }
         let mut state = self.pool.state();
-        let runtime = Handle::try_current().ok().filter(|_| state.calm == CALM);
+        let runtime = Handle::try_current().ok().filter(|_| state.calm == QUICK_STREAK);
         let Some(runtime) = runtime.filter(|_| !self.pool.is_taken.swap(true, Ordering::AcqRel)) else {
             return self.pool.run_soon(state, &self.queue);
         };
@@ -297,27 +297,27 @@ impl Jobs for SerialQueue {
         if !is_watched {
             self.pool.runs.notify_one();
         }
-        let mut turn = Turn { pool: self.pool.clone(), queue: self.queue.clone(), is_done: false };
+        let mut turn = InlineRun { pool: self.pool.clone(), queue: self.queue.clone(), is_done: false };
         // Tokio runs this next on the same thread, as soon as the current task waits.
         runtime.spawn(async move { turn.run() });
     }
 }
 
-/// A task's turn to run the jobs of a queue. However it ends, the pool's threads do what is left.
-struct Turn {
+/// Lets a task run the jobs of a queue. However it ends, the pool's threads do what is left.
+struct InlineRun {
     pool: Arc<Pool>,
     queue: Arc<Mutex<Queue>>,
     is_done: bool,
 }
 
-impl Turn {
+impl InlineRun {
     fn run(&mut self) {
         let began = Instant::now();
-        self.is_done = run_all(&self.queue, || began.elapsed() > SLOW);
+        self.is_done = run_all(&self.queue, || began.elapsed() > SLOW_JOB);
     }
 }
 
-impl Drop for Turn {
+impl Drop for InlineRun {
     fn drop(&mut self) {
         let mut state = self.pool.state();
         if let Some((_, began)) = state.taken.take() {

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::symlink;
 
-use rqlite_base::reload::Reloaded;
+use rqlite_base::reload::{ReadError, Reloaded};
 use rqlite_base::world::Open;
 use rqlite_base::world::disk::{remove_all, replace_small};
 
@@ -23,12 +23,13 @@ fn what_a_link_leads_to_stays() {
 }
 
 #[tokio::test]
-async fn whoever_waits_gets_the_new_value() {
+async fn a_waiting_task_gets_the_new_value() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("text");
     let disk = world().disk;
     replace_small(&*disk, &file, b"old").unwrap();
-    let text = Reloaded::parsed(&*disk, vec![file.clone()], b"old".to_vec(), |contents| Ok(contents[0].clone()));
+    let parse = |contents: &[Vec<u8>]| Ok::<_, ReadError>(contents[0].clone());
+    let text = Reloaded::parsed(&*disk, vec![file.clone()], b"old".to_vec(), parse);
     let old = text.get();
     replace_small(&*disk, &file, b"new").unwrap();
     let (new, ()) = tokio::join!(text.changed(&old), async { text.refresh(&*disk) });
@@ -42,10 +43,10 @@ fn a_changed_file_is_used_once_it_can_be_parsed() {
     let disk = world().disk;
     let write = |text: &str| replace_small(&*disk, &file, text.as_bytes()).unwrap();
     let open = || {
-        let parse = |contents: &[Vec<u8>]| {
-            String::from_utf8_lossy(&contents[0]).parse::<u64>().map_err(|error| error.to_string())
+        let parse = |contents: &[Vec<u8>]| -> Result<u64, Box<dyn std::error::Error + Send + Sync>> {
+            Ok(String::from_utf8_lossy(&contents[0]).parse()?)
         };
-        Reloaded::read(&*disk, vec![file.clone()], parse)
+        Reloaded::read(&*disk, vec![file.clone()], parse).map_err(|error| error.to_string())
     };
     assert_eq!(open().err(), Some(format!("open {}: no such file or directory", file.display())));
     write("x");

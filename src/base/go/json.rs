@@ -28,21 +28,40 @@ const PLACES: &[(&str, &str)] = &[
     ("invalid number", "in numeric literal"),
 ];
 
+/// A configuration is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// It isn't JSON. The message is Go's.
+    #[error("{message}")]
+    Syntax { message: String, source: Error },
+    /// A field is unknown or has the wrong type.
+    #[error(transparent)]
+    Field(#[from] Error),
+    #[error(transparent)]
+    Duration(#[from] duration::Error),
+    #[error("invalid duration")]
+    NotDuration,
+}
+
 /// Parses a configuration; see [`decode`].
-pub fn parse<T: for<'a> Deserialize<'a>>(text: &str) -> Result<T, String> {
+pub fn parse<T: for<'a> Deserialize<'a>>(text: &str) -> Result<T, ConfigError> {
     parse_ignoring(text, &[])
 }
 
 /// Parses a configuration; see [`decode_ignoring`].
-pub fn parse_ignoring<T: for<'a> Deserialize<'a>>(text: &str, ignored: &'static [&'static str]) -> Result<T, String> {
-    let value: Value = serde_json::from_str(text).map_err(|error| syntax_error(text, &error))?;
+pub fn parse_ignoring<T: for<'a> Deserialize<'a>>(
+    text: &str,
+    ignored: &'static [&'static str],
+) -> Result<T, ConfigError> {
+    let value: Value = serde_json::from_str(text)
+        .map_err(|source| ConfigError::Syntax { message: syntax_error(text, &source), source })?;
     decode_ignoring(value, ignored)
 }
 
 /// Decodes a configuration as Go does: ignores upper and lower case in the names of fields, and `null` values. Go also
 /// ignores unknown fields. Here they are errors, because a misspelled field would have no effect, unless the name begins with
 /// `_`, `#` or `/`. People write comments so.
-pub fn decode<T: for<'a> Deserialize<'a>>(value: Value) -> Result<T, String> {
+pub fn decode<T: for<'a> Deserialize<'a>>(value: Value) -> Result<T, ConfigError> {
     decode_ignoring(value, &[])
 }
 
@@ -51,11 +70,11 @@ pub fn decode<T: for<'a> Deserialize<'a>>(value: Value) -> Result<T, String> {
 pub fn decode_ignoring<T: for<'a> Deserialize<'a>>(
     value: Value,
     ignored: &'static [&'static str],
-) -> Result<T, String> {
-    T::deserialize(Configuration { value, ignored }).map_err(|error| error.to_string())
+) -> Result<T, ConfigError> {
+    Ok(T::deserialize(Configuration { value, ignored })?)
 }
 
-/// Decodes a text. An empty one means that there is none, as Go has it: `#[serde(deserialize_with = "filled")]`.
+/// Decodes an optional string. As in Go, an empty string means none: `#[serde(deserialize_with = "filled")]`.
 pub fn filled<'de, T: Deserialize<'de> + AsRef<OsStr>, D: Deserializer<'de>>(given: D) -> Result<Option<T>, D::Error> {
     Ok(Option::<T>::deserialize(given)?.filter(|text| !text.as_ref().is_empty()))
 }
@@ -131,7 +150,7 @@ fn unknown(name: &str, fields: &[&str]) -> String {
     format!("unknown field {name:?}; did you mean {:?}?", nearest(name, fields.iter().copied()))
 }
 
-/// Returns which of the `known` names somebody probably meant who has written `name`.
+/// Returns the `known` name that is most similar to `name`.
 pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> &'a str {
     let lower = name.to_lowercase();
     // The first measure finds parts of a name, such as `user`, the second one finds swapped letters in short names.
@@ -140,14 +159,12 @@ pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> &'a str 
 }
 
 /// Parses a Go duration, or a number of nanoseconds.
-pub fn duration(value: &Value) -> Result<Option<Duration>, String> {
+pub fn duration(value: &Value) -> Result<Option<Duration>, ConfigError> {
     match value {
         Value::Null => Ok(None),
-        Value::String(text) => {
-            duration::Duration::parse(text).map(|time| Some(time.to_std())).map_err(|error| error.to_string())
-        }
+        Value::String(text) => Ok(Some(duration::Duration::parse(text)?.to_std())),
         Value::Number(nanos) => Ok(Some(Duration::from_nanos(nanos.as_u64().unwrap_or(0)))),
-        _ => Err("invalid duration".into()),
+        _ => Err(ConfigError::NotDuration),
     }
 }
 
@@ -204,8 +221,8 @@ mod tests {
         let file = File { username: "a".into(), perms: vec!["all".into()], tls, any: serde_json::json!({"X": null}) };
         let text = r#"{"UserName":"b","username":"a","Perms":["all"],"TLS":{"Cert_File":"c","port":7,"CERT_FILE":null},
             "any":{"X":null},"_comment":1,"//":2,"Dial-Timeout":3}"#;
-        assert_eq!(read(text), Ok(file));
-        assert_eq!(read(r#"{"username":null,"tls":null}"#), Ok(File::default()));
+        assert_eq!(read(text).unwrap(), file);
+        assert_eq!(read(r#"{"username":null,"tls":null}"#).unwrap(), File::default());
     }
 
     #[test]
@@ -220,7 +237,7 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: &str) {
-            assert_eq!(parse::<File>(text), Err(want.into()));
+            assert_eq!(parse::<File>(text).unwrap_err().to_string(), want);
         }
     }
 

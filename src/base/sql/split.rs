@@ -13,16 +13,16 @@ pub fn statements(text: &str) -> impl Iterator<Item = &str> {
     let mut end = 0;
     std::iter::from_fn(move || {
         let mut start = end;
-        let mut state = State::Invalid;
+        let mut position = Position::Invalid;
         for token in tokens.by_ref() {
             end += token.text.len();
-            match state.after(Symbol::of(token.kind, token.text.as_bytes())) {
-                Some(next) => state = next,
-                None if state == State::Invalid => start = end,
+            match position.after(Symbol::of(token.kind, token.text.as_bytes())) {
+                Some(next) => position = next,
+                None if position == Position::Invalid => start = end,
                 None => break,
             }
         }
-        (state != State::Invalid).then(|| &text[start..end])
+        (position != Position::Invalid).then(|| &text[start..end])
     })
 }
 
@@ -37,11 +37,11 @@ pub struct Splitter {
     start: usize,
     /// Offset in `buffer` up to which the text was parsed.
     seen: usize,
-    state: State,
+    position: Position,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum State {
+enum Position {
     /// Only white space since the last statement.
     #[default]
     Invalid,
@@ -87,7 +87,7 @@ impl Splitter {
 
     /// Whether no statement has begun: there is only white space, or a whole comment.
     pub fn is_between_statements(&self) -> bool {
-        self.state == State::Invalid && self.is_between_tokens()
+        self.position == Position::Invalid && self.is_between_tokens()
     }
 
     /// Whether the text so far doesn't end inside a literal, a name or a comment.
@@ -106,7 +106,7 @@ impl Splitter {
         loop {
             let (kind, length) = first_piece(&self.buffer[self.seen..])?;
             if self.advance(kind, length?) {
-                self.state = State::Invalid;
+                self.position = Position::Invalid;
                 self.start = self.seen;
                 return Some(&self.buffer[from..self.seen]);
             }
@@ -119,25 +119,25 @@ impl Splitter {
         while let Some((kind, length)) = first_piece(&self.buffer[self.seen..]) {
             self.advance(kind, length.unwrap_or(self.buffer.len() - self.seen));
         }
-        (self.state != State::Invalid).then_some(&self.buffer[self.start..])
+        (self.position != Position::Invalid).then_some(&self.buffer[self.start..])
     }
 
     /// Moves past the next token. Returns true at the end of a statement.
     fn advance(&mut self, kind: TokenKind, length: usize) -> bool {
-        let next = self.state.after(Symbol::of(kind, &self.buffer[self.seen..self.seen + length]));
+        let next = self.position.after(Symbol::of(kind, &self.buffer[self.seen..self.seen + length]));
         self.seen += length;
-        self.state = next.unwrap_or(self.state);
+        self.position = next.unwrap_or(self.position);
         next.is_none()
     }
 }
 
-impl State {
-    /// Returns the next state, or `None` at the end of a statement.
-    fn after(self, symbol: Symbol) -> Option<State> {
-        use State as S;
+impl Position {
+    /// Returns the next position, or `None` at the end of a statement.
+    fn after(self, symbol: Symbol) -> Option<Position> {
+        use Position as S;
         use Symbol as T;
         Some(match (self, symbol) {
-            (state, T::White) => state,
+            (position, T::White) => position,
             (S::Trigger, T::Semi) => S::Semi,
             (S::Semi, T::Semi) => S::Semi,
             (S::Semi, T::End) => S::End,

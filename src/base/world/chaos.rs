@@ -31,7 +31,7 @@ pub trait Chaos: Send + Sync {
     /// state after an entry.
     fn applied(&self, _look: &Look<'_>) {}
 
-    /// Called instead of [`Chaos::applied`] while a moment of the history is restored: what is applied there isn't what the node has.
+    /// Called instead of [`Chaos::applied`] during point-in-time recovery, which doesn't change the node's own database.
     fn restored(&self, _look: &Look<'_>) {}
 
     /// Called before an entry is appended to the log; `previous` is the term of the one before it.
@@ -46,7 +46,7 @@ pub trait Chaos: Send + Sync {
         real
     }
 
-    /// Returns the highest level of format that this node knows. `real` is the one of the process.
+    /// Returns the highest format version that this node knows. `real` is the one of the process.
     fn level(&self, real: u32) -> u32 {
         real
     }

@@ -14,8 +14,8 @@ pub trait Host: Send + Sync {
     fn memory(&self) -> u64 {
         u64::MAX
     }
-    /// Returns how many more bytes of memory the limits of this process allow it to reserve now. Control groups aren't among them: they
-    /// count only what is used.
+    /// Returns how many more bytes of memory the limits of this process allow it to reserve now. Control groups don't
+    /// count here, because they limit only what is used.
     fn memory_left(&self) -> u64 {
         u64::MAX
     }
