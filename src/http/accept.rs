@@ -1,13 +1,13 @@
-//! Reads the headers `Accept` and `Accept-Encoding`, by which a client says what it understands.
+//! Parses the headers `Accept` and `Accept-Encoding` for content negotiation.
 //!
 //! Source: RFC 9110, section 12.5.
 
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
 
-/// A form of the answer that the client understands.
+/// A media type or an encoding that the client accepts.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Wanted {
+pub(crate) struct Accepted {
     /// In lower case, such as `text/plain` or `gzip`.
     pub name: String,
     pub version: Option<String>,
@@ -15,27 +15,27 @@ pub(crate) struct Wanted {
     weight: f32,
 }
 
-/// Returns what the client understands, beginning with what it likes best.
-pub(crate) fn wanted(headers: &HeaderMap, name: &HeaderName) -> Vec<Wanted> {
+/// Returns what the client accepts, by descending weight.
+pub(crate) fn accepted(headers: &HeaderMap, name: &HeaderName) -> Vec<Accepted> {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     let mut all: Vec<_> = values.flat_map(|value| value.split(',')).map(parse).filter(|one| one.weight > 0.0).collect();
     all.sort_by(|a, b| b.weight.total_cmp(&a.weight));
     all
 }
 
-fn parse(item: &str) -> Wanted {
+fn parse(item: &str) -> Accepted {
     let mut parts = item.split(';').map(str::trim);
     let name = parts.next().unwrap_or_default().to_ascii_lowercase();
-    let mut wanted = Wanted { name, version: None, weight: 1.0 };
+    let mut accepted = Accepted { name, version: None, weight: 1.0 };
     for (key, value) in parts.filter_map(|part| part.split_once('=')) {
         let value = value.trim().trim_matches('"');
         match key.trim().to_ascii_lowercase().as_str() {
-            "q" => wanted.weight = value.parse().unwrap_or(0.0),
-            "version" => wanted.version = Some(value.into()),
+            "q" => accepted.weight = value.parse().unwrap_or(0.0),
+            "version" => accepted.version = Some(value.into()),
             _ => {}
         }
     }
-    wanted
+    accepted
 }
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
         #[track_caller]
         fn check(value: &'static str, want: &str) {
             let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(value))]);
-            let shown = wanted(&headers, &ACCEPT).into_iter().map(|one| {
+            let shown = accepted(&headers, &ACCEPT).into_iter().map(|one| {
                 let version = one.version.map_or_else(String::new, |version| format!(" {version}"));
                 format!("{}{version}", one.name)
             });

@@ -1,5 +1,5 @@
-//! What an endpoint is: a function from a checked request to a response, and its row in the table of endpoints
-//! ([`super::ROUTES`]). What both need can be imported from here.
+//! The parts of an endpoint: a handler from a checked request to a response, and its row in [`super::ROUTES`].
+//! Re-exports what both need.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub struct Route {
     pub(crate) permissions: &'static [Permission],
     /// Counts the requests that pass all checks.
     pub(crate) counter: Option<fn(&Metrics) -> &Counter>,
-    /// The endpoint itself.
+    /// The handler.
     pub(crate) run: fn(Call, Body) -> BoxFuture<'static, Result<Response, Failure>>,
     /// The description for `/openapi.json`, if there is one.
     pub(crate) about: Option<About>,
@@ -46,10 +46,10 @@ pub(crate) struct About {
     pub summary: &'static str,
     /// Names from the list in `openapi`, with spaces between them.
     pub parameters: &'static str,
-    /// What clients send, except with GET.
+    /// The request body, except with GET.
     pub body: Content,
-    /// What they get with status 200.
-    pub answer: Content,
+    /// The response body with status 200.
+    pub response: Content,
 }
 
 /// What a body contains.
@@ -64,7 +64,7 @@ pub(crate) enum Content {
     Node,
     /// An SQLite file, or SQL text.
     Database,
-    /// The same, but the text has another type.
+    /// Like `Database`, but SQL text has the type `application/sql`.
     Backup,
     /// Any other JSON object.
     Json,
@@ -78,7 +78,7 @@ pub(crate) enum Content {
 pub(crate) struct Call {
     pub api: Arc<Api>,
     pub route: &'static Route,
-    /// The table that has the route.
+    /// The table of all endpoints.
     pub routes: &'static [&'static Route],
     pub method: Method,
     /// The client's version of HTTP. In a forwarded request, it only tells HTTP/1.0 from the later ones.
@@ -86,7 +86,7 @@ pub(crate) struct Call {
     /// Path and query string, as the client sent them.
     pub uri: Uri,
     pub headers: HeaderMap,
-    /// Address of the client. `None`: an older version has forwarded the request.
+    /// Address of the client; `None` if a node of an older version forwarded the request.
     pub from: Option<IpAddr>,
     /// The user name and the password that the client has sent.
     pub credentials: Option<Credentials>,
@@ -97,7 +97,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Returns what the node has once its store is open, or [`Failure::NotOpen`] before that.
+    /// Returns the parts that need an open store, or [`Failure::NotOpen`].
     pub(crate) fn open(&self) -> Result<&Open, Failure> {
         self.api.open.get().ok_or(Failure::NotOpen)
     }
@@ -107,18 +107,18 @@ impl Call {
         Ok(&self.open()?.store)
     }
 
-    /// Returns the store, which names the client in what it writes.
+    /// Returns a handle to the store that records the client as the author of its writes.
     pub(crate) fn writer(&self) -> Result<Store, Failure> {
         Ok(self.store()?.on_behalf_of(self.author(self.route.permissions)))
     }
 
-    /// Describes the client, which has passed the check of `permissions`.
+    /// Returns the client as the author of a write. The client must have passed the check of `permissions`.
     pub(crate) fn author(&self, permissions: &[Permission]) -> Author {
         Author::new(self.api.auth.user(self.credentials.as_ref(), permissions), self.from)
     }
 
     /// Whether the client also has this permission.
-    pub(crate) async fn may(&self, permission: Permission) -> Result<bool, Failure> {
+    pub(crate) async fn has_permission(&self, permission: Permission) -> Result<bool, Failure> {
         // The node that forwards a request counts wrong passwords itself.
         let from = self.from.filter(|_| !self.is_forwarded);
         match self.api.auth.check_from(from, self.credentials.as_ref(), &[permission]).await {
@@ -133,7 +133,7 @@ impl Call {
     }
 
     /// Takes a permit for a backup or a load, or returns [`Failure::TooBusy`].
-    pub(crate) fn transfer(&self) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(crate) fn transfer_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         self.api.transfers.clone().try_acquire_owned().map_err(|_| Failure::TooBusy)
     }
 

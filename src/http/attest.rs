@@ -1,4 +1,4 @@
-//! POST /attest: compares the whole content of all nodes.
+//! POST /attest: compares the databases of all nodes in full.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Re
 use super::{proxy, response};
 
 /// How long a comparison may take if the client sets no `timeout`.
-const LONGEST: Duration = Duration::from_secs(3600);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(crate) const ROUTE: Route = Route {
     path: "/attest",
@@ -19,19 +19,19 @@ pub(crate) const ROUTE: Route = Route {
     counter: None,
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
-        summary: "Compares the whole content of all nodes",
+        summary: "Compares the databases of all nodes, to detect corruption",
         parameters: "redirect timeout",
         body: Content::Nothing,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
-/// Answers once it is known whether all nodes have the same content, or when the time is over.
+/// Responds when all nodes have been compared, or at the timeout.
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     if let Some(response) = proxy::forward(&call, Bytes::new()).await? {
         return Ok(response);
     }
     let store = call.store()?;
-    store.attest(if call.params.has_timeout { call.params.timeout.to_std() } else { LONGEST }).await?;
+    store.attest(if call.params.has_timeout { call.params.timeout.to_std() } else { DEFAULT_TIMEOUT }).await?;
     Ok(response::ok(response::JSON, format!("{}\n", store.attestation_status())))
 }

@@ -1,8 +1,8 @@
 //! GET /db/backup: sends a copy of the database.
 //!
-//! A backup that is cut short must never look whole. So it has a Content-Length wherever that is known. Without one, HTTP/1.1
-//! and HTTP/2 still mark the end of a body. HTTP/1.0, which nginx speaks by default, doesn't: a node that dies looks like the end.
-//! So with HTTP/1.0, the length is found before the first byte is sent.
+//! A truncated backup must never look complete, so the response has a Content-Length whenever that is known. Without
+//! one, HTTP/1.1 and HTTP/2 still mark the end of a body. In HTTP/1.0, which nginx uses by default, a crash of the node
+//! looks like that end. So for HTTP/1.0 the backup is measured before its first byte is sent.
 
 use std::io;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(crate) const ROUTE: Route = Route {
         summary: "Downloads the database",
         parameters: "fmt tables vacuum compress noleader redirect timeout",
         body: Content::Nothing,
-        answer: Content::Backup,
+        response: Content::Backup,
     }),
 };
 
@@ -48,9 +48,9 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     if !params.noleader
         && let Some(response) = proxy::forward(&call, Bytes::new()).await?
     {
-        return pass_on(&call, response).await;
+        return relay(&call, response).await;
     }
-    let transfer = call.transfer()?;
+    let transfer = call.transfer_permit()?;
     let (compress, noleader, timeout) = (params.compress, params.noleader, params.timeout.to_std());
     let mut backup = call.store()?.backup(Options { format, compress, noleader, timeout }).await?;
     if call.version == Version::HTTP_10 {
@@ -82,14 +82,14 @@ fn format(params: &Params) -> Result<Format, Failure> {
     }
 }
 
-/// Passes the leader's response on. A leader of an older version never sends a length, so for HTTP/1.0 its backup is
-/// stored here first.
-async fn pass_on(call: &Call, response: Response) -> Result<Response, Failure> {
+/// Relays the leader's response. An older leader never sends a length, so for HTTP/1.0 its backup is first spooled to
+/// disk here.
+async fn relay(call: &Call, response: Response) -> Result<Response, Failure> {
     let length = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     if length.is_some() || call.version != Version::HTTP_10 || response.status() != StatusCode::OK {
         return Ok(with_length(response, length));
     }
-    let transfer = call.transfer()?;
+    let transfer = call.transfer_permit()?;
     let (head, body) = response.into_parts();
     let backup = warn_if_slow(call.store()?.spool_backup(body.into_pieces())).await.map_err(|error| {
         Failure::Internal(format!("cannot store the leader's backup to find its length for HTTP/1.0: {error}"))
@@ -118,8 +118,8 @@ fn with_length(mut response: Response, length: Option<u64>) -> Response {
     response.map(|body| body.of_length(length))
 }
 
-/// Sends the backup in chunks. After an error the connection is closed, so that the client doesn't take a part of a
-/// backup for a whole one.
+/// Streams the backup. An error closes the connection, so that the client can't mistake a truncated backup for a
+/// complete one.
 fn chunks(backup: Backup, transfer: OwnedSemaphorePermit) -> impl futures::Stream<Item = io::Result<Bytes>> {
     stream::unfold(Some((backup, transfer)), |state| async move {
         let (mut backup, transfer) = state?;

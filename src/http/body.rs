@@ -46,7 +46,7 @@ pub(crate) fn is_text(content_type: &[u8]) -> bool {
 
 /// Returns how many bytes the parser needs for copies of `body`. It makes copies only if the body isn't valid UTF-8, or
 /// has escapes of surrogates.
-pub(crate) fn copies(body: &[u8]) -> usize {
+pub(crate) fn copied_bytes(body: &[u8]) -> usize {
     // Each invalid byte becomes three, and there may be two copies.
     if std::str::from_utf8(body).is_err() {
         return 6 * body.len();
@@ -76,13 +76,13 @@ pub fn parse_json<E: From<Error>>(
 
     let first = json.peek().map_err(Error::from)?;
     if first != Peek::Array {
-        return Err(refused(&mut json, first, Error::InvalidRequest).into());
+        return Err(unexpected(&mut json, first, Error::InvalidRequest).into());
     }
     let mut statements = Statements::with_capacity(body.len());
     let mut next = json.known_array().map_err(Error::from)?;
     while let Some(peek) = next {
         statements.push(&statement(&mut json, peek)?);
-        if statements.len().is_multiple_of(ADMIT) {
+        if statements.len().is_multiple_of(ADMIT_INTERVAL) {
             admit(&statements)?;
         }
         next = json.array_step().map_err(Error::from)?;
@@ -95,19 +95,19 @@ pub fn parse_json<E: From<Error>>(
 }
 
 /// Number of statements after which [`parse_json`] calls `admit` again.
-const ADMIT: usize = 256;
+const ADMIT_INTERVAL: usize = 256;
 
 fn statement(json: &mut Jiter, peek: Peek) -> Result<Statement, Error> {
     match peek {
         Peek::String => return Ok(Statement { sql: json.known_str()?.to_string(), parameters: Vec::new() }),
         Peek::Array => {}
-        other => return Err(refused(json, other, Error::InvalidRequest)),
+        other => return Err(unexpected(json, other, Error::InvalidRequest)),
     }
 
     let sql = match json.known_array()? {
         None => return Err(Error::InvalidRequest),
         Some(Peek::String) => json.known_str()?.to_string(),
-        Some(other) => return Err(refused(json, other, Error::InvalidRequest)),
+        Some(other) => return Err(unexpected(json, other, Error::InvalidRequest)),
     };
     let mut parameters = Vec::new();
     while let Some(peek) = json.array_step()? {
@@ -184,7 +184,7 @@ fn bytes(json: &mut Jiter) -> Result<Vec<u8>, Error> {
     let mut next = json.known_array()?;
     while let Some(peek) = next {
         if !peek.is_num() {
-            return Err(refused(json, peek, Error::UnsupportedType(type_of(peek).to_string())));
+            return Err(unexpected(json, peek, Error::UnsupportedType(type_of(peek).to_string())));
         }
         let text = digits(json, peek)?;
         // Parsed as i64 first, since rqlite accepts `-0` as a byte.
@@ -202,7 +202,7 @@ fn digits<'a>(json: &'a mut Jiter, peek: Peek) -> Result<&'a str, Error> {
 
 /// Returns the error for a token that isn't allowed at this place: `error`, or [`Error::InvalidJson`] if the token
 /// itself is malformed.
-fn refused(json: &mut Jiter, peek: Peek, error: Error) -> Error {
+fn unexpected(json: &mut Jiter, peek: Peek, error: Error) -> Error {
     let token = match peek {
         Peek::Array | Peek::Object => return error,
         Peek::Null => json.known_null(),

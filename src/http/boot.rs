@@ -19,16 +19,16 @@ pub(crate) const ROUTE: Route = Route {
         summary: "Replaces the database of a cluster with a single node",
         parameters: "",
         body: Content::Database,
-        answer: Content::Nothing,
+        response: Content::Nothing,
     }),
 };
 
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let permit = call.transfer()?;
+    let permit = call.transfer_permit()?;
     let warnings = call.writer()?.boot(body.into_data_stream(), call.content_length(), permit).await?;
     call.api.metrics.store.num_boots.increment();
     if warnings.is_empty() {
-        return Ok(response::bare(StatusCode::OK));
+        return Ok(response::empty(StatusCode::OK));
     }
     Ok(compare::answer(&call, &json!({"warnings": warnings})))
 }

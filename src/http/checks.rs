@@ -1,4 +1,4 @@
-//! What happens around every endpoint, whichever way a request comes in.
+//! The checks that run before every endpoint, for requests from clients and for forwarded ones.
 //!
 //! ```text
 //!  client ────► headers ─┐                          ┌► 200, 204 …
@@ -45,26 +45,26 @@ use rqlite_net::auth::{Credentials, Denied};
 const HEADERS_MAX: usize = 100;
 
 /// How much [`drain`] reads, in bytes, and for how long.
-const UNREAD_MAX: usize = 256 << 10;
-const UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_BYTES_MAX: usize = 256 << 10;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a statement waits while the node starts. It could also fail at once, but few clients try again by themselves.
+/// How long a statement waits while the node starts. Failing at once would hurt, because few clients retry.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The table of endpoints.
 type Routes = &'static [&'static Route];
 
-/// The way in for clients.
+/// The entry point for requests from clients.
 pub struct Clients {
     api: Arc<Api>,
     routes: Routes,
     guard: Guard,
-    /// The time of the last response, in seconds since 1970, and as its header shows it.
+    /// The cached `Date` header, with its Unix time in seconds.
     date: Mutex<(u64, HeaderValue)>,
 }
 
-/// Where a client's request comes from.
-pub(crate) struct Sender {
+/// The client that sent a request.
+pub(crate) struct Client {
     pub address: IpAddr,
     /// Marks the client's connection as idle.
     pub(crate) idle: Idle,
@@ -78,17 +78,17 @@ impl Clients {
     }
 
     /// Answers a request.
-    pub(crate) async fn answer(self: Arc<Self>, mut request: Request, sender: Sender) -> Response {
+    pub(crate) async fn answer(self: Arc<Self>, mut request: Request, client: Client) -> Response {
         let mut response = if request.headers().len() > HEADERS_MAX {
-            response::bare(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
-        } else if let Some(why) = self.guard.refuse(request.method(), request.uri(), request.headers()) {
+            response::empty(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
+        } else if let Some(why) = self.guard.rejection(request.method(), request.uri(), request.headers()) {
             response::plain(StatusCode::FORBIDDEN, &why)
         } else {
-            let answered = check(&self.api, self.routes, Some(&sender), &mut request).await;
-            answered.unwrap_or_else(|NotLeader(_)| response::bare(StatusCode::SERVICE_UNAVAILABLE))
+            let answered = check(&self.api, self.routes, Some(&client), &mut request).await;
+            answered.unwrap_or_else(|NotLeader(_)| response::empty(StatusCode::SERVICE_UNAVAILABLE))
         };
         if request.version() == Version::HTTP_2 && !request.body().is_end_stream() {
-            sender.idle.during(drain(request.into_body())).await;
+            client.idle.during(drain(request.into_body())).await;
         }
         add_headers(&self.api, &mut response);
         response.headers_mut().insert(DATE, self.date());
@@ -111,8 +111,8 @@ fn date(seconds: u64) -> (u64, HeaderValue) {
     (seconds, HeaderValue::try_from(text).expect("a date is a valid header"))
 }
 
-/// Returns the way in for requests that other nodes forward. The forwarding node has looked at where a request comes from, and
-/// adds the headers that every response has.
+/// Returns the entry point for forwarded requests. The forwarding node has checked the origin, and adds the common
+/// response headers.
 pub fn for_nodes(api: &Arc<Api>, routes: Routes) -> forward::Api {
     let api = api.clone();
     Arc::new(move |request| {
@@ -124,47 +124,47 @@ pub fn for_nodes(api: &Arc<Api>, routes: Routes) -> forward::Api {
 /// Reads the rest of a request's body, if it is short. If an HTTP/2 response ends before the request's body does, the
 /// request is also reset, and some versions of curl then report an error instead of the response.
 async fn drain(body: Body) {
-    let mut body = Limited::new(body, UNREAD_MAX);
-    let _ = timeout(UNREAD_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+    let mut body = Limited::new(body, DRAIN_BYTES_MAX);
+    let _ = timeout(DRAIN_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
 }
 
-/// Answers a request of `sender`, or of another node. If a check fails, the body stays in `request`, for [`drain`].
+/// Answers a request of `client`, or of another node. If a check fails, the body stays in `request`, for [`drain`].
 ///
 /// Errors: [`NotLeader`] if another node has forwarded the request, and this one doesn't lead.
 async fn check(
     api: &Arc<Api>,
     routes: Routes,
-    sender: Option<&Sender>,
+    client: Option<&Client>,
     request: &mut Request,
 ) -> Result<Response, NotLeader> {
     let began = Instant::now();
     if request.method() == Method::OPTIONS {
-        return Ok(response::bare(StatusCode::OK));
+        return Ok(response::empty(StatusCode::OK));
     }
     let (mut params, path, credentials) = match panics::contain(|| parse(request)) {
         Ok((Ok(params), Some(path), credentials)) => (params, path, credentials),
         Ok((Err(error), ..)) => return Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),
-        Ok((_, None, _)) => return Ok(response::bare(StatusCode::BAD_REQUEST)),
+        Ok((_, None, _)) => return Ok(response::empty(StatusCode::BAD_REQUEST)),
         Err(panicked) => return Ok(fail(api, Endpoint::Status, &panicked.into(), Options::default())),
     };
     let Some(route) = routes.iter().find(|route| (route.matches)(&path, &params)) else {
-        return Ok(response::bare(StatusCode::NOT_FOUND));
+        return Ok(response::empty(StatusCode::NOT_FOUND));
     };
     let (endpoint, options) = (route.endpoint, params.results);
-    if sender.is_none() {
+    if client.is_none() {
         proxy::count_received(&api.metrics, endpoint);
         params.level = params.level.forwarded();
     }
-    let from = sender.map(|sender| sender.address);
+    let from = client.map(|client| client.address);
     if let Err(denied) = api.auth.check_from(from, credentials.as_ref(), route.permissions).await {
         let failure = match denied {
             Denied::Busy => Failure::TooBusy,
-            Denied::Unauthorized if sender.is_none() => Failure::Unauthorized,
+            Denied::Unauthorized if client.is_none() => Failure::Unauthorized,
             Denied::Unauthorized => return Ok(refuse(route, StatusCode::UNAUTHORIZED)),
             Denied::Slowly(wait) => {
-                // Whoever guesses on many connections must not keep others from connecting.
-                match sender {
-                    Some(sender) => sender.idle.during(sleep(wait)).await,
+                // Password guessing on many connections must not lock out other clients.
+                match client {
+                    Some(client) => client.idle.during(sleep(wait)).await,
                     None => sleep(wait).await,
                 }
                 return Ok(refuse(route, StatusCode::UNAUTHORIZED));
@@ -195,15 +195,15 @@ async fn check(
         from: from.or_else(|| request.extensions().get().map(|ClientAddress(address)| *address)),
         credentials,
         params,
-        is_forwarded: sender.is_none(),
+        is_forwarded: client.is_none(),
         began,
     };
     let other = call.params.node.clone().filter(|node| {
-        endpoint == Endpoint::Status && sender.is_some() && *node != api.config.node_id && !node.is_empty()
+        endpoint == Endpoint::Status && client.is_some() && *node != api.config.node_id && !node.is_empty()
     });
     let answered = match other {
-        Some(node) => proxy::ask(&call, &node).await,
-        None => (route.run)(call, mem::take(request.body_mut())).await.map(|response| complete(response, &method)),
+        Some(node) => proxy::forward_to_node(&call, &node).await,
+        None => (route.run)(call, mem::take(request.body_mut())).await.map(|response| set_length(response, &method)),
     };
     api.metrics.times.end_request(route.path, began);
     let response = match answered {
@@ -221,7 +221,7 @@ async fn check(
 /// Builds the response to a request that the checks refuse.
 fn refuse(route: &Route, status: StatusCode) -> Response {
     use Endpoint as E;
-    let mut response = response::bare(status);
+    let mut response = response::empty(status);
     // Quirk: as in rqlite, some of these responses have a Content-Type, although they have no body.
     if matches!(route.endpoint, E::Execute | E::Queue | E::Query | E::Request | E::Stream | E::Sql) {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
@@ -230,7 +230,7 @@ fn refuse(route: &Route, status: StatusCode) -> Response {
 }
 
 /// Adds the length of a body that is known. A HEAD gets only the headers.
-fn complete(mut response: Response, method: &Method) -> Response {
+fn set_length(mut response: Response, method: &Method) -> Response {
     if let Some(length) = response.body().size_hint().exact() {
         response.headers_mut().entry(CONTENT_LENGTH).or_insert_with(|| HeaderValue::from(length));
     }
@@ -260,7 +260,7 @@ fn parse(request: &Request) -> (Result<Params, params::Error>, Option<Cow<'_, st
 
 fn add_headers(api: &Api, response: &mut Response) {
     let headers = response.headers_mut();
-    let of_auth: &[_] = match api.auth.is_on() {
+    let with_auth: &[_] = match api.auth.is_on() {
         true => &[
             ("access-control-allow-headers", "Content-Type, Authorization"),
             ("access-control-allow-credentials", "true"),
@@ -268,8 +268,8 @@ fn add_headers(api: &Api, response: &mut Response) {
         ],
         false => &[("access-control-allow-headers", "Content-Type")],
     };
-    let of_all = [("x-rqlite-version", RQLITE_VERSION), ("access-control-allow-methods", "OPTIONS, GET, POST")];
-    for (name, value) in of_all.into_iter().chain(of_auth.iter().copied()) {
+    let common = [("x-rqlite-version", RQLITE_VERSION), ("access-control-allow-methods", "OPTIONS, GET, POST")];
+    for (name, value) in common.into_iter().chain(with_auth.iter().copied()) {
         headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
     let origin = api.config.http_allow_origin.as_ref();
@@ -278,8 +278,8 @@ fn add_headers(api: &Api, response: &mut Response) {
     }
 }
 
-/// Reads the value of the header `Authorization`, which is `Basic` and the base64 of `username:password`. Clients of libSQL can only
-/// send a token, which is `Bearer` and the same text.
+/// Parses the header `Authorization`: `Basic` and the base64 of `username:password`. libSQL's clients can only send a
+/// token, so `Bearer` with the same text is accepted too.
 fn credentials(value: &HeaderValue) -> Option<Credentials> {
     let (scheme, encoded) = value.to_str().ok()?.split_once(' ')?;
     let is_known = ["basic", "bearer"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_head_gets_the_length_but_no_body() {
-        let response = |method| complete(response::ok(response::TEXT, "text"), &method);
+        let response = |method| set_length(response::ok(response::TEXT, "text"), &method);
         for (method, left) in [(Method::GET, 4), (Method::HEAD, 0)] {
             let response = response(method);
             assert_eq!(response.headers()[CONTENT_LENGTH], "4");

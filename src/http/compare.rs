@@ -1,4 +1,4 @@
-//! GET /db/compare: shows what a restore would change.
+//! GET /db/compare: previews what a restore or an undo would change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::{params, past, response};
+use super::{params, response, time_travel};
 use rqlite_backup::history::restore::Moment;
 use rqlite_base::go::json_writer::Json;
 use rqlite_base::go::time::rfc3339;
@@ -32,10 +32,10 @@ pub(crate) const ROUTE: Route = Route {
     counter: None,
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
-        summary: "Shows what a restore would change",
+        summary: "Previews what /db/restore would change",
         parameters: PARAMETERS,
         body: Content::Nothing,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
@@ -43,14 +43,14 @@ pub(crate) const ROUTE: Route = Route {
 pub(crate) type Wanted = Result<Step, Response>;
 
 async fn handle(call: Call) -> Result<Response, Failure> {
-    if let Some(response) = past::forward(&call, Bytes::new()).await? {
+    if let Some(response) = time_travel::forward(&call, Bytes::new()).await? {
         return Ok(response);
     }
     let step = match wanted(&call).await? {
         Ok(step) => step,
         Err(response) => return Ok(response),
     };
-    let (permit, began) = (call.transfer()?, Instant::now());
+    let (permit, began) = (call.transfer_permit()?, Instant::now());
     let difference = match call.store()?.compare(&step, permit).await? {
         Ok(difference) => difference,
         Err(error) => return refused(error),
@@ -62,12 +62,12 @@ async fn handle(call: Call) -> Result<Response, Failure> {
 pub(crate) async fn wanted(call: &Call) -> Result<Wanted, Failure> {
     let refuse = |why: &str| Ok(Err(response::plain(StatusCode::BAD_REQUEST, why)));
     // Without `table`, everything is restored. So a parameter that is misspelt or empty must not be ignored.
-    if let Some(why) = call.uri.query().and_then(|query| params::misuse(query, PARAMETERS)) {
+    if let Some(why) = call.uri.query().and_then(|query| params::check_strictly(query, PARAMETERS)) {
         return refuse(&why);
     }
     let tables = call.params.named_tables.clone();
     let (before, after) = match (&call.params.at, &call.params.write) {
-        (Some(at), None) => match past::moment(call, at) {
+        (Some(at), None) => match time_travel::parse_point(call, at) {
             Ok(moment) => (moment, None),
             Err(why) => return refuse(&why),
         },
@@ -84,15 +84,15 @@ pub(crate) async fn wanted(call: &Call) -> Result<Wanted, Failure> {
             let entry = |index| Moment::Entry { line: line.into(), index };
             (entry(index - 1), Some(entry(index)))
         }
-        _ => return refuse("either at or write must say what to take back"),
+        _ => return refuse("either at or write must say what to restore"),
     };
     let after = async {
         match after {
-            Some(after) => Ok::<_, Failure>(past::copy(call, after).await?.map(Some)),
+            Some(after) => Ok::<_, Failure>(time_travel::database_at(call, after).await?.map(Some)),
             None => Ok(Ok(None)),
         }
     };
-    let (before, after) = join(past::copy(call, before), after).await;
+    let (before, after) = join(time_travel::database_at(call, before), after).await;
     Ok(match (before?, after?) {
         (Ok(before), Ok(after)) => Ok(Step { before, after, tables }),
         (Err(response), _) | (_, Err(response)) => Err(response),
@@ -125,28 +125,28 @@ fn describe(before: &Arc<PastDatabase>, difference: &Difference, took: Duration)
         "time": moment.time.map(|time| rfc3339(Some(time))),
         // A restore compares again, which takes most of its time.
         "seconds": took.as_secs_f64().ceil() as u64,
-        "schema": schema.map(|(change, kind, name)| json!({"type": kind, "name": name, "change": word(*change)})).collect::<Vec<_>>(),
+        "schema": schema.map(|(change, kind, name)| json!({"type": kind, "name": name, "change": change_name(*change)})).collect::<Vec<_>>(),
         "tables": difference.tables.iter().map(table).collect::<Vec<_>>(),
     })
 }
 
 fn table(table: &TableDifference) -> Value {
-    let mut shown = counts(&table.name, &table.counts);
-    shown["columns"] = table.columns.clone().into();
-    shown["samples"] = table.samples.iter().map(sample).collect();
-    shown
+    let mut json = counts(&table.name, &table.counts);
+    json["columns"] = table.columns.clone().into();
+    json["samples"] = table.samples.iter().map(sample).collect();
+    json
 }
 
 fn sample(Sample { change, row, now }: &Sample) -> Value {
-    let values = |row: &[value::Value]| row.iter().map(shown).collect::<Value>();
-    let mut sample = json!({"change": word(*change), "row": values(row)});
+    let values = |row: &[value::Value]| row.iter().map(to_json).collect::<Value>();
+    let mut sample = json!({"change": change_name(*change), "row": values(row)});
     if let Some(now) = now {
         sample["now"] = values(now);
     }
     sample
 }
 
-fn word(change: Change) -> &'static str {
+fn change_name(change: Change) -> &'static str {
     match change {
         Change::Added => "added",
         Change::Removed => "removed",
@@ -154,7 +154,7 @@ fn word(change: Change) -> &'static str {
     }
 }
 
-fn shown(value: &value::Value) -> Value {
+fn to_json(value: &value::Value) -> Value {
     match value {
         value::Value::Null => Value::Null,
         value::Value::Integer(integer) => (*integer).into(),

@@ -1,5 +1,5 @@
-//! The console at `/console/`: a page for people, which uses the same API as all other clients. Its source is in
-//! `console`, and `cargo xtask console` builds the files here.
+//! The web console at `/console/`. It uses the same API as all other clients. `cargo xtask console` builds its files
+//! from `src/console`.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -24,9 +24,8 @@ const FILES: [(&str, &str, &[u8]); 4] = [
     ("favicon.svg", "image/svg+xml", include_bytes!("../console/dist/favicon.svg")),
 ];
 
-/// What the page may load. If a bug let data of the database become part of the page, it could run no script.
-const POLICY: &str =
-    "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'";
+/// The content security policy. If a bug let data from the database into the page, it could run no script.
+const CSP: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'";
 
 pub(crate) const ROUTE: Route = Route {
     path: "/console/",
@@ -39,19 +38,18 @@ pub(crate) const ROUTE: Route = Route {
     about: None,
 };
 
-/// Answers a request for a file.
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let path = call.uri.path().trim_start_matches("/console/");
     if path == "lacks" {
-        return lacks(&call).await;
+        return missing_permissions(&call).await;
     }
     let Some((_, content_type, content)) = FILES.iter().find(|(name, ..)| *name == path) else {
         return Ok(response::plain(StatusCode::NOT_FOUND, "404 page not found"));
     };
     let tag = format!("\"{:08x}\"", crc32c::crc32c(content));
-    let has = |name, value: &str| holds(&call.headers, name, value);
+    let has = |name, value: &str| header_contains(&call.headers, name, value);
     let mut response = match has(IF_NONE_MATCH, &tag) {
-        true => response::bare(StatusCode::NOT_MODIFIED),
+        true => response::empty(StatusCode::NOT_MODIFIED),
         false if has(ACCEPT_ENCODING, "gzip") => {
             let mut response = response::ok(content_type, compress(content));
             response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -61,28 +59,28 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     };
     let headers = response.headers_mut();
     headers.insert(ETAG, HeaderValue::try_from(tag).expect("the tag is ASCII"));
-    // The browser asks each time whether it has the latest version.
+    // The browser revalidates its cached copy each time.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CSP));
     Ok(response)
 }
 
-/// Names the endpoints for data that the client may not use, each with the permissions that it lacks. The page can't find out by trying:
-/// after a 401, the browser would ask for another password.
-async fn lacks(call: &Call) -> Result<Response, Failure> {
-    let (mut known, mut lacks) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+/// Lists the `/db/` endpoints that the client may not use, each with the missing permissions. The page can't find out
+/// by trying: after a 401, the browser would ask for another password.
+async fn missing_permissions(call: &Call) -> Result<Response, Failure> {
+    let (mut granted, mut missing) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
     for route in call.routes.iter().filter(|route| route.path.starts_with("/db/")) {
         for permission in route.permissions {
-            let may = match known.get(permission) {
-                Some(may) => *may,
-                None => *known.entry(permission).or_insert(call.may(*permission).await?),
+            let is_granted = match granted.get(permission) {
+                Some(is_granted) => *is_granted,
+                None => *granted.entry(permission).or_insert(call.has_permission(*permission).await?),
             };
-            if !may {
-                lacks.entry(route.path).or_default().push(permission);
+            if !is_granted {
+                missing.entry(route.path).or_default().push(permission);
             }
         }
     }
-    Ok(response::ok(response::JSON, json!(lacks).to_string()))
+    Ok(response::ok(response::JSON, json!(missing).to_string()))
 }
 
 pub(crate) const WITHOUT_SLASH: Route = Route {
@@ -98,12 +96,12 @@ pub(crate) const WITHOUT_SLASH: Route = Route {
 
 /// Redirects from `/console`, where relative links would lead elsewhere.
 pub(crate) async fn add_slash(_: Call) -> Result<Response, Failure> {
-    let mut response = response::bare(StatusCode::MOVED_PERMANENTLY);
+    let mut response = response::empty(StatusCode::MOVED_PERMANENTLY);
     response.headers_mut().insert(LOCATION, HeaderValue::from_static("/console/"));
     Ok(response)
 }
 
-fn holds(headers: &HeaderMap, name: hyper::header::HeaderName, value: &str) -> bool {
+fn header_contains(headers: &HeaderMap, name: hyper::header::HeaderName, value: &str) -> bool {
     headers.get(name).and_then(|header| header.to_str().ok()).is_some_and(|header| header.contains(value))
 }
 

@@ -20,7 +20,7 @@ pub(crate) const ROUTE: Route = Route {
         summary: "Shows all counters",
         parameters: "key node timeout",
         body: Content::Nothing,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 

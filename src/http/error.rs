@@ -144,7 +144,7 @@ impl From<Panicked> for Failure {
 
 /// How a failed request is answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     /// 200 with `{"results":[],"error":text}`.
     Envelope(String),
     /// The status, with this text and a line break as text/plain.
@@ -158,7 +158,7 @@ pub(crate) enum Answer {
 /// rqlite has no 413, no 507, no 503 `too busy`, and no 408 for a body that doesn't arrive.
 ///
 /// Source: `docs/reference/http.md`, `docs/reference/backup-and-restore.md`, `docs/reference/server.md`.
-pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Answer {
+pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
     use Failure as F;
     match failure {
         F::Params(_) | F::Body(_) | F::QueryNotSpecified => plain(400, failure.to_string()),
@@ -167,7 +167,7 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Answer {
         F::NoSuchNode(_) => plain(404, failure.to_string()),
         F::QueueWaitTimeout | F::BodyTimeout => plain(408, failure.to_string()),
         F::TooLarge => plain(413, failure.to_string()),
-        F::Redirected { location } => Answer::Redirect { location: location.clone() },
+        F::Redirected { location } => Reply::Redirect { location: location.clone() },
 
         F::RedirectTargetUnknown | F::InvalidBackupFormat | F::Internal(_) => plain(500, failure.to_string()),
         F::Panicked | F::DiskTooSmall { .. } | F::LoadOutcomeUnknown(_) => plain(500, failure.to_string()),
@@ -175,7 +175,7 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Answer {
         F::NotSingleNode | F::BootTooShort | F::OtherLeader(_) => plain(503, failure.to_string()),
         // rqlite answers with status 200, which some clients take for success: they lose writes, and see no rows.
         F::NotOpen | F::NotReady if endpoint.needs_store() => plain(503, failure.to_string()),
-        F::BackupBlockedByLoad => Answer::Plain { status: 503, text: failure.to_string(), retry_after_secs: Some(1) },
+        F::BackupBlockedByLoad => Reply::Plain { status: 503, text: failure.to_string(), retry_after_secs: Some(1) },
         F::DiskLow => plain(507, failure.to_string()),
 
         F::Transport(_)
@@ -191,13 +191,13 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Answer {
 }
 
 /// Returns the response to a request that failed as a whole. Most `/db` endpoints report this in the body of a 200.
-fn answer_request_error(endpoint: Endpoint, failure: &Failure) -> Answer {
+fn answer_request_error(endpoint: Endpoint, failure: &Failure) -> Reply {
     use Endpoint as E;
     match (endpoint, failure) {
-        (E::Execute | E::Query | E::Request | E::Sql, _) => Answer::Envelope(failure.to_string()),
-        (E::Queue | E::Load, Failure::DisallowedPragma) => Answer::Envelope(failure.to_string()),
+        (E::Execute | E::Query | E::Request | E::Sql, _) => Reply::Envelope(failure.to_string()),
+        (E::Queue | E::Load, Failure::DisallowedPragma) => Reply::Envelope(failure.to_string()),
         // Only the load of a text fails with an error of SQL.
-        (E::Load, Failure::Sql(_)) => Answer::Envelope(failure.to_string()),
+        (E::Load, Failure::Sql(_)) => Reply::Envelope(failure.to_string()),
         (E::Load, Failure::Transport(why)) => plain(500, format!("remote node failed to load: {why}")),
         (E::Leader, Failure::NotOpen) => plain(503, format!("stepdown: {failure}")),
         (E::Status, Failure::NotOpen) => plain(503, format!("store nodes: {failure}")),
@@ -223,13 +223,13 @@ fn operation(endpoint: Endpoint) -> &'static str {
     }
 }
 
-fn plain(status: u16, text: String) -> Answer {
-    Answer::Plain { status, text, retry_after_secs: None }
+fn plain(status: u16, text: String) -> Reply {
+    Reply::Plain { status, text, retry_after_secs: None }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Answer, Endpoint, Failure, answer};
+    use super::{Endpoint, Failure, Reply, answer};
     use crate::{body, params};
 
     const ENDPOINTS: [Endpoint; 13] = [
@@ -249,7 +249,7 @@ mod tests {
     ];
 
     #[test]
-    fn s06_the_whole_map() {
+    fn s06_every_failure_at_every_endpoint() {
         let failures = [
             Failure::Params(params::Error::Duration("timeout")),
             Failure::Body(body::Error::InvalidJson),
@@ -362,14 +362,14 @@ mod tests {
         groups.iter().map(line).collect()
     }
 
-    fn print_answer(answer: &Answer) -> String {
+    fn print_answer(answer: &Reply) -> String {
         match answer {
-            Answer::Envelope(text) => format!("200 error: {text}"),
-            Answer::Plain { status, text, retry_after_secs: None } => format!("{status} {text}"),
-            Answer::Plain { status, text, retry_after_secs: Some(secs) } => {
+            Reply::Envelope(text) => format!("200 error: {text}"),
+            Reply::Plain { status, text, retry_after_secs: None } => format!("{status} {text}"),
+            Reply::Plain { status, text, retry_after_secs: Some(secs) } => {
                 format!("{status} {text} (Retry-After: {secs})")
             }
-            Answer::Redirect { location } => format!("301 {location}"),
+            Reply::Redirect { location } => format!("301 {location}"),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::receive::Received;
-use super::slow::Slow;
+use super::slow::SlowLog;
 use super::{proxy, receive, results};
 use rqlite_base::sql::{self, Class, classify};
 use rqlite_storage::command::{Execute, Statements};
@@ -16,11 +16,11 @@ pub(crate) const ROUTE: Route = Route {
     counter: Some(|metrics| &metrics.http.executions),
     run: |call, body| Box::pin(handle(call, body)),
     about: Some(About {
-        summary: "Runs statements that write",
+        summary: "Executes writes",
         parameters: "pretty timings associative blob_array stored transaction raft_index db_timeout timeout redirect \
                      queue wait",
         body: Content::Statements,
-        answer: Content::Results,
+        response: Content::Results,
     }),
 };
 
@@ -32,14 +32,14 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     call.api.metrics.http.execute_stmts_rx.add(statements.len());
     let transaction = is_transaction(&call, &statements);
     call.store()?.check_foreign_keys(&statements, transaction)?;
-    let slow = Slow::new(&call, &statements);
+    let slow = SlowLog::new(&call, &statements);
     let request = Execute { statements, transaction };
     let (executed, index) = call.writer()?.execute(request, call.params.db_timeout.positive()).await?;
     results::executed(&call, executed, index, held, slow).await
 }
 
-/// Whether the statements run in a transaction. SQLite ignores some pragmas there, and some clients always ask for
-/// one. So a pragma that comes alone runs without.
+/// Whether the statements run in a transaction. SQLite ignores some pragmas in a transaction, and some clients always
+/// ask for one. So a lone pragma runs without.
 pub(crate) fn is_transaction(call: &Call, statements: &Statements) -> bool {
     call.params.transaction && !is_pragma(statements)
 }

@@ -1,4 +1,4 @@
-//! GET /metrics/hour: what this node did during the last hour, for charts.
+//! GET /metrics/hour: time series of the last hour, for the console's charts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,30 +11,29 @@ use super::response;
 use super::state::Api;
 use rqlite_base::metrics::Metrics;
 
-/// How often the values are noted.
-const INTERVAL: Duration = Duration::from_secs(10);
-/// Number of values that are kept of each kind.
-const KEPT: usize = 361;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of samples that span an hour.
+const SAMPLES_MAX: usize = 361;
 
-/// The values that are noted each time. All but the sizes are totals since the start.
+/// The values of a sample. Counts and durations are totals since the node started.
 const COLUMNS: [&str; 8] =
     ["time", "reads", "read_seconds", "writes", "write_seconds", "log_syncs", "log_sync_seconds", "db_size"];
 
-/// Notes the values as long as the node runs.
+/// Takes samples as long as the node runs.
 pub async fn watch(api: Arc<Api>) {
-    let mut ticks = interval(INTERVAL);
+    let mut ticks = interval(SAMPLE_INTERVAL);
     loop {
         ticks.tick().await;
-        let values = look(&api).await;
-        let mut noted = api.hour.lock();
-        noted.push_back(values.into());
-        if noted.len() > KEPT {
-            noted.pop_front();
+        let values = sample(&api).await;
+        let mut samples = api.hour.lock();
+        samples.push_back(values.into());
+        if samples.len() > SAMPLES_MAX {
+            samples.pop_front();
         }
     }
 }
 
-async fn look(api: &Api) -> [f64; COLUMNS.len()] {
+async fn sample(api: &Api) -> [f64; COLUMNS.len()] {
     let db_size = match api.store() {
         Some(store) => store.db_size().await,
         None => 0,
@@ -71,17 +70,17 @@ pub(crate) const ROUTE: Route = Route {
     counter: None,
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
-        summary: "Shows what a node did during the last hour",
+        summary: "Returns a node's request counts, latencies and database size over the last hour",
         parameters: "node timeout",
         body: Content::Nothing,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
-    let noted = call.api.hour.lock();
+    let samples = call.api.hour.lock();
     let column = |(at, name): (usize, &&str)| {
-        let values: Vec<Value> = noted.iter().map(|values| values[at].into()).collect();
+        let values: Vec<Value> = samples.iter().map(|values| values[at].into()).collect();
         (name.to_string(), values.into())
     };
     let columns: Map<String, Value> = COLUMNS.iter().enumerate().map(column).collect();

@@ -27,10 +27,10 @@ pub(crate) const ROUTE: Route = Route {
     counter: None,
     run: |call, body| Box::pin(handle(call, body)),
     about: Some(About {
-        summary: "GET shows the leader, and POST makes another node the leader",
+        summary: "GET returns the leader; POST transfers leadership to another node",
         parameters: "wait redirect pretty timeout",
         body: Content::Node,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
@@ -44,7 +44,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
 async fn show(call: &Call) -> Result<Response, Failure> {
     let leader = call.api.store().and_then(|store| store.leader()).ok_or(Failure::LeaderNotFound)?;
     let mut json = Json::new(call.params.results.pretty);
-    Node::ask(call, leader).await.write(&mut json);
+    Node::probe(call, leader).await.write(&mut json);
     Ok(response::ok(response::JSON, json.take()))
 }
 
@@ -92,13 +92,13 @@ async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
                 tracing::warn!("could not hand over leadership: {error}");
             }
         });
-        return Ok(response::bare(StatusCode::OK));
+        return Ok(response::empty(StatusCode::OK));
     }
     if let Some(response) = proxy::forward(call, bytes).await? {
         return Ok(response);
     }
     match store.step_down(id.as_deref(), timeout).await {
-        Ok(()) => Ok(response::bare(StatusCode::OK)),
+        Ok(()) => Ok(response::empty(StatusCode::OK)),
         Err(error) => Err(Failure::Internal(format!("stepdown: {error}"))),
     }
 }

@@ -44,7 +44,6 @@ mod metrics;
 mod nodes;
 mod open;
 mod openapi;
-mod past;
 mod pprof;
 mod query;
 mod queue;
@@ -57,9 +56,9 @@ mod snapshot;
 mod sql;
 mod status;
 mod table;
+mod time_travel;
 
 pub mod memory;
-mod moment;
 mod proxy;
 mod receive;
 mod results;
@@ -77,12 +76,12 @@ mod cases;
 
 /// The table of endpoints. A request goes to the first one that matches.
 ///
-/// As a `const`, all endpoints would be compiled in the crate that uses the table.
+/// It is a `static`: with a `const`, all endpoints would be compiled in the crate that uses the table.
 pub static ROUTES: &[&Route] = &[
     &root::ROUTE,
     &queue::ROUTE,
     &execute::ROUTE,
-    &past::ROUTE,
+    &time_travel::ROUTE,
     &query::ROUTE,
     &request::ROUTE,
     &hrana::VERSION,

@@ -15,12 +15,12 @@ pub(crate) const ROUTE: Route = Route {
         summary: "Shows the licenses of all libraries in this program",
         parameters: "",
         body: Content::Nothing,
-        answer: Content::Text,
+        response: Content::Text,
     }),
 };
 
 pub(crate) async fn handle(_: Call) -> Result<Response, Failure> {
-    const OF_CONSOLE: &str = include_str!("../console/dist/licenses.txt");
-    let text = [include_str!("licenses.txt"), "\n──── In the console\n\n", OF_CONSOLE].concat();
+    const CONSOLE: &str = include_str!("../console/dist/licenses.txt");
+    let text = [include_str!("licenses.txt"), "\n──── In the console\n\n", CONSOLE].concat();
     Ok(response::ok(response::TEXT, text))
 }

@@ -20,15 +20,15 @@ pub(crate) const ROUTE: Route = Route {
         summary: "Replaces the database with an SQLite file, or runs SQL text",
         parameters: "encoding redirect timeout",
         body: Content::Database,
-        answer: Content::Text,
+        response: Content::Text,
     }),
 };
 
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    if let Some(leader) = proxy::elsewhere(&call)? {
+    if let Some(leader) = proxy::remote_leader(&call)? {
         return proxy::forward_stream(&call, leader, body).await;
     }
-    let permit = call.transfer()?;
+    let permit = call.transfer_permit()?;
     let encoding = call.params.encoding.clone();
     let loaded = call.writer()?.load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
     let executed = loaded.executed.unwrap_or_default();

@@ -1,13 +1,15 @@
-//! GET /db/log: lists what was written, the newest first. Every node answers from its own log, and from the archive if there is one.
+//! GET /db/log: lists writes, newest first. Every node answers from its own log, and from the log archive if there is
+//! one.
 //!
 //! ```text
-//! store::entries_before ─┐ 1 MiB at a time
-//!                        ├─► Page: which ones, how much ─► JSON
-//! auto::history::writes ─┘ pack by pack
+//! the node's log ──┐ 1 MiB at a time
+//!                  ├─► Page: filter and limits ─► JSON
+//! the log archive ─┘ one segment at a time
 //! ```
 
 mod page;
-mod values;
+mod redact;
+mod time;
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -19,21 +21,21 @@ use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
-use page::{Page, Wish};
+use page::{Filter, Page};
 use rqlite_backup::history::archiver::{Archiver, has_begun};
 use rqlite_backup::history::writes::Past;
 use rqlite_base::go::json_writer::Json;
 use rqlite_store::history::Archived;
 use rqlite_store::writes::End;
 
-/// How long a request looks for writes. What it has found then is the answer, and the next request can go on.
-const LONGEST: Duration = Duration::from_secs(5);
+/// How long a request searches. It then returns what it has found, with a cursor for the next page.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Memory for a request: pieces of the log or of a pack, and the answer.
-const HELD: usize = 8 << 20;
+/// Memory for a request: chunks of the log or of a log segment, and the response.
+const MEMORY_BYTES: usize = 8 << 20;
 
 /// Bytes of a command that are kept to be shown.
-const SHOWN: usize = 64 << 10;
+const COMMAND_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) const ROUTE: Route = Route {
     path: "/db/log",
@@ -44,52 +46,52 @@ pub(crate) const ROUTE: Route = Route {
     counter: None,
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
-        summary: "Lists what was written, the newest first",
+        summary: "Lists writes, newest first",
         parameters: "from until table text changed deleted limit next pretty node timeout",
         body: Content::Nothing,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
 async fn handle(call: Call) -> Result<Response, Failure> {
-    let wish = match Wish::of(&call.params, call.api.world.clock.unix_now()) {
-        Ok(wish) => wish,
+    let filter = match Filter::parse(&call.params, call.api.world.clock.unix_now()) {
+        Ok(filter) => filter,
         Err(why) => return Ok(response::plain(StatusCode::BAD_REQUEST, &why)),
     };
-    let mut held = call.api.memory.enter();
-    call.api.memory.add(&mut held, HELD)?;
-    // They may be gone from the database. Who has written them is no less private.
-    let sees_values = call.may(Permission::History).await?;
+    let mut held = call.api.memory.reservation();
+    call.api.memory.add(&mut held, MEMORY_BYTES)?;
+    // The values may have been deleted from the database since, and their authors are just as private.
+    let sees_values = call.has_permission(Permission::History).await?;
     let mut json = Json::new(call.params.results.pretty);
-    json.value(&find(&call, wish, sees_values).await?.finish());
+    json.value(&find(&call, filter, sees_values).await?.finish());
     Ok(response::ok(response::JSON, json.take()))
 }
 
-/// Looks for writes until the page is full, nothing is left, or the time is over.
-async fn find(call: &Call, wish: Wish, sees_values: bool) -> Result<Page, Failure> {
-    let (store, deadline) = (call.store()?, Instant::now() + LONGEST);
-    let End { cluster_id, line, next, time } = store.applied_end();
-    let mut page = Page::new(wish, sees_values, (&line, next), time);
-    if page.line == line {
+/// Searches until the page is full, no entries are left, or the search times out.
+async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Failure> {
+    let (store, deadline) = (call.store()?, Instant::now() + SEARCH_TIMEOUT);
+    let End { cluster_id, line: timeline, next, time } = store.applied_end();
+    let mut page = Page::new(filter, sees_values, (&timeline, next), time);
+    if page.timeline == timeline {
         page.end = page.end.min(next);
-        while page.goes_on(deadline) {
+        while page.should_continue(deadline) {
             let entries = store.entries_before(page.end).await?;
             let Some(first) = entries.first().map(|entry| entry.index) else { break };
             for entry in entries.iter().rev() {
                 let outcome = store.outcome(entry.index);
-                if page.wants(entry, outcome) {
+                if page.matches(entry, outcome) {
                     page.add(entry, outcome);
                 }
             }
-            page.turn(first, entries.iter().find_map(Archived::time));
+            page.advance(first, entries.iter().find_map(Archived::time));
         }
     }
     let backups = call.api.backups();
-    let has_archive = has_begun(&page.line);
+    let has_archive = has_begun(&page.timeline);
     if let Some(archiver) = backups.as_ref().and_then(|backups| backups.history()).filter(|_| has_archive) {
         match find_in_archive(archiver, &cluster_id, &mut page, deadline).await {
             Ok(()) => {}
-            // The next request begins there, and gets the error.
+            // The request for the next page starts here, and gets the error.
             Err(_) if !page.is_empty() => page.pause(),
             Err(failure) => return Err(failure),
         }
@@ -103,37 +105,38 @@ async fn find_in_archive(
     page: &mut Page,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let unreadable = |error: &dyn Display| Failure::Internal(format!("cannot read the history: {error}"));
-    if !page.goes_on(deadline) {
+    let unreadable = |error: &dyn Display| Failure::Internal(format!("cannot read the log archive: {error}"));
+    if !page.should_continue(deadline) {
         return Ok(());
     }
-    let past = Past::open(archiver, cluster_id, &page.line, page.end, page.wish.until).await;
-    let mut past = past.map_err(|error| unreadable(&error))?;
-    while page.goes_on(deadline)
-        && let Some(mut pack) = past.older().await.map_err(|error| unreadable(&error))?
+    let archive = Past::open(archiver, cluster_id, &page.timeline, page.end, page.filter.until).await;
+    let mut archive = archive.map_err(|error| unreadable(&error))?;
+    while page.should_continue(deadline)
+        && let Some(mut segment) = archive.older().await.map_err(|error| unreadable(&error))?
     {
-        page.line = past.line().into();
+        page.timeline = archive.line().into();
         // The newest writes come last.
-        let (mut found, mut bytes, mut is_over, mut time) = (VecDeque::new(), 0, false, None);
-        while let Some(entry) = pack.next().await.map_err(|error| unreadable(&error))? {
+        let (mut found, mut bytes, mut is_truncated, mut time) = (VecDeque::new(), 0, false, None);
+        while let Some(entry) = segment.next().await.map_err(|error| unreadable(&error))? {
             time = time.or_else(|| entry.time());
-            if !page.wants(&entry, pack.outcome()) {
+            if !page.matches(&entry, segment.outcome()) {
                 continue;
             }
             // What isn't shown anyway doesn't stay in memory.
-            let command = entry.command.map(|command| Bytes::copy_from_slice(&command[..command.len().min(SHOWN)]));
+            let command =
+                entry.command.map(|command| Bytes::copy_from_slice(&command[..command.len().min(COMMAND_BYTES_MAX)]));
             bytes += command.as_ref().map_or(0, Bytes::len);
-            found.push_back((Archived { command, ..entry }, pack.outcome()));
-            while found.len() > page.room() || (bytes > HELD / 4 && found.len() > 1) {
+            found.push_back((Archived { command, ..entry }, segment.outcome()));
+            while found.len() > page.remaining() || (bytes > MEMORY_BYTES / 4 && found.len() > 1) {
                 bytes -= found.pop_front().and_then(|(entry, _)| entry.command).map_or(0, |command| command.len());
-                is_over = true;
+                is_truncated = true;
             }
         }
         found.iter().rev().for_each(|(entry, outcome)| page.add(entry, *outcome));
-        if is_over {
+        if is_truncated {
             page.pause();
         }
-        page.turn(past.end(), time);
+        page.advance(archive.end(), time);
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ pub const BYTES_MAX: usize = 3 * BODY_MAX + (64 << 20);
 
 /// The limit of one node, and how much is free.
 pub struct Memory {
-    most: usize,
+    limit: usize,
     free: Arc<AtomicUsize>,
 }
 
@@ -26,28 +26,28 @@ pub struct Reservation {
 impl Memory {
     /// Allows `bytes` to be reserved at the same time.
     pub fn new(bytes: usize) -> Self {
-        Self { most: bytes, free: Arc::new(AtomicUsize::new(bytes)) }
+        Self { limit: bytes, free: Arc::new(AtomicUsize::new(bytes)) }
     }
 
     /// Returns a reservation of zero bytes, for a new request.
-    pub(crate) fn enter(&self) -> Reservation {
+    pub(crate) fn reservation(&self) -> Reservation {
         Reservation { free: self.free.clone(), bytes: 0 }
     }
 
-    /// Reserves a quarter of all memory for requests, for work whose need isn't known before. Returns the number of bytes too.
+    /// Reserves a quarter of the limit, for work whose need isn't known in advance. Also returns the number of bytes.
     pub(crate) fn quarter(&self) -> Result<(Reservation, usize), Failure> {
-        let (mut held, bytes) = (self.enter(), self.most / 4);
+        let (mut held, bytes) = (self.reservation(), self.limit / 4);
         self.add(&mut held, bytes)?;
         Ok((held, bytes))
     }
 
-    /// Adds `bytes` to a reservation, or fails at once. It never waits: requests that wait for memory, and hold some
-    /// themselves, could wait for each other for ever.
+    /// Adds `bytes` to a reservation, or fails at once. It never waits, because requests that already hold memory could
+    /// deadlock.
     ///
     /// Errors: [`Failure::TooLarge`] if this request alone would exceed the limit; [`Failure::TooBusy`] if too little
     ///         memory is free now.
     pub(crate) fn add(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
-        if held.bytes + bytes > self.most {
+        if held.bytes + bytes > self.limit {
             return Err(Failure::TooLarge);
         }
         let taken = self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(bytes));
@@ -64,7 +64,7 @@ impl Memory {
     /// Reserves `bytes` that are in memory already, so it can't fail. If less is free, it takes all that is free, and
     /// other requests are refused until the memory is released.
     pub(crate) fn reserve_allocated(&self, bytes: usize) -> Reservation {
-        let mut held = self.enter();
+        let mut held = self.reservation();
         let free =
             self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| Some(free.saturating_sub(bytes)));
         held.bytes = bytes.min(free.expect("the closure always returns a value"));
@@ -83,22 +83,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_comes_back() {
+    fn dropped_reservations_free_their_memory() {
         let memory = Memory::new(10);
-        let mut first = memory.enter();
+        let mut first = memory.reservation();
         memory.add(&mut first, 4).unwrap();
         memory.add(&mut first, 4).unwrap();
-        let mut second = memory.enter();
+        let mut second = memory.reservation();
         assert_eq!(memory.add(&mut second, 3), Err(Failure::TooBusy));
-        let owed = memory.reserve_allocated(100);
+        let allocated = memory.reserve_allocated(100);
         assert_eq!(memory.add(&mut second, 1), Err(Failure::TooBusy));
-        drop((first, owed));
+        drop((first, allocated));
         memory.grow(&mut second, 10).unwrap();
         memory.grow(&mut second, 5).unwrap();
         assert_eq!(second.bytes, 10);
         drop(second);
         assert_eq!(memory.quarter().unwrap().1, 2);
-        let mut second = memory.enter();
+        let mut second = memory.reservation();
         memory.grow(&mut second, 10).unwrap();
         assert_eq!(memory.add(&mut second, 1), Err(Failure::TooLarge));
     }

@@ -1,7 +1,6 @@
-//! GET /metrics: the state of this node for Prometheus. It has the format that the client asks for: OpenMetrics, or
-//! otherwise Prometheus' own text format.
+//! GET /metrics: this node's metrics, in OpenMetrics if the client asks for it. The default is Prometheus' text format.
 //!
-//! Besides a few values that are made for alarms, there are all counters of `/debug/vars`.
+//! It exports a few metrics that are meant for alerts, and all counters of `/debug/vars`.
 //!
 //! Source: <https://prometheus.io/docs/instrumenting/content_negotiation>.
 
@@ -17,7 +16,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::accept::wanted;
+use super::accept::accepted;
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::state::Api;
 use super::{console, response};
@@ -26,7 +25,7 @@ use rqlite_base::version;
 use rqlite_store::members::Lag;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// The same under the version that older clients know.
+/// OpenMetrics with the version number that older scrapers know.
 const OPEN_METRICS_OLD: &str = "application/openmetrics-text; version=0.0.1; charset=utf-8";
 
 pub(crate) const ROUTE: Route = Route {
@@ -38,26 +37,26 @@ pub(crate) const ROUTE: Route = Route {
     counter: None,
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
-        summary: "Shows the state of a node in a format of Prometheus",
+        summary: "Returns a node's metrics for Prometheus",
         parameters: "node timeout",
         body: Content::Nothing,
-        answer: Content::Metrics,
+        response: Content::Metrics,
     }),
 };
 
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let mut registry = Registry::with_prefix("rqlite");
     describe(&call.api, &mut registry);
-    let (mut page, content_type) = (String::new(), content_type(&call.headers));
+    let (mut body, content_type) = (String::new(), content_type(&call.headers));
     let written = match content_type {
-        prometheus_text::CONTENT_TYPE => prometheus_text::encode(&mut page, &registry),
-        _ => text::encode(&mut page, &registry),
+        prometheus_text::CONTENT_TYPE => prometheus_text::encode(&mut body, &registry),
+        _ => text::encode(&mut body, &registry),
     };
     written.expect("writing to a string can't fail");
-    let compresses = wanted(&call.headers, &ACCEPT_ENCODING).iter().any(|one| one.name == "gzip");
+    let compresses = accepted(&call.headers, &ACCEPT_ENCODING).iter().any(|one| one.name == "gzip");
     let mut response = match compresses {
-        true => response::ok(content_type, console::compress(page.as_bytes())),
-        false => response::ok(content_type, page),
+        true => response::ok(content_type, console::compress(body.as_bytes())),
+        false => response::ok(content_type, body),
     };
     let headers = response.headers_mut();
     headers.insert(VARY, HeaderValue::from_static("accept, accept-encoding"));
@@ -75,7 +74,7 @@ fn content_type(headers: &HeaderMap) -> &'static str {
         ("text/plain", None | Some("0.0.4")) | ("text/*" | "*/*", _) => Some(prometheus_text::CONTENT_TYPE),
         _ => None,
     };
-    let found = wanted(headers, &ACCEPT).into_iter().find_map(|one| format(&one.name, one.version.as_deref()));
+    let found = accepted(headers, &ACCEPT).into_iter().find_map(|one| format(&one.name, one.version.as_deref()));
     found.unwrap_or(prometheus_text::CONTENT_TYPE)
 }
 
@@ -83,13 +82,13 @@ fn describe(api: &Api, registry: &mut Registry) {
     let times = &api.metrics.times;
     registry.register_with_unit(
         "http_request_duration",
-        "Time until the response begins",
+        "Request latency, up to the start of the response",
         Unit::Seconds,
         times.requests.clone(),
     );
     for (name, help, timer) in [
-        ("log_sync_duration", "Time that the disk takes to make writes durable", &times.log_sync),
-        ("apply_duration", "Time that the database takes for a write", &times.apply),
+        ("log_sync_duration", "Latency of an fsync of the Raft log", &times.log_sync),
+        ("apply_duration", "Time to apply a write to the database", &times.apply),
         ("checkpoint_pause", "Time for which writes wait for a checkpoint", &times.checkpoint_pause),
     ] {
         registry.register_with_unit(name, help, Unit::Seconds, timer.times.clone());
@@ -100,8 +99,8 @@ fn describe(api: &Api, registry: &mut Registry) {
     if let Some(store) = api.store() {
         let is_ready = store.is_ready() && store.leader().is_some();
         for (name, help, value) in [
-            ("leader", "1 if this node leads the cluster", store.is_leader()),
-            ("ready", "1 if this node answers reads and writes", is_ready),
+            ("leader", "1 if this node is the leader", store.is_leader()),
+            ("ready", "1 if this node serves reads and writes", is_ready),
         ] {
             registry.register(name, help, ConstGauge::new(i64::from(value)));
         }
@@ -113,12 +112,16 @@ fn describe(api: &Api, registry: &mut Registry) {
                 findings.different.len() as u64,
             ),
             ("nodes_equal_index", "Last log entry up to which all nodes had the same results", findings.equal_index),
-            ("nodes_inspected_index", "The same for the content of the database files", findings.inspected_index),
+            (
+                "nodes_inspected_index",
+                "Last log entry at which the database files were compared",
+                findings.inspected_index,
+            ),
         ] {
             registry.register(name, help, ConstGauge::new(value as i64));
         }
         if let Ok(free) = store.free_space() {
-            registry.register_with_unit("disk_free", "Free space", Unit::Bytes, ConstGauge::new(free as i64));
+            registry.register_with_unit("disk_free", "Free disk space", Unit::Bytes, ConstGauge::new(free as i64));
         }
         let lag = Family::<[(&str, String); 1], Gauge>::default();
         let silence = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
@@ -129,37 +132,37 @@ fn describe(api: &Api, registry: &mut Registry) {
                 silence.get_or_create(&node).set(silent.as_secs_f64());
             }
         }
-        registry.register("replication_lag_entries", "Log entries that another node lacks", lag);
-        let help = "Time since another node has answered this leader";
+        registry.register("replication_lag_entries", "Log entries that a follower is behind the leader", lag);
+        let help = "Time since a follower last responded to this leader";
         registry.register_with_unit("node_silence", help, Unit::Seconds, silence);
     }
     if let Some(backups) = api.backups()
         && let Some(age) = backups.age()
     {
-        let help = "How long the newest automatic backup has been older than the database, at most";
+        let help = "Upper bound on how long the database has had writes that no automatic backup contains";
         registry.register_with_unit("backup_age", help, Unit::Seconds, ConstGauge::new(age.as_secs_f64()));
         let interval = ConstGauge::new(backups.own.settings.interval.as_secs_f64());
         registry.register_with_unit("backup_interval", "Time between two automatic backups", Unit::Seconds, interval);
     }
 
     let backups = api.backups();
-    if let Some(history) = backups.as_ref().and_then(|backups| backups.history())
-        && let Some(age) = history.age()
+    if let Some(archiver) = backups.as_ref().and_then(|backups| backups.history())
+        && let Some(age) = archiver.age()
     {
         let mut register = |name, help, time: Duration| {
             registry.register_with_unit(name, help, Unit::Seconds, ConstGauge::new(time.as_secs_f64()));
         };
-        let help = "For how long writes have been missing in the history beside the automatic backups, at most";
+        let help = "Upper bound on how long writes have been missing from the log archive (the current RPO)";
         register("history_age", help, age);
-        let [first, last, proved] = history.restorable();
-        let help = "The first moment that can be restored from the history, as time since 1970, or 0";
+        let [first, last, proved] = archiver.restorable();
+        let help = "Unix time of the oldest recovery point in the log archive, or 0";
         register("history_first_timestamp", help, first);
-        let help = "The last moment that can be restored from the history, as time since 1970, or 0";
+        let help = "Unix time of the newest recovery point in the log archive, or 0";
         register("history_last_timestamp", help, last);
-        let help = "Up to when the history was proved, as time since 1970, or 0";
+        let help = "Unix time up to which the log archive has been verified, or 0";
         register("history_proved_timestamp", help, proved);
         let help = "Gaps in the current timeline of the log archive: objects that are missing or damaged";
-        registry.register("history_gaps", help, ConstGauge::new(history.gaps() as i64));
+        registry.register("history_gaps", help, ConstGauge::new(archiver.gaps() as i64));
     }
 
     for (map, counters) in api.metrics.tree() {

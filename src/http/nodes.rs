@@ -16,18 +16,18 @@ use rqlite_store::members::Member;
 pub(crate) struct Node {
     member: Member,
     /// How long the member took to answer, or why it didn't.
-    asked: Result<std::time::Duration, String>,
+    latency: Result<std::time::Duration, String>,
     api_url: String,
     version: String,
 }
 
 impl Node {
-    /// Asks a member whether it is there.
-    pub(crate) async fn ask(call: &Call, member: Member) -> Self {
+    /// Checks whether a member is reachable.
+    pub(crate) async fn probe(call: &Call, member: Member) -> Self {
         let began = Instant::now();
         let is_self = member.id == call.api.config.node_id;
         let timeout = call.params.timeout.to_std();
-        let asked = match call.api.open.get() {
+        let latency = match call.api.open.get() {
             _ if is_self => {
                 call.api.metrics.cluster.num_get_node_api_req_local.increment();
                 Ok(())
@@ -39,7 +39,7 @@ impl Node {
             },
             None => Err("store not open".to_string()),
         };
-        let asked = asked.map(|()| began.elapsed().max(std::time::Duration::from_nanos(1)));
+        let latency = latency.map(|()| began.elapsed().max(std::time::Duration::from_nanos(1)));
         // What the member said about itself when a connection to it was opened.
         let hello = call.api.store().and_then(|store| store.peers().1.get(&member.id));
         let version = match (is_self, hello) {
@@ -48,16 +48,16 @@ impl Node {
             (false, None) => String::new(),
         };
         let api_url = call.api.store().map_or_else(String::new, |store| store.api_url(&member));
-        Self { member, asked, api_url, version }
+        Self { member, latency, api_url, version }
     }
 
     /// Writes the member as JSON.
     ///
     /// Source: `docs/reference/server.md`; rqlite `http/nodes.go` `Node`.
     pub(crate) fn write(&self, json: &mut Json) {
-        let Node { member, asked, api_url, version } = self;
+        let Node { member, latency, api_url, version } = self;
         json.open(b'{');
-        let is_reachable = asked.is_ok();
+        let is_reachable = latency.is_ok();
         let version = if is_reachable { version.as_str() } else { "" };
         for (key, text, is_shown) in [
             ("id", member.id.as_str(), true),
@@ -75,7 +75,7 @@ impl Node {
             json.key(key);
             json.literal(if is { "true" } else { "false" });
         }
-        match asked {
+        match latency {
             Ok(elapsed) => {
                 json.key("time");
                 json.real(elapsed.as_secs_f64());
@@ -100,16 +100,16 @@ pub(crate) const ROUTE: Route = Route {
     counter: None,
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
-        summary: "Shows the nodes of the cluster, and whether they answer",
+        summary: "Lists the nodes of the cluster, and whether they are reachable",
         parameters: "nonvoters ver pretty node timeout",
         body: Content::Nothing,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let members = call.store()?.members().into_iter().filter(|member| member.is_voter || call.params.nonvoters);
-    let nodes = join_all(members.map(|member| Node::ask(&call, member))).await;
+    let nodes = join_all(members.map(|member| Node::probe(&call, member))).await;
     let mut json = Json::new(call.params.results.pretty);
     json.open(b'{');
     if call.params.ver.as_deref() == Some("2") {

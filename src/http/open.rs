@@ -1,4 +1,5 @@
-//! POST /db/open: keeps a file or an automatic backup beside the database, where `at` finds it like a moment.
+//! POST /db/open: opens a file or an automatic backup next to the database. `at` can then name it like a recovery
+//! point.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use hyper::StatusCode;
 use serde_json::json;
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::{compare, past, proxy, response};
+use super::{compare, proxy, response, time_travel};
 
 pub(crate) const ROUTE: Route = Route {
     path: "/db/open",
@@ -21,16 +22,16 @@ pub(crate) const ROUTE: Route = Route {
         summary: "Opens a file or an automatic backup for queries, comparisons and restores",
         parameters: "backup encoding pretty timeout redirect",
         body: Content::Database,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
 async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    if let Some(leader) = proxy::elsewhere(&call)? {
+    if let Some(leader) = proxy::remote_leader(&call)? {
         return proxy::forward_stream(&call, leader, body).await;
     }
     let refuse = |why: &str| Ok(response::plain(StatusCode::BAD_REQUEST, why));
-    let (store, permit, mut shown) = (call.store()?, call.transfer()?, json!({}));
+    let (store, permit, mut json) = (call.store()?, call.transfer_permit()?, json!({}));
     let (copy, warnings) = match (&call.params.backup, call.api.backups()) {
         (None, _) => {
             let encoding = call.params.encoding.clone();
@@ -44,16 +45,16 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
                     Ok(backup) => backup,
                     Err(why) => return refuse(&why),
                 };
-            shown["backup"] = backup.description.into();
+            json["backup"] = backup.description.into();
             store.open_file(backup.file, backup.time, Arc::new(permit)).await?
         }
     };
-    shown["at"] = copy.moment.name().into();
+    json["at"] = copy.moment.name().into();
     if !warnings.is_empty() {
-        shown["warnings"] = warnings.into();
+        json["warnings"] = warnings.into();
     }
     Ok(match call.api.moments.hold(store, copy) {
-        Ok(()) => compare::answer(&call, &shown),
-        Err(error) => past::missing(error)?,
+        Ok(()) => compare::answer(&call, &json),
+        Err(error) => time_travel::missing(error)?,
     })
 }

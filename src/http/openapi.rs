@@ -11,7 +11,7 @@ const DURATION: &str = "A duration such as 300ms or 1m2.5s. ";
 /// Name, type and meaning of each parameter. A flag is on if it is there.
 const PARAMETERS: &[(&str, &str, &str)] = &[
     ("associative", "flag", "Rows are objects, not arrays"),
-    ("at", "text", "The database as it was at this time, after an entry of the log, or in a file that /db/open names"),
+    ("at", "text", "A recovery point: a time, TIMELINE/INDEX, or a name from /db/open"),
     ("backup", "text", "The name of an automatic backup, or latest. Without it, the body is the file"),
     ("blob_array", "flag", "BLOBs are arrays of numbers, not base64"),
     ("changed", "text", "Only writes that have changed more rows than this"),
@@ -20,24 +20,24 @@ const PARAMETERS: &[(&str, &str, &str)] = &[
     ("deleted", "text", "Only writes that have deleted more rows than this"),
     ("encoding", "text", "The encoding of an SQL text that isn't Unicode, such as windows-1252"),
     ("fmt", "sql delete", "Format of the backup. By default it is an SQLite file in WAL mode"),
-    ("freshness", "duration", "How old the data may be at level none"),
-    ("freshness_strict", "flag", "The age of the data counts from when the leader wrote it. Needs freshness"),
+    ("freshness", "duration", "Maximum staleness at consistency level none"),
+    ("freshness_strict", "flag", "Staleness counts from when the leader wrote it. Needs freshness"),
     ("from", "text", "Only writes since this time, such as 2026-12-21T14:03:00Z, or 10m for ten minutes ago"),
-    ("key", "text", "The part of the answer to show, for example store.raft"),
-    ("level", "weak linearizable strong none auto", "How up to date a read is"),
-    ("limit", "text", "Number of writes, at most 1000"),
+    ("key", "text", "The part of the response to return, for example store.raft"),
+    ("level", "weak linearizable strong none auto", "Consistency level of reads"),
+    ("limit", "text", "Number of writes to return, at most 1000"),
     ("linearizable_timeout", "duration", "How long a linearizable read may wait"),
-    ("next", "text", "Goes on where the answer with this value has ended"),
+    ("next", "text", "Pagination cursor: the value of next in the previous response"),
     ("node", "text", "The id of the node that answers. By default it is the one that gets the request"),
     ("noleader", "flag", "This node answers, even if it doesn't lead"),
-    ("nonvoters", "flag", "Shows read-only nodes too"),
+    ("nonvoters", "flag", "Includes read replicas"),
     ("pretty", "flag", "JSON with indentation"),
     ("q", "text", "An SQL statement"),
     ("qualify_columns", "flag", "Names columns with their tables"),
-    ("queue", "flag", "The write is only queued, and the answer comes at once"),
+    ("queue", "flag", "Queues the write, and responds before it is committed"),
     ("raft_index", "flag", "Shows which entry of the Raft log contains the write"),
     ("redirect", "flag", "Redirects to the leader, instead of forwarding the request"),
-    ("stored", "flag", "Values are as they are stored, whatever the declared types of their columns are"),
+    ("stored", "flag", "Returns values as stored, without conversion by declared type"),
     ("sync", "flag", "Waits until this node has everything that the leader has committed"),
     ("table", "text", "Only this table. For /db/log: only writes whose SQL names it"),
     ("tables", "text", "The tables in an SQL backup, with commas between them"),
@@ -45,12 +45,12 @@ const PARAMETERS: &[(&str, &str, &str)] = &[
     ("timeout", "duration", "How long to wait for another node"),
     ("timings", "flag", "Shows how long each statement took"),
     ("trailing_logs", "number", "How many entries stay in the log"),
-    ("transaction", "flag", "Either all statements have an effect, or none"),
+    ("transaction", "flag", "Runs all statements in one transaction"),
     ("until", "text", "Only writes before this time"),
-    ("vacuum", "flag", "The backup has no unused space"),
-    ("ver", "1 2", "Version of the answer's format"),
-    ("wait", "flag", "The answer comes when it is done"),
-    ("write", "text", "The index of the write to take back, as in /db/log"),
+    ("vacuum", "flag", "Vacuums the backup"),
+    ("ver", "1 2", "Version of the response format"),
+    ("wait", "flag", "Responds only when the operation is complete"),
+    ("write", "text", "The index of the write to undo, as in /db/log"),
 ];
 
 pub(crate) const ROUTE: Route = Route {
@@ -61,7 +61,12 @@ pub(crate) const ROUTE: Route = Route {
     permissions: &[],
     counter: None,
     run: |call, _| Box::pin(handle(call)),
-    about: Some(About { summary: "Describes this API", parameters: "", body: Content::Nothing, answer: Content::Json }),
+    about: Some(About {
+        summary: "Describes this API",
+        parameters: "",
+        body: Content::Nothing,
+        response: Content::Json,
+    }),
 };
 
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
@@ -83,7 +88,7 @@ fn document(routes: &[&Route]) -> Value {
         "info": {
             "title": "rqlite",
             "version": RQLITE_VERSION,
-            "description": "SQLite on several nodes. An error of SQL has status 200, so look for `error` in each result.",
+            "description": "SQLite on several nodes. SQL errors have status 200, so check for `error` in each result.",
         },
         "paths": paths,
         "components": {"securitySchemes": {"user": {"type": "http", "scheme": "basic"}}},
@@ -95,36 +100,36 @@ fn operation(route: &Route, method: &Method, about: &About) -> Value {
     let is_get = method == Method::GET;
     // Only a GET has its SQL in the URL.
     let parameters = about.parameters.split_whitespace().filter(|name| is_get || *name != "q").map(parameter);
-    let mut answers = json!({"200": {"description": "It worked"}});
-    // A leader that hands over has nothing to show.
-    let has_answer = route.endpoint != Endpoint::Leader || is_get;
-    if let Some(content) = content(about.answer).filter(|_| has_answer) {
-        answers["200"]["content"] = content;
+    let mut responses = json!({"200": {"description": "Success"}});
+    // A stepdown has no response body.
+    let has_body = route.endpoint != Endpoint::Leader || is_get;
+    if let Some(content) = content(about.response).filter(|_| has_body) {
+        responses["200"]["content"] = content;
     }
     let failures: &[(&str, &str)] = match route.endpoint {
         Endpoint::Status => &[("404", "There is no such node"), ("500", "Another node failed to answer")],
         _ => &[
             ("204", "There was nothing to do"),
-            ("301", "Another node leads"),
-            ("408", "It took too long"),
+            ("301", "Redirect to the leader"),
+            ("408", "The request timed out"),
             ("413", "The request is too large"),
-            ("500", "It failed"),
+            ("500", "The request failed"),
             ("507", "The disk is full"),
         ],
     };
     let common = [
         ("400", "The request isn't valid"),
         ("401", "The user lacks a permission"),
-        ("503", "Nothing was done. Try again later"),
+        ("503", "Unavailable. Nothing was done, so it is safe to retry"),
     ];
     for (status, description) in failures.iter().chain(&common) {
-        answers[*status] = json!({"description": description});
+        responses[*status] = json!({"description": description});
     }
     let mut operation = json!({
         "summary": about.summary,
         "x-permissions": route.permissions,
         "parameters": parameters.collect::<Vec<_>>(),
-        "responses": answers,
+        "responses": responses,
     });
     if let Some(content) = content(about.body).filter(|_| !is_get) {
         operation["requestBody"] = json!({"required": true, "content": content});

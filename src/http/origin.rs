@@ -1,13 +1,13 @@
-//! Refuses what pages of other sites make a browser send.
+//! Protects against cross-site request forgery (CSRF) and DNS rebinding.
 //!
-//! A browser adds the password that it remembers for the console to each request to this node, whichever page makes it.
-//! And any page may send a form to any address. So a write is refused if it comes from a page of another site and looks
-//! like a form. If it has another Content-Type, such as JSON, the browser itself asks this node first (OPTIONS), and only
-//! goes on for the origin in `-http-allow-origin`. Programs send no `Origin`, so they notice nothing.
+//! A browser adds the console's password to every request to this node, whichever page makes it, and any page may
+//! submit a form to any address. So a cross-site write is refused if it looks like a form. For any other Content-Type,
+//! such as JSON, the browser sends a CORS preflight, which only the origin in `-http-allow-origin` passes. Programs
+//! send no `Origin`, so they aren't affected.
 //!
-//! Somebody can also let a name of their own lead to this node (DNS rebinding). For the browser, their page then belongs to
-//! the node, and can read everything. It doesn't have the password, though. So only a node without users looks at the names
-//! under which it is called (`-http-allow-hosts`).
+//! With DNS rebinding, an attacker points a name of their own at this node. The browser then treats their page as the
+//! node's, but doesn't give it the password. So by default only a node without users checks the host name
+//! (`-http-allow-hosts`).
 //!
 //! Source: <https://fetch.spec.whatwg.org/#cors-safelisted-request-header>.
 
@@ -22,15 +22,15 @@ use tokio::time::Instant;
 
 use rqlite_config::Config;
 
-/// The types that a form can have. A page may send them to any site without asking it.
-const FORMS: [&str; 3] = ["application/x-www-form-urlencoded", "multipart/form-data", "text/plain"];
+/// The content types of forms. A page may send them to any site without a preflight.
+const FORM_TYPES: [&str; 3] = ["application/x-www-form-urlencoded", "multipart/form-data", "text/plain"];
 
-/// Ends of names that nobody can register: they are reserved, or there is no such top-level domain. Kubernetes, clouds and Consul
-/// use them, and machines without a DNS server.
-const PRIVATE: [&str; 7] = [".consul", ".default", ".home.arpa", ".internal", ".local", ".localhost", ".svc"];
+/// Suffixes that nobody can register: they are reserved, or aren't top-level domains. Kubernetes, clouds, Consul and
+/// mDNS use them.
+const PRIVATE_SUFFIXES: [&str; 7] = [".consul", ".default", ".home.arpa", ".internal", ".local", ".localhost", ".svc"];
 
-/// Time between two lines in the log about refused requests.
-const QUIET: Duration = Duration::from_secs(60);
+/// Minimum time between two warnings about refused requests.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Decides which requests of browsers are served.
 pub(crate) struct Guard {
@@ -39,50 +39,50 @@ pub(crate) struct Guard {
     /// The names under which this node is served, in lower case; `None`: all.
     hosts: Option<Vec<String>>,
     /// When a refusal was logged last.
-    told: Mutex<Option<Instant>>,
+    last_logged: Mutex<Option<Instant>>,
 }
 
 impl Guard {
-    /// `machine` is the name of the machine, and `discovery` the one under which DNS knows all nodes, if there is one.
+    /// `machine` is the host name, and `discovery` the DNS name of all nodes, if there is one.
     pub(crate) fn new(config: &Config, machine: &str, discovery: Option<&str>) -> Self {
         let own = [&config.http_addr, &config.http_adv, &config.raft_addr, &config.raft_adv];
         let own = own.into_iter().chain(&config.cluster.join).filter_map(|address| host(address));
         let own = own.chain([machine].into_iter().chain(discovery).map(str::to_lowercase));
         let given = &config.http_allow_hosts;
-        let is_open = given.iter().any(|host| host == "*") || (given.is_empty() && config.auth.is_some());
+        let allows_any_host = given.iter().any(|host| host == "*") || (given.is_empty() && config.auth.is_some());
         Self {
             origin: config.http_allow_origin.clone(),
-            hosts: (!is_open).then(|| own.chain(given.iter().map(|host| host.to_lowercase())).collect()),
-            told: Mutex::default(),
+            hosts: (!allows_any_host).then(|| own.chain(given.iter().map(|host| host.to_lowercase())).collect()),
+            last_logged: Mutex::default(),
         }
     }
 
     /// Returns why the request is refused; `None` if it may be served.
-    pub(crate) fn refuse(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
-        let why = self.judge(method, uri, headers)?;
-        let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= QUIET) {
-            *told = Some(Instant::now());
+    pub(crate) fn rejection(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
+        let why = self.check(method, uri, headers)?;
+        let mut last_logged = self.last_logged.lock();
+        if last_logged.is_none_or(|last_logged| last_logged.elapsed() >= LOG_INTERVAL) {
+            *last_logged = Some(Instant::now());
             tracing::warn!("refused a request to {}: {why}", uri.path());
         }
         Some(why)
     }
 
-    fn judge(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
+    fn check(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
         // With HTTP/2, and in requests to a proxy, the name is in the URL.
         let named = headers.get(HOST).map(|name| String::from_utf8_lossy(name.as_bytes()));
-        let called = uri.authority().map(|authority| authority.as_str().into()).or(named).unwrap_or_default();
-        if self.hosts.as_ref().is_some_and(|hosts| !is_served(&called, hosts)) {
+        let requested_host = uri.authority().map(|authority| authority.as_str().into()).or(named).unwrap_or_default();
+        if self.hosts.as_ref().is_some_and(|hosts| !is_served(&requested_host, hosts)) {
             return Some(format!(
-                "this node isn't known as {called:?}; set -http-allow-hosts, or give it users (-auth)"
+                "this node isn't known as {requested_host:?}; set -http-allow-hosts, or give it users (-auth)"
             ));
         }
         if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) || !is_form(headers) {
             return None;
         }
-        let origin = foreign_origin(headers, &called)?;
+        let origin = foreign_origin(headers, &requested_host)?;
         let is_allowed = self.origin.as_deref().is_some_and(|allowed| {
-            allowed == "*" || normal(allowed).is_some_and(|allowed| normal(&origin) == Some(allowed))
+            allowed == "*" || normalize(allowed).is_some_and(|allowed| normalize(&origin) == Some(allowed))
         });
         (!is_allowed).then(|| {
             format!("a page of another site ({origin}) may not send forms here; -http-allow-origin can allow it")
@@ -96,13 +96,13 @@ fn host(authority: &str) -> Option<String> {
     Some(authority.host().trim_matches(['[', ']']).trim_end_matches('.').to_lowercase())
 }
 
-/// Whether a node with these names may be called by the name in `called`.
-fn is_served(called: &str, names: &[String]) -> bool {
-    if called.is_empty() {
-        // Every browser says which name it uses.
+/// Whether a node with these names serves requests for `requested_host`.
+fn is_served(requested_host: &str, names: &[String]) -> bool {
+    if requested_host.is_empty() {
+        // Browsers always send a host.
         return true;
     }
-    let Some(host) = host(called) else { return false };
+    let Some(host) = host(requested_host) else { return false };
     let is_named = |name: &String| match name.strip_prefix("*.") {
         Some(domain) => host.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.')),
         None => host == *name,
@@ -110,28 +110,27 @@ fn is_served(called: &str, names: &[String]) -> bool {
     is_private(&host) || host.parse::<IpAddr>().is_ok() || names.iter().any(is_named)
 }
 
-/// Whether nobody can register this name, so that it can't lead here from elsewhere.
+/// Whether nobody can register this name, so that it is safe from DNS rebinding.
 fn is_private(host: &str) -> bool {
     // A name without a dot belongs to the local network, or to a cluster of containers.
     let Some((_, last)) = host.rsplit_once('.') else { return true };
     // A top-level domain consists of letters, or begins with `xn--`. Namespaces and networks of containers often don't. Source: IAB,
     // "The interpretation of rules in the ICANN gTLD Applicant Guidebook".
     let can_be_registered = last.starts_with("xn--") || last.bytes().all(|byte| byte.is_ascii_alphabetic());
-    !can_be_registered || PRIVATE.iter().any(|end| host.ends_with(end))
+    !can_be_registered || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end))
 }
 
-/// Whether a page can send this body without asking.
+/// Whether a page can send this body without a preflight.
 fn is_form(headers: &HeaderMap) -> bool {
     let mut types = headers.get_all(CONTENT_TYPE).iter().map(|value| {
         let value = String::from_utf8_lossy(value.as_bytes()).to_lowercase();
         value.split([';', ',']).next().unwrap_or_default().trim().to_string()
     });
-    !headers.contains_key(CONTENT_TYPE) || types.any(|kind| kind.is_empty() || FORMS.contains(&kind.as_str()))
+    !headers.contains_key(CONTENT_TYPE) || types.any(|kind| kind.is_empty() || FORM_TYPES.contains(&kind.as_str()))
 }
 
-/// Returns the site whose page has made the request, unless it is this node's own page or no page at all. The node was
-/// called by the name in `called`.
-fn foreign_origin(headers: &HeaderMap, called: &str) -> Option<String> {
+/// Returns the origin of a cross-site request; `None` if it comes from this node's own page, or from no page.
+fn foreign_origin(headers: &HeaderMap, requested_host: &str) -> Option<String> {
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     // No page can set this header, and the browser knows better than this node, which may be behind a proxy.
     let site = text("sec-fetch-site");
@@ -139,18 +138,18 @@ fn foreign_origin(headers: &HeaderMap, called: &str) -> Option<String> {
         return None;
     }
     let Some(origin) = text(ORIGIN.as_str()) else { return site.map(|_| "unknown".into()) };
-    // A proxy may call this node by another name. A page of another site can't set this header without asking.
+    // A proxy may rewrite the host. Another site can't set this header without a preflight.
     let forwarded = headers.get_all("x-forwarded-host").iter();
     let forwarded = forwarded.flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim);
-    let is_own = normal(&origin).is_some_and(|(scheme, authority)| {
-        [called].into_iter().chain(forwarded).any(|name| without_port(&scheme, name) == authority)
+    let is_own = normalize(&origin).is_some_and(|(scheme, authority)| {
+        [requested_host].into_iter().chain(forwarded).any(|name| without_port(&scheme, name) == authority)
     });
     (!is_own).then(|| origin.into_owned())
 }
 
 /// Returns the scheme and the authority of an origin, in lower case and without the scheme's usual port. `None`: it names no
 /// site, like the `null` of a file or of a page in a sandbox.
-fn normal(origin: &str) -> Option<(String, String)> {
+fn normalize(origin: &str) -> Option<(String, String)> {
     let (scheme, authority) = origin.trim().trim_end_matches('/').split_once("://")?;
     let scheme = scheme.to_lowercase();
     let authority = without_port(&scheme, authority);
@@ -186,7 +185,7 @@ mod tests {
             let (name, value) = line.trim().split_once(": ").unwrap();
             headers.append(name.parse::<HeaderName>().unwrap(), value.parse().unwrap());
         }
-        guard.refuse(&method, &Uri::from_static("/db/execute"), &headers).is_some()
+        guard.rejection(&method, &Uri::from_static("/db/execute"), &headers).is_some()
     }
 
     #[test]

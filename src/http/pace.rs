@@ -12,10 +12,10 @@ use super::api::Body;
 use rqlite_cluster::body::BodyError;
 
 /// How long a client may send nothing.
-const PAUSE: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Number of bytes that a client has to send per second, on average. After each such number, it may pause for one more
-/// second, up to [`PAUSE`].
+/// Minimum average rate of a body. Each such number of bytes earns the client one more second of pause, up to
+/// [`PAUSE_MAX`].
 const BYTES_PER_SECOND: usize = 500;
 
 /// The client has sent too little for too long.
@@ -27,7 +27,7 @@ pub(crate) struct TooSlow;
 struct Paced<B> {
     body: B,
     /// How long the client may pause now.
-    left: Duration,
+    allowance: Duration,
     /// Runs while the client sends nothing.
     pause: Option<Pin<Box<Sleep>>>,
 }
@@ -37,7 +37,7 @@ pub(crate) fn limit<B>(body: B) -> Body
 where
     B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Unpin + Send + 'static,
 {
-    if body.is_end_stream() { Body::default() } else { Body::new(Paced { body, left: PAUSE, pause: None }) }
+    if body.is_end_stream() { Body::default() } else { Body::new(Paced { body, allowance: PAUSE_MAX, pause: None }) }
 }
 
 impl<B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Unpin> HttpBody for Paced<B> {
@@ -46,16 +46,17 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Unpin> HttpBody for Pac
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
-            let left = self.left;
-            ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(left))).as_mut().poll(cx));
+            let allowance = self.allowance;
+            ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(allowance))).as_mut().poll(cx));
             return Poll::Ready(Some(Err(TooSlow.into())));
         };
         if let Some(pause) = self.pause.take() {
-            self.left = pause.deadline().saturating_duration_since(Instant::now());
+            self.allowance = pause.deadline().saturating_duration_since(Instant::now());
         }
         if let Some(Ok(frame)) = &frame {
             let bytes = frame.data_ref().map_or(0, Bytes::len);
-            self.left = PAUSE.min(self.left + Duration::from_secs(1) * bytes as u32 / BYTES_PER_SECOND as u32);
+            self.allowance =
+                PAUSE_MAX.min(self.allowance + Duration::from_secs(1) * bytes as u32 / BYTES_PER_SECOND as u32);
         }
         Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
     }

@@ -15,7 +15,7 @@ pub struct Params {
     pub(crate) transaction: bool,
     pub(crate) raft_index: bool,
 
-    pub(crate) level: Level,
+    pub(crate) level: ConsistencyLevel,
     /// How old the data may be that a node returns at level `none`. Zero means any age.
     pub(crate) freshness: go::Duration,
     pub(crate) freshness_strict: bool,
@@ -26,7 +26,7 @@ pub struct Params {
     /// How long to wait for other nodes, or for the write queue. Doesn't limit how long SQL runs on this node, or how
     /// long a write takes to be committed.
     pub(crate) timeout: go::Duration,
-    /// Whether the client has set `timeout`. Otherwise this node waits for a leader as long as that works on the request.
+    /// Whether the client set `timeout`. If not, a forwarded request waits as long as the leader works on it.
     pub(crate) has_timeout: bool,
     /// Accepted and ignored: a request is sent to another node again only if it certainly was not executed.
     pub(crate) retries: i64,
@@ -48,7 +48,7 @@ pub struct Params {
     pub(crate) table: Option<String>,
     /// `/db/compare` and `/db/restore`: each `table`.
     pub(crate) named_tables: Vec<String>,
-    /// `/console/table`: the table's columns for texts as a JSON array, and how to read the file.
+    /// `/console/table`: the table's text columns as a JSON array, and the options for reading the file.
     pub(crate) texts: Option<String>,
     pub(crate) options: Option<String>,
     /// The tables in an SQL backup. Empty means all.
@@ -56,14 +56,14 @@ pub struct Params {
     /// The encoding of an SQL text that is loaded. rqlite doesn't have this parameter.
     pub(crate) encoding: Option<String>,
 
-    /// `/db/query`: the moment that the client wants to read. `/db/compare` and `/db/restore`: the moment to go back to. rqlite
-    /// doesn't have this parameter.
+    /// The recovery point that `/db/query` reads, or that `/db/compare` and `/db/restore` go back to. rqlite doesn't
+    /// have this parameter.
     pub(crate) at: Option<String>,
-    /// `/db/compare` and `/db/restore`: the index of the write to take back.
+    /// `/db/compare` and `/db/restore`: the index of the write to undo.
     pub(crate) write: Option<String>,
     /// `/db/open`: the name of an automatic backup.
     pub(crate) backup: Option<String>,
-    /// `/db/log`: which writes the client wants to see, and where another answer goes on.
+    /// `/db/log`: filters and pagination.
     pub(crate) from: Option<String>,
     pub(crate) until: Option<String>,
     pub(crate) text: Option<String>,
@@ -102,9 +102,8 @@ pub(crate) struct Options {
     pub stored: bool,
 }
 
-/// Read consistency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Level {
+pub(crate) enum ConsistencyLevel {
     None,
     Weak,
     Strong,
@@ -172,7 +171,7 @@ impl Params {
             },
             transaction: pairs.has("transaction"),
             raft_index: pairs.has("raft_index"),
-            level: pairs.get("level").map_or(Level::Weak, Level::parse),
+            level: pairs.get("level").map_or(ConsistencyLevel::Weak, ConsistencyLevel::parse),
             freshness,
             freshness_strict: pairs.has("freshness_strict"),
             linearizable_timeout,
@@ -218,38 +217,39 @@ impl Params {
     }
 }
 
-/// Returns what is wrong with a query string for an endpoint that ignores nothing. `known` are its parameters, with spaces between them.
-pub(crate) fn misuse(query: &str, known: &str) -> Option<String> {
+/// Checks a query string for an endpoint that ignores no parameter, and returns the first mistake. `known` lists its
+/// parameters, separated by spaces.
+pub(crate) fn check_strictly(query: &str, known: &str) -> Option<String> {
     let Pairs(pairs) = Pairs::parse(query).ok()?;
     pairs.iter().enumerate().find_map(|(at, (key, value))| {
         if !known.split(' ').any(|name| name == key) {
             Some(format!("unknown parameter {}; this endpoint has {}", go::quote(key), known.replace(' ', ", ")))
         } else if key == "table" {
-            value.is_empty().then(|| "table is empty; leave it out to take back the whole database".into())
+            value.is_empty().then(|| "table is empty; leave it out to restore the whole database".into())
         } else {
             pairs[..at].iter().any(|(earlier, _)| earlier == key).then(|| format!("{key} is given twice"))
         }
     })
 }
 
-impl Level {
-    /// Returns the level at which a node answers a read that another one has forwarded. The sender wants what the leader
-    /// has, and a node that has just been elected, or replaced, may have less than its client has already seen.
-    pub(crate) fn forwarded(self) -> Level {
+impl ConsistencyLevel {
+    /// Returns the consistency level for a forwarded read. The sender wants the leader's data, and a node that was just
+    /// elected or deposed may be behind what the client has already seen.
+    pub(crate) fn forwarded(self) -> ConsistencyLevel {
         match self {
-            Level::None | Level::Auto => Level::Weak,
-            Level::Weak | Level::Strong | Level::Linearizable => self,
+            ConsistencyLevel::None | ConsistencyLevel::Auto => ConsistencyLevel::Weak,
+            ConsistencyLevel::Weak | ConsistencyLevel::Strong | ConsistencyLevel::Linearizable => self,
         }
     }
 
     /// Parses a level, ignoring case. An unknown text means weak.
-    fn parse(text: &str) -> Level {
+    fn parse(text: &str) -> ConsistencyLevel {
         match text.to_lowercase().as_str() {
-            "none" => Level::None,
-            "strong" => Level::Strong,
-            "linearizable" => Level::Linearizable,
-            "auto" => Level::Auto,
-            _ => Level::Weak,
+            "none" => ConsistencyLevel::None,
+            "strong" => ConsistencyLevel::Strong,
+            "linearizable" => ConsistencyLevel::Linearizable,
+            "auto" => ConsistencyLevel::Auto,
+            _ => ConsistencyLevel::Weak,
         }
     }
 }
@@ -345,11 +345,11 @@ fn hex(digit: u8) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Format, Level, Params};
+    use super::{ConsistencyLevel, Format, Params};
     use rqlite_base::go::Duration;
 
     #[test]
-    fn faults_are_told_in_the_order_of_the_specification() {
+    fn errors_are_reported_in_rqlites_order() {
         check("q=%zz", r#"invalid URL escape "%zz""#);
         check("q=%4", r#"invalid URL escape "%4""#);
         check("a%", r#"invalid URL escape "%""#);
@@ -380,7 +380,7 @@ mod tests {
         let params = Params::parse("pretty=false&Timings&level=STRONG&level=none&retries=3&q=a+b%20c%2B").unwrap();
         assert!(params.results.pretty);
         assert!(!params.results.timings, "keys are case-sensitive");
-        assert_eq!(params.level, Level::Strong);
+        assert_eq!(params.level, ConsistencyLevel::Strong);
         assert_eq!(params.retries, 3);
         assert_eq!(params.q.as_deref(), Some("a b c+"));
     }
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn what_is_absent_has_its_default() {
         let params = Params::parse("level=&fmt=tar&tables=a,%20b%20,,").unwrap();
-        assert_eq!(params.level, Level::Weak);
+        assert_eq!(params.level, ConsistencyLevel::Weak);
         assert_eq!(params.fmt, Format::Binary);
         assert_eq!(params.tables, ["a", "b"]);
         assert_eq!(params.timeout, Duration::from_secs(30));
@@ -399,16 +399,16 @@ mod tests {
 
     #[test]
     fn levels_and_formats_ignore_case() {
-        check("none", Level::None);
-        check("Weak", Level::Weak);
-        check("LINEARIZABLE", Level::Linearizable);
-        check("auto", Level::Auto);
-        check("bogus", Level::Weak);
+        check("none", ConsistencyLevel::None);
+        check("Weak", ConsistencyLevel::Weak);
+        check("LINEARIZABLE", ConsistencyLevel::Linearizable);
+        check("auto", ConsistencyLevel::Auto);
+        check("bogus", ConsistencyLevel::Weak);
         assert_eq!(Params::parse("fmt=SQL").unwrap().fmt, Format::Sql);
         assert_eq!(Params::parse("fmt=Delete").unwrap().fmt, Format::Delete);
 
         #[track_caller]
-        fn check(text: &str, want: Level) {
+        fn check(text: &str, want: ConsistencyLevel) {
             assert_eq!(Params::parse(&format!("level={text}")).unwrap().level, want);
         }
     }

@@ -11,14 +11,14 @@ use rqlite_base::secret::command_line;
 use rqlite_base::world::Lane;
 use rqlite_base::world::host::Profile;
 
-const SECONDS: u64 = 30;
+const DEFAULT_SECONDS: u64 = 30;
 
 const INDEX: &str = "\
 <!DOCTYPE html>
 <title>Profiles</title>
 <p>Profiles of this node. Each link records one for 30 seconds; <code>?seconds=5</code> makes it shorter.
 <ul>
-<li><a href=\"/debug/pprof/profile\">profile</a>: which functions use the processors
+<li><a href=\"/debug/pprof/profile\">profile</a>: CPU profile
 <li><a href=\"/debug/pprof/heap\">heap</a>: which functions allocate memory, and how much of it is in use at the end
 <li><a href=\"/debug/pprof/cmdline\">cmdline</a>: the command line of this process
 </ul>
@@ -48,7 +48,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let lane = Lane::start(&*call.api.world.lanes, "profile", ());
     let recorded = match lane.call(move |()| host.record(profile)).await {
         Ok(recording) => {
-            sleep(Duration::from_secs(call.params.seconds.unwrap_or(SECONDS))).await;
+            sleep(Duration::from_secs(call.params.seconds.unwrap_or(DEFAULT_SECONDS))).await;
             lane.call(|()| recording.finish()).await
         }
         Err(error) => Err(error),

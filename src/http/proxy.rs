@@ -1,9 +1,9 @@
-//! Requests that only the leader can answer. Another node forwards them to the leader, or redirects the client there.
-//! Questions about the state of a node are forwarded to any node that the client names.
+//! Forwards requests that only the leader can answer, or redirects the client to it. Status requests go to any node
+//! that the client names.
 //!
-//! A request is sent again only if the other node says that it doesn't lead, and so has done nothing. After any other
-//! error the request may have been executed, and sending it again could write twice (`docs/design/hazards.md#h14`). A
-//! forwarded request is never forwarded again by the node that receives it.
+//! A request is retried only if the other node says that it isn't the leader, and so has done nothing. After any other
+//! error it may have been executed, and a retry could write twice (`docs/design/hazards.md#h14`). The receiver never
+//! forwards a request again.
 //!
 //! Source: `docs/reference/http.md`.
 
@@ -21,7 +21,7 @@ use rqlite_cluster::forward::{ClientAddress, Patience};
 use rqlite_store::members::Member;
 
 /// Maximum number of nodes that a request is sent to, one after the other, as long as each names another leader.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 /// The body of a request that is forwarded.
 enum ForwardBody {
@@ -33,8 +33,8 @@ enum ForwardBody {
 /// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads, and
 /// has to answer the request itself.
 pub(crate) async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response>, Failure> {
-    match elsewhere(call)? {
-        // Boxed, because every request is copied with the space for this.
+    match remote_leader(call)? {
+        // Boxed, or the future of every request would include the space for this one.
         Some(leader) => Box::pin(send(call, leader, ForwardBody::Whole(bytes))).await.map(Some),
         None => Ok(None),
     }
@@ -45,8 +45,8 @@ pub(crate) async fn forward_stream(call: &Call, leader: Member, body: Body) -> R
     send(call, leader, ForwardBody::Stream(body)).await
 }
 
-/// Sends a question about the state of a node to that node, and returns its response.
-pub(crate) async fn ask(call: &Call, node: &str) -> Result<Response, Failure> {
+/// Forwards a status request to the node with this id, and returns its response.
+pub(crate) async fn forward_to_node(call: &Call, node: &str) -> Result<Response, Failure> {
     let members = call.store()?.members();
     let unknown = || Failure::NoSuchNode(node.into());
     let address = members.into_iter().find(|member| member.id == node).ok_or_else(unknown)?.node.raft_addr;
@@ -54,11 +54,11 @@ pub(crate) async fn ask(call: &Call, node: &str) -> Result<Response, Failure> {
     let timeout = call.params.timeout.to_std();
     let limit = Patience { connecting: timeout, working: Some(timeout) };
     let response = client.forward(&address, request(call, Body::default()), limit, std::future::pending()).await;
-    Ok(answered(call, response.map_err(|error| Failure::Transport(error.to_string()))?, &address))
+    Ok(fix_headers(call, response.map_err(|error| Failure::Transport(error.to_string()))?, &address))
 }
 
 /// Returns the leader to forward the request to, or `None` if this node leads.
-pub(crate) fn elsewhere(call: &Call) -> Result<Option<Member>, Failure> {
+pub(crate) fn remote_leader(call: &Call) -> Result<Option<Member>, Failure> {
     let store = call.store()?;
     if store.is_leader() {
         return Ok(None);
@@ -126,17 +126,17 @@ async fn try_send(
         }
     };
     let timeout = call.params.timeout.to_std();
-    // Without a wish of the client, the request takes as long as it would take on the leader.
+    // Unless the client sets `timeout`, the request may take as long as it would on the leader.
     let limit = Patience { connecting: timeout, working: call.params.has_timeout.then_some(timeout) };
     let mut refused = String::new();
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         let (sent, again) = match body {
             ForwardBody::Whole(bytes) => (Body::from(bytes.clone()), Some(bytes)),
             ForwardBody::Stream(body) => (body, None),
         };
         let moved = call.store()?.wait_for_other_leader(&address, &refused);
         match (client.forward(&address, request(call, sent), limit, moved).await, again) {
-            (Ok(response), _) => return Ok(answered(call, response, &address)),
+            (Ok(response), _) => return Ok(fix_headers(call, response, &address)),
             (Err(Error::Moved(to)), Some(bytes)) if !to.is_empty() => {
                 reached("writes: forwarded again");
                 refused = std::mem::replace(&mut address, to);
@@ -168,9 +168,9 @@ fn request(call: &Call, body: Body) -> Request {
 }
 
 /// Quirk: the header that names the node that answered holds its Raft address if the request was forwarded.
-fn answered(call: &Call, mut response: Response, leader: &str) -> Response {
+fn fix_headers(call: &Call, mut response: Response, leader: &str) -> Response {
     let headers = response.headers_mut();
-    // `backup` holds the body to its length.
+    // `backup` checks the body against this length.
     if call.route.endpoint != Endpoint::Backup {
         headers.remove(CONTENT_LENGTH);
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::memory::Reservation;
 use super::receive::Received;
-use super::slow::Slow;
+use super::slow::SlowLog;
 use super::{execute, params, proxy, receive, results};
 use rqlite_storage::command::{Statement, Statements};
 use rqlite_store::freshness::Freshness;
@@ -25,17 +25,17 @@ pub(crate) const ROUTE: Route = Route {
     counter: Some(|metrics| &metrics.http.queries),
     run: |call, body| Box::pin(handle(call, body)),
     about: Some(About {
-        summary: "Runs statements that read",
+        summary: "Executes reads",
         parameters: "q at pretty timings associative blob_array stored qualify_columns transaction level freshness \
                      freshness_strict linearizable_timeout db_timeout timeout redirect",
         body: Content::Statements,
-        answer: Content::Results,
+        response: Content::Results,
     }),
 };
 
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let Received { statements, bytes, held } = match call.method == Method::GET {
-        true => of_url(&call),
+        true => from_url(&call),
         false => receive::text_or_json(&call, body).await?,
     };
     if is_local(&call) {
@@ -47,19 +47,19 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     }
     call.api.metrics.http.query_stmts_rx.add(statements.len());
     let timeout = call.params.linearizable_timeout.positive().unwrap_or(LINEARIZABLE_TIMEOUT);
-    let slow = Slow::new(&call, &statements);
+    let slow = SlowLog::new(&call, &statements);
     let reads = call.store()?.query(query(&call, statements, timeout)).await?;
     read(&call, reads, held, bytes, slow).await
 }
 
-/// Sends the results of `reads`. If this node has lost its leadership, the new leader answers instead; it gets `bytes`,
-/// the body of the request.
+/// Sends the results of `reads`. If this node is no longer the leader, it forwards `bytes`, the request's body, to the
+/// new one.
 pub(crate) async fn read(
     call: &Call,
     reads: Reads,
     held: Reservation,
     bytes: Bytes,
-    slow: Option<Slow>,
+    slow: Option<SlowLog>,
 ) -> Result<Response, Failure> {
     match results::read(call, reads, held, slow).await {
         Ok(response) => Ok(response),
@@ -74,9 +74,11 @@ fn is_local(call: &Call) -> bool {
         return false;
     }
     match call.params.level {
-        params::Level::None => true,
-        params::Level::Auto => call.store().is_ok_and(|store| !store.is_voter()),
-        params::Level::Weak | params::Level::Linearizable | params::Level::Strong => false,
+        params::ConsistencyLevel::None => true,
+        params::ConsistencyLevel::Auto => call.store().is_ok_and(|store| !store.is_voter()),
+        params::ConsistencyLevel::Weak | params::ConsistencyLevel::Linearizable | params::ConsistencyLevel::Strong => {
+            false
+        }
     }
 }
 
@@ -87,10 +89,10 @@ pub(crate) fn is_stale(call: &Call) -> bool {
 }
 
 /// Returns the statement in the URL. A missing `q` is an empty statement.
-pub(crate) fn of_url(call: &Call) -> Received {
+pub(crate) fn from_url(call: &Call) -> Received {
     let sql = call.params.q.clone().unwrap_or_default();
     let statements = vec![Statement { sql, parameters: Vec::new() }].into();
-    Received { statements, bytes: Bytes::new(), held: call.api.memory.enter() }
+    Received { statements, bytes: Bytes::new(), held: call.api.memory.reservation() }
 }
 
 /// Builds the query for the store from the request's parameters.
@@ -99,11 +101,11 @@ pub(crate) fn query(call: &Call, statements: Statements, linearizable_timeout: D
     Query {
         statements,
         level: match call.params.level {
-            params::Level::None => Level::None,
-            params::Level::Weak => Level::Weak,
-            params::Level::Linearizable => Level::Linearizable,
-            params::Level::Strong => Level::Strong,
-            params::Level::Auto => Level::Auto,
+            params::ConsistencyLevel::None => Level::None,
+            params::ConsistencyLevel::Weak => Level::Weak,
+            params::ConsistencyLevel::Linearizable => Level::Linearizable,
+            params::ConsistencyLevel::Strong => Level::Strong,
+            params::ConsistencyLevel::Auto => Level::Auto,
         },
         transaction,
         db_timeout: call.params.db_timeout.positive(),

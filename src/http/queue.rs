@@ -44,7 +44,7 @@ async fn push(call: &Call, body: Body) -> Result<i64, Failure> {
     let Received { statements, held, .. } = match receive::json(call, body).await {
         // A request without statements is allowed here: the client waits for the writes that were queued before it.
         Err(Failure::Body(body::Error::NoStatements)) if params.wait => {
-            Received { statements: Statements::default(), bytes: Bytes::new(), held: call.api.memory.enter() }
+            Received { statements: Statements::default(), bytes: Bytes::new(), held: call.api.memory.reservation() }
         }
         received => received?,
     };
@@ -53,16 +53,16 @@ async fn push(call: &Call, body: Body) -> Result<i64, Failure> {
     }
     check_pragmas(&statements)?;
     counters.queued_executions_num_stmts_rx.add(statements.len());
-    let patience = params.timeout.to_std();
+    let limit = params.timeout.to_std();
     let queue = &call.open()?.queue;
     store.check_foreign_keys(&statements, queue.options.transaction)?;
     let (waiter, written) = params.wait.then(oneshot::channel).unzip();
     let (credentials, author) = (call.credentials.clone(), call.author(call.route.permissions));
     let request = Request { statements, credentials, author, waiter, held };
-    let sequence_number = queue.push(request, patience).await.ok_or(Failure::TooBusy)?;
+    let sequence_number = queue.push(request, limit).await.ok_or(Failure::TooBusy)?;
     if let Some(written) = written {
         counters.queued_executions_wait.increment();
-        match timeout(patience, written).await {
+        match timeout(limit, written).await {
             Err(_) => {
                 counters.queued_executions_wait_timeout.increment();
                 return Err(Failure::QueueWaitTimeout);

@@ -11,7 +11,7 @@ use rqlite_cluster::proto::Description;
 use rqlite_store::Store;
 
 /// Pause before the leader is asked again what it has acknowledged.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) const ROUTE: Route = Route {
     path: "/readyz",
@@ -22,10 +22,10 @@ pub(crate) const ROUTE: Route = Route {
     counter: Some(|metrics| &metrics.http.num_readyz),
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
-        summary: "Tells whether a node answers reads and writes",
+        summary: "Health check: whether a node serves reads and writes",
         parameters: "noleader sync node timeout",
         body: Content::Nothing,
-        answer: Content::Text,
+        response: Content::Text,
     }),
 };
 
@@ -41,8 +41,8 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let store = call.api.store().filter(|store| store.leader().is_some());
     let Some(store) = store else {
         lines.push("[+]leader does not exist");
-        let obstacle = call.api.obstacle.get().map(|why| format!("[+]store not open: {why}"));
-        lines.extend(obstacle.as_deref());
+        let reason = call.api.obstacle.get().map(|why| format!("[+]store not open: {why}"));
+        lines.extend(reason.as_deref());
         return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
     };
     if let Some(why) = call.api.obstacle.get() {
@@ -63,11 +63,12 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         lines.push("[+]store not ready: the data of this node differs from that of most voters, and is being replaced");
         return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
-    // The leader answers the requests of a node that waits until the cluster requires its SQLite. While that changes, nobody
-    // can, and whoever restarts the nodes one by one has to wait: only the old ones have the database.
-    let is_represented = store.is_waiting() && !store.is_leader();
-    let is_changing = described.is_outvoted && !store.is_able();
-    if !(store.is_ready() || is_represented) || store.is_recovering() || is_changing {
+    // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader. While the
+    // cluster switches fingerprints, no node can serve them, and a rolling upgrade has to wait: only the old nodes have
+    // the database.
+    let is_forwarding = store.is_waiting() && !store.is_leader();
+    let is_upgrading = described.is_outvoted && !store.is_able();
+    if !(store.is_ready() || is_forwarding) || store.is_recovering() || is_upgrading {
         lines.push("[+]store not ready");
         return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
@@ -89,7 +90,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     text(StatusCode::OK, &lines)
 }
 
-/// Returns the index of the last write that was acknowledged, as soon as a leader is sure of it.
+/// Returns the index of the last acknowledged write, once a leader has confirmed it.
 async fn confirmed_index(call: &Call, store: &Store) -> u64 {
     loop {
         let other = store.leader().filter(|leader| leader.id != call.api.config.node_id).zip(call.api.open.get());
@@ -101,7 +102,7 @@ async fn confirmed_index(call: &Call, store: &Store) -> u64 {
         };
         match index {
             Some(index) => return index,
-            None => sleep(PAUSE).await,
+            None => sleep(POLL_INTERVAL).await,
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) async fn text_or_json(call: &Call, body: Body) -> Result<Received, Fa
         return json(call, body).await;
     }
     let (bytes, mut held) = collect(call, body).await?;
-    let copied = bytes.len() + body::copies(&bytes);
+    let copied = bytes.len() + body::copied_bytes(&bytes);
     call.api.memory.grow(&mut held, copied)?;
     let statements = contain(|| body::parse_text(&bytes))?;
     admit(call, &mut held, copied, &statements)?;
@@ -42,7 +42,7 @@ pub(crate) async fn text_or_json(call: &Call, body: Body) -> Result<Received, Fa
 /// Receives the statements of a JSON body, whatever its Content-Type says.
 pub(crate) async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
     let (bytes, mut held) = collect(call, body).await?;
-    let copied = bytes.len() + body::copies(&bytes);
+    let copied = bytes.len() + body::copied_bytes(&bytes);
     call.api.memory.grow(&mut held, copied)?;
     let admit = |statements: &_| admit(call, &mut held, copied, statements);
     let statements = contain(|| body::parse_json(&bytes, admit))??;
@@ -63,7 +63,7 @@ pub(crate) async fn collect(call: &Call, mut body: Body) -> Result<(Bytes, Reser
         return Err(Failure::TooLarge);
     }
     let memory = &call.api.memory;
-    let mut held = memory.enter();
+    let mut held = memory.reservation();
     let mut bytes = BytesMut::new();
     loop {
         let Some(frame) = body.frame().await else {

@@ -21,7 +21,7 @@ pub(crate) const ROUTE: Route = Route {
         summary: "Removes a node from the cluster",
         parameters: "redirect timeout",
         body: Content::Node,
-        answer: Content::Nothing,
+        response: Content::Nothing,
     }),
 };
 
@@ -30,7 +30,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     let (bytes, _held) = receive::collect(&call, body).await?;
     let fields: BTreeMap<String, String> = serde_json::from_slice(&bytes).unwrap_or_default();
     let (Some(id), 1) = (fields.get("id"), fields.len()) else {
-        return Ok(response::bare(StatusCode::BAD_REQUEST));
+        return Ok(response::empty(StatusCode::BAD_REQUEST));
     };
     let id = id.clone();
     if let Some(response) = proxy::forward(&call, bytes).await? {
@@ -40,7 +40,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
         members::Error::NotLeader => Failure::LeaderNotFound,
         error => Failure::Internal(error.to_string()),
     })?;
-    let mut response = response::bare(StatusCode::OK);
+    let mut response = response::empty(StatusCode::OK);
     served_by(&call, &mut response);
     Ok(response)
 }

@@ -2,10 +2,10 @@
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::execute::is_transaction;
-use super::params::Level;
+use super::params::ConsistencyLevel;
 use super::query::{LINEARIZABLE_TIMEOUT, is_stale, query, read};
 use super::receive::Received;
-use super::slow::Slow;
+use super::slow::SlowLog;
 use super::{proxy, receive, results};
 use rqlite_store::request::{Classified, Requested};
 
@@ -18,18 +18,19 @@ pub(crate) const ROUTE: Route = Route {
     counter: Some(|metrics| &metrics.http.requests),
     run: |call, body| Box::pin(handle(call, body)),
     about: Some(About {
-        summary: "Runs statements that read or write",
+        summary: "Executes reads and writes",
         parameters: "pretty timings associative blob_array stored qualify_columns transaction raft_index level \
                      freshness freshness_strict db_timeout timeout redirect",
         body: Content::Statements,
-        answer: Content::Results,
+        response: Content::Results,
     }),
 };
 
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let Received { statements, bytes, held } = receive::json(&call, body).await?;
     // At these levels, this node answers even if it doesn't lead, provided that all statements are reads.
-    let may_read_here = matches!(call.params.level, Level::None | Level::Auto) && !call.store()?.is_waiting();
+    let may_read_here =
+        matches!(call.params.level, ConsistencyLevel::None | ConsistencyLevel::Auto) && !call.store()?.is_waiting();
     if !may_read_here && let Some(response) = proxy::forward(&call, bytes.clone()).await? {
         return Ok(response);
     }
@@ -40,14 +41,14 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     {
         return Ok(response);
     }
-    if reads_only && call.params.level == Level::None && is_stale(&call) {
+    if reads_only && call.params.level == ConsistencyLevel::None && is_stale(&call) {
         return Err(Failure::StaleRead);
     }
     if !reads_only {
         call.store()?.check_foreign_keys(&statements, is_transaction(&call, &statements))?;
     }
     call.api.metrics.http.request_stmts_rx.add(statements.len());
-    let slow = Slow::new(&call, &statements);
+    let slow = SlowLog::new(&call, &statements);
     match call.writer()?.request(query(&call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
         Requested::Reads(reads) => read(&call, reads, held, bytes, slow).await,
         Requested::Logged(executed, index) => results::executed(&call, executed, index, held, slow).await,

@@ -5,7 +5,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
 
 use super::api::{Body, Response};
-use super::error::{Answer, Endpoint, Failure, answer};
+use super::error::{Endpoint, Failure, Reply, answer};
 use super::params::Options;
 use super::render::{Broken, Render, Trailer};
 use rqlite_store as store;
@@ -25,7 +25,7 @@ pub(crate) fn ok(content_type: &'static str, body: impl Into<Body>) -> Response 
 }
 
 /// Builds a response without a body.
-pub(crate) fn bare(status: StatusCode) -> Response {
+pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Body::default());
     *response.status_mut() = status;
     response
@@ -43,15 +43,15 @@ pub(crate) fn plain(status: StatusCode, text: &str) -> Response {
 pub(crate) fn failed(endpoint: Endpoint, failure: &Failure, options: Options) -> Response {
     let status = |code: u16| StatusCode::from_u16(code).expect("error::answer returns valid status codes");
     match answer(endpoint, failure) {
-        Answer::Plain { status: code, text, retry_after_secs } => {
+        Reply::Plain { status: code, text, retry_after_secs } => {
             let mut response = plain(status(code), &text);
             if let Some(seconds) = retry_after_secs {
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
             }
             response
         }
-        Answer::Redirect { location } => {
-            let mut response = bare(StatusCode::MOVED_PERMANENTLY);
+        Reply::Redirect { location } => {
+            let mut response = empty(StatusCode::MOVED_PERMANENTLY);
             if let Ok(location) = HeaderValue::try_from(location) {
                 response.headers_mut().insert(LOCATION, location);
             }
@@ -66,10 +66,10 @@ pub(crate) fn failed(endpoint: Endpoint, failure: &Failure, options: Options) ->
             }
             response
         }
-        Answer::Envelope(text) => {
+        Reply::Envelope(text) => {
             let trailer = Trailer { error: Some(&text), ..Trailer::default() };
             let mut response = finished(Render::new(options).finish(trailer))
-                .unwrap_or_else(|_| bare(StatusCode::INTERNAL_SERVER_ERROR));
+                .unwrap_or_else(|_| empty(StatusCode::INTERNAL_SERVER_ERROR));
             if endpoint == Endpoint::Load {
                 response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));
             }

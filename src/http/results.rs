@@ -13,7 +13,7 @@ use super::memory::Reservation;
 use super::receive::RESULT_BYTES;
 use super::render::{Broken, Render, Trailer};
 use super::response;
-use super::slow::Slow;
+use super::slow::SlowLog;
 use super::state::Api;
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::query::Progress;
@@ -25,17 +25,17 @@ use rqlite_store::query::Reads;
 /// The response header with the `host:port` of the node that answered.
 pub(crate) const SERVED_BY: HeaderName = HeaderName::from_static("x-rqlite-served-by");
 
-/// Size from which on a chunk of a response is sent, in bytes.
-const CHUNK: usize = 64 << 10;
+/// A chunk of a response is sent once it has this many bytes.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Where the results come from, and the memory that is reserved until they are sent.
-enum Source {
+enum ResultSource {
     Reading(Reading, Reservation),
     Executed(Results, Reservation),
 }
 
 /// The results that are left, the rendered part of the response, and whether it is complete.
-type Next = (Source, Render, Progress);
+type Next = (ResultSource, Render, Progress);
 
 /// Results of a log entry, to be rendered row by row.
 struct Results {
@@ -44,27 +44,26 @@ struct Results {
     rows: Option<(std::vec::IntoIter<Vec<Value>>, Duration)>,
 }
 
-/// Starts the response to reads. If this fails, nothing was sent yet. This node
-/// may have lost its leadership then, so another one can still answer.
+/// Starts the response to reads. If this fails, nothing has been sent, so a new leader can still answer.
 pub(crate) async fn read(
     call: &Call,
     reads: Reads,
     held: Reservation,
-    slow: Option<Slow>,
+    slow: Option<SlowLog>,
 ) -> Result<Response, Failure> {
     let (index, grounds) = (reads.index(), reads.grounds);
-    let render = Render::watched(call.params.results, slow).within(reads.reading.memory.clone());
-    let first = Source::Reading(reads.reading, held).next(render).await;
+    let render = Render::with_slow_log(call.params.results, slow).with_memory(reads.reading.memory.clone());
+    let first = ResultSource::Reading(reads.reading, held).next(render).await;
     if first.1.refusal() == Some(Refusal::Busy) {
         return Err(Failure::TooBusy);
     }
     // One check is enough: rows that are read later can't show an older state of the database.
     call.store()?.confirm_lease(grounds).await?;
-    answer(call, first, index)
+    respond(call, first, index)
 }
 
 /// Builds the response, beginning with its first chunk. It shows `raft_index` only if the client asked for that.
-fn answer(call: &Call, first: Next, raft_index: Option<u64>) -> Result<Response, Failure> {
+fn respond(call: &Call, first: Next, raft_index: Option<u64>) -> Result<Response, Failure> {
     let raft_index = raft_index.filter(|_| call.params.raft_index).unwrap_or(0);
     let began = call.began;
     let trailer = move || Trailer { elapsed: began.elapsed(), raft_index, ..Trailer::default() };
@@ -72,7 +71,7 @@ fn answer(call: &Call, first: Next, raft_index: Option<u64>) -> Result<Response,
     let mut response = if progress == Progress::Finished || render.broken().is_some() {
         response::finished(render.finish(trailer()))?
     } else {
-        response::ok(response::JSON, Body::from_stream(rest(source, render, trailer, call.api.clone())))
+        response::ok(response::JSON, Body::from_stream(remaining_chunks(source, render, trailer, call.api.clone())))
     };
     served_by(call, &mut response);
     Ok(response)
@@ -84,7 +83,7 @@ pub(crate) async fn executed(
     executed: Executed,
     index: u64,
     held: Reservation,
-    slow: Option<Slow>,
+    slow: Option<SlowLog>,
 ) -> Result<Response, Failure> {
     // The memory of the statements is free again; from here on, that of the results counts.
     drop(held);
@@ -93,10 +92,10 @@ pub(crate) async fn executed(
         let trailer = Trailer { error: Some(&error), elapsed: call.began.elapsed(), raft_index, ..Trailer::default() };
         return response::finished(Render::new(call.params.results).finish(trailer));
     }
-    let owed = call.api.memory.reserve_allocated(executed.rows_bytes + executed.results.len() * RESULT_BYTES);
+    let allocated = call.api.memory.reserve_allocated(executed.rows_bytes + executed.results.len() * RESULT_BYTES);
     let results = Results { results: executed.results.into_iter(), rows: None };
-    let first = Source::Executed(results, owed).next(Render::watched(call.params.results, slow)).await;
-    answer(call, first, Some(index))
+    let first = ResultSource::Executed(results, allocated).next(Render::with_slow_log(call.params.results, slow)).await;
+    respond(call, first, Some(index))
 }
 
 /// Adds the header that names the node that answered.
@@ -108,8 +107,8 @@ pub(crate) fn served_by(call: &Call, response: &mut Response) {
 
 /// Sends the response chunk by chunk. After an error the connection is closed, so that the client doesn't take the
 /// response for complete.
-fn rest(
-    source: Source,
+fn remaining_chunks(
+    source: ResultSource,
     render: Render,
     trailer: impl Fn() -> Trailer<'static> + Send + 'static,
     api: Arc<Api>,
@@ -134,17 +133,17 @@ fn rest(
     })
 }
 
-impl Source {
+impl ResultSource {
     /// Renders results until there is enough for a chunk, or nothing is left.
     async fn next(self, mut render: Render) -> Next {
         match self {
-            Source::Reading(reading, held) => {
-                let (render, progress) = reading.next(render, CHUNK).await;
-                (Source::Reading(reading, held), render, progress)
+            ResultSource::Reading(reading, held) => {
+                let (render, progress) = reading.next(render, CHUNK_BYTES).await;
+                (ResultSource::Reading(reading, held), render, progress)
             }
-            Source::Executed(mut results, held) => {
+            ResultSource::Executed(mut results, held) => {
                 let progress = results.advance(&mut render);
-                (Source::Executed(results, held), render, progress)
+                (ResultSource::Executed(results, held), render, progress)
             }
         }
     }
@@ -152,7 +151,7 @@ impl Source {
 
 impl Results {
     fn advance(&mut self, render: &mut Render) -> Progress {
-        while render.buffered() < CHUNK {
+        while render.buffered() < CHUNK_BYTES {
             if let Some((rows, elapsed)) = &mut self.rows {
                 let written = match rows.next() {
                     Some(row) => render.row(&row.iter().map(Value::borrow).collect::<Vec<_>>()),

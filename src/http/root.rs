@@ -22,7 +22,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let mut response = match call.method {
         Method::GET => response::ok("text/html; charset=utf-8", "<a href=\"/console/\">Found</a>.\n\n"),
         Method::HEAD => response::ok("text/html; charset=utf-8", ""),
-        _ => response::bare(StatusCode::FOUND),
+        _ => response::empty(StatusCode::FOUND),
     };
     *response.status_mut() = StatusCode::FOUND;
     response.headers_mut().insert(LOCATION, HeaderValue::from_static("/console/"));

@@ -1,7 +1,7 @@
 //! Accepts connections and serves HTTP/1.1 and HTTP/2 on them until the node stops. Requests that run at that moment
 //! are still answered, if they don't take too long.
 //!
-//! A connection begins with [`small`], and goes on with hyper if it has to.
+//! A connection starts on the fast path ([`small`]), and moves to hyper when it needs to.
 
 mod small;
 
@@ -22,12 +22,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use self::small::Left;
+use self::small::Next;
 use super::api::Response;
-use super::checks::{Clients, Sender};
-use super::connections::{Answer, Connection, Connections, Idle, Watched};
+use super::checks::{Client, Clients};
+use super::connections::{Connection, Connections, Idle, MonitoredStream, ResponseBody};
 use super::pace;
-use super::streams::Streams;
+use super::streams::StreamExecutor;
 use rqlite_base::world::{Listener, spawn};
 use rqlite_cluster::body::Request;
 
@@ -38,11 +38,11 @@ const HEADERS_MAX: usize = 1 << 20;
 const STREAMS_MAX: u32 = 250;
 
 /// Pause after a connection could not be accepted: the process may have no free file descriptor.
-const RETRY: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a stop waits for running requests. Without a limit, a client that doesn't read its response could keep the
-/// node from stopping.
-const DRAIN: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for running requests. Without a limit, a client that doesn't read its response could block
+/// it.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves `clients` on the connections of `listener`, at most `connections_max` at once, until `stop` completes.
 pub fn serve(
@@ -73,34 +73,39 @@ pub fn serve(
                 Err(error) if is_connection_error(&error) => continue,
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!("cannot accept connections from clients: {error}; trying again until it works");
+                        tracing::warn!("cannot accept connections from clients: {error}; retrying");
                     }
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
             // While this waits, no other connection is accepted: new ones wait in the operating system's queue.
-            let entered = tokio::select! {
+            let connection = tokio::select! {
                 biased;
                 () = &mut stop => break,
-                entered = all.enter() => entered,
+                connection = all.admit() => connection,
             };
-            let (stream, served_by) = (entered.watch(stream), entered.served_by());
+            let (stream, set_task) = (connection.watch(stream), connection.set_task());
             let (clients, address) = (clients.clone(), address.ip().to_canonical());
-            let answer = move |request, idle| clients.clone().answer(request, Sender { address, idle });
-            served_by(spawn(attend(stream, entered, server.clone(), answer, stopping.subscribe())).abort_handle());
+            let answer = move |request, idle| clients.clone().answer(request, Client { address, idle });
+            set_task(
+                spawn(serve_connection(stream, connection, server.clone(), answer, stopping.subscribe()))
+                    .abort_handle(),
+            );
         }
         drop(listener);
         let _ = stopping.send(());
-        if timeout(DRAIN, stopping.closed()).await.is_err() {
-            tracing::warn!("some HTTP requests still run after {DRAIN:?}; the node stops without waiting for them");
+        if timeout(SHUTDOWN_TIMEOUT, stopping.closed()).await.is_err() {
+            tracing::warn!(
+                "some HTTP requests still run after {SHUTDOWN_TIMEOUT:?}; the node stops without waiting for them"
+            );
         }
     })
 }
 
 /// Returns hyper's options.
-fn server(has_tls: bool) -> Builder<Streams> {
-    let mut server = Builder::new(Streams);
+fn server(has_tls: bool) -> Builder<StreamExecutor> {
+    let mut server = Builder::new(StreamExecutor);
     // As in rqlite. Header names are in title case, since some clients compare them with case. There is no timeout for
     // headers, since hyper's would also close idle connections.
     server.http1().max_buf_size(HEADERS_MAX).title_case_headers(true).header_read_timeout(None);
@@ -110,28 +115,28 @@ fn server(has_tls: bool) -> Builder<Streams> {
 }
 
 /// Serves a connection until it ends, or until `stopping` changes and the running requests are answered.
-async fn attend<F: Future<Output = Response> + Send + 'static>(
-    mut stream: Watched,
+async fn serve_connection<F: Future<Output = Response> + Send + 'static>(
+    mut stream: MonitoredStream,
     connection: Connection,
-    server: Builder<Streams>,
+    server: Builder<StreamExecutor>,
     answer: impl Fn(Request, Idle) -> F + Send + Sync + 'static,
     mut stopping: watch::Receiver<()>,
 ) {
     match small::serve(&mut stream, &connection, &answer, &mut stopping).await {
-        Left::Nothing => drop(stream.shutdown().await),
+        Next::Close => drop(stream.shutdown().await),
         // Most connections never need the memory for this.
-        Left::ForHyper(response) => Box::pin(with_hyper(stream, connection, server, answer, stopping, response)).await,
+        Next::Hyper(response) => Box::pin(with_hyper(stream, connection, server, answer, stopping, response)).await,
     }
 }
 
 /// Serves a connection with hyper. If there is a `response` already, it is the one to the first request.
 async fn with_hyper<F: Future<Output = Response> + Send + 'static>(
-    stream: Watched,
+    stream: MonitoredStream,
     connection: Connection,
-    server: Builder<Streams>,
+    server: Builder<StreamExecutor>,
     answer: impl Fn(Request, Idle) -> F + Send + Sync + 'static,
     mut stopping: watch::Receiver<()>,
-    response: Option<hyper::Response<Answer>>,
+    response: Option<hyper::Response<ResponseBody>>,
 ) {
     let response = Mutex::new(response);
     let service = service_fn(move |request: hyper::Request<Incoming>| {
@@ -141,7 +146,7 @@ async fn with_hyper<F: Future<Output = Response> + Send + 'static>(
                 let _ = request.into_body().collect().await;
                 Ok(response)
             }),
-            None => Either::Right(connection.answer(answer(request.map(pace::limit), connection.idle()))),
+            None => Either::Right(connection.respond(answer(request.map(pace::limit), connection.idle()))),
         }
     });
     let mut serving = pin!(server.serve_connection(TokioIo::new(stream), service));

@@ -11,35 +11,35 @@ use rqlite_storage::db::value::{Columns, RowSink, ValueRef};
 use rqlite_store::Store;
 use rqlite_store::query::{Level, Query};
 
-/// Longest part of a statement that is logged, in characters.
+/// Maximum length of a logged statement, in characters.
 const TEXT_MAX: usize = 1000;
 
-/// Size of a plan in bytes that is read at once.
-const PLAN_MAX: usize = 64 << 10;
+/// Maximum size of a logged plan.
+const PLAN_BYTES_MAX: usize = 64 << 10;
 
 /// The statements of a request, of which the slow ones are logged.
-pub(crate) struct Slow {
+pub(crate) struct SlowLog {
     store: Store,
     statements: Statements,
     /// See [`super::trace`].
-    request: String,
-    limit: Duration,
+    request_id: String,
+    threshold: Duration,
     /// The numbers of the slow statements, and how long they took.
     found: Vec<(usize, Duration)>,
 }
 
-impl Slow {
+impl SlowLog {
     /// `None`: slow statements aren't logged.
     pub(crate) fn new(call: &Call, statements: &Statements) -> Option<Self> {
-        let limit = call.api.config.log.slow?;
+        let threshold = call.api.config.log.slow?;
         let store = call.api.store()?.clone();
-        let request = trace::id(&call.headers).unwrap_or_default().into();
-        Some(Self { store, statements: statements.clone(), request, limit, found: Vec::new() })
+        let request_id = trace::id(&call.headers).unwrap_or_default().into();
+        Some(Self { store, statements: statements.clone(), request_id, threshold, found: Vec::new() })
     }
 
     /// Called when statement number `n` has ended.
-    pub(crate) fn look(&mut self, n: usize, elapsed: Duration) {
-        if elapsed >= self.limit {
+    pub(crate) fn record(&mut self, n: usize, elapsed: Duration) {
+        if elapsed >= self.threshold {
             self.found.push((n, elapsed));
         }
     }
@@ -62,10 +62,10 @@ impl Slow {
             parameters: statement.parameters.to_vec(),
         };
         let text: String = statement.sql.chars().take(TEXT_MAX).collect();
-        let (store, request, took) = (self.store.clone(), self.request.clone(), go::Duration::from_std(elapsed));
+        let (store, request_id, took) = (self.store.clone(), self.request_id.clone(), go::Duration::from_std(elapsed));
         spawn(async move {
             let plan = plan(&store, explain).await.unwrap_or_else(|| "unknown".into());
-            tracing::warn!("slow statement ({took}, request {request}): {text}; its plan: {plan}");
+            tracing::warn!("slow statement ({took}, request {request_id}): {text}; its plan: {plan}");
         });
     }
 }
@@ -80,7 +80,7 @@ async fn plan(store: &Store, explain: Statement) -> Option<String> {
         linearizable_timeout: Duration::ZERO,
     };
     let reads = store.query(query).await.ok()?;
-    let (Plan(steps), _) = reads.reading.next(Plan(Vec::new()), PLAN_MAX).await;
+    let (Plan(steps), _) = reads.reading.next(Plan(Vec::new()), PLAN_BYTES_MAX).await;
     Some(steps.join(", ")).filter(|plan| !plan.is_empty())
 }
 

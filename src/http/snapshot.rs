@@ -14,10 +14,10 @@ pub(crate) const ROUTE: Route = Route {
     counter: Some(|metrics| &metrics.http.user_snapshots),
     run: |call, _| Box::pin(handle(call)),
     about: Some(About {
-        summary: "Writes everything to the main database file of this node",
+        summary: "Runs a checkpoint on this node",
         parameters: "trailing_logs",
         body: Content::Nothing,
-        answer: Content::Nothing,
+        response: Content::Nothing,
     }),
 };
 
@@ -27,8 +27,8 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let kept = call.params.trailing_logs.and_then(|kept| u64::try_from(kept).ok()).filter(|kept| *kept > 0);
     let made = async { Ok::<_, Failure>(call.store()?.snapshot(kept).await?) };
     match made.await {
-        Ok(true) => Ok(response::bare(StatusCode::OK)),
-        Ok(false) => Ok(response::bare(StatusCode::NO_CONTENT)),
+        Ok(true) => Ok(response::empty(StatusCode::OK)),
+        Ok(false) => Ok(response::empty(StatusCode::NO_CONTENT)),
         Err(failure) => {
             counters.num_user_snapshots_failed.increment();
             Err(failure)
@@ -45,10 +45,10 @@ pub(crate) const REAP: Route = Route {
     counter: Some(|metrics| &metrics.http.user_reaps),
     run: |call, _| Box::pin(reap(call)),
     about: Some(About {
-        summary: "Does nothing. It is there for clients that were made for rqlite",
+        summary: "Does nothing. It exists for compatibility with rqlite",
         parameters: "",
         body: Content::Nothing,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 

@@ -4,7 +4,7 @@
 //! reports for the current schema.
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::query::of_url;
+use super::query::from_url;
 use super::{receive, response};
 use rqlite_base::go::json_writer::Json;
 use rqlite_storage::command::Statements;
@@ -18,17 +18,17 @@ pub(crate) const ROUTE: Route = Route {
     counter: Some(|metrics| &metrics.http.sql_analyze),
     run: |call, body| Box::pin(handle(call, body)),
     about: Some(About {
-        summary: "Shows the errors that statements have, without running them",
+        summary: "Checks statements for errors, without running them",
         parameters: "q pretty timings",
         body: Content::Statements,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let received = match (&call.method, &call.params.q) {
         (&Method::GET, None) => return Err(Failure::QueryNotSpecified),
-        (&Method::GET, Some(_)) => of_url(&call),
+        (&Method::GET, Some(_)) => from_url(&call),
         _ => receive::json(&call, body).await?,
     };
     let (statements, errors) = call.store()?.analyze(received.statements).await?;

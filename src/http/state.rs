@@ -26,28 +26,28 @@ use rqlite_store::{Obstacle, Store};
 pub struct Api {
     pub world: World,
     pub config: Config,
-    /// When the node started, since 1970.
+    /// Unix time at which the node started.
     pub started: Duration,
     /// The address on which HTTP listens.
     pub bound: String,
     pub auth: Auth,
     pub metrics: Arc<Metrics>,
     pub memory: Memory,
-    /// Streams of statements that clients have open here.
+    /// The open Hrana streams.
     pub streams: Streams,
     /// One permit for each backup or load that may run at the same time.
     pub transfers: Arc<Semaphore>,
     /// Number of requests that got an id here.
     pub requests: AtomicU64,
-    /// What this node did during the last hour, oldest first (`hour`).
+    /// The samples for `/metrics/hour`, oldest first.
     pub hour: Mutex<VecDeque<Vec<f64>>>,
-    /// When the last backup started, since 1970.
+    /// Unix time at which the last backup started.
     pub last_backup: Mutex<Option<Duration>>,
-    /// Copies of the database as it was.
+    /// Restored copies of the database, for time-travel queries.
     pub moments: Arc<Moments>,
-    /// How this node finds the others to form a cluster with, if flags say so.
+    /// Node discovery, if it is configured.
     pub discovery: Option<Discovery>,
-    /// What prevents the store from being opened, if anything does.
+    /// Why the store can't be opened, or isn't ready.
     pub obstacle: Obstacle,
     /// Set once the store is open. HTTP requests are answered before that, too.
     pub open: SetOnce<Open>,
@@ -60,9 +60,9 @@ pub struct Open {
     pub queue: Queue<Reservation>,
     /// Sends requests to other nodes.
     pub cluster: cluster::Client,
-    /// Delivers changes of rows, if that is configured.
+    /// Change data capture (CDC), if it is configured.
     pub cdc: Option<Arc<Delivery>>,
-    /// Automatic backups, if they are configured. Others take their place when the configuration changes.
+    /// Automatic backups, if they are configured. They are replaced when their configuration changes.
     pub backups: watch::Receiver<Option<Arc<Backups>>>,
 }
 

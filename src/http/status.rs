@@ -36,7 +36,7 @@ pub(crate) const ROUTE: Route = Route {
         summary: "Shows the state of a node",
         parameters: "key pretty node timeout",
         body: Content::Nothing,
-        answer: Content::Json,
+        response: Content::Json,
     }),
 };
 
@@ -75,7 +75,7 @@ async fn tree(api: &Api) -> Value {
                 "sequence_number": api.open.get().map_or(0, |open| open.queue.written()),
                 "timeout": duration(config.write_queue.timeout),
             }},
-            "tls": of_tls(config.http_tls.as_ref()),
+            "tls": tls_status(config.http_tls.as_ref()),
         },
         "node": {
             "current_time": rfc3339(Some(now)),
@@ -127,7 +127,7 @@ async fn tree(api: &Api) -> Value {
         let tls = if config.node_tls.is_some() { "enabled" } else { "disabled" };
         tree["mux"] = json!({"addr": config.raft_adv, "handlers": "\u{1}\u{2}", "timeout": "30s", "tls": tls});
         tree["network"] = json!({"interfaces": interfaces(&facts.interfaces)});
-        tree["store"] = of_store(api, store).await;
+        tree["store"] = store_status(api, store).await;
     }
     sorted(without_passwords(tree), ORDERED)
 }
@@ -144,7 +144,7 @@ fn without_passwords(tree: Value) -> Value {
     }
 }
 
-fn of_tls(options: Option<&tls::Options>) -> Value {
+fn tls_status(options: Option<&tls::Options>) -> Value {
     let Some(options) = options else { return json!({"enabled": "false"}) };
     json!({
         "enabled": "true",
@@ -157,7 +157,7 @@ fn of_tls(options: Option<&tls::Options>) -> Value {
 }
 
 /// Returns the `store` part of the tree: what the store reports, and settings from the command line.
-async fn of_store(api: &Api, store: &Store) -> Value {
+async fn store_status(api: &Api, store: &Store) -> Value {
     let config = &api.config;
     let mut tree = store.status().await;
     for (key, timeout) in [

@@ -15,49 +15,48 @@ use rqlite_base::world::spawn;
 thread_local! {
     /// Whether the task that is being polled has called code of this server. While it waits for the client, it runs
     /// only code of hyper.
-    static IS_REACHED: Cell<bool> = const { Cell::new(false) };
+    static IS_ACTIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A connection is closed after its client has read nothing of a response for this long, and so is a request with HTTP/2. The
-/// response may hold a database reader that others wait for, or a copy of the database.
-pub(crate) const STALLED: Duration = Duration::from_secs(300);
+/// How long a client may read nothing of a response before its connection (HTTP/1.1) or request (HTTP/2) is closed.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Starts the tasks of requests with HTTP/2.
+/// The executor for HTTP/2 requests.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Streams;
+pub(crate) struct StreamExecutor;
 
-impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Streams {
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
     fn execute(&self, request: F) {
-        spawn(Stalling { request: Box::pin(request), stalled: None });
+        spawn(StallGuard { request: Box::pin(request), stalled: None });
     }
 }
 
 /// Notes that a request's task runs code of this server, and so doesn't wait for its client.
-pub(crate) fn reach() {
-    IS_REACHED.set(true);
+pub(crate) fn mark_active() {
+    IS_ACTIVE.set(true);
 }
 
-/// The task of a request. It ends once the client has taken no further piece of the response for [`STALLED`]. A piece has
-/// at most 256 KiB.
-struct Stalling<F> {
+/// The task of a request. It ends if the client accepts no chunk of the response for [`STALL_TIMEOUT`]. A chunk has at
+/// most 256 KiB.
+struct StallGuard<F> {
     request: Pin<Box<F>>,
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
-impl<F: Future> Future for Stalling<F> {
+impl<F: Future> Future for StallGuard<F> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        IS_REACHED.set(false);
+        IS_ACTIVE.set(false);
         if self.request.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());
         }
-        // If the request waits for the server and not for its client, the time begins anew at each poll.
-        if IS_REACHED.get() {
+        // The timeout restarts at each poll while the request waits for the server, not for its client.
+        if IS_ACTIVE.get() {
             self.stalled = None;
         }
-        ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(STALLED))).as_mut().poll(cx));
-        tracing::debug!("a client with HTTP/2 does not read the response");
+        ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT))).as_mut().poll(cx));
+        tracing::debug!("closed an HTTP/2 request, because its client stopped reading the response");
         Poll::Ready(())
     }
 }
@@ -80,21 +79,21 @@ mod tests {
     use rqlite_base::world::runtime::{Executor, scope};
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_client_that_reads_nothing_is_given_up() {
-        scope(1, give_up()).await;
+    async fn only_a_client_that_reads_nothing_times_out() {
+        scope(1, time_out()).await;
     }
 
-    async fn give_up() {
+    async fn time_out() {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
-        let connection = Connections::new(1).enter().await;
+        let connection = Connections::new(1).admit().await;
         // Each response holds this value, until it is sent or given up.
         let held = Arc::new(());
         let holds = held.clone();
         let service = service_fn(move |_: Request<hyper::body::Incoming>| {
             let holds = holds.clone();
-            connection.answer(async move {
+            connection.respond(async move {
                 // Waiting for the server is no reason to give up.
-                sleep(2 * STALLED).await;
+                sleep(2 * STALL_TIMEOUT).await;
                 let pieces = stream::iter(0..4).map(move |_| {
                     let _ = &holds;
                     Ok::<_, Infallible>(Bytes::from_static(b"1"))
@@ -102,7 +101,7 @@ mod tests {
                 Response::new(Body::from_stream(pieces))
             })
         });
-        spawn(server::conn::http2::Builder::new(Streams).serve_connection(TokioIo::new(ours), service));
+        spawn(server::conn::http2::Builder::new(StreamExecutor).serve_connection(TokioIo::new(ours), service));
         let mut builder = client::conn::http2::Builder::new(Executor);
         // The client has room for one byte at a time.
         builder.initial_stream_window_size(1);
@@ -112,12 +111,12 @@ mod tests {
 
         let mut slow = get().await;
         for _ in 0..4 {
-            sleep(STALLED - Duration::from_secs(1)).await;
+            sleep(STALL_TIMEOUT - Duration::from_secs(1)).await;
             slow.frame().await.unwrap().unwrap();
         }
         assert!(slow.collect().await.unwrap().to_bytes().is_empty());
         let mut stalled = get().await;
-        sleep(STALLED - Duration::from_secs(1)).await;
+        sleep(STALL_TIMEOUT - Duration::from_secs(1)).await;
         assert_eq!(Arc::strong_count(&held), 3);
         sleep(Duration::from_secs(2)).await;
         assert_eq!(Arc::strong_count(&held), 2);

@@ -1,7 +1,7 @@
-//! POST /console/table: reads a file with a table for the console, so that the console needs no reader of its own.
+//! POST /console/table: parses a CSV, JSON or Excel file for the console, which has no parser of its own.
 //!
-//! The answer is a preview. If `table` names a table, the rows are written to it, and the answer is that of `/db/load`. The file
-//! becomes SQL text here, so the leader may have an older version.
+//! The response is a preview. With `table`, the rows are imported, and the response is that of `/db/load`. This node
+//! converts the file to SQL text, so the leader may run an older version.
 
 use http_body_util::BodyExt;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
@@ -30,13 +30,13 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
         Ok(options) => options,
         Err(error) => return Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),
     };
-    let wish = match call.params.table.clone() {
+    let action = match call.params.table.clone() {
         Some(table) => Wish::Import(Target { table, texts: texts(call.params.texts.as_deref()) }),
         None => Wish::Preview,
     };
-    let (permit, (held, memory)) = (call.transfer()?, call.api.memory.quarter()?);
+    let (permit, (held, memory)) = (call.transfer_permit()?, call.api.memory.quarter()?);
     let (body, length) = (body.into_data_stream(), call.content_length());
-    match call.store()?.read_table(body, length, options, wish, memory, (permit, held)).await? {
+    match call.store()?.read_table(body, length, options, action, memory, (permit, held)).await? {
         Ok(Answer::Preview(preview)) => Ok(response::ok(response::JSON, json(preview).to_string())),
         Ok(Answer::Sql(text)) => load(call, text).await,
         // The console offers to restore such a file.
@@ -45,7 +45,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     }
 }
 
-/// Reads the options. They are those of the shell's `.import`, because messages name them.
+/// Parses the options. They have the syntax of the shell's `.import`, because error messages name them that way.
 fn options(text: &str) -> Result<Options, Error> {
     match Options::default().parse(text)? {
         (options, "") => Ok(options),
@@ -79,7 +79,7 @@ mod tests {
     use super::options;
 
     #[test]
-    fn options_begin_with_two_signs() {
+    fn options_begin_with_two_dashes() {
         assert!(options("--dates dmy").is_ok());
         assert_eq!(options("dmy").unwrap_err().to_string(), "dmy isn't an option; options begin with --");
     }

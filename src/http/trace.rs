@@ -1,5 +1,5 @@
-//! Gives each request an id, which goes along to the node that it is forwarded to. With `-log-level debug`, every node logs
-//! the requests that it has answered.
+//! Gives each request an id, which is forwarded with it. With `-log-level debug`, every node logs the requests that it
+//! has answered.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +16,7 @@ pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id"
 /// Longest id that a client may choose, in bytes.
 const LENGTH_MAX: usize = 128;
 
-/// Gives a request an id, unless it has one, or nobody would see it.
+/// Gives a request an id, unless it has one or none would be logged.
 pub(crate) fn begin(api: &Api, headers: &mut HeaderMap) {
     let is_seen = api.config.log.slow.is_some() || tracing::enabled!(tracing::Level::DEBUG);
     if id(headers).is_some() || !is_seen {

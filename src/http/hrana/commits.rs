@@ -1,5 +1,5 @@
-//! The answers to requests that have ended a transaction. If the answer to a COMMIT is lost, its client can't know whether the
-//! transaction was committed. So the same request, with the same baton, gets the same answer.
+//! Caches the responses to requests that ended a transaction. A client that lost the response to its COMMIT can't know
+//! the outcome, so a retry of the same request with the same baton gets the same response.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,64 +11,65 @@ use sha2::{Digest, Sha256};
 use crate::error::Failure;
 use rqlite_base::world::spawn;
 
-/// Limit on the memory of all answers. The oldest ones go first.
+/// Size of the cache. The oldest responses are evicted first.
 const BYTES_MAX: usize = 8 << 20;
 
-/// Memory that an answer takes beside its text.
-const ANSWER_BYTES: usize = 512;
+/// Memory that a cached response takes besides its body.
+const OVERHEAD_BYTES: usize = 512;
 
-/// A larger answer isn't kept. It has rows, which are mostly fetched before.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+/// Larger responses aren't cached. They contain rows, which clients usually fetch before the COMMIT.
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
-/// An answer, or the promise of one: the client may send its request again before the first one is done.
-pub(crate) type Answer = Shared<BoxFuture<'static, Result<Bytes, Failure>>>;
+/// A response that may still be pending: a client may retry before its first request is done.
+pub(crate) type SharedResponse = Shared<BoxFuture<'static, Result<Bytes, Failure>>>;
 
-/// What makes two requests the same.
+/// Identifies a retry of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Identity {
+pub(crate) struct RequestKey {
     user: Option<String>,
     body: [u8; 32],
 }
 
-impl Identity {
+impl RequestKey {
     pub(crate) fn new(user: Option<String>, body: &[u8]) -> Self {
         Self { user, body: Sha256::digest(body).into() }
     }
 }
 
-/// The answers, by the batons of their requests.
+/// The responses, by the batons of their requests.
 #[derive(Default)]
-pub(crate) struct Commits {
-    answers: BTreeMap<String, (Identity, Answer)>,
-    /// Those that are complete, with their sizes, and the sum of these.
+pub(crate) struct CommitCache {
+    responses: BTreeMap<String, (RequestKey, SharedResponse)>,
+    /// The batons and sizes of complete responses, oldest first. `bytes` is their total size.
     complete: VecDeque<(String, usize)>,
     bytes: usize,
 }
 
-impl Commits {
-    /// Returns the request that came before with this baton, and its answer.
-    pub(crate) fn find(&self, baton: &str) -> Option<&(Identity, Answer)> {
-        self.answers.get(baton)
+impl CommitCache {
+    /// Returns the earlier request with this baton, and its response.
+    pub(crate) fn find(&self, baton: &str) -> Option<&(RequestKey, SharedResponse)> {
+        self.responses.get(baton)
     }
 
-    /// Runs `work`, which answers a request, to its end, even if the client stops waiting for it.
+    /// Runs `work` to completion, even if the client stops waiting for the response.
     pub(crate) fn run(
         &mut self,
         baton: String,
-        request: Identity,
+        request: RequestKey,
         work: impl Future<Output = Result<Bytes, Failure>> + Send + 'static,
-    ) -> Answer {
+    ) -> SharedResponse {
         let running = spawn(work);
-        let answer = async { running.await.unwrap_or_else(|error| Err(Failure::Internal(error.to_string()))) };
-        let answer = answer.boxed().shared();
-        self.answers.insert(baton, (request, answer.clone()));
-        answer
+        let response = async { running.await.unwrap_or_else(|error| Err(Failure::Internal(error.to_string()))) };
+        let response = response.boxed().shared();
+        self.responses.insert(baton, (request, response.clone()));
+        response
     }
 
-    /// Called when the answer to the request with `baton` is complete, and has this length. `None`: it isn't to be kept.
+    /// Records the length of the completed response for `baton`; `None` drops the response.
     pub(crate) fn completed(&mut self, baton: String, length: Option<usize>) {
-        let Some(bytes) = length.map(|length| length + ANSWER_BYTES).filter(|bytes| *bytes <= ANSWER_BYTES_MAX) else {
-            self.answers.remove(&baton);
+        let Some(bytes) = length.map(|length| length + OVERHEAD_BYTES).filter(|bytes| *bytes <= RESPONSE_BYTES_MAX)
+        else {
+            self.responses.remove(&baton);
             return;
         };
         self.bytes += bytes;
@@ -76,7 +77,7 @@ impl Commits {
         while self.bytes > BYTES_MAX
             && let Some((baton, bytes)) = self.complete.pop_front()
         {
-            self.answers.remove(&baton);
+            self.responses.remove(&baton);
             self.bytes -= bytes;
         }
     }

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 use base64::engine::{DecodePaddingMode, GeneralPurpose as Base64};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Clients accept blobs without padding, and some send them so.
+/// Clients accept base64 without padding, and some send it that way.
 const BASE64: Base64 = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_encode_padding(false).with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -38,16 +38,16 @@ pub(crate) enum Request {
     Close,
     Execute { stmt: Statement },
     Batch { batch: Batch },
-    Sequence(Text),
-    Describe(Text),
+    Sequence(SqlRef),
+    Describe(SqlRef),
     StoreSql { sql_id: i32, sql: String },
     CloseSql { sql_id: i32 },
     GetAutocommit,
 }
 
-/// SQL text, or the number of one that was stored.
+/// SQL text, or the id of a stored one.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Text {
+pub(crate) struct SqlRef {
     #[serde(default)]
     pub sql: Option<String>,
     #[serde(default)]
@@ -57,7 +57,7 @@ pub(crate) struct Text {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Statement {
     #[serde(flatten)]
-    pub text: Text,
+    pub text: SqlRef,
     #[serde(default)]
     pub args: Vec<Value>,
     #[serde(default)]
@@ -84,7 +84,7 @@ pub(crate) struct Step {
     pub stmt: Statement,
 }
 
-/// When a step runs. The numbers are those of earlier steps.
+/// The condition under which a step runs. `step` is the index of an earlier step.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Condition {
@@ -96,22 +96,21 @@ pub(crate) enum Condition {
     IsAutocommit,
 }
 
-/// What the client gets.
 #[derive(Debug, Serialize)]
-pub(crate) struct Answers {
+pub(crate) struct PipelineResponse {
     pub baton: Option<String>,
     pub base_url: Option<String>,
-    pub results: Vec<Answer>,
+    pub results: Vec<StreamResult>,
 }
 
 /// The first line of what a cursor returns.
 #[derive(Debug, Serialize)]
-pub(crate) struct Head {
+pub(crate) struct CursorHead {
     pub baton: Option<String>,
     pub base_url: Option<String>,
 }
 
-/// The lines that follow.
+/// A further line of a cursor's response.
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Entry {
@@ -154,7 +153,7 @@ impl BatchResult {
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Answer {
+pub(crate) enum StreamResult {
     Ok { response: Response },
     Error { error: Error },
 }
@@ -194,7 +193,7 @@ pub(crate) struct BatchResult {
     pub(crate) step_errors: Vec<Option<Error>>,
 }
 
-/// What a statement would need and return.
+/// The parameters and result columns of a statement.
 #[derive(Debug, Serialize)]
 pub(crate) struct Description {
     pub(crate) params: Vec<Parameter>,
@@ -235,8 +234,8 @@ pub(crate) enum Value {
     },
 }
 
-fn read_integer<'de, D: Deserializer<'de>>(given: D) -> Result<i64, D::Error> {
-    String::deserialize(given)?.parse().map_err(serde::de::Error::custom)
+fn read_integer<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
+    String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
 }
 
 fn write_integer<S: Serializer>(value: &i64, to: S) -> Result<S::Ok, S::Error> {
@@ -250,15 +249,15 @@ fn write_optional<S: Serializer>(value: &Option<i64>, to: S) -> Result<S::Ok, S:
     }
 }
 
-fn read_blob<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<u8>, D::Error> {
-    BASE64.decode(String::deserialize(given)?).map_err(serde::de::Error::custom)
+fn read_blob<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+    BASE64.decode(String::deserialize(from)?).map_err(serde::de::Error::custom)
 }
 
 fn write_blob<S: Serializer>(value: &[u8], to: S) -> Result<S::Ok, S::Error> {
     to.serialize_str(&BASE64.encode(value))
 }
 
-/// What a client wants from its stream.
+/// The content of a pipeline or cursor request.
 pub(crate) enum Work {
     Requests(Vec<Request>),
     Cursor(Batch),
@@ -271,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_come_and_go() {
+    fn values_round_trip() {
         for (text, value) in [
             (json!({"type": "null"}), Value::Null),
             (json!({"type": "integer", "value": "-9223372036854775808"}), Value::Integer { value: i64::MIN }),
@@ -308,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_read_and_what_is_unknown_in_them_is_ignored() {
+    fn unknown_fields_of_requests_are_ignored() {
         let pipeline: Pipeline = serde_json::from_value(json!({
             "requests": [
                 {"type": "execute", "stmt": {"sql": "SELECT ?", "args": [{"type": "float", "value": 1}], "want_rows": true, "new": 1}},

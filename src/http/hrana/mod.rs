@@ -1,5 +1,5 @@
-//! Hrana over HTTP: the protocol of libSQL's client libraries. It offers transactions in which a client decides what to do next by what
-//! it has read (`docs/design/transactions.md`).
+//! Hrana over HTTP: the protocol of libSQL's client libraries. It provides interactive transactions
+//! (`docs/design/transactions.md`).
 //!
 //! ```text
 //! POST /v3/pipeline, /v3/cursor ─► streams (baton) ─► stream ─┬─ BEGIN … COMMIT ─► store/transaction
@@ -22,11 +22,11 @@ use serde::de::DeserializeOwned;
 use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
 use super::memory::Reservation;
 use super::{proxy, receive, response, results};
-use messages::{Answers, Cursor, Head, Pipeline, Request, Work};
+use messages::{Cursor, CursorHead, Pipeline, PipelineResponse, Request, Work};
 use rqlite_base::panics::contain;
 use state::Stream;
 use stream::user;
-use streams::{Done, Taken};
+use streams::{Completed, Lookup};
 
 pub(crate) const VERSION: Route = Route {
     path: "/v3",
@@ -41,7 +41,7 @@ pub(crate) const VERSION: Route = Route {
 
 /// GET /v2 and /v3: tells a client that this server knows the protocol.
 pub(crate) async fn version() -> Result<Response, Failure> {
-    Ok(response::bare(StatusCode::OK))
+    Ok(response::empty(StatusCode::OK))
 }
 
 pub(crate) const ROUTE: Route = Route {
@@ -58,8 +58,8 @@ pub(crate) const ROUTE: Route = Route {
 /// POST /v2/pipeline and /v3/pipeline: runs requests of one stream, one after the other.
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     match receive(&call, body).await? {
-        Received::Here(Pipeline { baton, requests }, sent) => answer(call, baton, Work::Requests(requests), sent).await,
-        Received::Elsewhere(response) => Ok(response),
+        Received::Local(Pipeline { baton, requests }, raw) => answer(call, baton, Work::Requests(requests), raw).await,
+        Received::Forwarded(response) => Ok(response),
     }
 }
 
@@ -77,19 +77,19 @@ pub(crate) const CURSOR: Route = Route {
 /// POST /v3/cursor: runs a batch of statements. The response has a line for each row.
 pub(crate) async fn cursor(call: Call, body: Body) -> Result<Response, Failure> {
     match receive(&call, body).await? {
-        Received::Here(Cursor { baton, batch }, sent) => answer(call, baton, Work::Cursor(batch), sent).await,
-        Received::Elsewhere(response) => Ok(response),
+        Received::Local(Cursor { baton, batch }, raw) => answer(call, baton, Work::Cursor(batch), raw).await,
+        Received::Forwarded(response) => Ok(response),
     }
 }
 
 /// A request for this node, or the response of the leader.
 enum Received<T> {
-    Here(T, Sent),
-    Elsewhere(Response),
+    Local(T, RawRequest),
+    Forwarded(Response),
 }
 
 /// A request as the client sent it, and the memory that it takes.
-struct Sent {
+struct RawRequest {
     bytes: Bytes,
     _held: Reservation,
 }
@@ -97,58 +97,58 @@ struct Sent {
 async fn receive<T: DeserializeOwned>(call: &Call, body: Body) -> Result<Received<T>, Failure> {
     let (bytes, mut held) = receive::collect(call, body).await?;
     if let Some(response) = proxy::forward(call, bytes.clone()).await? {
-        return Ok(Received::Elsewhere(response));
+        return Ok(Received::Forwarded(response));
     }
-    // Parsed, the statements take about as much again.
+    // The parsed statements take memory too.
     call.api.memory.grow(&mut held, 3 * bytes.len())?;
     let parsed = contain(|| serde_json::from_slice(&bytes))?;
     let parsed = parsed.map_err(|error| Failure::InvalidJson(error.to_string()))?;
-    Ok(Received::Here(parsed, Sent { bytes, _held: held }))
+    Ok(Received::Local(parsed, RawRequest { bytes, _held: held }))
 }
 
-async fn answer(call: Call, baton: Option<String>, work: Work, sent: Sent) -> Result<Response, Failure> {
-    let done = match (call.api.streams.take(user(&call), baton.as_deref(), &sent.bytes), baton) {
-        (Taken::Answered(answer), _) => answer.await?,
-        (Taken::Behind(answer, stream), _) => {
+async fn answer(call: Call, baton: Option<String>, work: Work, raw: RawRequest) -> Result<Response, Failure> {
+    let done = match (call.api.streams.take(user(&call), baton.as_deref(), &raw.bytes), baton) {
+        (Lookup::Retry(answer), _) => answer.await?,
+        (Lookup::Blocked(answer, stream), _) => {
             drop(answer.await);
             run(&call, stream, work).await?.body
         }
-        (Taken::Stream(stream), Some(baton)) if stream.may_commit(&work) => {
-            let (caller, bytes) = (call.clone(), sent.bytes.clone());
+        (Lookup::Stream(stream), Some(baton)) if stream.may_commit(&work) => {
+            let (caller, bytes) = (call.clone(), raw.bytes.clone());
             let run = async move {
-                let _sent = sent;
+                let _sent = raw;
                 run(&caller, stream, work).await
             };
             call.api.streams.commit(user(&call), baton, &bytes, run).await?
         }
-        (Taken::Stream(stream), _) => run(&call, stream, work).await?.body,
+        (Lookup::Stream(stream), _) => run(&call, stream, work).await?.body,
     };
     let mut response = response::ok(response::JSON, done);
     results::served_by(&call, &mut response);
     Ok(response)
 }
 
-/// Does the work.
-async fn run(call: &Call, mut stream: Stream, work: Work) -> Result<Done, Failure> {
+/// Runs `work` on the stream, and keeps the stream for its next request.
+async fn run(call: &Call, mut stream: Stream, work: Work) -> Result<Completed, Failure> {
     let streams = &call.api.streams;
-    stream.find_out(call, &work).await?;
-    stream.is_certain = true;
-    let (body, is_certain) = match work {
+    stream.resolve_transaction(call, &work).await?;
+    stream.is_outcome_known = true;
+    let (body, is_outcome_known) = match work {
         Work::Requests(requests) => {
             let (mut results, mut is_closed) = (Vec::with_capacity(requests.len()), false);
             for request in requests {
                 is_closed |= matches!(request, Request::Close);
                 results.push(stream.answer(call, request).await);
             }
-            let (_memory, is_certain) = (std::mem::take(&mut stream.results), stream.is_certain);
+            let (_memory, is_outcome_known) = (std::mem::take(&mut stream.results), stream.is_outcome_known);
             let baton = if is_closed { None } else { Some(streams.keep(&call.api.world, stream)) };
-            let answers = Answers { baton, base_url: None, results };
-            (contain(|| write(&answers))??, is_certain)
+            let answers = PipelineResponse { baton, base_url: None, results };
+            (contain(|| write(&answers))??, is_outcome_known)
         }
         Work::Cursor(batch) => {
             let result = stream.batch(call, batch).await;
-            let (_memory, is_certain) = (std::mem::take(&mut stream.results), stream.is_certain);
-            let head = Head { baton: Some(streams.keep(&call.api.world, stream)), base_url: None };
+            let (_memory, is_outcome_known) = (std::mem::take(&mut stream.results), stream.is_outcome_known);
+            let head = CursorHead { baton: Some(streams.keep(&call.api.world, stream)), base_url: None };
             let lines = || {
                 let mut lines = write(&head)?;
                 for entry in result.entries() {
@@ -158,10 +158,10 @@ async fn run(call: &Call, mut stream: Stream, work: Work) -> Result<Done, Failur
                 lines.push(b'\n');
                 Ok::<_, Failure>(lines)
             };
-            (contain(lines)??, is_certain)
+            (contain(lines)??, is_outcome_known)
         }
     };
-    Ok(Done { body: body.into(), is_certain })
+    Ok(Completed { body: body.into(), is_outcome_known })
 }
 
 fn write(message: &impl Serialize) -> Result<Vec<u8>, Failure> {

@@ -13,15 +13,15 @@ use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
 
 /// Whether a client wants the rows of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
-    Rows,
-    Nothing,
+pub(crate) enum WantRows {
+    Yes,
+    No,
 }
 
 /// Memory that a value takes in a response, beside its text.
 const VALUE_BYTES: usize = 48;
 
-/// Returns the parameters of a statement. SQLite tries all signs that a name may begin with.
+/// Converts the parameters of a statement. Names lose their prefix, because binding tries every prefix.
 pub(crate) fn parameters(args: Vec<Value>, named: Vec<Named>) -> Vec<Parameter> {
     let value = |value| match value {
         Value::Null => None,
@@ -48,13 +48,14 @@ pub(crate) fn size(parameter: &Parameter) -> usize {
     size_of::<Parameter>() + parameter.name.len() + value
 }
 
-/// Converts a result. `is_change`: the statement counts the rows that it changes. `code` is SQLite's code of an error, if it is known.
+/// Converts a result. `is_change` says whether the statement counts changed rows. `code` is SQLite's error code, or 0
+/// if it is unknown.
 pub(crate) fn result(
     result: StatementResult,
     code: i32,
     is_change: bool,
     last_insert_rowid: i64,
-    wanted: Wanted,
+    want_rows: WantRows,
 ) -> Result<Rows, Error> {
     let last_insert_rowid = (last_insert_rowid != 0).then_some(last_insert_rowid);
     match result {
@@ -66,11 +67,11 @@ pub(crate) fn result(
             // RETURNING has a row for each row that was changed.
             affected_row_count: if is_read { 0 } else { rows.len() as u64 },
             cols: self::columns(&columns),
-            rows: match wanted {
-                Wanted::Rows => {
+            rows: match want_rows {
+                WantRows::Yes => {
                     rows.iter().map(|row| row.iter().map(|value| convert(value.borrow())).collect()).collect()
                 }
-                Wanted::Nothing => Vec::new(),
+                WantRows::No => Vec::new(),
             },
             last_insert_rowid,
         }),
@@ -82,17 +83,17 @@ pub(crate) fn result(
 }
 
 /// Reads the rows of a statement. The memory that they take goes to `results`.
-pub(crate) async fn read(reading: Reading, wanted: Wanted, results: &mut Vec<Held>) -> Result<Rows, Error> {
-    let sink = Collected {
+pub(crate) async fn read(reading: Reading, want_rows: WantRows, results: &mut Vec<Held>) -> Result<Rows, Error> {
+    let sink = RowCollector {
         rows: Rows::default(),
-        wanted,
+        want_rows,
         error: None,
         memory: reading.memory.clone(),
         held: Vec::new(),
         free: 0,
     };
     let (sink, progress) = reading.next(sink, usize::MAX).await;
-    assert_eq!(progress, Progress::Finished, "the sink never has enough");
+    assert_eq!(progress, Progress::Finished, "the collector never pauses a read");
     results.extend(sink.held);
     match sink.error {
         Some(error) => Err(error),
@@ -101,23 +102,23 @@ pub(crate) async fn read(reading: Reading, wanted: Wanted, results: &mut Vec<Hel
 }
 
 /// Collects the rows of one statement.
-struct Collected {
+struct RowCollector {
     rows: Rows,
-    wanted: Wanted,
+    want_rows: WantRows,
     error: Option<Error>,
-    /// The memory that the rows take, in pieces, and how much of it is left.
+    /// The rows' memory is reserved in blocks (`held`), of which `free` bytes are unused.
     memory: std::sync::Arc<Share>,
     held: Vec<Held>,
     free: usize,
 }
 
-impl RowSink for Collected {
+impl RowSink for RowCollector {
     fn begin(&mut self, columns: &Columns) {
         self.rows.cols = self::columns(columns);
     }
 
     fn row(&mut self, row: &[ValueRef<'_>]) -> Result<(), String> {
-        if self.wanted == Wanted::Nothing {
+        if self.want_rows == WantRows::No {
             return Ok(());
         }
         let bytes = |value: &ValueRef<'_>| match value {
@@ -127,9 +128,9 @@ impl RowSink for Collected {
         };
         let need: usize = row.iter().map(bytes).sum();
         if need > self.free {
-            let piece = need.max(LARGE);
-            self.held.push(self.memory.take(piece as u64).map_err(|refusal| refusal.to_string())?);
-            self.free += piece;
+            let block = need.max(LARGE);
+            self.held.push(self.memory.take(block as u64).map_err(|refusal| refusal.to_string())?);
+            self.free += block;
         }
         self.free -= need;
         self.rows.rows.push(row.iter().map(|value| convert(*value)).collect());
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_lose_their_sign() {
+    fn names_lose_their_prefix() {
         let named = [":a", "@b", "$c", "d"].map(|name| Named { name: name.into(), value: Value::Null });
         let names: Vec<_> = parameters(vec![Value::Null], named.into()).into_iter().map(|one| one.name).collect();
         assert_eq!(names, ["", "a", "b", "c", "d"]);

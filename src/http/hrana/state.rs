@@ -1,4 +1,4 @@
-//! What this node knows of a stream between two of its statements.
+//! The state of a stream between two statements.
 
 use std::collections::BTreeMap;
 
@@ -8,34 +8,34 @@ use rqlite_base::world::World;
 use rqlite_storage::db::read_memory::Held;
 use rqlite_store::transaction::{Name, Transaction};
 
-/// A stream.
+/// The equivalent of one client's connection to SQLite.
 pub(crate) struct Stream {
-    pub state: State,
+    pub state: TransactionState,
     /// The name of the user who has opened it.
     pub(crate) user: Option<String>,
     /// Stored SQL texts, by the client's numbers, and the memory that they take.
     pub texts: BTreeMap<i32, (String, Reservation)>,
     /// Memory for the results of the current request.
     pub results: Vec<Held>,
-    /// Whether the current request has said if each COMMIT in it has happened.
-    pub(crate) is_certain: bool,
+    /// Whether the outcome of every COMMIT in the current request is known.
+    pub(crate) is_outcome_known: bool,
 }
 
-pub(crate) enum State {
-    /// Each statement has a transaction of its own. `forgives`: the last transaction has ended with an error, and some clients roll it
-    /// back nevertheless.
+pub(crate) enum TransactionState {
+    /// Each statement is its own transaction. `allows_rollback` is set after a failed transaction, because some clients
+    /// still send a ROLLBACK for it.
     Autocommit {
-        forgives: bool,
+        allows_rollback: bool,
     },
     Open(Open),
-    /// The transaction was lost. Until the client ends it, each statement fails: a client that sends several at once must not have
-    /// the rest of them done by themselves.
+    /// The transaction was lost. Every statement fails until the client ends it, so that the rest of a pipeline doesn't
+    /// run in autocommit mode.
     Lost(Error),
     /// An earlier leader had the transaction, and may have committed it.
-    Elsewhere(Name),
-    /// An earlier leader has committed the transaction, but its answers are lost.
+    InDoubt(Name),
+    /// An earlier leader committed the transaction, but its results are lost.
     Committed,
-    /// The same as `Lost` for a transaction that couldn't begin. The client knows that as soon as it has the response.
+    /// Like `Lost`, for a transaction that couldn't begin. It lasts only until the client gets the response.
     NotBegun(Error),
 }
 
@@ -48,42 +48,49 @@ pub(crate) struct Open {
     pub(crate) held: Reservation,
 }
 
-/// The batons of streams that have nothing else to remember than whether they forgive a ROLLBACK.
-const IDLE: [&str; 2] = ["idle", "ended"];
+/// The batons of streams whose only state is `allows_rollback`, indexed by it.
+const STATELESS_BATONS: [&str; 2] = ["idle", "ended"];
 
 /// Length of the random part of all other batons. The name of the transaction follows, if one is open.
-const RANDOM: usize = 32;
+const RANDOM_LENGTH: usize = 32;
 
 impl Stream {
     /// A new stream, or the one that `baton` names if this node doesn't have it.
     pub(crate) fn new(user: Option<String>, baton: Option<&str>) -> Self {
         let state = match baton {
-            None => State::Autocommit { forgives: false },
-            Some(baton) => match IDLE.iter().position(|idle| *idle == baton) {
-                Some(at) => State::Autocommit { forgives: at == 1 },
-                None => {
-                    baton.get(RANDOM..).and_then(Name::of_text).map_or(State::Lost(Error::gone()), State::Elsewhere)
-                }
+            None => TransactionState::Autocommit { allows_rollback: false },
+            Some(baton) => match STATELESS_BATONS.iter().position(|idle| *idle == baton) {
+                Some(at) => TransactionState::Autocommit { allows_rollback: at == 1 },
+                None => baton
+                    .get(RANDOM_LENGTH..)
+                    .and_then(Name::of_text)
+                    .map_or(TransactionState::Lost(Error::gone()), TransactionState::InDoubt),
             },
         };
-        Self { state, user, texts: BTreeMap::new(), results: Vec::new(), is_certain: true }
+        Self { state, user, texts: BTreeMap::new(), results: Vec::new(), is_outcome_known: true }
     }
 
     /// Returns a new baton for a stream that this node keeps.
     pub(crate) fn baton(&self, world: &World) -> String {
-        let mut random = [0; RANDOM / 2];
+        let mut random = [0; RANDOM_LENGTH / 2];
         world.entropy.fill(&mut random);
-        let name = if let State::Open(open) = &self.state { open.transaction.name().to_text() } else { String::new() };
+        let name = if let TransactionState::Open(open) = &self.state {
+            open.transaction.name().to_text()
+        } else {
+            String::new()
+        };
         format!("{:032x}{name}", u128::from_le_bytes(random))
     }
 
-    /// Called after a request. Returns a baton that says everything about the stream, if there is one.
-    pub(crate) fn rest(&mut self) -> Option<&'static str> {
-        if let State::NotBegun(_) = self.state {
-            self.state = State::Autocommit { forgives: true };
+    /// Ends a request. Returns a baton that encodes the stream's whole state, if that is possible.
+    pub(crate) fn stateless_baton(&mut self) -> Option<&'static str> {
+        if let TransactionState::NotBegun(_) = self.state {
+            self.state = TransactionState::Autocommit { allows_rollback: true };
         }
         match self.state {
-            State::Autocommit { forgives } if self.texts.is_empty() => Some(IDLE[usize::from(forgives)]),
+            TransactionState::Autocommit { allows_rollback } if self.texts.is_empty() => {
+                Some(STATELESS_BATONS[usize::from(allows_rollback)])
+            }
             _ => None,
         }
     }

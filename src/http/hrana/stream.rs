@@ -1,11 +1,10 @@
-//! A stream of statements, as if a client had a connection to SQLite of its own. Outside of a transaction, a statement goes the same
-//! way as in a request to `/db/request`.
+//! Runs the statements of a stream. Outside a transaction, a statement takes the same path as in `/db/request`.
 
 use super::messages::{
-    Answer, Batch, BatchResult, Condition, Description, Error, Request, Response, Rows, Statement, Text, Work,
+    Batch, BatchResult, Condition, Description, Error, Request, Response, Rows, SqlRef, Statement, StreamResult, Work,
 };
-use super::rows::{self, Wanted};
-use super::state::{Open, State, Stream};
+use super::rows::{self, WantRows};
+use super::state::{Open, Stream, TransactionState};
 use crate::api::Call;
 use crate::error::Failure;
 use crate::query::{LINEARIZABLE_TIMEOUT, query};
@@ -17,17 +16,18 @@ use rqlite_storage::db::read_memory::Held;
 use rqlite_store::request::{Classified, Requested};
 use rqlite_store::transaction::Fate;
 
-/// How a statement ends that other ones may follow.
-type Done<T> = Result<T, Error>;
+/// The result of one request in a stream. Further requests run even after an error.
+type Outcome<T> = Result<T, Error>;
 
 impl Stream {
-    /// Whether `work` contains a COMMIT for the open transaction, or can have committed the one that another leader had.
+    /// Whether `work` contains a COMMIT for the open transaction, or may be the retry of one that an earlier leader
+    /// received.
     pub(super) fn may_commit(&self, work: &Work) -> bool {
         // Only that leader knew the stored texts.
-        let is_elsewhere = matches!(self.state, State::Elsewhere(_));
-        let is_commit = |text: &Text| {
+        let is_in_doubt = matches!(self.state, TransactionState::InDoubt(_));
+        let is_commit = |text: &SqlRef| {
             let has_commit = |text: &str| sql::statements(text).any(|sql| classify(sql) == Class::Commit);
-            self.stored(text).map_or(is_elsewhere, has_commit)
+            self.stored(text).map_or(is_in_doubt, has_commit)
         };
         let in_batch = |batch: &Batch| batch.steps.iter().any(|step| is_commit(&step.stmt.text));
         let in_request = |request: &Request| match request {
@@ -36,41 +36,40 @@ impl Stream {
             Request::Sequence(text) => is_commit(text),
             _ => false,
         };
-        (is_elsewhere || matches!(self.state, State::Open(_)))
+        (is_in_doubt || matches!(self.state, TransactionState::Open(_)))
             && match work {
                 Work::Requests(requests) => requests.iter().any(in_request),
                 Work::Cursor(batch) => in_batch(batch),
             }
     }
 
-    /// Finds out what has become of a transaction that another leader had, if `work` can have committed it.
-    pub(crate) async fn find_out(&mut self, call: &Call, work: &Work) -> Result<(), Failure> {
-        if let State::Elsewhere(name) = self.state {
+    /// Looks up the outcome of an in-doubt transaction, if `work` may have committed it.
+    pub(crate) async fn resolve_transaction(&mut self, call: &Call, work: &Work) -> Result<(), Failure> {
+        if let TransactionState::InDoubt(name) = self.state {
             self.state = match self.may_commit(work) {
-                // A client that sends no COMMIT has sent none before: each answer has another baton.
-                false => State::Lost(Error::gone()),
+                // Each response has a new baton, so a request without a COMMIT isn't the retry of one.
+                false => TransactionState::Lost(Error::gone()),
                 true => match call.store()?.fate(name).await? {
-                    Fate::Committed => State::Committed,
-                    Fate::Undone => State::Lost(Error::gone()),
-                    Fate::Unknown => State::Lost(Error::unknown()),
+                    Fate::Committed => TransactionState::Committed,
+                    Fate::Undone => TransactionState::Lost(Error::gone()),
+                    Fate::Unknown => TransactionState::Lost(Error::unknown()),
                 },
             };
         }
         Ok(())
     }
 
-    /// Answers a request.
-    pub(crate) async fn answer(&mut self, call: &Call, request: Request) -> Answer {
+    pub(crate) async fn answer(&mut self, call: &Call, request: Request) -> StreamResult {
         match self.respond(call, request).await {
-            Ok(response) => Answer::Ok { response },
-            Err(error) => Answer::Error { error },
+            Ok(response) => StreamResult::Ok { response },
+            Err(error) => StreamResult::Error { error },
         }
     }
 
-    async fn respond(&mut self, call: &Call, request: Request) -> Done<Response> {
+    async fn respond(&mut self, call: &Call, request: Request) -> Outcome<Response> {
         Ok(match request {
             Request::Close => {
-                self.state = State::Autocommit { forgives: false };
+                self.state = TransactionState::Autocommit { allows_rollback: false };
                 self.texts.clear();
                 Response::Close
             }
@@ -79,13 +78,13 @@ impl Stream {
             Request::Sequence(text) => {
                 let text = self.text(text)?;
                 for sql in sql::statements(&text) {
-                    self.run(call, sql.into(), Vec::new(), Wanted::Nothing).await?;
+                    self.run(call, sql.into(), Vec::new(), WantRows::No).await?;
                 }
                 Response::Sequence
             }
             Request::Describe(text) => Response::Describe { result: self.describe(call, text).await? },
             Request::StoreSql { sql_id, sql } => {
-                let mut held = call.api.memory.enter();
+                let mut held = call.api.memory.reservation();
                 call.api.memory.add(&mut held, sql.len())?;
                 self.texts.insert(sql_id, (sql, held));
                 Response::StoreSql
@@ -99,29 +98,29 @@ impl Stream {
     }
 
     fn is_autocommit(&self) -> bool {
-        matches!(self.state, State::Autocommit { .. })
+        matches!(self.state, TransactionState::Autocommit { .. })
     }
 
     /// Returns the text of a statement, if there is one.
-    fn stored<'a>(&'a self, text: &'a Text) -> Option<&'a str> {
+    fn stored<'a>(&'a self, text: &'a SqlRef) -> Option<&'a str> {
         text.sql.as_deref().or_else(|| self.texts.get(&text.sql_id?).map(|(text, _)| text.as_str()))
     }
 
-    fn text(&self, text: Text) -> Done<String> {
+    fn text(&self, text: SqlRef) -> Outcome<String> {
         match text {
-            Text { sql: Some(sql), sql_id: None } => Ok(sql),
-            Text { sql: None, sql_id: Some(id) } => match (self.texts.get(&id), &self.state) {
+            SqlRef { sql: Some(sql), sql_id: None } => Ok(sql),
+            SqlRef { sql: None, sql_id: Some(id) } => match (self.texts.get(&id), &self.state) {
                 (Some((text, _)), _) => Ok(text.clone()),
-                // Only the leader before had the text. It may be the COMMIT, so the client must hear what became of that.
-                (None, State::Committed) => Err(Error::answer_lost()),
-                (None, State::Lost(error)) => Err(error.clone()),
-                (None, _) => Err(Error::text(format!("no SQL text is stored under the number {id}"))),
+                // Only the previous leader had the text. It may be the COMMIT, so the client must learn the outcome.
+                (None, TransactionState::Committed) => Err(Error::results_lost()),
+                (None, TransactionState::Lost(error)) => Err(error.clone()),
+                (None, _) => Err(Error::text(format!("no SQL text is stored with sql_id {id}"))),
             },
-            _ => Err(Error::text("a statement needs either a text or the number of a stored one")),
+            _ => Err(Error::text("a statement needs either sql or sql_id")),
         }
     }
 
-    async fn execute(&mut self, call: &Call, statement: Statement) -> Done<Rows> {
+    async fn execute(&mut self, call: &Call, statement: Statement) -> Outcome<Rows> {
         let Statement { text, args, named_args, want_rows } = statement;
         let sql = self.text(text)?;
         if sql::statements(&sql).count() > 1 {
@@ -131,14 +130,14 @@ impl Stream {
             });
         }
         let parameters = rows::parameters(args, named_args);
-        self.run(call, sql, parameters, if want_rows == Some(false) { Wanted::Nothing } else { Wanted::Rows }).await
+        self.run(call, sql, parameters, if want_rows == Some(false) { WantRows::No } else { WantRows::Yes }).await
     }
 
-    /// Runs the steps of a batch, as far as their conditions hold.
+    /// Runs those steps of a batch whose conditions are met.
     pub(crate) async fn batch(&mut self, call: &Call, batch: Batch) -> BatchResult {
         let mut done = BatchResult::default();
         for step in batch.steps {
-            let runs = step.condition.is_none_or(|condition| self.holds(&condition, &done));
+            let runs = step.condition.is_none_or(|condition| self.is_met(&condition, &done));
             let ran = if runs { Some(self.execute(call, step.stmt).await) } else { None };
             let (result, error) = match ran {
                 Some(Ok(result)) => (Some(result), None),
@@ -151,19 +150,25 @@ impl Stream {
         done
     }
 
-    fn holds(&self, condition: &Condition, done: &BatchResult) -> bool {
+    fn is_met(&self, condition: &Condition, done: &BatchResult) -> bool {
         match condition {
             Condition::Ok { step } => matches!(done.step_results.get(*step), Some(Some(_))),
             Condition::Error { step } => matches!(done.step_errors.get(*step), Some(Some(_))),
-            Condition::Not { cond } => !self.holds(cond, done),
-            Condition::And { conds } => conds.iter().all(|condition| self.holds(condition, done)),
-            Condition::Or { conds } => conds.iter().any(|condition| self.holds(condition, done)),
+            Condition::Not { cond } => !self.is_met(cond, done),
+            Condition::And { conds } => conds.iter().all(|condition| self.is_met(condition, done)),
+            Condition::Or { conds } => conds.iter().any(|condition| self.is_met(condition, done)),
             Condition::IsAutocommit => self.is_autocommit(),
         }
     }
 
     /// Runs one statement.
-    async fn run(&mut self, call: &Call, sql: String, parameters: Vec<Parameter>, wanted: Wanted) -> Done<Rows> {
+    async fn run(
+        &mut self,
+        call: &Call,
+        sql: String,
+        parameters: Vec<Parameter>,
+        want_rows: WantRows,
+    ) -> Outcome<Rows> {
         match classify(&sql) {
             Class::Begin => return self.begin(call).await,
             Class::Commit => return self.commit(call).await,
@@ -171,19 +176,19 @@ impl Stream {
             _ => {}
         }
         match &self.state {
-            State::Lost(error) | State::NotBegun(error) => Err(error.clone()),
-            State::Elsewhere(_) => Err(Error::gone()),
-            State::Committed => Err(Error::answer_lost()),
-            State::Open(_) => self.step(call, sql, parameters, wanted).await,
-            State::Autocommit { .. } => {
-                self.state = State::Autocommit { forgives: false };
-                alone(call, command::Statement { sql, parameters }, wanted, &mut self.results).await
+            TransactionState::Lost(error) | TransactionState::NotBegun(error) => Err(error.clone()),
+            TransactionState::InDoubt(_) => Err(Error::gone()),
+            TransactionState::Committed => Err(Error::results_lost()),
+            TransactionState::Open(_) => self.step(call, sql, parameters, want_rows).await,
+            TransactionState::Autocommit { .. } => {
+                self.state = TransactionState::Autocommit { allows_rollback: false };
+                autocommit(call, command::Statement { sql, parameters }, want_rows, &mut self.results).await
             }
         }
     }
 
-    async fn begin(&mut self, call: &Call) -> Done<Rows> {
-        if let State::Open(_) = self.state {
+    async fn begin(&mut self, call: &Call) -> Outcome<Rows> {
+        if let TransactionState::Open(_) = self.state {
             return Err(Error::text("cannot start a transaction within a transaction"));
         }
         let begun = match store(call) {
@@ -192,55 +197,65 @@ impl Stream {
         };
         let (state, done) = match begun {
             Ok(transaction) => {
-                let (transaction, held) = (Box::new(transaction), call.api.memory.enter());
-                (State::Open(Open { transaction, has_written: false, held }), Ok(Rows::default()))
+                let (transaction, held) = (Box::new(transaction), call.api.memory.reservation());
+                (TransactionState::Open(Open { transaction, has_written: false, held }), Ok(Rows::default()))
             }
-            Err(error) => (State::NotBegun(error.clone()), Err(error)),
+            Err(error) => (TransactionState::NotBegun(error.clone()), Err(error)),
         };
         self.state = state;
         done
     }
 
-    async fn commit(&mut self, call: &Call) -> Done<Rows> {
-        match std::mem::replace(&mut self.state, State::Autocommit { forgives: true }) {
-            State::Autocommit { .. } => Err(Error::text("cannot commit - no transaction is active")),
-            State::Lost(error) | State::NotBegun(error) => Err(error),
-            State::Elsewhere(_) => Err(Error::gone()),
-            State::Committed => {
-                self.state = State::Autocommit { forgives: false };
+    async fn commit(&mut self, call: &Call) -> Outcome<Rows> {
+        match std::mem::replace(&mut self.state, TransactionState::Autocommit { allows_rollback: true }) {
+            TransactionState::Autocommit { .. } => Err(Error::text("cannot commit - no transaction is active")),
+            TransactionState::Lost(error) | TransactionState::NotBegun(error) => Err(error),
+            TransactionState::InDoubt(_) => Err(Error::gone()),
+            TransactionState::Committed => {
+                self.state = TransactionState::Autocommit { allows_rollback: false };
                 Ok(Rows::default())
             }
             // The client may have lost the permission since its last write.
-            State::Open(open) if open.has_written && !may_write(call).await => Err(Error::unauthorized()),
-            State::Open(Open { transaction, has_written, held }) => match transaction.commit(author(call)).await {
-                Ok(_) => {
-                    self.state = State::Autocommit { forgives: false };
-                    Ok(Rows::default())
-                }
-                Err(failed) => {
-                    if let Some(transaction) = failed.open {
-                        self.state = State::Open(Open { transaction, has_written, held });
+            TransactionState::Open(open) if open.has_written && !may_write(call).await => Err(Error::unauthorized()),
+            TransactionState::Open(Open { transaction, has_written, held }) => {
+                match transaction.commit(author(call)).await {
+                    Ok(_) => {
+                        self.state = TransactionState::Autocommit { allows_rollback: false };
+                        Ok(Rows::default())
                     }
-                    let error = Error::from(failed.error);
-                    self.is_certain &= !error.is_unknown();
-                    Err(error)
+                    Err(failed) => {
+                        if let Some(transaction) = failed.open {
+                            self.state = TransactionState::Open(Open { transaction, has_written, held });
+                        }
+                        let error = Error::from(failed.error);
+                        self.is_outcome_known &= !error.is_unknown();
+                        Err(error)
+                    }
                 }
-            },
+            }
         }
     }
 
-    fn roll_back(&mut self) -> Done<Rows> {
-        match std::mem::replace(&mut self.state, State::Autocommit { forgives: false }) {
-            State::Autocommit { forgives: false } => Err(Error::text("cannot rollback - no transaction is active")),
-            State::Committed => Err(Error::answer_lost()),
+    fn roll_back(&mut self) -> Outcome<Rows> {
+        match std::mem::replace(&mut self.state, TransactionState::Autocommit { allows_rollback: false }) {
+            TransactionState::Autocommit { allows_rollback: false } => {
+                Err(Error::text("cannot rollback - no transaction is active"))
+            }
+            TransactionState::Committed => Err(Error::results_lost()),
             _ => Ok(Rows::default()),
         }
     }
 
     /// Runs a statement in the open transaction.
-    async fn step(&mut self, call: &Call, sql: String, parameters: Vec<Parameter>, wanted: Wanted) -> Done<Rows> {
-        let State::Open(Open { transaction, has_written, held }) = &mut self.state else {
-            unreachable!("the caller has looked")
+    async fn step(
+        &mut self,
+        call: &Call,
+        sql: String,
+        parameters: Vec<Parameter>,
+        want_rows: WantRows,
+    ) -> Outcome<Rows> {
+        let TransactionState::Open(Open { transaction, has_written, held }) = &mut self.state else {
+            unreachable!("the caller checked that a transaction is open")
         };
         let size = sql.len() + parameters.iter().map(rows::size).sum::<usize>();
         call.api.memory.add(held, size)?;
@@ -251,7 +266,7 @@ impl Stream {
                 *has_written |= answer.ran.is_write;
                 self.results.extend(answer.held);
                 let Ran { result, code, last_insert_rowid, .. } = answer.ran;
-                let done = rows::result(result, code, is_change, last_insert_rowid, wanted);
+                let done = rows::result(result, code, is_change, last_insert_rowid, want_rows);
                 if !answer.is_over {
                     return done;
                 }
@@ -259,31 +274,31 @@ impl Stream {
             }
             Err(error) => Err(error.into()),
         };
-        self.state = State::Lost(ended.clone().expect_err("the transaction has ended"));
+        self.state = TransactionState::Lost(ended.clone().expect_err("the transaction has ended"));
         ended
     }
 
-    async fn describe(&mut self, call: &Call, text: Text) -> Done<Description> {
+    async fn describe(&mut self, call: &Call, text: SqlRef) -> Outcome<Description> {
         let sql = self.text(text)?;
         let store = store(call)?;
         let described = match &self.state {
-            State::Open(Open { transaction, .. }) => transaction.describe(sql).await?,
+            TransactionState::Open(Open { transaction, .. }) => transaction.describe(sql).await?,
             _ => store.begin().await?.describe(sql).await?,
         };
         Ok(rows::description(described))
     }
 }
 
-/// The name of the user who calls.
+/// Returns the client's user name.
 pub(crate) fn user(call: &Call) -> Option<String> {
     call.credentials.as_ref().map(|credentials| credentials.username.clone())
 }
 
-fn store(call: &Call) -> Done<&rqlite_store::Store> {
+fn store(call: &Call) -> Outcome<&rqlite_store::Store> {
     Ok(call.store()?)
 }
 
-/// Whether the client may use `/db/execute`. Everybody who comes here may use `/db/query`.
+/// Whether the client has the permission `execute`. The route has already checked `query`.
 async fn may_write(call: &Call) -> bool {
     call.api.auth.check(call.credentials.as_ref(), &[Permission::Execute]).await.is_ok()
 }
@@ -294,7 +309,12 @@ fn author(call: &Call) -> Author {
 }
 
 /// Runs a statement outside of a transaction.
-async fn alone(call: &Call, statement: command::Statement, wanted: Wanted, results: &mut Vec<Held>) -> Done<Rows> {
+async fn autocommit(
+    call: &Call,
+    statement: command::Statement,
+    want_rows: WantRows,
+    results: &mut Vec<Held>,
+) -> Outcome<Rows> {
     let is_change = classify(&statement.sql).counts_rows();
     let store = store(call)?;
     let Classified { statements, reads_only } = store.classify(Statements::from([statement])).await?;
@@ -307,13 +327,13 @@ async fn alone(call: &Call, statement: command::Statement, wanted: Wanted, resul
     match store.on_behalf_of(author(call)).request(query(call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
         Requested::Reads(reads) => {
             let grounds = reads.grounds;
-            let read = rows::read(reads.reading, wanted, results).await;
+            let read = rows::read(reads.reading, want_rows, results).await;
             store.confirm_lease(grounds).await?;
             read
         }
         Requested::Logged(executed, _) => match (executed.error, executed.results.into_iter().next()) {
             (Some(error), _) => Err(Error::text(error)),
-            (None, Some(result)) => rows::result(result, 0, is_change, executed.counts[1], wanted),
+            (None, Some(result)) => rows::result(result, 0, is_change, executed.counts[1], want_rows),
             (None, None) => Ok(Rows::default()),
         },
     }

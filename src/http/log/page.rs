@@ -1,4 +1,4 @@
-//! Chooses the writes for an answer of `/db/log`, and limits their number and their size.
+//! Filters the writes for a page of `/db/log`, and limits their number and size.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use super::values::hidden;
-use crate::moment;
+use super::redact::redact;
+use super::time;
 use crate::params::Params;
 use rqlite_backup::history::archiver::has_begun;
 use rqlite_backup::history::writes::SKEW;
@@ -18,17 +18,17 @@ use rqlite_storage::command::{self, Author, Parameter};
 use rqlite_store::history::Archived;
 use rqlite_store::writes::Outcome;
 
-/// Number of writes in an answer, unless the client wants another one, and the largest number that it can get.
-const WRITES: usize = 100;
+/// Default and maximum number of writes on a page.
+const WRITES_DEFAULT: usize = 100;
 const WRITES_MAX: usize = 1000;
 
-/// Bytes of SQL and values in an answer, and of a single write. A longer write is cut off.
+/// Maximum bytes of SQL and values on a page, and in a single write. A longer write is truncated.
 const BYTES_MAX: usize = 1 << 20;
 const WRITE_BYTES_MAX: usize = 16 << 10;
 
 /// Which writes the client wants.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Wish {
+pub(crate) struct Filter {
     from: Option<Duration>,
     pub until: Option<Duration>,
     /// In lower case.
@@ -38,28 +38,30 @@ pub(crate) struct Wish {
     changed: Option<u32>,
     deleted: Option<u32>,
     limit: usize,
-    /// The line and the entry before which to go on. The line may be empty.
+    /// The cursor: a timeline, which may be empty, and the index before which to continue.
     next: Option<(String, u64)>,
 }
 
-impl Wish {
+impl Filter {
     /// Reads the parameters of a request. `now` is the time since 1970.
-    pub(crate) fn of(params: &Params, now: Duration) -> Result<Self, String> {
-        let time = |name, text: &Option<String>| text.as_ref().map(|text| moment::time(name, text, now)).transpose();
+    pub(crate) fn parse(params: &Params, now: Duration) -> Result<Self, String> {
+        let time = |name, text: &Option<String>| text.as_ref().map(|text| time::parse(name, text, now)).transpose();
         let rows = |name, text: &Option<String>| {
             text.as_ref().map(|text| text.parse().map_err(|_| format!("{name} must be a number of rows"))).transpose()
         };
         let limit = match params.limit.as_deref().map(str::parse::<usize>) {
-            None => WRITES,
+            None => WRITES_DEFAULT,
             Some(Ok(limit @ 1..=WRITES_MAX)) => limit,
             Some(_) => return Err(format!("limit must be a number from 1 to {WRITES_MAX}")),
         };
         let next = params.next.as_deref().map(|next| {
-            let (line, index) = next.split_once('/').unwrap_or(("", next));
-            // The line becomes a part of the names of objects.
-            let is_name = line.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+            let (timeline, index) = next.split_once('/').unwrap_or(("", next));
+            // The timeline becomes part of object names.
+            let is_name = timeline.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
             let index = index.parse::<u64>().ok().filter(|_| is_name);
-            index.map(|index| (line.to_string(), index)).ok_or("next must be the value that another answer has there")
+            index
+                .map(|index| (timeline.to_string(), index))
+                .ok_or("next must be the value of next in an earlier response")
         });
         Ok(Self {
             from: time("from", &params.from)?,
@@ -73,20 +75,20 @@ impl Wish {
         })
     }
 
-    /// Whether a write has enough rows, or may have.
-    fn has_rows(&self, write: Write<'_>, outcome: Outcome) -> bool {
-        let exceeds = |rows, least: Option<u32>| least.is_none_or(|least| rows > least);
+    /// Whether a write exceeds the row thresholds, or may do so.
+    fn matches_rows(&self, write: Write<'_>, outcome: Outcome) -> bool {
+        let exceeds = |rows, threshold: Option<u32>| threshold.is_none_or(|threshold| rows > threshold);
         let may_delete = |one: Written<'_>| has_word(&one.sql.to_lowercase(), "delete");
         match outcome {
             Outcome::Rows { changed, deleted } => exceeds(changed, self.changed) && exceeds(deleted, self.deleted),
-            // The other statements of a request have their effect, although one fails.
+            // If one statement of a request fails, the others still take effect.
             Outcome::Unknown | Outcome::Failed => {
                 self.deleted.is_none() || !write.is_whole || write.statements().any(may_delete)
             }
         }
     }
 
-    fn has(&self, sql: &str) -> bool {
+    fn matches_sql(&self, sql: &str) -> bool {
         let sql = sql.to_lowercase();
         let has_text = self.text.as_ref().is_none_or(|text| sql.contains(text));
         has_text && self.table.as_ref().is_none_or(|table| has_word(&sql, table))
@@ -100,66 +102,72 @@ fn has_word(text: &str, word: &str) -> bool {
         .any(|(at, _)| !text[..at].ends_with(is_part) && !text[at + word.len()..].starts_with(is_part))
 }
 
-/// An answer while it grows. It gets the entries of the log from the newest to the oldest.
+/// A page that is being built from log entries, newest first.
 pub(crate) struct Page {
-    pub(crate) wish: Wish,
+    pub(crate) filter: Filter,
     sees_values: bool,
-    /// What comes next: the entries of this line before `end`. The line is empty if there is no archive.
-    pub line: String,
+    /// The search continues with the entries of this timeline before `end`. The timeline is empty if there is no log
+    /// archive.
+    pub timeline: String,
     pub end: u64,
     writes: Vec<Value>,
     bytes: usize,
     /// When the oldest known command was proposed.
     since: Option<Duration>,
-    state: State,
+    progress: Progress,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum State {
-    /// Everything before may still be wanted.
-    Looking,
-    /// There is no room for more, or no time.
+enum Progress {
+    /// Older entries may still match.
+    Searching,
+    /// The page is full, or the search has timed out.
     Paused,
-    /// What comes before is older than the client wants.
+    /// All remaining entries are older than `from`.
     Complete,
 }
 
 impl Page {
-    /// Begins where the client wants to go on, or else before the entry at `end` of `line`. The last command there was proposed at
+    /// Starts at the client's cursor, or else before index `end` of `timeline`, whose last command was proposed at
     /// `time`. The log may be empty, for example after a load.
-    pub(crate) fn new(mut wish: Wish, sees_values: bool, (line, end): (&str, u64), time: Option<Duration>) -> Self {
-        let since = time.filter(|_| wish.next.is_none());
-        let (line, end) = wish.next.take().unwrap_or_else(|| (line.into(), end));
-        let (writes, bytes, state) = (Vec::new(), 0, State::Looking);
-        Self { wish, sees_values, line, end, writes, bytes, since, state }
+    pub(crate) fn new(
+        mut filter: Filter,
+        sees_values: bool,
+        (timeline, end): (&str, u64),
+        time: Option<Duration>,
+    ) -> Self {
+        let since = time.filter(|_| filter.next.is_none());
+        let (timeline, end) = filter.next.take().unwrap_or_else(|| (timeline.into(), end));
+        let (writes, bytes, progress) = (Vec::new(), 0, Progress::Searching);
+        Self { filter, sees_values, timeline, end, writes, bytes, since, progress }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
-    /// Number of writes for which there is still room.
-    pub(crate) fn room(&self) -> usize {
-        self.wish.limit - self.writes.len()
+    /// Number of writes that still fit on the page.
+    pub(crate) fn remaining(&self) -> usize {
+        self.filter.limit - self.writes.len()
     }
 
-    /// Whether older entries are wanted now.
-    pub(crate) fn goes_on(&mut self, deadline: Instant) -> bool {
-        if self.state == State::Looking && Instant::now() >= deadline {
-            self.state = State::Paused;
+    /// Whether to search older entries. Pauses the search at `deadline`.
+    pub(crate) fn should_continue(&mut self, deadline: Instant) -> bool {
+        if self.progress == Progress::Searching && Instant::now() >= deadline {
+            self.progress = Progress::Paused;
         }
-        self.state == State::Looking
+        self.progress == Progress::Searching
     }
 
-    /// Ends the answer here. The client can go on with another request.
+    /// Ends the page here, with a cursor for the next one.
     pub(crate) fn pause(&mut self) {
-        self.state = State::Paused;
+        self.progress = Progress::Paused;
     }
 
-    /// Whether the client wants to see this entry, and there is room for it.
-    pub(crate) fn wants(&self, entry: &Archived, outcome: Outcome) -> bool {
-        let Wish { from, until, text, table, .. } = &self.wish;
-        let is_possible = self.state == State::Looking && entry.index < self.end;
+    /// Whether the entry matches the filter, and the search is still running.
+    pub(crate) fn matches(&self, entry: &Archived, outcome: Outcome) -> bool {
+        let Filter { from, until, text, table, .. } = &self.filter;
+        let is_possible = self.progress == Progress::Searching && entry.index < self.end;
         let Some(command) = entry.command.as_deref().filter(|_| is_possible) else { return false };
         let time = writes::time(command);
         let is_in_time = from.is_none_or(|from| time >= from) && until.is_none_or(|until| time < until);
@@ -167,48 +175,49 @@ impl Page {
         match write.origin {
             // These concern all tables.
             Origin::Load(_) | Origin::Boot => true,
-            _ if !self.wish.has_rows(write, outcome) => false,
+            _ if !self.filter.matches_rows(write, outcome) => false,
             _ if text.is_none() && table.is_none() => true,
-            _ if self.sees_values => write.statements().any(|one| self.wish.has(&one.sql)),
-            // Otherwise somebody could find out values by looking for them.
-            _ => write.statements().any(|one| self.wish.has(&hidden(&one.sql))),
+            _ if self.sees_values => write.statements().any(|one| self.filter.matches_sql(&one.sql)),
+            // Searching the original SQL would reveal its values.
+            _ => write.statements().any(|one| self.filter.matches_sql(&redact(&one.sql))),
         }
     }
 
-    /// Adds the next entry that the client wants to see, as long as there is room.
+    /// Adds a matching entry, unless the page is full.
     pub(crate) fn add(&mut self, entry: &Archived, outcome: Outcome) {
-        let Some(command) = entry.command.as_deref().filter(|_| self.state == State::Looking) else { return };
+        let Some(command) = entry.command.as_deref().filter(|_| self.progress == Progress::Searching) else { return };
         let Some(write) = Write::of(command) else { return };
-        let (shown, bytes) = self.describe(entry.index, command, write, outcome);
-        self.writes.push(shown);
+        let (json, bytes) = self.describe(entry.index, command, write, outcome);
+        self.writes.push(json);
         self.bytes += bytes;
         self.end = entry.index;
-        if self.room() == 0 || self.bytes + WRITE_BYTES_MAX > BYTES_MAX {
-            self.state = State::Paused;
+        if self.remaining() == 0 || self.bytes + WRITE_BYTES_MAX > BYTES_MAX {
+            self.progress = Progress::Paused;
         }
     }
 
-    /// Notes that everything from the entry at `first` on was looked at. The first command there was proposed at `time`.
-    pub(crate) fn turn(&mut self, first: u64, time: Option<Duration>) {
-        if self.state != State::Looking {
+    /// Records that all entries from index `first` on were searched. The first command among them was proposed at
+    /// `time`.
+    pub(crate) fn advance(&mut self, first: u64, time: Option<Duration>) {
+        if self.progress != Progress::Searching {
             return;
         }
         (self.end, self.since) = (first, time.or(self.since));
-        if time.is_some_and(|time| self.wish.from.is_some_and(|from| time + SKEW < from)) {
-            self.state = State::Complete;
+        if time.is_some_and(|time| self.filter.from.is_some_and(|from| time + SKEW < from)) {
+            self.progress = Progress::Complete;
         }
     }
 
-    /// Returns the answer.
+    /// Returns the page as JSON.
     pub(crate) fn finish(self) -> Value {
-        let mut answer = json!({"writes": self.writes});
-        match self.state {
-            State::Paused if self.line.is_empty() => answer["next"] = self.end.to_string().into(),
-            State::Paused => answer["next"] = format!("{}/{}", self.line, self.end).into(),
-            State::Looking if self.since.is_some() => answer["known_since"] = rfc3339(self.since).into(),
-            State::Looking | State::Complete => {}
+        let mut page = json!({"writes": self.writes});
+        match self.progress {
+            Progress::Paused if self.timeline.is_empty() => page["next"] = self.end.to_string().into(),
+            Progress::Paused => page["next"] = format!("{}/{}", self.timeline, self.end).into(),
+            Progress::Searching if self.since.is_some() => page["known_since"] = rfc3339(self.since).into(),
+            Progress::Searching | Progress::Complete => {}
         }
-        answer
+        page
     }
 
     /// Returns a write as clients see it, and about how many bytes that takes.
@@ -221,68 +230,68 @@ impl Page {
             Origin::Boot => "boot",
             Origin::Vacuum => "vacuum",
         };
-        let mut shown = json!({"index": index, "time": rfc3339(Some(writes::time(command))), "kind": kind});
+        let mut json = json!({"index": index, "time": rfc3339(Some(writes::time(command))), "kind": kind});
         let author = if self.sees_values { writes::author(command) } else { Author::default() };
         if !author.user.is_empty() {
-            shown["user"] = author.user.as_str().into();
+            json["user"] = author.user.as_str().into();
         }
         if let Some(address) = author.ip() {
-            shown["address"] = address.to_string().into();
+            json["address"] = address.to_string().into();
         }
         match outcome {
             Outcome::Unknown => {}
             Outcome::Rows { changed, deleted } => {
-                shown["rows_changed"] = changed.into();
+                json["rows_changed"] = changed.into();
                 if deleted > 0 {
-                    shown["rows_deleted"] = deleted.into();
+                    json["rows_deleted"] = deleted.into();
                 }
             }
-            Outcome::Failed => shown["failed"] = true.into(),
+            Outcome::Failed => json["failed"] = true.into(),
         }
         if let Origin::Load(bytes) = write.origin {
-            shown["bytes"] = bytes.into();
+            json["bytes"] = bytes.into();
         }
-        if has_begun(&self.line) {
-            shown["before"] = format!("{}/{}", self.line, index.saturating_sub(1)).into();
+        if has_begun(&self.timeline) {
+            json["before"] = format!("{}/{}", self.timeline, index.saturating_sub(1)).into();
         }
-        let mut room = Room { bytes: WRITE_BYTES_MAX, is_exceeded: !write.is_whole };
+        let mut budget = Budget { bytes: WRITE_BYTES_MAX, is_exceeded: !write.is_whole };
         let (mut statements, mut names) = (Vec::new(), Vec::new());
         for written in write.statements() {
-            if room.bytes == 0 {
-                room.is_exceeded = true;
+            if budget.bytes == 0 {
+                budget.is_exceeded = true;
                 break;
             }
-            for class in sql::statements(&written.sql[..written.sql.floor_char_boundary(room.bytes)]).map(classify) {
+            for class in sql::statements(&written.sql[..written.sql.floor_char_boundary(budget.bytes)]).map(classify) {
                 if let Class::Write(_, Some(name)) = class
                     && !names.contains(&name)
                 {
-                    room.take(name.len());
+                    budget.take(name.len());
                     names.push(name);
                 }
             }
-            statements.push(self.statement(&written, &mut room));
+            statements.push(self.statement(&written, &mut budget));
         }
         if !names.is_empty() {
-            shown["tables"] = names.into();
+            json["tables"] = names.into();
         }
         if !statements.is_empty() {
-            shown["statements"] = statements.into();
+            json["statements"] = statements.into();
         }
-        if room.is_exceeded {
-            shown["truncated"] = true.into();
+        if budget.is_exceeded {
+            json["truncated"] = true.into();
         }
-        (shown, WRITE_BYTES_MAX - room.bytes + 200)
+        (json, WRITE_BYTES_MAX - budget.bytes + 200)
     }
 
-    fn statement(&self, written: &Written<'_>, room: &mut Room) -> Value {
+    fn statement(&self, written: &Written<'_>, budget: &mut Budget) -> Value {
         if !self.sees_values {
-            return json!({"sql": room.text(&hidden(&written.sql))});
+            return json!({"sql": budget.text(&redact(&written.sql))});
         }
-        let mut statement = json!({"sql": room.text(&written.sql)});
+        let mut statement = json!({"sql": budget.text(&written.sql)});
         let (mut named, mut values) = (Map::new(), Vec::new());
         for Parameter { name, value } in written.parameters() {
-            if room.bytes == 0 {
-                room.is_exceeded = true;
+            if budget.bytes == 0 {
+                budget.is_exceeded = true;
                 break;
             }
             let value = match value {
@@ -291,14 +300,14 @@ impl Page {
                 Some(command::Value::Real(real)) if real.is_finite() => real.into(),
                 // JSON has no infinity.
                 Some(command::Value::Real(real)) => real.to_string().into(),
-                Some(command::Value::Text(text)) => room.text(&text).into(),
+                Some(command::Value::Text(text)) => budget.text(&text).into(),
                 Some(command::Value::Blob(blob)) => {
-                    let most = room.bytes / 4 * 3;
-                    room.is_exceeded |= blob.len() > most;
-                    room.text(&BASE64_STANDARD.encode(&blob[..blob.len().min(most)])).into()
+                    let limit = budget.bytes / 4 * 3;
+                    budget.is_exceeded |= blob.len() > limit;
+                    budget.text(&BASE64_STANDARD.encode(&blob[..blob.len().min(limit)])).into()
                 }
             };
-            room.take(8);
+            budget.take(8);
             match name.is_empty() {
                 true => values.push(value),
                 false => drop(named.insert(name, value)),
@@ -313,18 +322,18 @@ impl Page {
     }
 }
 
-/// What is left of the bytes that a write may take in the answer.
-struct Room {
+/// The bytes that a write may still take on the page.
+struct Budget {
     bytes: usize,
     is_exceeded: bool,
 }
 
-impl Room {
+impl Budget {
     fn take(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// Cuts a text off if it is too long.
+    /// Takes a text from the budget, truncated to fit.
     fn text(&mut self, text: &str) -> String {
         let fitting = &text[..text.floor_char_boundary(self.bytes)];
         self.is_exceeded |= fitting.len() < text.len();

@@ -17,23 +17,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::rows::{Rows, Unfit};
+use self::rows::{RowError, Rows};
 use super::params::Options;
-use super::slow::Slow;
+use super::slow::SlowLog;
 use rqlite_base::go::json_writer::{Json, Mark};
 use rqlite_base::panics::{Panicked, contain};
 use rqlite_storage::db::read_memory::{self, Held, Refusal, Share};
 use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
 
-/// More bytes than follow a row before the client gets it.
-const END: usize = 4096;
+/// Upper bound on what is rendered after a row before the buffer is taken.
+const TRAILER_BYTES_MAX: usize = 4096;
 
 /// The fields after the results. Those that are empty or zero are left out.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Trailer<'a> {
     /// Why the request failed as a whole. The results rendered before are removed.
     pub error: Option<&'a str>,
-    /// What a load has to say about its file. rqlite has no such field.
+    /// Warnings about a loaded file. rqlite has no such field.
     pub warnings: &'a [String],
     /// Shown if the client asked for timings.
     pub elapsed: Duration,
@@ -66,8 +66,8 @@ pub(crate) struct Render {
     /// Number of results so far.
     results: usize,
     /// Logs the statements that were slow.
-    slow: Option<Slow>,
-    /// What the rendered read takes of the memory for reads. `None`: its rows are in memory already.
+    slow: Option<SlowLog>,
+    /// The read's share of the memory for reads; `None` if its rows are already in memory.
     memory: Option<Arc<Share>>,
     /// Memory for the large rows that weren't taken yet.
     held: Vec<Held>,
@@ -107,12 +107,12 @@ impl Render {
     }
 
     /// The same as [`Render::new`], but `slow` sees how long each statement took.
-    pub(crate) fn watched(options: Options, slow: Option<Slow>) -> Render {
+    pub(crate) fn with_slow_log(options: Options, slow: Option<SlowLog>) -> Render {
         Render { slow, ..Self::new(options) }
     }
 
-    /// Takes the memory for large rows from that of a read.
-    pub(crate) fn within(self, memory: Arc<Share>) -> Render {
+    /// Charges large rows to this share of the memory for reads.
+    pub(crate) fn with_memory(self, memory: Arc<Share>) -> Render {
         Render { memory: Some(memory), ..self }
     }
 
@@ -124,7 +124,7 @@ impl Render {
     /// Called at the end of each result. `elapsed` is 0 for an error.
     fn count(&mut self, elapsed: Duration) {
         if let Some(slow) = &mut self.slow {
-            slow.look(self.results, elapsed);
+            slow.record(self.results, elapsed);
         }
         self.results += 1;
     }
@@ -171,7 +171,7 @@ impl Render {
         if held.is_empty() { bytes } else { Bytes::from_owner(Part { bytes, _held: held }) }
     }
 
-    /// Tells whether the response can't be completed. If so, all further results are ignored.
+    /// Returns why the response can't be completed, if so. All further results are then ignored.
     pub(crate) fn broken(&self) -> Option<&Broken> {
         self.broken.as_ref()
     }
@@ -265,12 +265,12 @@ impl Render {
         statement.rows.count(&mut self.json, row);
         let written = match self.reserve(&statement.rows, row) {
             Ok(()) => statement.rows.write(&mut self.json, row),
-            Err(refusal) => Err(Unfit::Value(refusal.to_string())),
+            Err(refusal) => Err(RowError::Value(refusal.to_string())),
         };
         self.statement = Some(statement);
-        written.map_err(|unfit| match unfit {
-            Unfit::Value(text) => text,
-            Unfit::Infinity(text) => {
+        written.map_err(|error| match error {
+            RowError::Value(text) => text,
+            RowError::Infinity(text) => {
                 let broken = if self.json.is_taken() { Broken::Sent } else { Broken::Unsent(text.clone()) };
                 self.broken = Some(broken);
                 text
@@ -287,7 +287,7 @@ impl Render {
         if row.iter().map(size).sum::<usize>() < read_memory::LARGE / 4 {
             return Ok(());
         }
-        let bytes = rows.size(row) + END;
+        let bytes = rows.size(row) + TRAILER_BYTES_MAX;
         let held = self.memory.as_ref().map(|share| share.take(bytes as u64)).transpose();
         let reserved = held.and_then(|held| {
             let exhausted = |_| self.memory.as_ref().map_or(Refusal::Exhausted, |share| share.exhausted());

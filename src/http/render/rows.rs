@@ -33,14 +33,14 @@ enum Conversion {
 }
 
 /// Why a row can't be rendered.
-pub(crate) enum Unfit {
+pub(crate) enum RowError {
     /// The statement fails with this message.
     Value(String),
     /// Quirk: as in rqlite, an infinite number fails the whole request, not only its statement.
     Infinity(String),
 }
 
-impl From<String> for Unfit {
+impl From<String> for RowError {
     fn from(message: String) -> Self {
         Self::Value(message)
     }
@@ -60,14 +60,14 @@ impl Rows {
         Self { options, columns, sorted, count: 0 }
     }
 
-    /// Counts a row that will be written, and writes what comes before the first one. That has to wait for this row, because it
-    /// decides types that aren't declared.
+    /// Counts a row before it is written. The first row also triggers the header, because it decides the undeclared
+    /// types.
     pub(crate) fn count(&mut self, json: &mut Json, row: &[ValueRef]) {
         assert_eq!(row.len(), self.columns.len(), "a row has one value per column");
         self.count += 1;
         if self.count == 1 {
             for (column, value) in self.columns.iter_mut().zip(row) {
-                column.learn(*value);
+                column.infer_type(*value);
             }
             self.write_head(json);
         }
@@ -91,7 +91,7 @@ impl Rows {
         self.columns.iter().zip(row).map(rendered).sum()
     }
 
-    pub(crate) fn write(&self, json: &mut Json, row: &[ValueRef]) -> Result<(), Unfit> {
+    pub(crate) fn write(&self, json: &mut Json, row: &[ValueRef]) -> Result<(), RowError> {
         json.item();
         let associative = self.options.associative;
         json.open(if associative { b'{' } else { b'[' });
@@ -122,7 +122,7 @@ impl Rows {
         }
     }
 
-    fn write_value(&self, json: &mut Json, column: &Column, value: ValueRef) -> Result<(), Unfit> {
+    fn write_value(&self, json: &mut Json, column: &Column, value: ValueRef) -> Result<(), RowError> {
         match (value, column.conversion) {
             (ValueRef::Null, _) => json.literal("null"),
             (ValueRef::Integer(integer), Conversion::Date) => json.string(date::of_integer(integer)?.as_bytes()),
@@ -132,7 +132,7 @@ impl Rows {
             (ValueRef::Integer(integer), Conversion::None) => json.integer(integer),
             (ValueRef::Real(real), _) if real.is_infinite() => {
                 let sign = if real > 0.0 { '+' } else { '-' };
-                return Err(Unfit::Infinity(format!(
+                return Err(RowError::Infinity(format!(
                     "json: error calling MarshalJSON for type *http.DBResults: json: unsupported value: {sign}Inf"
                 )));
             }
@@ -145,12 +145,13 @@ impl Rows {
         Ok(())
     }
 
-    /// Writes a value so that its type can be told: a REAL has a point or an exponent, and a BLOB is never a text.
+    /// Writes a value so that its type is evident: a REAL has a point or an exponent, and a BLOB is never written as
+    /// text.
     fn write_stored(&self, json: &mut Json, value: ValueRef) {
         match value {
             ValueRef::Null => json.literal("null"),
             ValueRef::Integer(integer) => json.integer(integer),
-            // As SQLite's `quote` writes them. JSON has no word for an infinity, but such a number is read as one.
+            // SQLite's `quote` writes them like this. JSON has no infinity, but parsers read such a number as one.
             ValueRef::Real(f64::INFINITY) => json.literal("9.0e+999"),
             ValueRef::Real(f64::NEG_INFINITY) => json.literal("-9.0e+999"),
             ValueRef::Real(real) => {
@@ -223,7 +224,7 @@ impl Column {
 
     /// Sets the type of a column that declares none, by its value in the first row. After a NULL the type stays empty,
     /// whatever comes in later rows.
-    fn learn(&mut self, value: ValueRef) {
+    fn infer_type(&mut self, value: ValueRef) {
         if self.kind.is_empty() {
             self.kind.push_str(match value {
                 ValueRef::Null => "",

@@ -195,7 +195,7 @@ fn a_failed_statement_shows_nothing_but_its_error() {
 #[test]
 fn a_large_row_takes_memory_until_it_is_sent() {
     let memory = ReadMemory::new(Limits { together: 8 << 20, alone: 8 << 20 }, &os::world().host);
-    let mut render = Render::new(plain()).within(memory.share());
+    let mut render = Render::new(plain()).with_memory(memory.share());
     let large = Value::Text(vec![b'x'; 3 << 20]);
     render.begin(&columns(&[("a", "")]));
     render.row(&[large.borrow()]).unwrap();
@@ -210,7 +210,7 @@ fn a_large_row_takes_memory_until_it_is_sent() {
 }
 
 #[test]
-fn a_statement_that_fails_after_its_rows_were_taken_breaks_the_answer() {
+fn a_statement_that_fails_after_its_rows_were_taken_breaks_the_response() {
     let mut render = Render::new(plain());
     render.begin(&columns(&[("a", "")]));
     render.row(&[Value::Integer(1).borrow()]).unwrap();

@@ -1,7 +1,7 @@
-//! Answers small requests with HTTP/1.1 faster than hyper: most are read in one piece, and each answer is written in one.
+//! The fast path for small HTTP/1.1 requests: most take one read, and each response takes one write.
 //!
-//! Whatever isn't plainly such a request goes to hyper, together with the bytes that were read, and so does the rest of
-//! its connection. Both ways call the same function and write the same bytes, which `tests` checks.
+//! Any other request goes to hyper, with the bytes already read and the rest of its connection. Both paths call the
+//! same handler and write the same bytes, which `tests` checks.
 
 use std::future::{Future, pending};
 use std::pin::pin;
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::api::{Body, Response};
-use crate::connections::{Answer, Connection, Idle, Watched};
+use crate::connections::{Connection, Idle, MonitoredStream, ResponseBody};
 use rqlite_cluster::body::Request;
 
 /// Maximum size of a request, in bytes. hyper's buffer for a connection has this size, too.
@@ -28,14 +28,13 @@ const REQUEST_MAX: usize = 8 << 10;
 const FIELDS_MAX: usize = 32;
 
 /// How long a request may take to arrive. Slower ones go to hyper, where `pace` limits them.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is left to do on a connection.
-pub(crate) enum Left {
-    /// It has ended.
-    Nothing,
-    /// hyper has to serve it. If there is a response, it is the one to the next request.
-    ForHyper(Option<hyper::Response<Answer>>),
+/// What happens to a connection after the fast path.
+pub(crate) enum Next {
+    Close,
+    /// hyper takes over. If there is a response, it belongs to the next request.
+    Hyper(Option<hyper::Response<ResponseBody>>),
 }
 
 /// A request of which at least the head has arrived.
@@ -49,11 +48,11 @@ struct Head {
 
 /// Answers the requests that come on `stream`. Once `stopping` changes, the connection ends as soon as it is idle.
 pub(crate) async fn serve<F: Future<Output = Response>>(
-    stream: &mut Watched,
+    stream: &mut MonitoredStream,
     connection: &Connection,
     answer: &impl Fn(Request, Idle) -> F,
     stopping: &mut watch::Receiver<()>,
-) -> Left {
+) -> Next {
     let mut input = BytesMut::new();
     loop {
         if input.is_empty() {
@@ -61,23 +60,23 @@ pub(crate) async fn serve<F: Future<Output = Response>>(
             let read = tokio::select! {
                 biased;
                 read = stream.read_buf(&mut input) => read,
-                _ = stopping.changed() => return Left::Nothing,
+                _ = stopping.changed() => return Next::Close,
             };
             if !matches!(read, Ok(1..)) {
-                return Left::Nothing;
+                return Next::Close;
             }
         }
-        let Ok(Some(head)) = timeout(PATIENCE, receive(stream, &mut input)).await else {
+        let Ok(Some(head)) = timeout(RECEIVE_TIMEOUT, receive(stream, &mut input)).await else {
             stream.unread(input);
-            return Left::ForHyper(None);
+            return Next::Hyper(None);
         };
         let received = input.split_to(head.size + head.length).freeze();
         let request = head.request.map(|()| Body::from(received.slice(head.size..)));
-        let answering = pin!(connection.answer(answer(request, connection.idle())));
+        let answering = pin!(connection.respond(answer(request, connection.idle())));
         let Ok(mut response) = tokio::select! {
             biased;
             response = answering => response,
-            () = closed(stream, &mut input) => return Left::Nothing,
+            () = closed(stream, &mut input) => return Next::Close,
         };
         let is_last = stopping.has_changed().unwrap_or(true);
         if is_last {
@@ -87,18 +86,18 @@ pub(crate) async fn serve<F: Future<Output = Response>>(
             let mut read = BytesMut::from(received);
             read.unsplit(input);
             stream.unread(read);
-            return Left::ForHyper(Some(response));
+            return Next::Hyper(Some(response));
         };
         if stream.write_all(&output).await.is_err() || stream.flush().await.is_err() || is_last {
-            return Left::Nothing;
+            return Next::Close;
         }
     }
 }
 
 /// Reads until `input` begins with a whole request. `None`: hyper has to read it.
-async fn receive(stream: &mut Watched, input: &mut BytesMut) -> Option<Head> {
+async fn receive(stream: &mut MonitoredStream, input: &mut BytesMut) -> Option<Head> {
     let head = loop {
-        match find(input) {
+        match parse_head(input) {
             Poll::Ready(head) => break head?,
             Poll::Pending => read(stream, input).await?,
         }
@@ -109,20 +108,20 @@ async fn receive(stream: &mut Watched, input: &mut BytesMut) -> Option<Head> {
     Some(head)
 }
 
-async fn read(stream: &mut Watched, input: &mut BytesMut) -> Option<()> {
+async fn read(stream: &mut MonitoredStream, input: &mut BytesMut) -> Option<()> {
     input.reserve(REQUEST_MAX - input.len());
     matches!(stream.read_buf(input).await, Ok(1..)).then_some(())
 }
 
 /// Waits until the client closes the connection. If it sends another request, this never ends.
-async fn closed(stream: &mut Watched, input: &mut BytesMut) {
+async fn closed(stream: &mut MonitoredStream, input: &mut BytesMut) {
     if !input.is_empty() || matches!(stream.read_buf(input).await, Ok(1..)) {
         pending().await
     }
 }
 
 /// Returns the head at the beginning of `input`, once it is complete. `None`: hyper has to read it.
-fn find(input: &[u8]) -> Poll<Option<Head>> {
+fn parse_head(input: &[u8]) -> Poll<Option<Head>> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut request = httparse::Request::new(&mut fields);
     match request.parse(input) {
@@ -165,7 +164,7 @@ fn number(digits: &[u8]) -> Option<usize> {
 }
 
 /// Returns the response as hyper would write it. `None`: its body comes in pieces, or hyper would change the head.
-fn encode(response: &hyper::Response<Answer>) -> Option<Vec<u8>> {
+fn encode(response: &hyper::Response<ResponseBody>) -> Option<Vec<u8>> {
     let (status, body) = (response.status(), response.body().whole()?);
     if status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
         return None;

@@ -1,4 +1,4 @@
-//! Serves the same bytes with and without [`small`], and wants the same answers.
+//! Checks that the same requests get the same responses with and without [`small`].
 
 use std::convert::Infallible;
 
@@ -22,7 +22,7 @@ use rqlite_base::world::runtime::scope;
 const LONG: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum Mode {
     SmallFirst,
     HyperOnly,
 }
@@ -35,16 +35,16 @@ struct Client {
 
 impl Client {
     async fn connect<F: Future<Output = Response> + Send + 'static>(
-        way: Way,
+        mode: Mode,
         answer: impl Fn(Request, Idle) -> F + Send + Sync + 'static,
     ) -> Self {
         let (ours, stream) = tokio::io::duplex(1 << 20);
-        let connection = Connections::new(1).enter().await;
+        let connection = Connections::new(1).admit().await;
         let (watched, server) = (connection.watch(Box::new(ours)), server(false));
         let (stopping, stop) = watch::channel(());
-        match way {
-            Way::SmallFirst => spawn(attend(watched, connection, server, answer, stop)),
-            Way::HyperOnly => spawn(with_hyper(watched, connection, server, answer, stop, None)),
+        match mode {
+            Mode::SmallFirst => spawn(serve_connection(watched, connection, server, answer, stop)),
+            Mode::HyperOnly => spawn(with_hyper(watched, connection, server, answer, stop, None)),
         };
         Self { stream, stopping }
     }
@@ -66,8 +66,8 @@ impl Client {
     }
 }
 
-/// Returns what comes back for `bytes`, which are sent in pieces that end at `cuts`. Both ways have to give the same, except
-/// that only hyper adds a date here.
+/// Sends `bytes`, split at `cuts`, and returns the responses. Both modes must agree, except for the date that hyper
+/// adds.
 #[track_caller]
 fn check<F: Future<Output = Response> + Send + 'static>(
     bytes: &[u8],
@@ -77,9 +77,9 @@ fn check<F: Future<Output = Response> + Send + 'static>(
     cuts.extend([0, bytes.len()]);
     cuts.sort();
     let pieces: Vec<_> = cuts.windows(2).map(|ends| &bytes[ends[0]..ends[1]]).collect();
-    let [small, hyper] = [Way::SmallFirst, Way::HyperOnly].map(|way| {
+    let [small, hyper] = [Mode::SmallFirst, Mode::HyperOnly].map(|mode| {
         run(async {
-            let mut client = Client::connect(way, answer.clone()).await;
+            let mut client = Client::connect(mode, answer.clone()).await;
             client.send(&pieces).await;
             client.receive().await
         })
@@ -149,8 +149,8 @@ async fn answer_by_path(request: Request, _: Idle) -> Response {
     let seen = Bytes::from(show(request).await);
     let pieces = |last| Body::from_stream(stream::iter([Ok(seen.clone()), last]));
     match path.as_str() {
-        "/bare" => response::bare(StatusCode::UNAUTHORIZED),
-        "/nothing" => response::bare(StatusCode::NO_CONTENT),
+        "/bare" => response::empty(StatusCode::UNAUTHORIZED),
+        "/nothing" => response::empty(StatusCode::NO_CONTENT),
         "/pieces" => Response::new(pieces(Ok::<_, Infallible>(Bytes::from_static(b"the end")))),
         "/broken" => Response::new(Body::from_stream(stream::iter([Ok(seen), Err("broken")]))),
         "/empty" => with_length(Bytes::new()),
@@ -223,27 +223,27 @@ const REQUEST: &[u8] = b"POST / HTTP/1.1\r\nContent-Length: 1\r\n\r\n1";
 
 #[test]
 fn a_stop_waits_only_for_running_requests() {
-    for way in [Way::SmallFirst, Way::HyperOnly] {
+    for mode in [Mode::SmallFirst, Mode::HyperOnly] {
         run(async {
             let began = Instant::now();
-            let answer = |_, _| sleep(Duration::from_secs(2)).map(|()| response::bare(StatusCode::OK));
-            let (mut idle, mut busy) = (Client::connect(way, answer).await, Client::connect(way, answer).await);
+            let answer = |_, _| sleep(Duration::from_secs(2)).map(|()| response::empty(StatusCode::OK));
+            let (mut idle, mut busy) = (Client::connect(mode, answer).await, Client::connect(mode, answer).await);
             busy.send(&[REQUEST, REQUEST]).await;
             idle.stopping.send(()).unwrap();
             busy.stopping.send(()).unwrap();
-            assert_eq!(idle.receive().await, "", "{way:?}");
-            assert!(began.elapsed() < Duration::from_secs(1), "{way:?}");
+            assert_eq!(idle.receive().await, "", "{mode:?}");
+            assert!(began.elapsed() < Duration::from_secs(1), "{mode:?}");
             let received = busy.receive().await;
-            assert!(received.contains("\r\nConnection: close\r\n"), "{way:?}: {received}");
-            assert_eq!(received.matches("HTTP/1.1 200 OK").count(), 1, "{way:?}: {received}");
-            assert!(began.elapsed() < Duration::from_secs(3), "{way:?}");
+            assert!(received.contains("\r\nConnection: close\r\n"), "{mode:?}: {received}");
+            assert_eq!(received.matches("HTTP/1.1 200 OK").count(), 1, "{mode:?}: {received}");
+            assert!(began.elapsed() < Duration::from_secs(3), "{mode:?}");
         });
     }
 }
 
 #[test]
 fn a_request_ends_when_its_client_leaves() {
-    for way in [Way::SmallFirst, Way::HyperOnly] {
+    for mode in [Mode::SmallFirst, Mode::HyperOnly] {
         run(async {
             let running = Arc::new(());
             let held = running.clone();
@@ -252,15 +252,15 @@ fn a_request_ends_when_its_client_leaves() {
                 async move {
                     sleep(LONG).await;
                     drop(held);
-                    response::bare(StatusCode::OK)
+                    response::empty(StatusCode::OK)
                 }
             };
-            let mut client = Client::connect(way, answer).await;
+            let mut client = Client::connect(mode, answer).await;
             client.send(&[REQUEST]).await;
-            assert_eq!(Arc::strong_count(&running), 3, "{way:?}");
+            assert_eq!(Arc::strong_count(&running), 3, "{mode:?}");
             drop(client.stream);
             sleep(Duration::from_millis(1)).await;
-            assert_eq!(Arc::strong_count(&running), 1, "{way:?}");
+            assert_eq!(Arc::strong_count(&running), 1, "{mode:?}");
         });
     }
 }

@@ -1,19 +1,19 @@
-//! Hides the values in SQL text from those who may only see which statements there were.
+//! Redacts the values in SQL text, for users who lack the permission `history`.
 
 use rqlite_base::sql::{TokenKind, tokens};
 
 /// The words before a name. Elsewhere, SQLite may take a text in double quotes for a value.
 const BEFORE_NAMES: [&str; 9] = [".", "EXISTS", "FROM", "INDEX", "INTO", "JOIN", "REFERENCES", "TABLE", "UPDATE"];
 
-/// Replaces each literal in `sql` by `?`, and leaves out comments. What may be a literal counts as one.
-pub(crate) fn hidden(sql: &str) -> String {
-    let mut shown = String::with_capacity(sql.len());
+/// Replaces each literal in `sql` by `?`, and drops comments. A token that may be a literal is treated as one.
+pub(crate) fn redact(sql: &str) -> String {
+    let mut redacted = String::with_capacity(sql.len());
     let mut tokens = tokens(sql).peekable();
     let mut expects_name = false;
     let mut follows_distinct = false;
     while let Some(token) = tokens.next() {
         let is_name = expects_name || !token.text.starts_with('"') || tokens.peek().is_some_and(|next| next.is("."));
-        shown += match token.kind {
+        redacted += match token.kind {
             TokenKind::String | TokenKind::Blob | TokenKind::Number => "?",
             TokenKind::QuotedName if !is_name => "?",
             TokenKind::Comment if token.text.starts_with("/*") => " ",
@@ -26,15 +26,15 @@ pub(crate) fn hidden(sql: &str) -> String {
             follows_distinct = token.is("DISTINCT");
         }
     }
-    shown
+    redacted
 }
 
 #[cfg(test)]
 mod tests {
-    use super::hidden;
+    use super::redact;
 
     #[test]
-    fn values_are_hidden_and_names_are_not() {
+    fn values_are_redacted_and_names_are_not() {
         check("INSERT INTO t1(a, b) VALUES(12, 'it''s')", "INSERT INTO t1(a, b) VALUES(?, ?)");
         check("UPDATE t SET a=1.5e-3+0x1F-.5, b=x'00ff', c=?2, d=:d1", "UPDATE t SET a=?+?-?, b=?, c=?2, d=:d1");
         check("DELETE FROM \"my table\" WHERE \"a\".\"b\"=\"secret\"", "DELETE FROM \"my table\" WHERE \"a\".\"b\"=?");
@@ -53,7 +53,7 @@ mod tests {
 
         #[track_caller]
         fn check(sql: &str, want: &str) {
-            assert_eq!(hidden(sql), want);
+            assert_eq!(redact(sql), want);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use rqlite_backup::history::restore::Moment;
 use rqlite_base::go;
 
-/// Reads a time, or how long ago it was, such as `10m`. `now` and the result are times since 1970.
-pub(crate) fn time(name: &str, text: &str, now: Duration) -> Result<Duration, String> {
+/// Parses an absolute time, or an age such as `10m`. `now` and the result are Unix times.
+pub(crate) fn parse(name: &str, text: &str, now: Duration) -> Result<Duration, String> {
     if let Ok(ago) = go::Duration::parse(text)
         && let Some(ago) = ago.positive()
     {
@@ -35,7 +35,7 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: Result<u64, String>) {
-            assert_eq!(time("from", text, Duration::from_secs(3600)), want.map(Duration::from_secs), "{text}");
+            assert_eq!(parse("from", text, Duration::from_secs(3600)), want.map(Duration::from_secs), "{text}");
         }
     }
 }
