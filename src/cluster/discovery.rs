@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::registry::Registry;
+use super::registry::{ConfigError, Registry};
 use rqlite_base::go;
 use rqlite_base::go::json::parse;
 use rqlite_base::secret::Secret;
@@ -45,6 +45,15 @@ pub struct Options {
     /// The port on which this node listens for other nodes. The others are expected at the same port, unless the
     /// configuration names another one.
     pub port: u64,
+}
+
+/// Why discovery can't start. The texts are rqlite's.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("failed to read discovery config: {0}")]
+    Read(#[from] io::Error),
+    #[error("failed to parse discovery config: {0}")]
+    Parse(#[from] ConfigError),
 }
 
 /// Finds the addresses of other nodes.
@@ -88,26 +97,23 @@ impl Discovery {
         Self { source: Source::Fixed(addresses), seen: Mutex::default() }
     }
 
-    /// Creates the discovery that `options` describe. The error is a text for the operator.
-    pub(crate) fn new(world: &World, options: &Options) -> Result<Self, String> {
-        let text = read(world, options).map_err(|error| format!("failed to read discovery config: {error}"))?;
-        let text = go::expand(&text, |name| world.host.env(name));
+    /// Creates the discovery that `options` describe.
+    pub(crate) fn new(world: &World, options: &Options) -> Result<Self, Error> {
+        let text = go::expand(&read(world, options)?, |name| world.host.env(name));
         let settings = if text.trim().is_empty() { "{}" } else { &text };
-        let registry = match options.mode {
-            Mode::Consul => Some(Registry::consul(world, settings, &options.key)),
-            Mode::Etcd => Some(Registry::etcd(world, settings, &options.key)),
-            Mode::Dns | Mode::DnsSrv => None,
-        };
-        if let Some(registry) = registry {
-            let registry = registry.map_err(|why| format!("failed to parse discovery config: {why}"))?;
-            return Ok(Self { source: Source::Key(Arc::new(registry)), seen: Mutex::default() });
-        }
-        let config: Config = parse(settings).map_err(|why| format!("failed to parse discovery config: {why}"))?;
-        let or = |text: String, default: &str| if text.is_empty() { default.to_string() } else { text };
-        let name = or(config.name, "rqlite");
+        let dns = || parse::<Config>(settings).map_err(|error| ConfigError::Json(error.into()));
+        let or_default = |text: String| if text.is_empty() { "rqlite".into() } else { text };
         let source = match options.mode {
-            Mode::Dns => Source::Dns { name, port: if config.port == 0 { options.port } else { config.port } },
-            _ => Source::DnsSrv { name, service: or(config.service, "rqlite") },
+            Mode::Consul => Source::Key(Arc::new(Registry::consul(world, settings, &options.key)?)),
+            Mode::Etcd => Source::Key(Arc::new(Registry::etcd(world, settings, &options.key)?)),
+            Mode::Dns => {
+                let Config { name, port, .. } = dns()?;
+                Source::Dns { name: or_default(name), port: if port == 0 { options.port } else { port } }
+            }
+            Mode::DnsSrv => {
+                let Config { name, service, .. } = dns()?;
+                Source::DnsSrv { name: or_default(name), service: or_default(service) }
+            }
         };
         Ok(Self { source, seen: Mutex::default() })
     }
@@ -132,7 +138,7 @@ impl Discovery {
             (Source::Fixed(addresses), _) => return Ok(addresses.clone()),
             (Source::Dns { .. }, Some(hosts)) => (given(&hosts), false),
             (Source::Dns { name, port }, None) => (addresses(world, &format!("{name}:{port}")).await, true),
-            (Source::DnsSrv { .. }, _) => (self.service(world).await, true),
+            (Source::DnsSrv { name, service }, _) => (service_addresses(world, &record(service, name)).await, true),
             (Source::Key(registry), _) => {
                 let leader = registry.read().await.map_err(io::Error::other)?;
                 return Ok(leader.map(|leader| leader.addr).into_iter().collect());
@@ -180,15 +186,6 @@ impl Discovery {
         }
         Some(status)
     }
-
-    async fn service(&self, world: &World) -> io::Result<Vec<String>> {
-        let Source::DnsSrv { name, service } = &self.source else { unreachable!("only a service has SRV records") };
-        let mut found = Vec::new();
-        for target in world.net.services(&record(service, name)).await? {
-            found.extend(addresses(world, &target).await?);
-        }
-        Ok(found)
-    }
 }
 
 /// Returns the value of `-disco-config`, or the content of the file that it names.
@@ -212,6 +209,14 @@ fn record(service: &str, name: &str) -> String {
 
 async fn addresses(world: &World, address: &str) -> io::Result<Vec<String>> {
     Ok(world.net.resolve(address).await?.into_iter().map(|address| address.to_string()).collect())
+}
+
+async fn service_addresses(world: &World, record: &str) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for target in world.net.services(record).await? {
+        found.extend(addresses(world, &target).await?);
+    }
+    Ok(found)
 }
 
 fn given(hosts: &str) -> io::Result<Vec<String>> {

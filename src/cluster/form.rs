@@ -16,7 +16,6 @@ use super::client::Client;
 use super::discovery::{self, Discovery};
 use super::join::{self, Joining};
 use super::proto::Join;
-use super::registry;
 use rqlite_base::world::{World, spawn};
 use rqlite_store::{Node, Store, members};
 
@@ -59,18 +58,8 @@ pub enum Error {
     Members(#[from] members::Error),
 }
 
-impl From<registry::Error> for Error {
-    fn from(error: registry::Error) -> Self {
-        match error {
-            registry::Error::Join(failed) => Self::Join(failed),
-            registry::Error::Members(error) => Self::Members(error),
-        }
-    }
-}
-
 /// Returns how the nodes that form a cluster together find each other; `None` if this node doesn't take part in that.
-/// The error is a text for the operator.
-pub fn discovery(world: &World, options: &Options) -> Result<Option<Discovery>, String> {
+pub fn discovery(world: &World, options: &Options) -> Result<Option<Discovery>, discovery::Error> {
     match &options.discovery {
         Some(discovery) => Discovery::new(world, discovery).map(Some),
         None if options.expect > 0 && !options.join.is_empty() => Ok(Some(Discovery::fixed(options.join.clone()))),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::client::Client;
+use super::client::{self, Client};
 use rqlite_store::Store;
 
 /// How long to wait until the cluster has a leader, and then until this node knows that it was removed.
@@ -31,12 +31,27 @@ pub struct Options {
 /// This node could not be removed from the cluster.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to remove this node from cluster before shutdown: {0}")]
-pub struct Failed(String);
+pub struct Failed(#[source] RemoveError);
+
+#[derive(Debug, thiserror::Error)]
+enum RemoveError {
+    /// The text is rqlite's.
+    #[error("leader not found")]
+    NoLeader,
+    #[error(transparent)]
+    Request(#[from] client::Error),
+}
 
 /// Removes this node from the cluster, or hands over leadership, as `options` say.
 pub async fn leave(store: &Store, client: &Client, options: Options) -> Result<(), Failed> {
     if options.remove {
         remove(store, client).await.map_err(Failed)?;
+        tracing::info!("this node has left the cluster");
+        // A leader has to let another node take over. A follower gets no more entries, so it may never learn of its removal.
+        let deadline = Instant::now() + PATIENCE;
+        while store.is_leader() && Instant::now() < deadline {
+            sleep(RETRY).await;
+        }
     }
     let is_alone = store.members().len() <= 1;
     if options.step_down && store.is_leader() && !is_alone {
@@ -50,11 +65,10 @@ pub async fn leave(store: &Store, client: &Client, options: Options) -> Result<(
     Ok(())
 }
 
-async fn remove(store: &Store, client: &Client) -> Result<(), String> {
+async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
     let (id, _) = store.node();
     let deadline = Instant::now() + PATIENCE;
-    let mut told = "leader not found".to_string();
-    let mut is_removed = false;
+    let mut last_error = RemoveError::NoLeader;
     for attempt in 0..TRIES {
         // A leader that removes itself may be replaced before the removal is committed. It may never hear who leads
         // then, so it asks the other members, too.
@@ -63,24 +77,12 @@ async fn remove(store: &Store, client: &Client) -> Result<(), String> {
         let leader = leader(store, deadline).await.or_else(|| others.get(attempt % others.len().max(1)).cloned());
         let Some(leader) = leader else { break };
         match client.remove(&leader, &id, PATIENCE).await {
-            Ok(()) => {
-                is_removed = true;
-                break;
-            }
-            Err(error) => told = error.to_string(),
+            Ok(()) => return Ok(()),
+            Err(error) => last_error = error.into(),
         }
         sleep(RETRY).await;
     }
-    if !is_removed {
-        return Err(told);
-    }
-    tracing::info!("this node has left the cluster");
-    // A leader has to let another node take over. Any other node is sent nothing more, so it may never learn of its removal.
-    let deadline = Instant::now() + PATIENCE;
-    while store.is_leader() && Instant::now() < deadline {
-        sleep(RETRY).await;
-    }
-    Ok(())
+    Err(last_error)
 }
 
 async fn leader(store: &Store, deadline: Instant) -> Option<String> {

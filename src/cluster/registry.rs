@@ -8,6 +8,7 @@
 mod caller;
 mod consul;
 mod consul_settings;
+mod error;
 mod etcd;
 
 use std::collections::BTreeMap;
@@ -19,13 +20,16 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use self::consul::Consul;
+pub use self::error::ConfigError;
+use self::error::ServiceError;
 use self::etcd::Etcd;
 use super::client::Client;
+use super::form::Error;
 use super::join::{Failed, Joining};
 use rqlite_base::go;
 use rqlite_base::world::World;
 use rqlite_net::web::refusal::Reasons;
-use rqlite_store::{Store, members};
+use rqlite_store::Store;
 
 /// Shortest pause between two looks at the key. The longest is twice as long.
 pub(crate) const LOOK: Duration = Duration::from_secs(3);
@@ -64,40 +68,31 @@ struct Trouble {
     pause: Duration,
 }
 
-/// Why a new node is not part of a cluster.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error(transparent)]
-    Join(#[from] Failed),
-    #[error(transparent)]
-    Members(#[from] members::Error),
-}
-
 impl Registry {
     /// Reads the settings for Consul. `key` is `-disco-key`.
-    pub(crate) fn consul(world: &World, config: &str, key: &str) -> Result<Self, String> {
+    pub(crate) fn consul(world: &World, config: &str, key: &str) -> Result<Self, ConfigError> {
         let key = format!("{key}/leader");
         Ok(Self { service: Service::Consul(Box::new(Consul::new(world, config, &key)?)), key })
     }
 
     /// Reads the settings for etcd.
-    pub(crate) fn etcd(world: &World, config: &str, key: &str) -> Result<Self, String> {
+    pub(crate) fn etcd(world: &World, config: &str, key: &str) -> Result<Self, ConfigError> {
         let key = format!("/{key}/leader");
         Ok(Self { service: Service::Etcd(Box::new(Etcd::new(world, config, &key)?)), key })
     }
 
     /// Returns what the key says; `None` if there is no such key.
-    pub(crate) async fn read(&self) -> Result<Option<Leader>, String> {
+    pub(crate) async fn read(&self) -> Result<Option<Leader>, ServiceError> {
         let value = match &self.service {
             Service::Consul(consul) => consul.read().await?.map(Vec::from),
             Service::Etcd(etcd) => etcd.read().await?,
         };
         let leader = value.map(|value| serde_json::from_slice(&value)).transpose();
-        leader.map_err(|error| format!("the key {} has no valid content: {error}", self.key))
+        leader.map_err(|source| ServiceError::InvalidValue { key: self.key.clone(), source })
     }
 
     /// Creates the key. Returns false if it exists.
-    pub(crate) async fn create(&self, leader: &Leader) -> Result<bool, String> {
+    pub(crate) async fn create(&self, leader: &Leader) -> Result<bool, ServiceError> {
         let value = json!(leader).to_string();
         match &self.service {
             Service::Consul(consul) => consul.create(value).await,
@@ -106,7 +101,7 @@ impl Registry {
     }
 
     /// Writes the key.
-    pub(crate) async fn write(&self, leader: &Leader) -> Result<(), String> {
+    pub(crate) async fn write(&self, leader: &Leader) -> Result<(), ServiceError> {
         let value = json!(leader).to_string();
         match &self.service {
             Service::Consul(consul) => consul.write(value).await,
@@ -135,7 +130,7 @@ impl Registry {
                     Ok(true) => break,
                     // Another node has just created it.
                     Ok(false) if !mem::replace(&mut was_late, true) => continue,
-                    Ok(false) => Err(format!("the key {} can be neither read nor created", self.key)),
+                    Ok(false) => Err(ServiceError::Inaccessible(self.key.clone())),
                     Err(error) => Err(error),
                 },
                 Ok(None) => {
@@ -201,20 +196,20 @@ impl Registry {
     }
 
     /// Returns the pause before the next look at the key, and logs why it could not be used.
-    fn pause(&self, trouble: &mut Trouble, tried: Result<(), String>) -> Duration {
+    fn pause(&self, trouble: &mut Trouble, tried: Result<(), ServiceError>) -> Duration {
         let place = || match &self.service {
             Service::Consul(consul) => consul.place().to_string(),
             Service::Etcd(etcd) => etcd.place(),
         };
-        let Err(why) = tried else {
+        let Err(error) = tried else {
             if trouble.reasons.end() {
                 tracing::info!("the discovery service at {} can be used again", place());
             }
             trouble.pause = LOOK;
             return LOOK;
         };
-        if trouble.reasons.is_new(&why) {
-            tracing::warn!("cannot use the discovery service at {}, trying again: {why}", place());
+        if trouble.reasons.is_new(&error.to_string()) {
+            tracing::warn!("cannot use the discovery service at {}, trying again: {error}", place());
         }
         let next = (trouble.pause * 2).min(LOOK_RARELY);
         mem::replace(&mut trouble.pause, next)

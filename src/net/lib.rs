@@ -7,3 +7,6 @@ pub mod objects;
 pub mod otlp;
 pub mod tls;
 pub mod web;
+
+/// The cause of an error, if it can come from one of several libraries.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -16,12 +16,14 @@ use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tower_service::Service;
 
+use crate::BoxError;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::runtime::Executor;
 use rqlite_base::world::{Net, Stream, World};
@@ -41,6 +43,19 @@ const LOCAL: &str = "localhost,127.0.0.0/8,::1";
 /// The client, for requests with bodies of type `B`. Clones share its connections.
 pub type Client<B> = legacy::Client<Connector, B>;
 
+/// Why a request got no complete response.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    InvalidRequest(#[from] hyper::http::Error),
+    #[error("{}", root_cause(.0))]
+    Transport(#[from] legacy::Error),
+    #[error(transparent)]
+    Body(BoxError),
+    #[error("no answer in time")]
+    Timeout(#[from] Elapsed),
+}
+
 /// Connects to the servers.
 #[derive(Clone)]
 pub struct Connector {
@@ -57,13 +72,13 @@ pub struct Wire(TokioIo<Box<dyn Stream>>);
 /// Returns a client. The certificates of servers must have the name `server_name`, or else the name in the address.
 pub fn client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig, server_name: Option<String>) -> Client<B> {
     let tls = TlsConnector::from(Arc::new(tls));
-    client_of(Connector { net: world.net.clone(), tls, server_name, proxies: None })
+    builder().build(Connector { net: world.net.clone(), tls, server_name, proxies: None })
 }
 
 /// Returns a client that uses the [`proxies`] which the environment names.
 pub(crate) fn proxied_client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig) -> Client<B> {
     let tls = TlsConnector::from(Arc::new(tls));
-    client_of(Connector { net: world.net.clone(), tls, server_name: None, proxies: Some(proxies(world, "")) })
+    builder().build(Connector { net: world.net.clone(), tls, server_name: None, proxies: Some(proxies(world, "")) })
 }
 
 /// Returns the proxies that the environment names for servers with TLS: `HTTPS_PROXY` or `ALL_PROXY`, but not for the
@@ -78,35 +93,27 @@ fn proxies(world: &World, others: &str) -> Arc<Matcher> {
     Arc::new(proxies)
 }
 
-fn client_of<B: Body<Data: Send> + Send>(connector: Connector) -> Client<B> {
-    legacy::Client::builder(Executor)
-        .timer(TokioTimer::new())
-        .pool_timer(TokioTimer::new())
-        .pool_idle_timeout(IDLE)
-        .build(connector)
+fn builder() -> legacy::Builder {
+    let mut builder = legacy::Client::builder(Executor);
+    builder.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
+    builder
 }
 
 /// Returns a client that speaks only HTTP/2, as gRPC needs. Like gRPC's own clients, it uses the [`proxies`] which the
 /// environment names.
 pub(crate) fn http2_client<B>(world: &World, mut tls: ClientConfig) -> Client<B>
 where
-    B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + Unpin + 'static,
+    B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let tls = TlsConnector::from(Arc::new(tls));
     let proxies = Some(proxies(world, LOCAL));
-    let connector = Connector { net: world.net.clone(), tls, server_name: None, proxies };
-    legacy::Client::builder(Executor)
-        .http2_only(true)
-        .timer(TokioTimer::new())
-        .pool_timer(TokioTimer::new())
-        .pool_idle_timeout(IDLE)
-        .build(connector)
+    builder().http2_only(true).build(Connector { net: world.net.clone(), tls, server_name: None, proxies })
 }
 
-/// Returns the first cause of an error, which says more than the error itself.
-pub fn cause(error: &(dyn std::error::Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), cause)
+/// Returns the text of the root cause, which says more than the errors that wrap it.
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 impl Service<Uri> for Connector {

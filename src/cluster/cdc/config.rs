@@ -13,7 +13,8 @@ use rqlite_base::go::json::{duration, filled, parse};
 use rqlite_base::reload;
 use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
-use rqlite_net::web::address::Address;
+use rqlite_net::BoxError;
+use rqlite_net::web::address::{self, Address};
 
 /// Settings of change data capture.
 #[derive(Clone, Debug)]
@@ -84,31 +85,48 @@ struct File {
     max_disk_bytes: u64,
 }
 
-/// Reads what `given` says. The errors are rqlite's.
-pub(crate) fn read(world: &World, given: &str) -> Result<Settings, String> {
-    let is_sink = given == "stdout" || given.starts_with("http://") || given.starts_with("https://");
-    let file = match is_sink {
-        true => File { endpoint: given.into(), ..File::default() },
-        false => {
-            let failed = |why: String| format!("failed to create CDC config: {why}");
-            let text = reload::content(&*world.disk, Path::new(given)).map_err(failed)?;
-            parse(&String::from_utf8_lossy(&text)).map_err(failed)?
-        }
-    };
-    settings(file)
+/// Why `-cdc-config` can't be used. The texts begin as rqlite's do.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("failed to create CDC config: {0}")]
+    Read(#[source] BoxError),
+    #[error("failed to create CDC config: {0}")]
+    Json(#[source] BoxError),
+    #[error("failed to create CDC config: {0}")]
+    TableFilter(#[from] regex_lite::Error),
+    #[error("failed to create CDC config: tls needs both cert_file and key_file, or neither")]
+    IncompleteIdentity,
+    #[error("failed to create CDC config: unknown transmit_retry_policy {0}")]
+    RetryPolicy(Value),
+    #[error("failed to create sink: cdc: unsupported scheme {0:?}")]
+    Scheme(String),
+    #[error("failed to create sink: cdc: {url} is not a URL: {source}")]
+    Url { url: String, source: address::Error },
+    #[error("failed to create sink: {0}")]
+    Tls(#[source] BoxError),
 }
 
-fn settings(file: File) -> Result<Settings, String> {
+/// Reads the settings. `given` is the value of `-cdc-config`.
+pub(crate) fn read(world: &World, given: &str) -> Result<Settings, Error> {
+    if given == "stdout" || given.starts_with("http://") || given.starts_with("https://") {
+        return settings(File { endpoint: given.into(), ..File::default() });
+    }
+    let text = reload::content(&*world.disk, Path::new(given)).map_err(|error| Error::Read(error.into()))?;
+    from_json(&String::from_utf8_lossy(&text))
+}
+
+fn from_json(text: &str) -> Result<Settings, Error> {
+    settings(parse(text).map_err(|error| Error::Json(error.into()))?)
+}
+
+fn settings(file: File) -> Result<Settings, Error> {
     let time = |value: &Value, default| {
-        let time = duration(value).map_err(|why| format!("failed to create CDC config: {why}"))?;
-        Ok::<_, String>(time.filter(|time| !time.is_zero()).unwrap_or(default))
+        let time = duration(value).map_err(|error| Error::Json(error.into()))?;
+        Ok::<_, Error>(time.filter(|time| !time.is_zero()).unwrap_or(default))
     };
-    let tables = match file.table_filter.as_str() {
-        "" => None,
-        filter => Some(Regex::new(filter).map_err(|error| format!("failed to create CDC config: {error}"))?),
-    };
+    let tables = if file.table_filter.is_empty() { None } else { Some(Regex::new(&file.table_filter)?) };
     if file.tls.cert_file.is_some() != file.tls.key_file.is_some() {
-        return Err("failed to create CDC config: tls needs both cert_file and key_file, or neither".into());
+        return Err(Error::IncompleteIdentity);
     }
     let pauses_grow = match &file.transmit_retry_policy {
         Value::Null => false,
@@ -116,10 +134,10 @@ fn settings(file: File) -> Result<Settings, String> {
         Value::Number(number) if number.as_u64() == Some(1) => true,
         Value::String(name) if name.eq_ignore_ascii_case("LinearRetryPolicy") => false,
         Value::String(name) if name.eq_ignore_ascii_case("ExponentialRetryPolicy") => true,
-        other => return Err(format!("failed to create CDC config: unknown transmit_retry_policy {other}")),
+        other => return Err(Error::RetryPolicy(other.clone())),
     };
     Ok(Settings {
-        sink: sink(file.endpoint.reveal()).map_err(|why| format!("failed to create sink: cdc: {why}"))?,
+        sink: sink(file.endpoint.reveal())?,
         service_id: file.service_id,
         row_ids_only: file.row_ids_only,
         tables,
@@ -136,16 +154,16 @@ fn settings(file: File) -> Result<Settings, String> {
     })
 }
 
-fn sink(endpoint: &str) -> Result<Sink, String> {
+fn sink(endpoint: &str) -> Result<Sink, Error> {
     if endpoint == "stdout" {
         return Ok(Sink::Stdout);
     }
     let (scheme, _) = endpoint.split_once("://").unwrap_or_default();
     if !matches!(scheme, "http" | "https") {
-        return Err(format!("unsupported scheme {scheme:?}"));
+        return Err(Error::Scheme(scheme.into()));
     }
     let address = Address::parse(endpoint);
-    let address = address.map_err(|why| format!("{} is not a URL: {why}", Secret::from(endpoint).shown()))?;
+    let address = address.map_err(|source| Error::Url { url: Secret::from(endpoint).shown().to_string(), source })?;
     Ok(Sink::Endpoint(Box::new(Secret::new(address))))
 }
 
@@ -164,14 +182,12 @@ mod tests {
     use super::*;
     use rqlite_os as os;
 
-    fn of(text: &str) -> Result<Settings, String> {
-        settings(parse(text)?)
-    }
-
     #[test]
     fn durations_may_be_numbers_or_texts() {
-        let said = of(r#"{"endpoint":"http://h:1/p","max_batch_delay":250000000,"transmit_timeout":"3s",
-            "transmit_retry_policy":1,"Transmit_Max_Retries":0,"tls":{"Insecure_Skip_Verify":true}}"#);
+        let said = from_json(
+            r#"{"endpoint":"http://h:1/p","max_batch_delay":250000000,"transmit_timeout":"3s",
+            "transmit_retry_policy":1,"Transmit_Max_Retries":0,"tls":{"Insecure_Skip_Verify":true}}"#,
+        );
         let said = said.unwrap();
         assert_eq!((said.batch_delay, said.timeout), (Duration::from_millis(250), Duration::from_secs(3)));
         assert_eq!((said.pauses_grow, said.retries), (true, Some(0)));
@@ -181,7 +197,10 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named() {
-        check(r#"{"table_filters":"a"}"#, r#"unknown field "table_filters"; did you mean "table_filter"?"#);
+        check(
+            r#"{"table_filters":"a"}"#,
+            r#"failed to create CDC config: unknown field "table_filters"; did you mean "table_filter"?"#,
+        );
         check("{}", "failed to create sink: cdc: unsupported scheme \"\"");
         check(r#"{"endpoint":"ftp://h"}"#, "failed to create sink: cdc: unsupported scheme \"ftp\"");
         check(r#"{"endpoint":"stdout","table_filter":"("}"#, "failed to create CDC config: found open group");
@@ -190,19 +209,24 @@ mod tests {
             "failed to create CDC config: unknown transmit_retry_policy \"x\"",
         );
         let missing = read(&os::world(), "/nowhere/cdc.json").unwrap_err();
-        assert_eq!(missing, "failed to create CDC config: open /nowhere/cdc.json: no such file or directory");
+        assert!(matches!(missing, Error::Read(_)));
+        assert_eq!(
+            missing.to_string(),
+            "failed to create CDC config: open /nowhere/cdc.json: no such file or directory"
+        );
 
         #[track_caller]
         fn check(text: &str, want: &str) {
-            let error = of(text).unwrap_err();
+            let error = from_json(text).unwrap_err().to_string();
             assert!(error.starts_with(want), "{error}");
         }
     }
 
     #[test]
     fn an_empty_path_is_none() {
-        let said =
-            of(r#"{"endpoint":"stdout","tls":{"ca_cert_file":"","cert_file":"","key_file":"","server_name":""}}"#);
+        let said = from_json(
+            r#"{"endpoint":"stdout","tls":{"ca_cert_file":"","cert_file":"","key_file":"","server_name":""}}"#,
+        );
         assert_eq!(said.unwrap().tls, Tls::default());
     }
 

@@ -1,7 +1,6 @@
 //! Delivers changes while this node leads.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +11,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::config::{self, Settings, Sink};
-use super::endpoint::{self, Body, Failure};
+use super::endpoint::{self, Body, Error};
 use super::envelope::{Batch, Envelopes};
 use rqlite_base::metrics::Metrics;
-use rqlite_base::reload;
-use rqlite_base::trust::{self, Identity};
+use rqlite_base::trust;
 use rqlite_base::world::{Lane, World};
-use rqlite_net::web;
 use rqlite_net::web::refusal::Reasons;
+use rqlite_net::{BoxError, tls, web};
 use rqlite_storage::changes;
 use rqlite_store::Store;
 
@@ -33,26 +31,23 @@ pub struct Cdc {
 }
 
 impl Cdc {
-    /// Reads what `given` says.
-    pub fn read(world: &World, given: &str) -> Result<Self, String> {
+    /// Reads the settings. `given` is the value of `-cdc-config`.
+    pub fn read(world: &World, given: &str) -> Result<Self, config::Error> {
         let settings = config::read(world, given)?;
-        let tls = &settings.tls;
-        let file = |path: &PathBuf| reload::content(&*world.disk, path);
-        let client = || {
-            let trusted = match &tls.ca_cert_file {
-                Some(path) => trust::certificates(&file(path)?)?,
-                None => world.host.authorities(),
-            };
-            let identity = match (&tls.cert_file, &tls.key_file) {
-                (Some(certificate), Some(key)) => Some(Identity::parse(&file(certificate)?, &file(key)?)?),
-                _ => None,
-            };
-            let tls = trust::client(trusted, settings.tls.insecure_skip_verify, identity)?;
-            Ok(web::client(world, tls, settings.tls.server_name.clone()))
-        };
-        let client = client().map_err(|why: String| format!("failed to create sink: {why}"))?;
+        let client = client(world, &settings.tls).map_err(config::Error::Tls)?;
         Ok(Self { settings, client })
     }
+}
+
+fn client(world: &World, settings: &config::Tls) -> Result<web::Client<Body>, BoxError> {
+    let trusted = match &settings.ca_cert_file {
+        Some(path) => tls::read_authorities(world, path)?,
+        None => world.host.authorities(),
+    };
+    let files = settings.cert_file.as_ref().zip(settings.key_file.as_ref());
+    let identity = files.map(|(certificate, key)| tls::read_identity(world, certificate, key)).transpose()?;
+    let tls = trust::client(trusted, settings.insecure_skip_verify, identity)?;
+    Ok(web::client(world, tls, settings.server_name.clone()))
 }
 
 /// Delivers the changes that this node has recorded.
@@ -187,7 +182,7 @@ impl Delivery {
         let counters = &self.metrics.cdc_service;
         let (mut pause, mut retries) = (self.settings.pause, 0);
         while batch.changes > 0 {
-            let Err(failure) = self.send(&envelopes, batch).await else {
+            let Err(error) = self.send(&envelopes, batch).await else {
                 counters.num_events_tx_ok.add(batch.changes);
                 counters.num_bytes_tx.add(batch.length as usize);
                 self.report_success(batch.last_entry);
@@ -198,7 +193,7 @@ impl Delivery {
             if !self.leads(term) {
                 return Ok(());
             }
-            if failure.is_too_large {
+            if matches!(error, Error::TooLarge { .. }) {
                 term.most = (batch.transactions / 2).max(1);
                 let smaller = next(term.most).await?;
                 if smaller.end.number < batch.end.number {
@@ -209,15 +204,14 @@ impl Delivery {
             if self.settings.retries == Some(retries) {
                 counters.dropped_failed_to_send.add(batch.changes);
                 tracing::error!(
-                    "dropped {} changes up to log entry {} after {retries} retries: {}",
+                    "dropped {} changes up to log entry {} after {retries} retries: {error}",
                     batch.changes,
-                    batch.last_entry,
-                    failure.why
+                    batch.last_entry
                 );
                 break;
             }
-            self.report(&failure.why);
-            if !self.wait(term, pause.max(failure.wait.unwrap_or_default())).await {
+            self.report(&error.to_string());
+            if !self.wait(term, pause.max(error.retry_after())).await {
                 return Ok(());
             }
             retries += 1;
@@ -230,7 +224,7 @@ impl Delivery {
         Ok(())
     }
 
-    async fn send(&self, envelopes: &Lane<Envelopes>, batch: Batch) -> Result<(), Failure> {
+    async fn send(&self, envelopes: &Lane<Envelopes>, batch: Batch) -> Result<(), Error> {
         if let Sink::Endpoint(address) = &self.settings.sink {
             let (patience, now) = (self.settings.timeout, self.world.clock.unix_now());
             return endpoint::send(&self.client, address.reveal(), envelopes, batch, patience, now).await;
@@ -244,7 +238,7 @@ impl Delivery {
             }
             host.print(b"\n")
         });
-        printing.await.map_err(|error| error.to_string().into())
+        printing.await.map_err(Error::Stdout)
     }
 
     fn report_success(&self, last_entry: u64) {

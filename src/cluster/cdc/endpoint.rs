@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use super::envelope::{Batch, Envelopes};
 use rqlite_base::world::Lane;
 use rqlite_net::web;
-use rqlite_net::web::address::Address;
-use rqlite_net::web::refusal;
+use rqlite_net::web::address::{Address, RedirectError};
+use rqlite_net::web::refusal::{self, StatusError};
 
 /// Slowest upload that doesn't time out, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 50_000;
@@ -26,19 +26,39 @@ const REDIRECTS_MAX: usize = 10;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// Why a batch wasn't delivered, as far as anybody knows.
-#[derive(Debug, Default)]
-pub(crate) struct Failure {
-    pub why: String,
-    /// How long the endpoint wants to be left alone.
-    pub wait: Option<Duration>,
-    /// Whether a smaller request may succeed.
-    pub is_too_large: bool,
+/// Why a batch wasn't delivered, or may not have been.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Web(#[from] web::Error),
+    #[error("{source}")]
+    Status { source: StatusError, retry_after: Duration },
+    #[error("{source}, not with 200 or 202")]
+    UnexpectedSuccess { source: StatusError, retry_after: Duration },
+    /// A smaller request may succeed.
+    #[error("{source} (the request has {bytes} bytes)")]
+    TooLarge { source: StatusError, bytes: u64 },
+    #[error(transparent)]
+    Redirect(#[from] RedirectError),
+    /// Clients turn a POST into a GET after this redirect. The endpoint would get no changes, and could still answer 200.
+    #[error(
+        "it redirects to {url} with status {status}, which drops the changes; deliver them to the right address, or \
+         let it redirect with 307 or 308"
+    )]
+    LossyRedirect { url: String, status: u16 },
+    #[error("it redirects more than {REDIRECTS_MAX} times")]
+    TooManyRedirects,
+    #[error(transparent)]
+    Stdout(io::Error),
 }
 
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self { why, ..Self::default() }
+impl Error {
+    /// Returns how long the endpoint has asked to wait before a retry.
+    pub(crate) fn retry_after(&self) -> Duration {
+        match self {
+            Self::Status { retry_after, .. } | Self::UnexpectedSuccess { retry_after, .. } => *retry_after,
+            _ => Duration::ZERO,
+        }
     }
 }
 
@@ -52,40 +72,27 @@ pub(crate) async fn send(
     batch: Batch,
     patience: Duration,
     now: Duration,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let mut address = address.clone();
     for _ in 0..=REDIRECTS_MAX {
         let answer = post(client, &address, envelopes, batch, patience).await?;
         let (head, body) = answer.into_parts();
-        let rest = refusal::rest(body).await;
         let status = head.status.as_u16();
+        let source = StatusError::new(status, &refusal::rest(body).await);
+        let retry_after = refusal::wanted_wait(&head.headers, now).unwrap_or_default();
         let location = head.headers.get(LOCATION).and_then(|location| location.to_str().ok());
         match (status, location) {
             (200 | 202, _) => return Ok(()),
             (307 | 308, Some(location)) => address = address.redirected(location)?,
-            // Clients turn a POST into a GET here. So the endpoint would get a request without the changes, and could
-            // still answer with 200.
             (301..=303, Some(location)) => {
-                let next = address.redirected(location)?;
-                let why = format!(
-                    "it redirects to {} with status {status}, which drops the changes; deliver them to the right address, or \
-                     let it redirect with 307 or 308",
-                    next.shown()
-                );
-                return Err(why.into());
+                return Err(Error::LossyRedirect { url: address.redirected(location)?.shown().into(), status });
             }
-            (413, _) => {
-                let why = format!("{} (the request has {} bytes)", refusal::describe(status, &rest), batch.length);
-                return Err(Failure { why, wait: None, is_too_large: true });
-            }
-            _ => {
-                let expected = if head.status.is_success() { ", not with 200 or 202" } else { "" };
-                let why = format!("{}{expected}", refusal::describe(status, &rest));
-                return Err(Failure { why, wait: refusal::wanted_wait(&head.headers, now), is_too_large: false });
-            }
+            (413, _) => return Err(Error::TooLarge { source, bytes: batch.length }),
+            _ if head.status.is_success() => return Err(Error::UnexpectedSuccess { source, retry_after }),
+            _ => return Err(Error::Status { source, retry_after }),
         }
     }
-    Err(format!("it redirects more than {REDIRECTS_MAX} times").into())
+    Err(Error::TooManyRedirects)
 }
 
 /// Sends a batch once. An error doesn't tell whether it has arrived.
@@ -95,7 +102,7 @@ async fn post(
     envelopes: &Lane<Envelopes>,
     batch: Batch,
     patience: Duration,
-) -> Result<Response<Incoming>, String> {
+) -> Result<Response<Incoming>, web::Error> {
     let number = envelopes.call(move |envelopes| envelopes.begin(batch.start, usize::MAX)).await;
     let end = batch.end.number;
     let pieces = stream::try_unfold(envelopes.clone(), move |envelopes| async move {
@@ -109,10 +116,7 @@ async fn post(
     if let Some(credentials) = &address.credentials {
         request = request.header(AUTHORIZATION, credentials);
     }
-    let request = request.body(StreamBody::new(pieces).boxed_unsync()).map_err(|error| error.to_string())?;
+    let request = request.body(StreamBody::new(pieces).boxed_unsync())?;
     let patience = patience + Duration::from_secs(batch.length / UPLOAD_RATE_MIN);
-    match timeout(patience, client.request(request)).await {
-        Ok(answer) => answer.map_err(|error| web::cause(&error)),
-        Err(_) => Err("no answer in time".into()),
-    }
+    Ok(timeout(patience, client.request(request)).await??)
 }

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::HeaderName;
 use hyper::{HeaderMap, Request};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
 
+use super::error::ServiceError;
 use rqlite_base::world::World;
 use rqlite_net::web;
-use rqlite_net::web::refusal;
+use rqlite_net::web::refusal::StatusError;
 
 /// How long an answer may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,15 +39,15 @@ impl Caller {
         Self { world: world.clone(), client: web::client(world, tls, server_name), contact: Mutex::default() }
     }
 
-    pub(crate) async fn call(&self, request: Request<Full<Bytes>>) -> Result<Answer, String> {
+    pub(crate) async fn call(&self, request: Request<Full<Bytes>>) -> Result<Answer, web::Error> {
         let answered = async {
-            let answer = self.client.request(request).await.map_err(|error| web::cause(&error))?;
+            let answer = self.client.request(request).await?;
             let (head, body) = answer.into_parts();
-            let body = Limited::new(body, ANSWER_MAX).collect().await.map_err(|error| error.to_string())?;
+            let body = Limited::new(body, ANSWER_MAX).collect().await.map_err(web::Error::Body)?;
             *self.contact.lock() = Some(self.world.clock.unix_now());
             Ok(Answer { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes() })
         };
-        timeout(TIMEOUT, answered).await.unwrap_or_else(|_| Err("no answer in time".into()))
+        timeout(TIMEOUT, answered).await?
     }
 
     pub(crate) fn contact(&self) -> Option<Duration> {
@@ -56,17 +56,13 @@ impl Caller {
 }
 
 impl Answer {
-    pub(crate) fn has(&self, name: &'static str) -> bool {
-        self.headers.contains_key(HeaderName::from_static(name))
+    /// Returns the error for a response that isn't a success.
+    pub(crate) fn error(&self) -> ServiceError {
+        StatusError::new(self.status, &self.body).into()
     }
 
-    /// Describes an answer that isn't a success.
-    pub(crate) fn refusal(&self) -> String {
-        refusal::describe(self.status, &self.body)
-    }
-
-    /// Describes an answer that `service` wouldn't give.
-    pub(crate) fn stranger(&self, service: &str) -> String {
-        format!("another program than {service} seems to listen there: {}", self.refusal())
+    /// Returns the error for a response that `service` would never send.
+    pub(crate) fn wrong_service(&self, service: &'static str) -> ServiceError {
+        ServiceError::WrongService { service, source: StatusError::new(self.status, &self.body) }
     }
 }

@@ -10,7 +10,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::caller::{Answer, Caller};
 use super::consul_settings::{Settings, header};
+use super::error::{ConfigError, ServiceError};
 use rqlite_base::world::World;
+use rqlite_net::web;
 
 /// What is encoded in the path of a key.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -29,7 +31,7 @@ pub(crate) struct Consul {
 
 impl Consul {
     /// Reads the settings, and the variables of the environment that Consul's own clients have.
-    pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, String> {
+    pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, ConfigError> {
         let settings = Settings::read(world, config)?;
         let places = [("dc", &settings.datacenter), ("ns", &settings.namespace), ("partition", &settings.partition)];
         let places = places.iter().filter(|(_, place)| !place.is_empty());
@@ -44,41 +46,39 @@ impl Consul {
     }
 
     /// Returns the value of the key; `None` if there is no such key.
-    pub(crate) async fn read(&self) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn read(&self) -> Result<Option<Bytes>, ServiceError> {
         let answer = self.call(Request::get(format!("{}?raw{}", self.url, self.query)), Bytes::new()).await?;
         match answer.status {
-            200 if answer.has(INDEX) || answer.body.starts_with(b"{") => Ok(Some(answer.body)),
-            404 if answer.has(INDEX) || answer.body.is_empty() => Ok(None),
-            200 | 404 => Err(answer.stranger("Consul")),
-            _ => Err(answer.refusal()),
+            200 if answer.headers.contains_key(INDEX) || answer.body.starts_with(b"{") => Ok(Some(answer.body)),
+            404 if answer.headers.contains_key(INDEX) || answer.body.is_empty() => Ok(None),
+            200 | 404 => Err(answer.wrong_service("Consul")),
+            _ => Err(answer.error()),
         }
     }
 
     /// Creates the key. Returns false if it exists.
-    pub(crate) async fn create(&self, value: String) -> Result<bool, String> {
+    pub(crate) async fn create(&self, value: String) -> Result<bool, ServiceError> {
         self.put(&format!("?cas=0{}", self.query), value).await
     }
 
     /// Writes the key.
-    pub(crate) async fn write(&self, value: String) -> Result<(), String> {
-        match self.put(&self.query.replacen('&', "?", 1), value).await? {
-            true => Ok(()),
-            false => Err("it doesn't store the key".into()),
-        }
+    pub(crate) async fn write(&self, value: String) -> Result<(), ServiceError> {
+        let is_stored = self.put(&self.query.replacen('&', "?", 1), value).await?;
+        if is_stored { Ok(()) } else { Err(ServiceError::NotStored) }
     }
 
     /// Returns whether Consul has stored the key.
-    async fn put(&self, query: &str, value: String) -> Result<bool, String> {
+    async fn put(&self, query: &str, value: String) -> Result<bool, ServiceError> {
         let answer = self.call(Request::put(format!("{}{query}", self.url)), value.into()).await?;
         match (answer.status, answer.body.trim_ascii()) {
             (200, b"true") => Ok(true),
             (200, b"false") => Ok(false),
-            (200 | 404 | 405, _) => Err(answer.stranger("Consul")),
-            _ => Err(answer.refusal()),
+            (200 | 404 | 405, _) => Err(answer.wrong_service("Consul")),
+            _ => Err(answer.error()),
         }
     }
 
-    async fn call(&self, mut request: hyper::http::request::Builder, body: Bytes) -> Result<Answer, String> {
+    async fn call(&self, mut request: hyper::http::request::Builder, body: Bytes) -> Result<Answer, ServiceError> {
         let Settings { token, user, .. } = &self.settings;
         if !token.is_empty() {
             request = request.header(HeaderName::from_static("x-consul-token"), header(token.reveal())?);
@@ -86,6 +86,6 @@ impl Consul {
         if let Some(user) = user {
             request = request.header(hyper::header::AUTHORIZATION, user);
         }
-        self.caller.call(request.body(Full::new(body)).map_err(|error| error.to_string())?).await
+        Ok(self.caller.call(request.body(Full::new(body)).map_err(web::Error::InvalidRequest)?).await?)
     }
 }

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderValue, InvalidHeaderValue};
 use serde::Deserialize;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
+use super::ConfigError;
 use rqlite_base::go::json::{filled, parse};
 use rqlite_base::go::split_host_port;
 use rqlite_base::reload;
@@ -78,12 +79,12 @@ pub(crate) struct Tls {
 
 impl Settings {
     /// Reads `config`, and the environment for what it doesn't say.
-    pub(crate) fn read(world: &World, config: &str) -> Result<Self, String> {
+    pub(crate) fn read(world: &World, config: &str) -> Result<Self, ConfigError> {
         let env = |name: &str| world.host.env(name).filter(|value| !value.is_empty());
         let or_env = |text: String, name| if text.is_empty() { env(name).unwrap_or_default() } else { text };
-        let config: Config = parse(config)?;
+        let config: Config = parse(config).map_err(|error| ConfigError::Json(error.into()))?;
         if config.address.starts_with("http") {
-            return Err("create Consul config: address should not contain HTTP or HTTPS".into());
+            return Err(ConfigError::Invalid("create Consul config: address should not contain HTTP or HTTPS".into()));
         }
         let scheme = match (config.scheme.as_str(), switch(&env, "CONSUL_HTTP_SSL")) {
             ("", Some(true)) => "https",
@@ -92,22 +93,20 @@ impl Settings {
         };
         let address = or_env(config.address, "CONSUL_HTTP_ADDR");
         let User { username, password } = config.basic_auth;
-        let (username, password) = match username.is_empty() {
-            true => {
-                let given = env("CONSUL_HTTP_AUTH").unwrap_or_default();
-                let (username, password) = given.split_once(':').unwrap_or((&given, ""));
-                (username.to_string(), password.into())
-            }
-            false => (username, password),
+        let from_env = env("CONSUL_HTTP_AUTH").unwrap_or_default();
+        let (username, password) = if username.is_empty() {
+            from_env.split_once(':').unwrap_or((&from_env, ""))
+        } else {
+            (username.as_str(), password.reveal().as_str())
         };
-        let user = format!("Basic {}", STANDARD.encode(format!("{username}:{}", password.reveal())));
+        let user = format!("Basic {}", STANDARD.encode(format!("{username}:{password}")));
         Ok(Self {
             url: url(scheme, if address.is_empty() { "127.0.0.1:8500" } else { &address })?,
             datacenter: config.datacenter,
             namespace: or_env(config.namespace, "CONSUL_NAMESPACE"),
             partition: or_env(config.partition, "CONSUL_PARTITION"),
             token: token(world, config.token_file, config.token, &env)?,
-            user: (!username.is_empty()).then(|| header(&user)).transpose()?,
+            user: (!username.is_empty()).then(|| header(&user)).transpose().map_err(ConfigError::credentials)?,
             tls: config.tls_config.completed(&env),
         })
     }
@@ -128,25 +127,22 @@ fn switch(env: Env<'_>, name: &str) -> Option<bool> {
 }
 
 /// Returns the URL for an address, which may itself have a scheme and a path.
-fn url(scheme: &str, address: &str) -> Result<String, String> {
+fn url(scheme: &str, address: &str) -> Result<String, ConfigError> {
     let (scheme, address) = match address.split_once("://") {
         // An address with `http://` doesn't turn TLS off.
         None | Some(("http", _)) => (scheme, address.trim_start_matches("http://")),
         Some(("https", address)) => ("https", address),
         Some(("unix", _)) => {
-            return Err(format!("cannot reach Consul at {address}: Unix sockets aren't supported, only TCP"));
+            let text = format!("cannot reach Consul at {address}: Unix sockets aren't supported, only TCP");
+            return Err(ConfigError::Invalid(text));
         }
-        Some((other, _)) => return Err(format!("unknown protocol scheme for Consul: {other}")),
+        Some((other, _)) => return Err(ConfigError::Invalid(format!("unknown protocol scheme for Consul: {other}"))),
     };
     Ok(format!("{scheme}://{}", address.trim_end_matches('/')))
 }
 
 /// Returns the token. What the configuration says counts more than the environment, and a file more than a text.
-fn token(world: &World, file: Option<PathBuf>, text: Secret, env: Env<'_>) -> Result<Secret, String> {
-    let read = |file: &Path| {
-        let content = reload::content(&*world.disk, file)?;
-        Ok::<_, String>(Secret::from(String::from_utf8_lossy(&content).trim()))
-    };
+fn token(world: &World, file: Option<PathBuf>, text: Secret, env: Env<'_>) -> Result<Secret, ConfigError> {
     let of_env = || env("CONSUL_HTTP_TOKEN").unwrap_or_default().into();
     let (file, otherwise) = match (file, text.is_empty()) {
         (Some(file), true) => (file, of_env()),
@@ -157,7 +153,7 @@ fn token(world: &World, file: Option<PathBuf>, text: Secret, env: Env<'_>) -> Re
             None => return Ok(of_env()),
         },
     };
-    let found = read(&file)?;
+    let found = Secret::from(String::from_utf8_lossy(&read_file(world, &file)?).trim());
     Ok(if found.is_empty() { otherwise } else { found })
 }
 
@@ -184,41 +180,48 @@ impl Tls {
         Some(name.trim_matches(['[', ']']).into())
     }
 
-    pub(crate) fn client(&self, world: &World) -> Result<ClientConfig, String> {
+    pub(crate) fn client(&self, world: &World) -> Result<ClientConfig, ConfigError> {
         let pem = |text: &Secret, file: &Option<PathBuf>| match (text.is_empty(), file) {
-            (false, _) => STANDARD.decode(text.reveal()).map(Some).map_err(|error| error.to_string()),
-            (true, Some(file)) => reload::content(&*world.disk, file).map(Some),
+            (false, _) => STANDARD.decode(text.reveal()).map(Some).map_err(ConfigError::credentials),
+            (true, Some(file)) => read_file(world, file).map(Some),
             (true, None) => Ok(None),
         };
         let trusted = match (pem(&self.ca_pem, &self.ca_file)?, &self.ca_path) {
-            (Some(pem), _) => trust::certificates(&pem)?,
+            (Some(pem), _) => trust::certificates(&pem).map_err(ConfigError::credentials)?,
             (None, Some(directory)) => {
                 let found = authorities(world, directory, DEPTH_MAX)?;
                 if found.is_empty() {
-                    return Err(format!("{}: no file there has a certificate", directory.display()));
+                    let text = format!("{}: no file there has a certificate", directory.display());
+                    return Err(ConfigError::Invalid(text));
                 }
                 found
             }
             (None, None) => world.host.authorities(),
         };
         let identity = match (pem(&self.cert_pem, &self.cert_file)?, pem(&self.key_pem, &self.key_file)?) {
-            (Some(certificate), Some(key)) => Some(Identity::parse(&certificate, &key)?),
+            (Some(certificate), Some(key)) => {
+                Some(Identity::parse(&certificate, &key).map_err(ConfigError::credentials)?)
+            }
             (None, None) => None,
-            _ => return Err("a client certificate for Consul needs its key, and a key its certificate".into()),
+            _ => {
+                let text = "a client certificate for Consul needs its key, and a key its certificate";
+                return Err(ConfigError::Invalid(text.into()));
+            }
         };
-        trust::client(trusted, self.insecure_skip_verify, identity)
+        trust::client(trusted, self.insecure_skip_verify, identity).map_err(ConfigError::credentials)
     }
 }
 
 /// Returns the certificates in all files of a directory, and of those in it. Other files are ignored.
-fn authorities(world: &World, directory: &Path, depth: usize) -> Result<Vec<CertificateDer<'static>>, String> {
-    let names = world.disk.list(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+fn authorities(world: &World, directory: &Path, depth: usize) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+    let names = world.disk.list(directory);
+    let names = names.map_err(|source| ConfigError::Directory { path: directory.into(), source })?;
     let mut found = Vec::new();
     for path in names.iter().map(|name| directory.join(name)) {
         match world.disk.stat(&path) {
             Ok(stat) if stat.is_dir && depth > 0 => found.extend(authorities(world, &path, depth - 1)?),
             Ok(stat) if !stat.is_dir => {
-                found.extend(trust::certificates(&reload::content(&*world.disk, &path)?).unwrap_or_default());
+                found.extend(trust::certificates(&read_file(world, &path)?).unwrap_or_default());
             }
             _ => {}
         }
@@ -226,9 +229,13 @@ fn authorities(world: &World, directory: &Path, depth: usize) -> Result<Vec<Cert
     Ok(found)
 }
 
+fn read_file(world: &World, path: &Path) -> Result<Vec<u8>, ConfigError> {
+    reload::content(&*world.disk, path).map_err(ConfigError::credentials)
+}
+
 /// Returns a header that isn't shown anywhere.
-pub(crate) fn header(value: &str) -> Result<HeaderValue, String> {
-    let mut value = HeaderValue::from_str(value).map_err(|error| error.to_string())?;
+pub(crate) fn header(value: &str) -> Result<HeaderValue, InvalidHeaderValue> {
+    let mut value = HeaderValue::from_str(value)?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -265,7 +272,7 @@ mod tests {
         }
     }
 
-    fn read(env: &[(&'static str, &str)], config: &str) -> Result<Settings, String> {
+    fn read(env: &[(&'static str, &str)], config: &str) -> Result<Settings, ConfigError> {
         let env = env.iter().map(|(name, value)| (*name, value.to_string())).collect();
         Settings::read(&World { host: Arc::new(Machine(env)), ..os::world() }, config)
     }
@@ -280,9 +287,12 @@ mod tests {
         check(&[("CONSUL_HTTP_SSL", "maybe")], "{}", "http://127.0.0.1:8500");
         check(&[("CONSUL_HTTP_ADDR", "a"), ("CONSUL_HTTP_SSL", "1")], r#"{"address":"b","scheme":"http"}"#, "http://b");
 
-        let error = read(&[("CONSUL_HTTP_ADDR", "unix:///run/consul")], "{}").unwrap_err();
+        let error = read(&[("CONSUL_HTTP_ADDR", "unix:///run/consul")], "{}").unwrap_err().to_string();
         assert_eq!(error, "cannot reach Consul at unix:///run/consul: Unix sockets aren't supported, only TCP");
-        assert_eq!(read(&[], r#"{"address":"ftp://a"}"#).unwrap_err(), "unknown protocol scheme for Consul: ftp");
+        assert_eq!(
+            read(&[], r#"{"address":"ftp://a"}"#).unwrap_err().to_string(),
+            "unknown protocol scheme for Consul: ftp"
+        );
 
         #[track_caller]
         fn check(env: &[(&'static str, &str)], config: &str, url: &str) {
@@ -333,7 +343,9 @@ mod tests {
         let settings = || read(&[("CONSUL_CAPATH", directory.path().to_str().unwrap())], "{}").unwrap();
         let disk = os::world().disk;
         replace_small(&*disk, &directory.path().join("README"), b"no certificate").unwrap();
-        assert!(settings().tls.client(&os::world()).unwrap_err().ends_with("no file there has a certificate"));
+        assert!(
+            settings().tls.client(&os::world()).unwrap_err().to_string().ends_with("no file there has a certificate")
+        );
         // Kubernetes mounts files as links into a directory beside them.
         disk.create_dir(&directory.path().join("..data")).unwrap();
         let certificate = CertificateParams::new(vec!["a".into()]).unwrap();

@@ -12,10 +12,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::caller::Caller;
+use super::error::{ConfigError, ServiceError};
 use rqlite_base::go::json::parse_ignoring;
 use rqlite_base::secret::Secret;
 use rqlite_base::trust;
 use rqlite_base::world::World;
+use rqlite_net::web;
 
 /// More settings that rqlite has for etcd. They have no effect here: nearly all tune rqlite's gRPC connection, and this client
 /// uses HTTP.
@@ -54,8 +56,9 @@ struct Config {
 
 impl Etcd {
     /// Reads the settings.
-    pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, String> {
-        let Config { mut endpoints, username, password } = parse_ignoring(config, &IGNORED)?;
+    pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, ConfigError> {
+        let Config { mut endpoints, username, password } =
+            parse_ignoring(config, &IGNORED).map_err(|error| ConfigError::Json(error.into()))?;
         if endpoints.is_empty() {
             endpoints.push("localhost:2379".into());
         }
@@ -63,7 +66,8 @@ impl Etcd {
             let scheme = if endpoint.contains("://") { "" } else { "http://" };
             *endpoint = format!("{scheme}{}", endpoint.trim_end_matches('/'));
         }
-        let caller = Caller::new(world, trust::client(world.host.authorities(), false, None)?, None);
+        let tls = trust::client(world.host.authorities(), false, None).map_err(ConfigError::credentials)?;
+        let caller = Caller::new(world, tls, None);
         Ok(Self { endpoints, username, password, key: STANDARD.encode(key), caller })
     }
 
@@ -72,14 +76,14 @@ impl Etcd {
     }
 
     /// Returns the value of the key; `None` if there is no such key.
-    pub(crate) async fn read(&self) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) async fn read(&self) -> Result<Option<Vec<u8>>, ServiceError> {
         let answer = self.call("kv/range", json!({"key": self.key})).await?;
         let Some(value) = answer["kvs"][0]["value"].as_str() else { return Ok(None) };
-        STANDARD.decode(value).map(Some).map_err(|error| error.to_string())
+        Ok(Some(STANDARD.decode(value)?))
     }
 
     /// Creates the key. Returns false if it exists.
-    pub(crate) async fn create(&self, value: &str) -> Result<bool, String> {
+    pub(crate) async fn create(&self, value: &str) -> Result<bool, ServiceError> {
         let absent = json!({"key": self.key, "target": "VERSION", "version": "0", "result": "EQUAL"});
         let put = json!({"requestPut": {"key": self.key, "value": STANDARD.encode(value)}});
         let answer = self.call("kv/txn", json!({"compare": [absent], "success": [put]})).await?;
@@ -87,45 +91,42 @@ impl Etcd {
     }
 
     /// Writes the key.
-    pub(crate) async fn write(&self, value: &str) -> Result<(), String> {
+    pub(crate) async fn write(&self, value: &str) -> Result<(), ServiceError> {
         self.call("kv/put", json!({"key": self.key, "value": STANDARD.encode(value)})).await.map(drop)
     }
 
     /// Calls the first endpoint that answers.
-    async fn call(&self, path: &str, body: Value) -> Result<Value, String> {
-        let mut last = String::new();
-        for endpoint in &self.endpoints {
-            let authenticated = async {
-                let token = match self.username.as_str() {
-                    "" => String::new(),
-                    name => {
-                        let login = json!({"name": name, "password": self.password.reveal()});
-                        let answer = self.post(endpoint, "auth/authenticate", &login, "").await?;
-                        answer["token"].as_str().unwrap_or_default().to_string()
-                    }
-                };
-                self.post(endpoint, path, &body, &token).await
-            };
-            match authenticated.await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => last = error,
+    async fn call(&self, path: &str, body: Value) -> Result<Value, ServiceError> {
+        let (last, others) = self.endpoints.split_last().expect("there is a default endpoint");
+        for endpoint in others {
+            if let Ok(answer) = self.call_endpoint(endpoint, path, &body).await {
+                return Ok(answer);
             }
         }
-        Err(last)
+        self.call_endpoint(last, path, &body).await
     }
 
-    async fn post(&self, endpoint: &str, path: &str, body: &Value, token: &str) -> Result<Value, String> {
+    async fn call_endpoint(&self, endpoint: &str, path: &str, body: &Value) -> Result<Value, ServiceError> {
+        if self.username.is_empty() {
+            return self.post(endpoint, path, body, "").await;
+        }
+        let login = json!({"name": self.username, "password": self.password.reveal()});
+        let answer = self.post(endpoint, "auth/authenticate", &login, "").await?;
+        self.post(endpoint, path, body, answer["token"].as_str().unwrap_or_default()).await
+    }
+
+    async fn post(&self, endpoint: &str, path: &str, body: &Value, token: &str) -> Result<Value, ServiceError> {
         let mut request = Request::post(format!("{endpoint}/v3/{path}")).header(CONTENT_TYPE, "application/json");
         if !token.is_empty() {
             request = request.header(AUTHORIZATION, token);
         }
-        let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(|error| error.to_string())?;
+        let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(web::Error::InvalidRequest)?;
         let answer = self.caller.call(request).await?;
         if answer.status != 200 {
-            return Err(answer.refusal());
+            return Err(answer.error());
         }
         // Each answer of etcd says which member of its cluster has given it. Fields with a default value are missing.
         let content = serde_json::from_slice::<Value>(&answer.body).ok();
-        content.filter(|content| content["header"].is_object()).ok_or_else(|| answer.stranger("etcd"))
+        content.filter(|content| content["header"].is_object()).ok_or_else(|| answer.wrong_service("etcd"))
     }
 }

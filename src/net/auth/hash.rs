@@ -8,15 +8,24 @@ use rqlite_base::world::Entropy;
 /// The hash of a password. Computing it takes tens of milliseconds.
 pub(crate) struct Hash(String);
 
+/// Why a hash is malformed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Argon2(argon2::password_hash::Error),
+    #[error("{0}")]
+    Bcrypt(bcrypt::BcryptError),
+}
+
 impl Hash {
     /// Parses an argon2 or bcrypt hash. Returns `None` if `text` looks like neither: then it is the password itself.
-    pub(crate) fn parse(text: &str) -> Option<Result<Self, String>> {
+    pub(crate) fn parse(text: &str) -> Option<Result<Self, Error>> {
         let hash = Self(text.into());
         if text.starts_with("$argon2") {
-            return Some(PasswordHash::new(text).map(|_| hash).map_err(|error| error.to_string()));
+            return Some(PasswordHash::new(text).map(|_| hash).map_err(Error::Argon2));
         }
         let is_bcrypt = ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|version| text.starts_with(version));
-        is_bcrypt.then(|| text.parse::<bcrypt::HashParts>().map(|_| hash).map_err(|error| error.to_string()))
+        is_bcrypt.then(|| text.parse::<bcrypt::HashParts>().map(|_| hash).map_err(Error::Bcrypt))
     }
 
     /// Whether this is the hash of `password`.

@@ -26,6 +26,7 @@ use proofs::{Known, Proofs};
 use serde::{Deserialize, Serialize};
 use users::Users;
 
+use crate::BoxError;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::reload::Reloaded;
 use rqlite_base::world::{World, spawn};
@@ -82,6 +83,17 @@ pub enum Denied {
     Busy,
 }
 
+/// Why the password of a user isn't known.
+#[derive(Debug, thiserror::Error)]
+pub enum NoPassword {
+    #[error("there is no -auth file")]
+    NoFile,
+    #[error("the -auth file has no such user")]
+    NoUser,
+    #[error("the -auth file has only a hash of the password")]
+    OnlyHash,
+}
+
 /// Checks credentials and permissions. Without an `-auth` file, everybody may do everything. Cloning is cheap.
 #[derive(Clone)]
 pub struct Auth {
@@ -98,12 +110,12 @@ struct Guard {
 
 impl Auth {
     /// Reads the file at `path`, and again whenever it changes.
-    pub fn open(world: &World, path: Option<&Path>, metrics: Arc<Metrics>) -> Result<Self, String> {
+    pub fn open(world: &World, path: Option<&Path>, metrics: Arc<Metrics>) -> Result<Self, BoxError> {
         let Some(path) = path else { return Ok(Self { guard: None, metrics }) };
         let mut key = [0; 32];
         world.entropy.fill(&mut key);
         let proofs = Arc::new(Proofs::new(key));
-        let parse = move |contents: &[Vec<u8>]| Users::parse(&contents[0], &proofs);
+        let parse = move |contents: &[Vec<u8>]| Users::parse(&contents[0], &proofs).map_err(|error| error.to_string());
         let users = Reloaded::read(&*world.disk, vec![path.into()], parse)?;
         spawn(users.clone().watch(world.clone()));
         let guard = Guard { users, hashing: Hashing::new(world), guesses: Arc::default() };
@@ -149,8 +161,8 @@ impl Auth {
     }
 
     /// Returns the credentials of a user, for `-join-as`.
-    pub fn credentials(&self, username: &str) -> Result<Credentials, &'static str> {
-        let guard = self.guard.as_ref().ok_or("there is no -auth file")?;
+    pub fn credentials(&self, username: &str) -> Result<Credentials, NoPassword> {
+        let guard = self.guard.as_ref().ok_or(NoPassword::NoFile)?;
         Ok(Credentials { username: username.into(), password: guard.users.get().password(username)? })
     }
 }

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use serde::de::IntoDeserializer;
-use serde::de::value::Error;
+use serde::de::{IntoDeserializer, value};
 
-use super::hash::Hash;
+use super::hash::{self, Hash};
 use super::proofs::{Digest, Known, Proof, Proofs};
-use super::{Credentials, Permission};
+use super::{Credentials, NoPassword, Permission};
+use crate::BoxError;
 use rqlite_base::go;
 
 /// The name that stands for everybody, with or without credentials.
@@ -42,16 +42,29 @@ struct Record {
     perms: Vec<String>,
 }
 
+/// Why the file can't be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// `message` is rqlite's text for the error.
+    #[error("{message}")]
+    Syntax { message: String, source: serde_json::Error },
+    /// A field is unknown, or has the wrong type.
+    #[error(transparent)]
+    Field(BoxError),
+    #[error("password hash of user {username:?}: {source}")]
+    Hash { username: String, source: hash::Error },
+}
+
 impl Users {
     /// Parses the file. `proofs` knows what was found out before the file changed.
-    pub fn parse(text: &[u8], proofs: &Arc<Proofs>) -> Result<Self, String> {
+    pub fn parse(text: &[u8], proofs: &Arc<Proofs>) -> Result<Self, Error> {
         let text = String::from_utf8_lossy(text);
-        let value = serde_json::from_str(&text).map_err(|error| syntax_error(&text, &error))?;
-        let records: Vec<Record> = go::json::decode(value)?;
+        let value = serde_json::from_str(&text).map_err(|error| syntax_error(&text, error))?;
+        let records: Vec<Record> = go::json::decode(value).map_err(|error| Error::Field(error.into()))?;
         let mut hashes = Vec::with_capacity(records.len());
         for Record { username, password, .. } in &records {
             let hash = Hash::parse(password).transpose();
-            hashes.push(hash.map_err(|why| format!("password hash of user {username:?}: {why}"))?);
+            hashes.push(hash.map_err(|source| Error::Hash { username: username.clone(), source })?);
         }
         let known = proofs.of(records.iter().map(|record| (record.username.as_str(), record.password.as_str())));
         let mut by_name = BTreeMap::new();
@@ -126,12 +139,11 @@ impl Users {
         self.user(username).is_some_and(|user| user.proof.knows(address))
     }
 
-    /// Returns the password of a user. The error says why it isn't known.
-    pub(crate) fn password(&self, username: &str) -> Result<String, &'static str> {
+    pub(crate) fn password(&self, username: &str) -> Result<String, NoPassword> {
         match self.user(username).map(|user| &user.secret) {
             Some(Secret::Plain(password)) => Ok(password.clone()),
-            Some(Secret::Hashed(_)) => Err("the -auth file has only a hash of the password"),
-            None => Err("the -auth file has no such user"),
+            Some(Secret::Hashed(_)) => Err(NoPassword::OnlyHash),
+            None => Err(NoPassword::NoUser),
         }
     }
 
@@ -143,20 +155,20 @@ impl Users {
 
 /// Reads the name of a permission. As in rqlite, an unknown one is ignored.
 fn permission(username: &str, name: &str) -> Option<Permission> {
-    let permission = Permission::deserialize(IntoDeserializer::<Error>::into_deserializer(name));
+    let permission = Permission::deserialize(IntoDeserializer::<value::Error>::into_deserializer(name));
     if permission.is_err() {
         tracing::warn!("the permission {name:?} of user {username:?} doesn't exist, and is ignored");
     }
     permission.ok()
 }
 
-/// Returns the text that rqlite has for an error in the file.
-fn syntax_error(text: &str, error: &serde_json::Error) -> String {
-    match () {
+fn syntax_error(text: &str, source: serde_json::Error) -> Error {
+    let message = match () {
         () if text.trim().is_empty() => "EOF".into(),
-        () if error.is_eof() => "unexpected EOF".into(),
-        () => go::json::syntax_error(text, error),
-    }
+        () if source.is_eof() => "unexpected EOF".into(),
+        () => go::json::syntax_error(text, &source).to_string(),
+    };
+    Error::Syntax { message, source }
 }
 
 #[cfg(test)]
@@ -259,7 +271,7 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: &str) {
-            let why = Users::parse(text.as_bytes(), &Arc::default()).err().unwrap();
+            let why = Users::parse(text.as_bytes(), &Arc::default()).err().unwrap().to_string();
             assert!(why.starts_with(want), "{why}");
         }
     }

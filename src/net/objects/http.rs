@@ -25,8 +25,7 @@ use super::dialect::Dialect;
 use super::download::{Open, download};
 use super::retry::{Failed, Retries, RetryPolicy, Transfer};
 use super::{Content, Error};
-use crate::web;
-use rqlite_base::reload;
+use crate::{tls, web};
 use rqlite_base::trust;
 use rqlite_base::world::World;
 
@@ -61,14 +60,11 @@ impl Http {
     /// trusts.
     pub fn new(world: &World) -> Result<Self, Error> {
         let trusted = match world.host.env("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) {
-            Some(path) => {
-                let bundle = reload::content(&*world.disk, Path::new(&path));
-                let trusted = bundle.and_then(|bundle| trust::certificates(&bundle));
-                trusted.map_err(|why| Error::Failed(format!("AWS_CA_BUNDLE={path}: {why}")))?
-            }
+            Some(path) => tls::read_authorities(world, Path::new(&path))
+                .map_err(|error| Error::Failed(format!("AWS_CA_BUNDLE={path}: {error}")))?,
             None => world.host.authorities(),
         };
-        let config = trust::client(trusted, false, None).map_err(Error::Failed)?;
+        let config = trust::client(trusted, false, None).map_err(|error| Error::Failed(error.to_string()))?;
         let client = web::proxied_client(world, config);
         Ok(Self {
             world: world.clone(),
@@ -182,7 +178,7 @@ impl std::fmt::Debug for Http {
 
 /// Returns the HTTP status behind an error. `object_store` only has it in the error's text.
 pub(super) fn status(error: &(dyn StdError + 'static)) -> Option<u16> {
-    web::cause(error).split_once(ANSWERED)?.1.get(..3)?.parse().ok()
+    web::root_cause(error).split_once(ANSWERED)?.1.get(..3)?.parse().ok()
 }
 
 /// Maximum size of an answer that isn't an object's content, in bytes. A list of a thousand objects is much shorter.
@@ -196,7 +192,7 @@ const ANSWERED: &str = "status code: ";
 
 /// Returns the original cause of an error in short, such as `403 Forbidden: SignatureDoesNotMatch: …`.
 pub(super) fn reason(error: &(dyn StdError + 'static)) -> String {
-    let said = web::cause(error);
+    let said = web::root_cause(error);
     if said.contains("InvalidContentType") {
         // The text of the TLS library: `received corrupt message of type InvalidContentType`.
         return "the store doesn't speak TLS; if it is meant to be without encryption, begin the endpoint with http://"

@@ -12,7 +12,7 @@ use percent_encoding::percent_decode_str;
 use prost::Message;
 
 use super::proto::{ExportMetricsServiceResponse, RetryInfo, Status};
-use crate::web::refusal;
+use crate::web::{self, refusal};
 
 /// The names of gRPC's status codes, from 0 on.
 const NAMES: [&str; 17] = [
@@ -48,15 +48,20 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Why a report has failed.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Failure {
-    pub why: String,
-    pub retry: Retry,
+/// Why an export failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Web(#[from] web::Error),
+    #[error("no gRPC answer, but HTTP status {status}")]
+    NotGrpc { status: u16, retry: Retry },
+    /// `status` is the code with its name and message, as far as they are known.
+    #[error("gRPC status {status}")]
+    Grpc { status: String, retry: Retry },
 }
 
 /// Whether it helps to report again soon.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Retry {
     Never,
     Soon,
@@ -72,10 +77,13 @@ pub(crate) struct Rejected {
     pub why: String,
 }
 
-impl Failure {
-    /// Returns the failure to get any answer.
-    pub(crate) fn silence(why: impl Into<String>) -> Self {
-        Self { why: why.into(), retry: Retry::Soon }
+impl Error {
+    pub(crate) fn retry(&self) -> Retry {
+        match self {
+            Self::Web(web::Error::InvalidRequest(_)) => Retry::Never,
+            Self::Web(_) => Retry::Soon,
+            Self::NotGrpc { retry, .. } | Self::Grpc { retry, .. } => *retry,
+        }
     }
 }
 
@@ -86,7 +94,7 @@ pub(crate) fn read(
     trailers: &HeaderMap,
     body: &[u8],
     now: Duration,
-) -> Result<Rejected, Failure> {
+) -> Result<Rejected, Error> {
     // An error without a message has no body, and its status is among the headers.
     let text = |name: &str| {
         let value = trailers.get(name).or_else(|| headers.get(name));
@@ -95,11 +103,12 @@ pub(crate) fn read(
         })
     };
     let Some(code) = text("grpc-status") else {
-        let retry = match PASSING_OF_HTTP.contains(&status) {
-            true => refusal::wanted_wait(headers, now).map_or(Retry::Soon, Retry::After),
-            false => Retry::Never,
+        let retry = if PASSING_OF_HTTP.contains(&status) {
+            refusal::wanted_wait(headers, now).map_or(Retry::Soon, Retry::After)
+        } else {
+            Retry::Never
         };
-        return Err(Failure { why: format!("no gRPC answer, but HTTP status {status}"), retry });
+        return Err(Error::NotGrpc { status, retry });
     };
     if code == "0" {
         return Ok(rejected(body));
@@ -113,7 +122,7 @@ pub(crate) fn read(
     };
     let message = text("grpc-message").filter(|message| !message.is_empty());
     let message = message.map_or_else(String::new, |message| format!(": {message}"));
-    Err(Failure { why: format!("gRPC status {code} {name}").trim_end().to_string() + &message, retry })
+    Err(Error::Grpc { status: format!("{code} {name}").trim_end().to_string() + &message, retry })
 }
 
 /// Reads the message of a success. The first five bytes are gRPC's frame.
@@ -163,8 +172,8 @@ mod tests {
         #[track_caller]
         fn check(headers: &[(&'static str, &str)], why: &str, retry: Retry) {
             let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
-            let got = read(503, &headers, &HeaderMap::new(), b"", Duration::ZERO);
-            assert_eq!(got, Err(Failure { why: why.into(), retry }));
+            let got = read(503, &headers, &HeaderMap::new(), b"", Duration::ZERO).unwrap_err();
+            assert_eq!((got.to_string().as_str(), got.retry()), (why, retry));
         }
     }
 

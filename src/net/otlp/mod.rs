@@ -23,10 +23,10 @@ use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, TE, USER_AGENT};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use self::answer::{Failure, Rejected, Retry};
+use self::answer::{Error, Rejected, Retry};
 use self::environment::Environment;
-use crate::web;
 use crate::web::refusal::{Reasons, WAIT_MAX};
+use crate::{BoxError, tls, web};
 use proto::metric::Data;
 use proto::{
     AggregationTemporality, AnyValue, ExportMetricsServiceRequest, Gauge, InstrumentationScope, KeyValue, Metric,
@@ -34,8 +34,7 @@ use proto::{
 };
 use rqlite_base::go;
 use rqlite_base::metrics::{Metrics, is_gauge};
-use rqlite_base::reload;
-use rqlite_base::trust::{self, Identity};
+use rqlite_base::trust;
 use rqlite_base::version::RQLITE_VERSION;
 use rqlite_base::world::World;
 
@@ -85,24 +84,22 @@ pub struct Reporter {
 
 impl Reporter {
     /// Reads the certificates.
-    pub fn new(world: &World, options: &Options, node_id: &str, metrics: &Arc<Metrics>) -> Result<Self, String> {
+    pub fn new(world: &World, options: &Options, node_id: &str, metrics: &Arc<Metrics>) -> Result<Self, BoxError> {
         let environment = Environment::read(world);
-        let file = |path: &PathBuf| reload::content(&*world.disk, path);
         let trusted = match &options.authorities {
-            Some(path) => trust::certificates(&file(path)?)?,
+            Some(path) => tls::read_authorities(world, path)?,
             None => {
                 let given = environment.authorities.as_ref().filter(|_| !options.insecure);
-                let given = given.and_then(|path| usable(file(path).and_then(|pem| trust::certificates(&pem))));
+                let given = given.and_then(|path| usable(tls::read_authorities(world, path)));
                 given.unwrap_or_else(|| world.host.authorities())
             }
         };
-        let identity = |certificate, key| Identity::parse(&file(certificate)?, &file(key)?);
         let identity = match (&options.certificate, &options.key) {
-            (Some(certificate), Some(key)) => Some(identity(certificate, key)?),
+            (Some(certificate), Some(key)) => Some(tls::read_identity(world, certificate, key)?),
             _ => {
                 let given =
                     environment.certificate.as_ref().zip(environment.key.as_ref()).filter(|_| !options.insecure);
-                given.and_then(|(certificate, key)| usable(identity(certificate, key)))
+                given.and_then(|(certificate, key)| usable(tls::read_identity(world, certificate, key)))
             }
         };
         let tls = trust::client(trusted, options.no_verify, identity)?;
@@ -136,12 +133,12 @@ impl Reporter {
                         tracing::warn!("{} has rejected {points} metrics of a report: {why}", self.options.endpoint);
                     }
                 }
-                Err(Failure { why, retry }) => {
-                    if reasons.is_new(&why) {
-                        tracing::warn!("error exporting metrics: {why}");
+                Err(error) => {
+                    if reasons.is_new(&error.to_string()) {
+                        tracing::warn!("error exporting metrics: {error}");
                     }
                     // The next report has newer values of the same counters, so it takes the place of the failed one.
-                    next = match retry {
+                    next = match error.retry() {
                         Retry::Never => next,
                         Retry::Soon => next.min(pause),
                         Retry::After(wait) => wait.clamp(PAUSE, WAIT_MAX),
@@ -158,9 +155,9 @@ impl Reporter {
     }
 
     /// Sends a report.
-    async fn report(&self) -> Result<Rejected, Failure> {
+    async fn report(&self) -> Result<Rejected, Error> {
         let reported = timeout(self.environment.timeout, self.send()).await;
-        let reported = reported.unwrap_or_else(|_| Err(Failure::silence("no answer in time")));
+        let reported = reported.unwrap_or_else(|elapsed| Err(web::Error::Timeout(elapsed).into()));
         let counters = &self.metrics.otlp;
         match &reported {
             Ok(rejected) => {
@@ -172,7 +169,7 @@ impl Reporter {
         reported
     }
 
-    async fn send(&self) -> Result<Rejected, Failure> {
+    async fn send(&self) -> Result<Rejected, Error> {
         let mut message = self.message().encode_to_vec();
         if self.environment.compresses {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -187,7 +184,7 @@ impl Reporter {
         let scheme = if self.options.insecure { "http" } else { "https" };
         let request =
             Request::post(format!("{scheme}://{}{CALL}", self.options.endpoint)).body(Full::new(body.freeze()));
-        let mut request = request.map_err(|error| Failure { why: error.to_string(), retry: Retry::Never })?;
+        let mut request = request.map_err(web::Error::InvalidRequest)?;
         let headers = request.headers_mut();
         headers.clone_from(&self.environment.headers);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -196,10 +193,9 @@ impl Reporter {
         if self.environment.compresses {
             headers.insert(HeaderName::from_static("grpc-encoding"), HeaderValue::from_static("gzip"));
         }
-        let answer = self.client.request(request).await.map_err(|error| Failure::silence(web::cause(&error)))?;
+        let answer = self.client.request(request).await.map_err(web::Error::Transport)?;
         let (head, body) = answer.into_parts();
-        let body = Limited::new(body, ANSWER_MAX).collect().await;
-        let body = body.map_err(|error| Failure::silence(error.to_string()))?;
+        let body = Limited::new(body, ANSWER_MAX).collect().await.map_err(web::Error::Body)?;
         let trailers = body.trailers().cloned().unwrap_or_default();
         let now = self.world.clock.unix_now();
         answer::read(head.status.as_u16(), &head.headers, &trailers, &body.to_bytes(), now)
@@ -230,7 +226,7 @@ impl Reporter {
 }
 
 /// Returns what a variable of the environment gives. If that can't be used, the node does without it.
-fn usable<T>(given: Result<T, String>) -> Option<T> {
+fn usable<T>(given: Result<T, BoxError>) -> Option<T> {
     given.map_err(|why| tracing::warn!("a certificate for OpenTelemetry has no effect: {why}")).ok()
 }
 

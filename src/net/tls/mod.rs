@@ -8,18 +8,19 @@
 mod clients;
 mod port;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clients::Clients;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{NoClientAuth, WebPkiClientVerifier};
-use tokio_rustls::rustls::{ClientConfig, ServerConfig};
+use tokio_rustls::rustls::server::{NoClientAuth, VerifierBuilderError, WebPkiClientVerifier};
+use tokio_rustls::rustls::{self, ClientConfig, ServerConfig};
 
 pub use port::{Encrypted, Port};
 
-use rqlite_base::reload::Reloaded;
+use crate::BoxError;
+use rqlite_base::reload::{self, Reloaded};
 use rqlite_base::trust::{self, Identity};
 use rqlite_base::world::{World, spawn};
 
@@ -49,8 +50,19 @@ pub struct Configs {
     client: Arc<ClientConfig>,
 }
 
+/// Why the certificates and the key of a port can't be used.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Certificate(BoxError),
+    #[error(transparent)]
+    Authorities(#[from] VerifierBuilderError),
+    #[error("{}", trust::describe(.0))]
+    Key(#[from] rustls::Error),
+}
+
 /// Reads the certificates and keys of a port, and reads them again whenever they change.
-pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, String> {
+pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, BoxError> {
     let files = [Some(&options.certificate), Some(&options.key), options.authorities.as_ref()];
     let files = files.into_iter().flatten().cloned().collect();
     let system = if options.authorities.is_none() { world.host.authorities() } else { Vec::new() };
@@ -62,36 +74,41 @@ pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, Strin
         );
     }
     let options = options.clone();
-    let parse = move |contents: &[Vec<u8>]| {
-        let trusted = contents.get(2).map_or_else(|| Ok(system.clone()), |bundle| trust::certificates(bundle))?;
-        configs(&options, &contents[0], &contents[1], trusted)
-    };
+    let parse = move |contents: &[Vec<u8>]| configs(&options, contents, &system).map_err(|error| error.to_string());
     let configs = Reloaded::read(&*world.disk, files, parse)?;
     spawn(configs.clone().watch(world.clone()));
     Ok(configs)
 }
 
-fn configs(
-    options: &Options,
-    certificate: &[u8],
-    key: &[u8],
-    trusted: Vec<CertificateDer<'static>>,
-) -> Result<Configs, String> {
-    let Identity { chain, key } = Identity::parse(certificate, key)?;
+/// Reads the certificate authorities in a PEM file.
+pub fn read_authorities(world: &World, path: &Path) -> Result<Vec<CertificateDer<'static>>, BoxError> {
+    Ok(trust::certificates(&reload::content(&*world.disk, path)?)?)
+}
+
+/// Reads a client certificate and its key from PEM files.
+pub fn read_identity(world: &World, certificate: &Path, key: &Path) -> Result<Identity, BoxError> {
+    Ok(Identity::parse(&reload::content(&*world.disk, certificate)?, &reload::content(&*world.disk, key)?)?)
+}
+
+/// `contents` holds the certificate, the key and, optionally, the authorities that replace those of the `system`.
+fn configs(options: &Options, contents: &[Vec<u8>], system: &[CertificateDer<'static>]) -> Result<Configs, Error> {
+    let trusted = contents.get(2).map_or_else(|| Ok(system.to_vec()), |bundle| trust::certificates(bundle));
+    let trusted = trusted.map_err(|error| Error::Certificate(error.into()))?;
+    let identity = Identity::parse(&contents[0], &contents[1]);
+    let Identity { chain, key } = identity.map_err(|error| Error::Certificate(error.into()))?;
     let mut clients: Arc<dyn ClientCertVerifier> = Arc::new(NoClientAuth);
     if options.verify_client {
         let roots = Arc::new(trust::roots(&trusted));
-        let signed = WebPkiClientVerifier::builder_with_provider(roots, trust::provider()).build();
-        let signed = signed.map_err(|error| error.to_string())?;
+        let signed = WebPkiClientVerifier::builder_with_provider(roots, trust::provider()).build()?;
         clients = Arc::new(Clients { signed, trusted: trusted.clone(), common_name: options.common_name.clone() });
     }
     let mut server = ServerConfig::builder_with_provider(trust::provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_client_cert_verifier(clients)
-        .with_single_cert(chain.clone(), key.clone_key())
-        .map_err(|error| trust::describe(&error))?;
+        .with_single_cert(chain.clone(), key.clone_key())?;
     server.alpn_protocols = PROTOCOLS.map(|protocol| protocol.as_bytes().to_vec()).to_vec();
-    let client = trust::client(trusted, options.no_verify, Some(Identity { chain, key }))?;
+    let client = trust::client(trusted, options.no_verify, Some(Identity { chain, key }));
+    let client = client.map_err(|error| Error::Certificate(error.into()))?;
     Ok(Configs { server: Arc::new(server), client: Arc::new(client) })
 }

@@ -16,20 +16,39 @@ pub struct Address {
     pub credentials: Option<HeaderValue>,
 }
 
+/// Why a URL can't be used. The text never contains the URL's password.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Url(#[from] url::ParseError),
+    #[error(transparent)]
+    Uri(#[from] hyper::http::uri::InvalidUri),
+    #[error("unsupported scheme {0:?}")]
+    Scheme(String),
+}
+
+/// Why a redirect is not followed.
+#[derive(Debug, thiserror::Error)]
+pub enum RedirectError {
+    #[error("it redirects to an invalid address: {0}")]
+    Invalid(#[from] Error),
+    #[error("it redirects to {0}, which isn't encrypted")]
+    Unencrypted(String),
+}
+
 impl Address {
-    /// Parses a URL. The error doesn't contain it, because there may be a password in it.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        Self::new(Url::parse(text).map_err(|error| error.to_string())?)
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        Self::new(Url::parse(text)?)
     }
 
-    fn new(mut url: Url) -> Result<Self, String> {
+    fn new(mut url: Url) -> Result<Self, Error> {
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(format!("unsupported scheme {:?}", url.scheme()));
+            return Err(Error::Scheme(url.scheme().into()));
         }
         let credentials = credentials(&url);
         url.set_fragment(None);
         url.set_password(None).and_then(|()| url.set_username("")).expect("URLs of HTTP have a host");
-        let uri = url.as_str().parse::<Uri>().map_err(|error| error.to_string())?;
+        let uri = url.as_str().parse()?;
         Ok(Self { url, uri, credentials })
     }
 
@@ -39,13 +58,10 @@ impl Address {
     }
 
     /// Returns where a redirect from here leads. The credentials go along only if the host stays the same.
-    ///
-    /// Errors: what is sent would be encrypted no more.
-    pub fn redirected(&self, location: &str) -> Result<Self, String> {
-        let url = self.url.join(location).map_err(|error| format!("it redirects to an invalid address: {error}"))?;
-        let mut next = Self::new(url).map_err(|error| format!("it redirects to an invalid address: {error}"))?;
+    pub fn redirected(&self, location: &str) -> Result<Self, RedirectError> {
+        let mut next = Self::new(self.url.join(location).map_err(Error::Url)?)?;
         if self.url.scheme() == "https" && next.url.scheme() == "http" {
-            return Err(format!("it redirects to {}, which isn't encrypted", next.shown()));
+            return Err(RedirectError::Unencrypted(next.shown().into()));
         }
         if next.credentials.is_none() && next.url.host() == self.url.host() {
             next.credentials.clone_from(&self.credentials);
@@ -101,7 +117,7 @@ mod tests {
     #[test]
     fn credentials_stay_with_their_host() {
         let to = |from: &str, location: &str| {
-            let next = Address::parse(from).unwrap().redirected(location)?;
+            let next = Address::parse(from).unwrap().redirected(location).map_err(|error| error.to_string())?;
             Ok::<_, String>(format!("{} {}", credentials_of(&next), next.uri))
         };
         check(to("http://u:p@host/a/b", "/c"), Ok("u:p http://host/c"));

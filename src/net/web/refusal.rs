@@ -24,13 +24,20 @@ const REST_TIMEOUT: Duration = Duration::from_secs(1);
 const QUIET: Duration = Duration::from_secs(3600);
 const REASONS_MAX: usize = 8;
 
-/// Describes an answer that refuses a request: its status, and what it says, unless that is long or a page for people.
-pub fn describe(status: u16, body: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&body[..body.len().min(TEXT_MAX + 1)]);
-    let text = text.trim();
-    match text.is_empty() || text.starts_with('<') || text.len() > TEXT_MAX {
-        true => format!("it answers with status {status}"),
-        false => format!("it answers with status {status}: {text}"),
+/// A response with an unexpected status.
+#[derive(Debug, thiserror::Error)]
+#[error("it answers with status {status}{}{message}", if message.is_empty() { "" } else { ": " })]
+pub struct StatusError {
+    status: u16,
+    /// The body, unless it is long or an HTML page.
+    message: String,
+}
+
+impl StatusError {
+    pub fn new(status: u16, body: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(&body[..body.len().min(TEXT_MAX + 1)]);
+        let message = Some(text.trim()).filter(|text| !text.starts_with('<') && text.len() <= TEXT_MAX);
+        Self { status, message: message.unwrap_or_default().into() }
     }
 }
 
@@ -48,7 +55,7 @@ pub fn wanted_wait(headers: &HeaderMap, now: Duration) -> Option<Duration> {
 }
 
 /// Reads an answer whose content doesn't decide anything. A connection whose answers are read can be used again.
-pub async fn rest<B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>>(body: B) -> Vec<u8> {
+pub async fn rest<B: Body<Data: Send, Error: Into<crate::BoxError>>>(body: B) -> Vec<u8> {
     let reading = timeout(REST_TIMEOUT, Limited::new(body, REST_MAX).collect());
     reading.await.ok().and_then(Result::ok).map_or_else(Vec::new, |body| body.to_bytes().to_vec())
 }
@@ -83,7 +90,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_described_in_one_line() {
+    fn responses_are_described_in_one_line() {
+        let describe = |status, body: &[u8]| StatusError::new(status, body).to_string();
         assert_eq!(describe(400, b" no such stream\n"), "it answers with status 400: no such stream");
         assert_eq!(describe(502, b"<html>Bad Gateway</html>"), "it answers with status 502");
         assert_eq!(describe(500, &[b'x'; 1 << 20]), "it answers with status 500");
