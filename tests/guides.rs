@@ -5,6 +5,8 @@
 //! one of them is its output.
 #![allow(clippy::disallowed_methods)]
 
+#[path = "guides/limits.rs"]
+mod limits;
 #[path = "guides/tables.rs"]
 mod tables;
 
