@@ -1,4 +1,4 @@
-//! A client that runs a transaction in a private view of a node's database, and commits it as a log entry.
+//! A client that runs a transaction in an overlay of a node's database, and commits it as a log entry.
 
 use rqlite::command::{Command, Kind, Limits, Step, Transaction};
 use rqlite::db::entry;
@@ -14,14 +14,14 @@ use crate::node::{Node, TIME_MS, show};
 const SEED: [u8; 16] = [3; 16];
 
 pub struct Client {
-    pub view: View,
+    pub overlay: View,
     steps: Vec<Step>,
     unchanged_since: u64,
     foreign_keys: bool,
 }
 
-/// Opens a view of what a node has applied.
-pub fn view(node: &mut Node) -> View {
+/// Opens an overlay of what a node has applied.
+pub fn overlay(node: &mut Node) -> View {
     let memory = ReadMemory::new(read_memory::Limits::NONE, &node.world().host).share();
     let (path, foreign_keys) = (node.main_path(), node.machine().applied().foreign_keys);
     View::open(&path, node.world().disk.sqlite_vfs(), foreign_keys, &memory).unwrap()
@@ -31,12 +31,12 @@ impl Client {
     pub fn begin(node: &mut Node) -> Self {
         let applied = node.machine().applied();
         let (unchanged_since, foreign_keys) = (applied.last_change.map_or(0, |id| id.index), applied.foreign_keys);
-        Self { view: view(node), steps: Vec::new(), unchanged_since, foreign_keys }
+        Self { overlay: overlay(node), steps: Vec::new(), unchanged_since, foreign_keys }
     }
 
     pub fn step(&mut self, sql: &str) -> Ran {
         let number = self.steps.len();
-        let ran = entry::scope(TIME_MS, &SEED, || self.view.run(number, sql, &[], &Limits::default())).unwrap();
+        let ran = entry::scope(TIME_MS, &SEED, || self.overlay.run(number, sql, &[], &Limits::default())).unwrap();
         let is_read = !ran.is_write && sql.starts_with("SELECT");
         let outcome = ran.outcome.as_bytes().to_vec().into();
         self.steps.push(Step { sql: sql.into(), parameters: Vec::new(), is_read, outcome });

@@ -8,12 +8,12 @@ use rqlite::db::value::StatementResult;
 
 use crate::node::{Node, assert_equal, command, request, show, transaction};
 
-/// Runs `history` on two nodes, restarts one of them, and runs `entry` on both. Errors and content must be equal.
+/// Runs the `earlier` statements on two nodes, restarts one of them, and runs `entry` on both. Errors and content must be equal.
 /// Returns the answer.
 #[track_caller]
-fn same_after_restart(history: &[&str], entry: &[&str], in_transaction: bool) -> String {
+fn same_after_restart(earlier: &[&str], entry: &[&str], in_transaction: bool) -> String {
     let (mut warm, mut cold) = (Node::new(), Node::new());
-    for sql in history {
+    for sql in earlier {
         assert_eq!(warm.run(sql), cold.run(sql));
     }
     cold.checkpoint();
@@ -49,18 +49,18 @@ fn counters_start_at_zero_with_each_request() {
 /// may have left that count.
 #[test]
 fn counters_in_triggers_start_at_zero_too() {
-    let mut history = TABLES.to_vec();
+    let mut earlier = TABLES.to_vec();
     let trigger = "CREATE TRIGGER tr AFTER INSERT ON t BEGIN
         INSERT INTO seen VALUES (changes() || '/' || total_changes() || '/' || last_insert_rowid()); END";
-    history.push(trigger);
-    history.push("UPDATE t SET v = 0");
-    same_after_restart(&history, &["INSERT INTO t(v) VALUES (4), (5), (6)"], false);
-    same_after_restart(&history, &["UPDATE t SET v = 1 WHERE 0", "INSERT INTO t(v) VALUES (4), (5), (6)"], true);
+    earlier.push(trigger);
+    earlier.push("UPDATE t SET v = 0");
+    same_after_restart(&earlier, &["INSERT INTO t(v) VALUES (4), (5), (6)"], false);
+    same_after_restart(&earlier, &["UPDATE t SET v = 1 WHERE 0", "INSERT INTO t(v) VALUES (4), (5), (6)"], true);
 }
 
 #[test]
 fn flags_that_pragmas_set_end_with_their_request() {
-    let history = |pragma| {
+    let earlier = |pragma| {
         vec![
             "PRAGMA foreign_keys=1",
             "CREATE TABLE p(id INTEGER PRIMARY KEY)",
@@ -72,12 +72,12 @@ fn flags_that_pragmas_set_end_with_their_request() {
     };
     for pragma in ["PRAGMA defer_foreign_keys=1", "PRAGMA defer_foreign_keys(1)", "EXPLAIN PRAGMA defer_foreign_keys=1"]
     {
-        same_after_restart(&history(pragma), &["INSERT INTO c VALUES (1)", "INSERT INTO p VALUES (1)"], true);
+        same_after_restart(&earlier(pragma), &["INSERT INTO c VALUES (1)", "INSERT INTO p VALUES (1)"], true);
     }
     for pragma in
         ["PRAGMA recursive_triggers=1", "EXPLAIN PRAGMA recursive_triggers=1", "PRAGMA recursive_triggers=1 x"]
     {
-        same_after_restart(&history(pragma), &["INSERT INTO r VALUES (1)"], false);
+        same_after_restart(&earlier(pragma), &["INSERT INTO r VALUES (1)"], false);
     }
 }
 
@@ -85,12 +85,12 @@ fn flags_that_pragmas_set_end_with_their_request() {
 #[test]
 fn cached_statements_follow_a_pragma_that_fails() {
     let insert = "INSERT INTO r VALUES (1)";
-    let history = [
+    let earlier = [
         "CREATE TABLE r(n)",
         "CREATE TRIGGER again AFTER INSERT ON r WHEN new.n < 5 BEGIN INSERT INTO r VALUES (new.n + 1); END",
         insert,
     ];
-    same_after_restart(&history, &["PRAGMA recursive_triggers=1 x", insert], false);
+    same_after_restart(&earlier, &["PRAGMA recursive_triggers=1 x", insert], false);
 }
 
 #[test]

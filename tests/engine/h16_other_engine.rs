@@ -13,7 +13,7 @@ fn settings(engine: &str) -> Command {
 }
 
 #[test]
-fn a_node_with_another_engine_passes_over_what_it_would_compute_differently() {
+fn a_node_with_another_sqlite_skips_what_it_would_compute_differently() {
     let mut node = Node::new();
     node.apply(settings(&fingerprint::engine()));
     node.run("CREATE TABLE t(v)");

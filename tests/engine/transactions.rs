@@ -1,4 +1,4 @@
-//! Transactions that clients have run in a private view are committed only if nothing that they have seen was changed since
+//! Transactions that clients have run in an overlay are committed only if nothing that they have seen was changed since
 //! (`docs/design/transactions.md`), and all nodes decide alike.
 
 use generator::random_sql::{Random, SCHEMA};
@@ -178,19 +178,19 @@ proptest::proptest! {
             for _ in 0..=random.below(5) {
                 let sql = random.statement();
                 let controls = ["BEGIN", "COMMIT", "ROLLBACK"].contains(&sql.as_str());
-                if controls || client.view.is_over() || client.view.has_deferred_violations() {
+                if controls || client.overlay.is_over() || client.overlay.has_deferred_violations() {
                     break;
                 }
                 client.run(&sql);
             }
-            if client.view.is_over() {
+            if client.overlay.is_over() {
                 continue;
             }
             let meanwhile = (random.below(3) == 0).then(|| request(&[&random.statement()]));
             let is_alone = meanwhile.is_none();
             // This keeps what only reads from being left out, and changes nothing that a client sees.
             let meanwhile = meanwhile.unwrap_or_else(|| transaction(&["UPDATE log SET x = x WHERE 0"]));
-            let violates = client.view.has_deferred_violations();
+            let violates = client.overlay.has_deferred_violations();
             let command = client.command();
             if random.percent(30) {
                 one.restart();

@@ -1,4 +1,4 @@
-//! A private view shows the state as of when it was opened, and what was written in it; nobody else notices it.
+//! An overlay shows the state as of when it was opened, and what was written in it; nobody else notices it.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use rqlite::command::Limits;
 use rqlite::db::entry;
 use rqlite::raft::machine::Checkpoint;
 
-use crate::client::{Client, view};
+use crate::client::{Client, overlay};
 use crate::node::{Node, TIME_MS};
 
 fn node() -> Node {
@@ -68,9 +68,9 @@ fn everything_works_in_it() {
         let is_done = !is_counted && want == "0" && (found == "[]" || found.parse::<u32>().is_ok());
         assert!(found == want || is_done, "{sql}: {found}");
     }
-    assert!(!client.view.is_over());
+    assert!(!client.overlay.is_over());
     client.run("INSERT OR ROLLBACK INTO t(v) VALUES (1)");
-    assert!(client.view.is_over());
+    assert!(client.overlay.is_over());
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn its_memory_is_limited() {
     assert_eq!(node.value("SELECT count(*) FROM t"), "2");
 }
 
-/// A view is an old state, which holds back a checkpoint until the view is closed. Writes go on meanwhile.
+/// An overlay is an old state, which holds back a checkpoint until the overlay is closed. Writes go on meanwhile.
 #[test]
 fn a_checkpoint_goes_on_after_it() {
     let mut node = node();
@@ -110,8 +110,8 @@ fn it_opens_at_once() {
     let mut times: Vec<_> = (0..101)
         .map(|_| {
             let began = Instant::now();
-            let mut view = view(&mut node);
-            let read = || view.run(0, "SELECT v FROM t WHERE id = 1", &[], &Limits::default());
+            let mut overlay = overlay(&mut node);
+            let read = || overlay.run(0, "SELECT v FROM t WHERE id = 1", &[], &Limits::default());
             entry::scope(TIME_MS, &[], read).unwrap();
             began.elapsed()
         })

@@ -144,9 +144,7 @@ fn the_leader_checks_forwarded_requests_again() {
     let mut cluster = Cluster::form_with(1, &["-auth", some.to_str().unwrap(), "-join-as", "node"]);
     cluster.join(&["-auth", all.to_str().unwrap(), "-join-as", "node"]);
     let follower = &cluster.nodes[1];
-    eventually("the new node knows the leader", || {
-        !get(follower, "/status").json()["store"]["leader"]["addr"].is_null()
-    });
+    eventually("the new node knows the leader", || !follower.status("store.leader.addr").is_null());
 
     let ask = |method: &str, path: &str, body: &str| {
         let headers = [("Authorization", basic("guest", "g")), ("Content-Type", "application/json".into())];

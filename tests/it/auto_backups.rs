@@ -106,7 +106,7 @@ fn s12_an_unchanged_state_is_uploaded_once() {
 }
 
 /// Tells new clusters that the ones before are lost, as the guide says. Otherwise they wait for minutes.
-pub fn forget_signs(store: &S3) {
+pub fn remove_heartbeats(store: &S3) {
     store.objects.remove("backups", &format!("{NAME}.owner/sign"));
 }
 
@@ -122,7 +122,7 @@ fn s11_s46_a_cluster_begins_with_a_backup_once_and_goes_on_with_its_own() {
     node.execute("INSERT INTO t VALUES(3)");
     let second = wait_for_backup(&node, &store);
     node.kill();
-    forget_signs(&store);
+    remove_heartbeats(&store);
 
     // The restored cluster has a new log, with lower indexes.
     let other = tempdir().unwrap();
@@ -216,8 +216,8 @@ impl Trouble for Unseen {
 
 #[test]
 fn an_older_backup_is_not_restored_because_the_newest_cant_be_looked_at() {
-    let trouble = Arc::new(Unseen::default());
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(trouble.clone()));
+    let faults = Arc::new(Unseen::default());
+    let (directory, store) = (tempdir().unwrap(), S3::start_with(faults.clone()));
     let mut node = node(directory.path(), &store, json!({"timestamp": true, "interval": "1s"}));
     node.start();
     for n in 0..2 {
@@ -225,7 +225,7 @@ fn an_older_backup_is_not_restored_because_the_newest_cant_be_looked_at() {
         node.wait_until(|node| counter(node, "num_uploads_ok") > n);
     }
     node.kill();
-    *trouble.0.lock() =
+    *faults.0.lock() =
         store.objects.names().into_iter().map(|(_, name)| name).rfind(|name| name.ends_with("_db.sqlite3.gz"));
 
     let other = tempdir().unwrap();
@@ -233,7 +233,7 @@ fn an_older_backup_is_not_restored_because_the_newest_cant_be_looked_at() {
     let mut restored = Node::new(other.path(), &["-auto-restore", &config]);
     restored.start();
     assert_eq!(restored.query("SELECT count(*) FROM sqlite_schema"), [json!([2])]);
-    assert_eq!(*trouble.0.lock(), None);
+    assert_eq!(*faults.0.lock(), None);
 }
 
 /// To a node whose clock jumps, all backups are suddenly old.
@@ -278,9 +278,9 @@ impl Trouble for Down {
 
 #[test]
 fn s14_what_the_store_refuses_is_told_once_and_tried_again() {
-    let trouble = Arc::new(Down::default());
-    trouble.0.store(true, Ordering::Relaxed);
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(trouble.clone()));
+    let faults = Arc::new(Down::default());
+    faults.0.store(true, Ordering::Relaxed);
+    let (directory, store) = (tempdir().unwrap(), S3::start_with(faults.clone()));
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -291,7 +291,7 @@ fn s14_what_the_store_refuses_is_told_once_and_tried_again() {
         status(&node)
     );
     assert_eq!(node.log().matches("failed to upload").count(), 1, "{}", node.log());
-    trouble.0.store(false, Ordering::Relaxed);
+    faults.0.store(false, Ordering::Relaxed);
     wait_for_backup(&node, &store);
     // The first upload may have begun before the test of the store could succeed.
     node.execute("INSERT INTO t VALUES(1)");
@@ -389,14 +389,14 @@ impl Trouble for NoParts {
 
 #[test]
 fn s44_a_large_backup_that_breaks_off_leaves_the_one_before() {
-    let trouble = Arc::new(NoParts::default());
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(trouble.clone()));
+    let faults = Arc::new(NoParts::default());
+    let (directory, store) = (tempdir().unwrap(), S3::start_with(faults.clone()));
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
     let before = wait_for_backup(&node, &store);
 
-    trouble.0.store(true, Ordering::Relaxed);
+    faults.0.store(true, Ordering::Relaxed);
     // gzip can't make random data smaller, and a part has 8 MiB. So this upload has several parts.
     node.execute("INSERT INTO t VALUES(randomblob(20000000))");
     node.wait_until(|_| store.objects.unfinished() > 0);
@@ -404,7 +404,7 @@ fn s44_a_large_backup_that_breaks_off_leaves_the_one_before() {
     assert_eq!(store.objects.unfinished(), 1);
     assert_eq!(store.objects.get("backups", NAME).unwrap().etag, before.etag);
 
-    trouble.0.store(false, Ordering::Relaxed);
+    faults.0.store(false, Ordering::Relaxed);
     node.start();
     let after = wait_for_backup(&node, &store);
     assert_eq!(store.objects.unfinished(), 0);
@@ -431,8 +431,8 @@ impl Trouble for Cut {
 
 #[test]
 fn a_download_goes_on_where_its_connection_broke() {
-    let trouble = Arc::new(Cut::default());
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(trouble.clone()));
+    let faults = Arc::new(Cut::default());
+    let (directory, store) = (tempdir().unwrap(), S3::start_with(faults.clone()));
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t AS SELECT randomblob(4000000) AS a");
@@ -440,11 +440,11 @@ fn a_download_goes_on_where_its_connection_broke() {
     node.kill();
 
     // That is more often than `object_store` tries by itself.
-    trouble.0.store(6, Ordering::Relaxed);
+    faults.0.store(6, Ordering::Relaxed);
     let other = tempdir().unwrap();
     let restored = started_from(other.path(), &store, json!({}));
     assert_eq!(restored.query("SELECT length(a) FROM t"), [json!([4_000_000])]);
-    assert_eq!(trouble.0.load(Ordering::Relaxed), 0);
+    assert_eq!(faults.0.load(Ordering::Relaxed), 0);
     assert!(!restored.log().contains("damaged"), "{}", restored.log());
 }
 
@@ -647,7 +647,7 @@ fn a_cluster_that_begins_with_a_backup_of_rqlite_goes_on_backing_up() {
     node.execute("CREATE TABLE t(a)");
     let backup = wait_for_backup(&node, &store);
     node.kill();
-    forget_signs(&store);
+    remove_heartbeats(&store);
     let rqlite = [("x-rqlite-auto-backup-id".to_string(), "7".to_string())];
     store.objects.put("backups", NAME, backup.body, rqlite.into());
 
@@ -659,13 +659,13 @@ fn a_cluster_that_begins_with_a_backup_of_rqlite_goes_on_backing_up() {
 }
 
 #[test]
-fn with_a_log_archive_the_whole_backup_is_daily_whatever_restarts() {
+fn with_a_log_archive_the_full_backup_is_daily_whatever_restarts() {
     let (directory, store) = (tempdir().unwrap(), S3::start());
     let mut node = node(directory.path(), &store, json!({"interval": null, "history": {"every": "50ms"}}));
     let restart = |node: &mut Node| {
         node.kill();
         // Otherwise the node waits for two minutes, in case it runs from a copied disk.
-        forget_signs(&store);
+        remove_heartbeats(&store);
         node.start();
     };
     // The first round of the next process finds a write, so the test doesn't wait for a later one.

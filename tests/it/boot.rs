@@ -17,9 +17,7 @@ fn database(rows: u32) -> Vec<u8> {
 
 #[test]
 fn a_booted_database_is_there_after_a_kill_and_nothing_of_before() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-fk"]);
-    node.start();
+    let mut node = Node::started(&["-fk"]);
     node.execute("CREATE TABLE before(id INTEGER PRIMARY KEY)");
     node.execute("INSERT INTO before VALUES(1)");
 
@@ -49,9 +47,7 @@ fn a_booted_database_is_there_after_a_kill_and_nothing_of_before() {
 /// Source: `docs/reference/backup-and-restore.md`.
 #[test]
 fn what_is_no_database_is_refused_and_changes_nothing() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE before(id INTEGER PRIMARY KEY)");
     let good = database(1000);
     let mut overwritten = good.clone();

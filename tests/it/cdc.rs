@@ -206,9 +206,7 @@ fn a_redirect_to_a_login_page_is_no_delivery() {
     let door = is_open.clone();
     let endpoint =
         Scripted::start(move |_| if door.load(Ordering::Relaxed) == 1 { (200, "") } else { (302, "/login") });
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-cdc-config", &format!("http://{}/cdc", endpoint.address)]);
-    node.start();
+    let node = Node::started(&["-cdc-config", &format!("http://{}/cdc", endpoint.address)]);
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES (1)");
     node.wait_until(|node| node.log().contains("/login with status 302, which drops the changes"));
@@ -324,9 +322,7 @@ fn a_request_that_is_refused_early_does_no_harm_to_the_next() {
         let _ = rest.join().unwrap();
         serde_json::from_slice::<Value>(&body).unwrap()
     });
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-cdc-config", &url]);
-    node.start();
+    let node = Node::started(&["-cdc-config", &url]);
     node.execute("CREATE TABLE t(a)");
     // More than the system keeps for a connection whose other end doesn't read.
     let rows = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 300) SELECT zeroblob(100000) FROM n";

@@ -75,12 +75,12 @@ fn every_way_in_and_out_keeps_it() {
         ("file by .boot", &|node| shell(node, &format!(".boot {file}"), "Node booted successfully")),
     ];
     for (number, (way, bring_in)) in ways.iter().enumerate() {
-        let home = directory.path().join(number.to_string());
-        fs::create_dir(&home).unwrap();
-        let mut node = Node::new(&home, &[]);
+        let root = directory.path().join(number.to_string());
+        fs::create_dir(&root).unwrap();
+        let mut node = Node::new(&root, &[]);
         node.start();
         bring_in(&node);
-        let path = |name: &str| home.join(name);
+        let path = |name: &str| root.join(name);
 
         for (name, query) in [
             ("binary", ""),

@@ -27,9 +27,7 @@ fn stalled(node: &Node) -> std::net::TcpStream {
 
 #[test]
 fn millions_of_rows_take_no_memory() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let idle = node.peak_memory();
     let response = node.agent().post(node.url("/db/query")).content_type("application/json").send(many()).unwrap();
     let mut last = Tail::default();
@@ -43,9 +41,7 @@ fn millions_of_rows_take_no_memory() {
 
 #[test]
 fn a_client_that_stops_reading_hurts_nobody() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-db-max-ro-conns", "2"]);
-    node.start();
+    let node = Node::started(&["-db-max-ro-conns", "2"]);
     node.execute("CREATE TABLE t(a)");
     let first = stalled(&node);
     node.execute("INSERT INTO t VALUES(1)");
@@ -64,18 +60,14 @@ fn a_client_that_stops_reading_hurts_nobody() {
 
 #[test]
 fn a_stop_does_not_wait_for_a_client_that_reads_nothing() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     let _stalled = stalled(&node);
     node.stop();
 }
 
 #[test]
 fn bodies_that_are_too_large_are_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     for path in ["/db/execute", "/db/query", "/db/request", "/db/sql", "/db/execute?queue"] {
         let mut client = node.connect();
         let length = (256 << 20) + 1;

@@ -103,7 +103,7 @@ fn the_others_go_on_without_their_leader() {
     // A node that is left alone doesn't lead, and says so at once.
     cluster.nodes[others[1]].kill();
     let alone = &cluster.nodes[others[0]];
-    eventually("nobody leads", || get(alone, "/status").json()["store"]["leader"]["node_id"] == "");
+    eventually("nobody leads", || alone.status("store.leader.node_id") == "");
     for path in
         ["/db/query?level=strong&q=SELECT%201", "/db/query?level=linearizable&q=SELECT%201", "/db/query?q=SELECT%201"]
     {

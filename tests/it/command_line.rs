@@ -63,9 +63,7 @@ fn a_node_starts_with_the_flags_that_tools_pass() {
 
 #[test]
 fn sigterm_ends_a_node_that_keeps_its_data() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES(1)");
 

@@ -30,8 +30,7 @@ fn a_directory_in_use_is_refused() {
 
 #[test]
 fn a_start_that_fails_does_not_decide_the_id() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     let taken = TcpListener::bind(node.raft()).unwrap();
     node.spawn();
     assert!(!node.wait().success());
@@ -106,9 +105,7 @@ fn a_directory_of_another_node_or_of_a_newer_format_is_refused_and_untouched() {
 /// have written the end of the log once more, with the same content.
 #[test]
 fn s22_a_start_that_fails_leaves_the_database_as_it_is() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES(1)");
     node.stop();
@@ -143,8 +140,7 @@ fn s22_a_start_that_fails_leaves_the_database_as_it_is() {
 /// The log of the node itself is often there, because the shell creates it first.
 #[test]
 fn files_from_before_the_first_start_stay() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     let theirs = ["db/production.sqlite3", "db/schema.sql", "tmp/notes", "raft/log/today", "raft/notes", "rqlited.log"];
     for name in theirs {
         let file = node.data_dir.join(name);
@@ -164,9 +160,7 @@ fn files_from_before_the_first_start_stay() {
 /// A container that is created again has a new host name, and so another default for `-node-id`.
 #[test]
 fn a_node_without_an_id_keeps_the_one_that_its_directory_knows() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-node-id", ""]);
-    node.start();
+    let mut node = Node::started(&["-node-id", ""]);
     node.execute("CREATE TABLE t(a)");
     node.kill();
     let id = node.raft();
@@ -235,8 +229,7 @@ fn a_directory_in_which_a_name_is_taken_is_refused_and_untouched() {
 /// A new file system has `lost+found`. A first start that was killed leaves empty directories.
 #[test]
 fn an_empty_layout_is_as_good_as_an_empty_directory() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     for empty in ["lost+found", "db", "raft/log", "tmp"] {
         fs::create_dir_all(node.data_dir.join(empty)).unwrap();
     }
@@ -248,9 +241,7 @@ fn an_empty_layout_is_as_good_as_an_empty_directory() {
 
 #[test]
 fn files_that_the_node_did_not_make_stay() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(a)");
     node.kill();
     let theirs =
@@ -273,8 +264,8 @@ fn files_that_the_node_did_not_make_stay() {
     for name in ours {
         assert!(!node.data_dir.join(name).exists(), "{name}");
     }
-    let told = node.log().matches("was not made by this node").count();
-    assert_eq!(told, 1, "{}", node.log());
+    let logged = node.log().matches("was not made by this node").count();
+    assert_eq!(logged, 1, "{}", node.log());
 }
 
 /// If a part is missing, the node would otherwise start with an empty database, or find its log damaged later.

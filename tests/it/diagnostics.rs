@@ -35,9 +35,7 @@ const FREE: &[&str] = &["http.cluster.conn_pool_stats", "network.interfaces", "s
 
 #[test]
 fn diagnostics_have_the_keys_of_rqlite() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     node.execute("CREATE TABLE t(a)");
     assert_eq!(node.request("POST", "/snapshot", &[], Vec::new()).status(), 200);
 
@@ -182,9 +180,7 @@ fn get(node: &Node, path: &str) -> Value {
 /// Values that rqlite's tools read.
 #[test]
 fn values_are_true() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-fk"]);
-    node.start();
+    let node = Node::started(&["-fk"]);
     // The first leader writes settings to the log. They have to be there before indexes are compared.
     node.wait_until(|node| get(node, "/status")["store"]["cluster_id"] != "");
     node.execute("CREATE TABLE t(a)");
@@ -246,9 +242,7 @@ fn node_of(leader: &Value) -> String {
 
 #[test]
 fn what_belongs_to_clusters_answers_truly_for_one_node() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-http-allow-origin", "https://example.com"]);
-    node.start();
+    let node = Node::started(&["-http-allow-origin", "https://example.com"]);
     let check = |method: &str, path: &str, body: &str, status: u16, want: &str| {
         let json = [("content-type", "application/json")];
         let got = node.request(method, path, &json, body.into());

@@ -45,7 +45,7 @@ impl Trouble for Reads {
     }
 }
 
-/// A store, and a file with settings for it: daily whole backups, and a log archive that is written quickly.
+/// A store, and a file with settings for it: daily full backups, and a log archive that is written quickly.
 struct Site {
     store: S3,
     reads: Arc<Reads>,
@@ -85,9 +85,9 @@ impl Site {
         node
     }
 
-    /// Starts a node whose whole backup has the row 1. Its log archive has the `later` rows too, each in a segment of its own.
+    /// Starts a node whose full backup has the row 1. Its log archive has the `later` rows too, each in a segment of its own.
     fn production(&self, later: &[i64]) -> Node {
-        // The first whole backup is due at once when a node begins to lead.
+        // The first full backup is due at once when a node begins to lead.
         let mut node = self.node(&["-auto-backup"], json!({"interval": "100ms"}));
         node.start();
         node.execute("CREATE TABLE t AS SELECT 1 AS a");
@@ -147,12 +147,8 @@ fn rows_in(file: &Path) -> Vec<i64> {
     statement.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
 }
 
-fn status(node: &Node, key: &str) -> Value {
-    get(node, "/status").json().pointer(key).cloned().unwrap_or_default()
-}
-
 fn cluster_id(node: &Node) -> String {
-    status(node, "/store/cluster_id").as_str().unwrap().into()
+    node.status("store.cluster_id").as_str().unwrap().into()
 }
 
 /// Plays `docs/guide/disaster-recovery.md` with the settings that the guide recommends.
@@ -175,7 +171,7 @@ fn no_more_is_lost_than_the_drill_has_said() {
             (1..).take_while(|_| !is_over.load(Ordering::Relaxed)).filter_map(write).collect::<Vec<_>>()
         });
         eventually("the log archive is ahead of the whole backup", || {
-            let backups = status(&cluster.nodes[cluster.leader(0)], "/auto_backups");
+            let backups = cluster.nodes[cluster.leader(0)].status("auto_backups");
             let whole: u64 = backups["last_index"].as_str().unwrap().parse().unwrap();
             whole > 0 && backups["history"]["index"].as_u64().unwrap() > whole + 20
         });
@@ -205,7 +201,7 @@ fn a_successor_goes_on_with_the_backups_and_can_be_lost_too() {
     let mut first = site.production(&[2]);
     let first_id = cluster_id(&first);
     first.kill();
-    // For five minutes, each of these waits whether the first cluster still lives, and makes no whole backup.
+    // For five minutes, each of these waits whether the first cluster still lives, and makes no full backup.
     for row in [3, 4] {
         let successor = site.start(&["-auto-restore", "-auto-backup"]);
         assert_eq!(rows(&successor), (1..row).collect::<Vec<_>>());
@@ -219,7 +215,7 @@ fn a_successor_goes_on_with_the_backups_and_can_be_lost_too() {
     last.start();
     wait_until_backed_up(&last);
     assert_eq!(site.restore("backup", json!({})), Ok(vec![1, 2, 3, 4]));
-    // The whole backup of the first cluster was set aside, and still leads to its log archive.
+    // The full backup of the first cluster was set aside, and still leads to its log archive.
     let mut aside = site.store.config(&format!("{NAME}.{first_id}"), json!({}));
     assert_eq!(site.restore("latest", json!({"sub": aside["sub"].take()})), Ok(vec![1, 2]));
 }
@@ -263,8 +259,8 @@ fn a_successor_is_never_passed_over() {
     let id = cluster_id(&successor);
     successor.kill();
     // A copy of the store has the heartbeat of the first cluster as its newest object.
-    let sign = site.store.objects.get(BUCKET, "db.gz.owner/sign").unwrap();
-    site.store.objects.put(BUCKET, "db.gz.owner/sign", sign.body, sign.metadata);
+    let heartbeat = site.store.objects.get(BUCKET, "db.gz.owner/sign").unwrap();
+    site.store.objects.put(BUCKET, "db.gz.owner/sign", heartbeat.body, heartbeat.metadata);
     assert_eq!(site.latest(), Ok(vec![1, 2, 3, 4]));
 
     let base = site.keys(&id).into_iter().find(|key| key.contains("/base/")).unwrap();
@@ -296,7 +292,7 @@ fn a_cluster_that_outlives_its_successor_is_not_passed_over() {
 fn a_recovery_needs_only_the_objects_that_it_uses() {
     let site = Site::new();
     let mut node = site.production(&[2]);
-    let old = status(&node, "/auto_backups/history/line");
+    let old = node.status("auto_backups.history.line");
     let file = get(&node, "/db/backup").body;
     assert_eq!(node.post("/boot", file).status, 200);
     insert(&node, &[3, 4, 5]);

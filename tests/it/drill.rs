@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::auto_backups::wait_until_backed_up;
 use crate::history::{config_file, wait_for_archive};
 
-/// A store with a backup and a history of a node that is lost.
+/// A store with a backup and a log archive of a node that is lost.
 fn store() -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     configure(&directory);
@@ -100,16 +100,16 @@ fn a_drill_finds_what_is_damaged_or_missing() {
     let (output, said) = drill(&directory, &["rqlite.prom"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("FAILED  backup: ") && said.contains("db.gz is damaged: "), "{said}");
-    // The history is still there.
+    // The log archive is still there.
     assert!(said.contains("\nok      history: ") && said.contains("\nresult  a recovery takes "), "{said}");
     assert_eq!(metric(&fs::read_to_string(directory.path().join("rqlite.prom")).unwrap(), "success"), 0.0);
 
     fs::remove_file(backup).unwrap();
-    let packs =
+    let segments =
         content(&directory.path().join("backups")).into_keys().filter(|path| path.parent().unwrap().ends_with("log"));
-    let packs: Vec<PathBuf> = packs.collect();
-    assert!(packs.len() > 2, "{packs:?}");
-    fs::remove_file(&packs[packs.len() - 2]).unwrap();
+    let segments: Vec<PathBuf> = segments.collect();
+    assert!(segments.len() > 2, "{segments:?}");
+    fs::remove_file(&segments[segments.len() - 2]).unwrap();
     let (output, said) = drill(&directory, &[]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("FAILED  backup: there is no dir:") && said.contains("FAILED  history: "), "{said}");

@@ -76,9 +76,7 @@ fn backups_go_to_google() {
 }
 
 fn restored(config: &Path, rows: i64) {
-    let directory = tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-auto-restore", config.to_str().unwrap()]);
-    node.start();
+    let node = Node::started(&["-auto-restore", config.to_str().unwrap()]);
     assert_eq!(node.query("SELECT count(*) FROM t"), [json!([rows])]);
 }
 
@@ -130,7 +128,7 @@ fn live_with(kind: &str, sub: impl Fn(&str) -> Value) {
     restored(&timed, 1);
     other.kill();
 
-    // Another process goes on with the history.
+    // Another process goes on with the log archive.
     let archived = config("backup.json", "archived/db", json!({"history": {"every": "50ms"}}));
     other.set_flags(&["-auto-backup", archived.to_str().unwrap()]);
     for n in 2..4 {

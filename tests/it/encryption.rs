@@ -43,7 +43,7 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
     let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
     node.start();
     let status = |node: &Node| node.request("GET", "/status", &[], Vec::new()).into_body();
-    let history = |node: &Node| {
+    let archive = |node: &Node| {
         let status: Value = serde_json::from_slice(&status(node)).unwrap();
         let (backups, changed) = (&status["auto_backups"], status["store"]["db_applied_index"].as_u64().unwrap());
         let is_complete = backups["history"]["index"].as_u64().is_some_and(|index| index >= changed);
@@ -53,7 +53,7 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
     };
     for sql in ["CREATE TABLE t(a)", "INSERT INTO t VALUES('a secret of this table')"] {
         node.execute(sql);
-        node.wait_until(history);
+        node.wait_until(archive);
     }
     node.kill();
 
@@ -76,8 +76,8 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
         assert!(database.windows(22).any(|part| part == b"a secret of this table"));
     }
 
-    // A new cluster starts from it, and from the history.
-    for at in [json!(null), json!(last_moment(&config))] {
+    // A new cluster starts from it, and from the log archive.
+    for at in [json!(null), json!(last_recovery_point(&config))] {
         let more = json!({"decrypt_with": safe, "at": at});
         let elsewhere = tempfile::tempdir().unwrap();
         let restore = write_config(elsewhere.path(), "restore.json", &store.config("db.gz", more));
@@ -98,8 +98,8 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
     assert!(new.log().contains("db.gz is damaged: it is encrypted, and decrypt_with isn't set"), "{}", new.log());
 }
 
-/// The last moment of the only line, as `LINE/INDEX`.
-fn last_moment(config: &str) -> String {
+/// The last recovery point of the only timeline, as `LINE/INDEX`.
+fn last_recovery_point(config: &str) -> String {
     let shown = run(programs::rqlited(), &["-history", config]);
     let shown = String::from_utf8(shown.stdout).unwrap();
     let words: Vec<&str> = shown.lines().next().unwrap().split([' ', ')']).filter(|word| !word.is_empty()).collect();
@@ -122,9 +122,9 @@ impl Trouble for Unreplaced {
 fn a_copy_of_a_foreign_backup_is_known_again() {
     let directory = tempfile::tempdir().unwrap();
     let (file, public) = key(directory.path(), "key");
-    let trouble = Arc::new(Unreplaced::default());
-    trouble.0.store(true, Ordering::Relaxed);
-    let store = S3::start_with(trouble.clone());
+    let faults = Arc::new(Unreplaced::default());
+    faults.0.store(true, Ordering::Relaxed);
+    let store = S3::start_with(faults.clone());
     store.objects.put("backups", "db.gz", "somebody's file", Default::default());
     let config = store.config("db.gz", json!({"encrypt_to": [public], "decrypt_with": file, "adopt": true}));
     let config = write_config(directory.path(), "backup.json", &config);
@@ -137,7 +137,7 @@ fn a_copy_of_a_foreign_backup_is_known_again() {
         status["auto_backups"]["last_error"].as_str().is_some_and(|error| error.contains("503"))
     });
     assert!(store.objects.get("backups", "db.gz.before").is_some());
-    trouble.0.store(false, Ordering::Relaxed);
+    faults.0.store(false, Ordering::Relaxed);
     node.wait_until(|_| store.objects.get("backups", "db.gz").unwrap().body.starts_with(b"age-encryption.org/v1\n"));
 }
 

@@ -82,7 +82,7 @@ fn what_is_no_extension_is_refused_with_its_name() {
 }
 
 #[test]
-fn a_moment_needs_the_extensions_of_its_cluster() {
+fn a_recovery_point_needs_the_extensions_of_its_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let extension = build(directory.path());
     let sub = json!({"dir": directory.path().join("backups"), "name": "db"});
@@ -91,16 +91,16 @@ fn a_moment_needs_the_extensions_of_its_cluster() {
     let mut node = Node::new(directory.path(), &["-extensions-path", &extension, "-auto-backup", &config]);
     node.start();
     node.execute("CREATE TABLE t(a)");
-    let history = |node: &Node| {
+    let archive = |node: &Node| {
         let status = node.request("GET", "/status?key=auto_backups.history", &[], Vec::new()).into_body();
         serde_json::from_slice::<serde_json::Value>(&status).unwrap_or_default()
     };
-    node.wait_until(|node| history(node)["index"].as_u64() > Some(0));
-    let before = history(&node)["index"].as_u64();
+    node.wait_until(|node| archive(node)["index"].as_u64() > Some(0));
+    let before = archive(&node)["index"].as_u64();
     node.execute("INSERT INTO t VALUES (twice(21))");
-    node.wait_until(|node| history(node)["index"].as_u64() > before);
-    let history = history(&node);
-    let at = format!("{}/{}", history["line"].as_str().unwrap(), history["index"]);
+    node.wait_until(|node| archive(node)["index"].as_u64() > before);
+    let archive = archive(&node);
+    let at = format!("{}/{}", archive["line"].as_str().unwrap(), archive["index"]);
     let file = directory.path().join("restored.db");
     let restore = |flags: &[&str]| {
         let mut command = Command::new(programs::rqlited());

@@ -5,21 +5,13 @@ use harness::node::{Node, get, try_post};
 use harness::wait::eventually;
 use serde_json::{Value, json};
 
-/// Starts a node with these flags.
-fn start(directory: &tempfile::TempDir, flags: &[&str]) -> Node {
-    let mut node = Node::new(directory.path(), flags);
-    node.start();
-    node
-}
-
 fn status(node: &Node, key: &str) -> Value {
     get(node, &format!("/status?key={key}")).json()
 }
 
 #[test]
 fn an_address_without_a_host_is_every_address() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     let port = |address: &str| format!(":{}", address.rsplit(':').next().unwrap());
     node.set_flags(&["-http-addr", &port(&node.url("")), "-raft-addr", &port(&node.raft())]);
     node.start();
@@ -28,8 +20,7 @@ fn an_address_without_a_host_is_every_address() {
 
 #[test]
 fn fk_holds_from_the_first_write_on() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-fk"]);
+    let mut node = Node::temporary(&["-fk"]);
     node.spawn();
     let (agent, url) = (node.agent(), node.url("/db/execute"));
     let orphan =
@@ -46,9 +37,8 @@ fn fk_holds_from_the_first_write_on() {
 
 #[test]
 fn maintenance_and_checkpoints_run_at_their_intervals() {
-    let directory = tempfile::tempdir().unwrap();
     let flags = ["-auto-vacuum-int=100ms", "-auto-optimize-int=100ms", "-raft-snap-wal-size=1", "-raft-snap-int=100ms"];
-    let node = start(&directory, &flags);
+    let node = Node::started(&flags);
     node.execute("CREATE TABLE t(a)");
     for counter in ["num_auto_vacuums", "num_auto_optimizes", "num_snapshots"] {
         let count = || get(&node, "/debug/vars?key=store").json()["store"][counter].as_i64().unwrap();
@@ -58,8 +48,7 @@ fn maintenance_and_checkpoints_run_at_their_intervals() {
 
 #[test]
 fn a_voter_that_is_to_have_no_vote_says_that_it_keeps_it() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = start(&directory, &[]);
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(a)");
     node.kill();
     assert!(!node.log().contains("-raft-non-voter"), "{}", node.log());
@@ -70,18 +59,14 @@ fn a_voter_that_is_to_have_no_vote_says_that_it_keeps_it() {
 
 #[test]
 fn timeouts_are_those_of_the_command_line() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = start(
-        &directory,
-        &[
-            "-raft-heartbeat-timeout=1100ms",
-            "-raft-election-timeout=1200ms",
-            "-raft-leader-lease-timeout=300ms",
-            "-raft-commit-timeout=60ms",
-            "-raft-apply-timeout=11s",
-            "-cluster-connect-timeout=9s",
-        ],
-    );
+    let node = Node::started(&[
+        "-raft-heartbeat-timeout=1100ms",
+        "-raft-election-timeout=1200ms",
+        "-raft-leader-lease-timeout=300ms",
+        "-raft-commit-timeout=60ms",
+        "-raft-apply-timeout=11s",
+        "-cluster-connect-timeout=9s",
+    ]);
     for (key, value) in [
         ("store.heartbeat_timeout", json!("1.1s")),
         ("store.election_timeout", json!("1.2s")),

@@ -1,4 +1,4 @@
-//! The archive beside automatic backups: any moment of a database can be restored from it.
+//! The archive beside automatic backups: any recovery point of a database can be restored from it.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -62,7 +62,7 @@ pub fn wait_for_archive(node: &Node) {
     });
 }
 
-/// Starts a node with a history that has an empty table.
+/// Starts a node with a log archive that has an empty table.
 fn begin(directory: &TempDir) -> Node {
     let node = start(directory);
     node.execute("CREATE TABLE t(a)");
@@ -70,7 +70,7 @@ fn begin(directory: &TempDir) -> Node {
     node
 }
 
-/// A time after all writes so far, and before all later ones. The history counts in milliseconds.
+/// A time after all writes so far, and before all later ones. The log archive counts in milliseconds.
 pub fn now() -> String {
     let clock = os::world().clock;
     let next = || {
@@ -83,7 +83,7 @@ pub fn now() -> String {
     rfc3339(Some(now))
 }
 
-/// Restores a moment to a file.
+/// Restores a recovery point to a file.
 fn restore(directory: &TempDir, at: &str, name: &str) -> PathBuf {
     let file = directory.path().join(name);
     let output = rqlited(&["-restore-from", &config_file(directory), "-at", at, file.to_str().unwrap()]);
@@ -91,7 +91,7 @@ fn restore(directory: &TempDir, at: &str, name: &str) -> PathBuf {
     file
 }
 
-/// Tries to restore a moment that can't be restored, and returns why.
+/// Tries to restore a recovery point that can't be restored, and returns why.
 fn refused(directory: &TempDir, at: &str) -> String {
     let file = directory.path().join("refused.db").display().to_string();
     let output = rqlited(&["-restore-from", &config_file(directory), "-at", at, &file]);
@@ -99,7 +99,7 @@ fn refused(directory: &TempDir, at: &str) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Restores a moment, and returns the values in the table.
+/// Restores a recovery point, and returns the values in the table.
 pub fn restored(directory: &TempDir, at: &str, name: &str) -> Vec<i64> {
     values(&restore(directory, at, name))
 }
@@ -112,7 +112,7 @@ fn values(file: &Path) -> Vec<i64> {
 }
 
 #[test]
-fn the_moment_before_a_mistake_is_restored() {
+fn the_recovery_point_before_a_mistake_is_restored() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     for value in 1..=3 {
@@ -121,7 +121,7 @@ fn the_moment_before_a_mistake_is_restored() {
     let before = now();
     node.execute("DELETE FROM t");
     let after = now();
-    // The next process goes on with the same line.
+    // The next process goes on with the same timeline.
     node.kill();
     node.start();
     node.execute("INSERT INTO t VALUES(4)");
@@ -129,10 +129,10 @@ fn the_moment_before_a_mistake_is_restored() {
 
     assert_eq!(restored(&directory, &before, "before.db"), [1, 2, 3]);
     assert!(restored(&directory, &after, "after.db").is_empty());
-    let [end] = &ends(&directory)[..] else { panic!("there are several lines") };
+    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
     assert_eq!(restored(&directory, end, "end.db"), [4]);
 
-    // The file of a moment can be loaded, and then it is the newest one.
+    // The file of a recovery point can be loaded, and then it is the newest one.
     let file = std::fs::read(directory.path().join("before.db")).unwrap();
     assert_eq!(node.post("/db/load", file).status, 200);
     assert_eq!(node.query("SELECT count(*) FROM t"), [json!([3])]);
@@ -140,7 +140,7 @@ fn the_moment_before_a_mistake_is_restored() {
     assert_eq!(restored(&directory, end, "end again.db"), [4]);
 }
 
-/// Changes the times in the newest pack.
+/// Changes the times in the newest log segment.
 fn change_times(directory: &TempDir, change: impl Fn(&mut u64)) {
     let newest = objects(directory, "*/log/*").pop().unwrap();
     let (mut decoder, mut changed) = (Decoder::default(), GzEncoder::new(Vec::new(), Compression::fast()));
@@ -163,7 +163,7 @@ fn change_times(directory: &TempDir, change: impl Fn(&mut u64)) {
 fn a_restore_that_is_interrupted_leaves_nothing_behind() {
     let directory = tempfile::tempdir().unwrap();
     let _node = begin(&directory);
-    let [end] = &ends(&directory)[..] else { panic!("there are several lines") };
+    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
     let target = directory.path().join("target");
     std::fs::create_dir(&target).unwrap();
     let file = target.join("new.db").display().to_string();
@@ -200,18 +200,18 @@ fn a_time_that_a_wrong_clock_makes_unclear_is_refused() {
     assert_eq!(restored(&directory, entry, "entry.db"), [1]);
 }
 
-/// The ends of all lines, as `LINE/INDEX`.
+/// The ends of all timelines, as `LINE/INDEX`.
 fn ends(directory: &TempDir) -> Vec<String> {
     let shown = rqlited(&["-history", &config_file(directory)]);
     let shown = String::from_utf8(shown.stdout).unwrap();
-    let end = |line: &str| {
-        let words: Vec<&str> = line.split([' ', ')']).filter(|word| !word.is_empty()).collect();
+    let end = |timeline: &str| {
+        let words: Vec<&str> = timeline.split([' ', ')']).filter(|word| !word.is_empty()).collect();
         format!("{}/{}", words[1], words.last().unwrap())
     };
-    shown.lines().filter(|line| line.starts_with("line ")).map(end).collect()
+    shown.lines().filter(|timeline| timeline.starts_with("line ")).map(end).collect()
 }
 
-/// The values at the ends of all lines, sorted.
+/// The values at the ends of all timelines, sorted.
 pub fn restored_ends(directory: &TempDir) -> Vec<Vec<i64>> {
     let ends = ends(directory).into_iter().enumerate();
     let values = |(number, end): (usize, String)| {
@@ -230,7 +230,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_node_that_was_set_back_never_mixes_two_histories() {
+fn a_node_that_was_set_back_never_mixes_two_timelines() {
     let directory = tempfile::tempdir().unwrap();
     let (data, copied) = (directory.path().join("data"), directory.path().join("copy"));
     let mut node = start(&directory);
@@ -251,7 +251,7 @@ fn a_node_that_was_set_back_never_mixes_two_histories() {
 
     assert_eq!(restored_ends(&directory), [[1, 2], [1, 3]]);
 
-    // The old line may have been meant, although it ended before.
+    // The old timeline may have been meant, although it ended before.
     let time = now();
     node.execute("INSERT INTO t VALUES(4)");
     wait_for_archive(&node);
@@ -263,7 +263,7 @@ fn a_node_that_was_set_back_never_mixes_two_histories() {
 }
 
 #[test]
-fn two_copies_of_a_disk_that_run_at_once_have_their_own_histories() {
+fn two_copies_of_a_disk_that_run_at_once_have_their_own_timelines() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = start(&directory);
     node.execute("CREATE TABLE t(a)");
@@ -285,9 +285,9 @@ fn two_copies_of_a_disk_that_run_at_once_have_their_own_histories() {
     assert_eq!(restored_ends(&directory), [[1, 2, 3, 4, 5], [1, 20, 30, 40, 50]]);
 }
 
-/// Both logs have an entry where the line ends, and only its content tells them apart.
+/// Both logs have an entry where the timeline ends, and only its content tells them apart.
 #[test]
-fn a_copy_with_a_longer_log_has_its_own_history() {
+fn a_copy_with_a_longer_log_has_its_own_log_archive() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     node.kill();
@@ -322,7 +322,7 @@ fn an_entry_that_was_passed_over_is_not_restored() {
     wait_for_archive(&node);
     node.execute("INSERT INTO t VALUES(1)");
     node.execute("INSERT INTO t VALUES(2)");
-    let index = get(&node, "/status").json()["store"]["db_applied_index"].to_string();
+    let index = node.status("store.db_applied_index").to_string();
     node.kill();
     configure(&directory, "50ms");
     node.add_flags(&["-skip-entry", &index]);
@@ -334,11 +334,11 @@ fn an_entry_that_was_passed_over_is_not_restored() {
 }
 
 #[test]
-fn an_entry_that_is_skipped_later_begins_another_line() {
+fn an_entry_that_is_skipped_later_begins_another_timeline() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     node.execute("INSERT INTO t VALUES(1)");
-    let index = get(&node, "/status").json()["store"]["db_applied_index"].to_string();
+    let index = node.status("store.db_applied_index").to_string();
     node.execute("INSERT INTO t VALUES(2)");
     wait_for_archive(&node);
     node.kill();
@@ -351,7 +351,7 @@ fn an_entry_that_is_skipped_later_begins_another_line() {
 }
 
 #[test]
-fn a_new_cluster_begins_with_a_moment() {
+fn a_new_cluster_begins_with_a_recovery_point() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     node.execute("INSERT INTO t VALUES(1)");
@@ -415,11 +415,11 @@ fn a_boot_does_not_wait_for_the_next_upload() {
 }
 
 #[test]
-fn another_line_begins_if_a_copy_of_the_database_is_damaged() {
+fn another_timeline_begins_if_a_base_backup_is_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     node.kill();
-    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one copy") };
+    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one base backup") };
     std::fs::write(base, "nonsense").unwrap();
     node.start();
     node.execute("INSERT INTO t VALUES(1)");
@@ -429,7 +429,7 @@ fn another_line_begins_if_a_copy_of_the_database_is_damaged() {
     wait_for_archive(&node);
     assert_eq!(restored_ends(&directory), [[1, 2]]);
 
-    // The old line may have any time until it ended.
+    // The old timeline may have any time until it ended.
     let said = refused(&directory, &time);
     assert!(said.contains("It may have this time too"), "{said}");
     let old = Path::new(base).parent().unwrap().parent().unwrap();
@@ -439,15 +439,15 @@ fn another_line_begins_if_a_copy_of_the_database_is_damaged() {
 }
 
 #[test]
-fn a_damaged_copy_of_the_database_is_passed_over() {
+fn a_damaged_base_backup_is_passed_over() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     node.execute("INSERT INTO t VALUES(1)");
     wait_for_archive(&node);
     node.kill();
-    let [end] = &ends(&directory)[..] else { panic!("there are several lines") };
+    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
     let index: u64 = end.split('/').next_back().unwrap().parse().unwrap();
-    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one copy") };
+    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one base backup") };
     std::fs::write(Path::new(base).with_file_name(format!("{index:020}.sqlite.gz")), "nonsense").unwrap();
     assert_eq!(restored(&directory, end, "end.db"), [1]);
 }
@@ -469,7 +469,7 @@ impl Trouble for Expiring {
 }
 
 #[test]
-fn a_restore_goes_on_while_old_copies_of_the_database_are_removed() {
+fn a_restore_goes_on_while_old_base_backups_are_removed() {
     let (directory, expiring) = (tempfile::tempdir().unwrap(), Arc::new(Expiring::default()));
     let store = S3::start_with(expiring.clone());
     let config = store.config("db.gz", json!({"interval": "1h", "history": {"every": "50ms"}}));
@@ -479,9 +479,9 @@ fn a_restore_goes_on_while_old_copies_of_the_database_are_removed() {
     node.execute("CREATE TABLE t AS SELECT 1 AS a");
     wait_for_archive(&node);
     node.kill();
-    let [end] = &ends(&directory)[..] else { panic!("there are several lines") };
+    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
     let (bucket, newest) = store.objects.names().into_iter().rfind(|(_, key)| key.contains("/base/")).unwrap();
-    // A line doesn't count as absent because its only copy can't be read.
+    // A timeline doesn't count as absent because its only base backup can't be read.
     *expiring.0.lock() = (newest.clone(), 0);
     let said = refused(&directory, end);
     assert!(said.contains("404"), "{said}");
@@ -489,7 +489,7 @@ fn a_restore_goes_on_while_old_copies_of_the_database_are_removed() {
     let old = format!("{}/{:020}.sqlite.gz", newest.rsplit_once('/').unwrap().0, 0);
     store.objects.put(&bucket, &old, store.objects.get(&bucket, &newest).unwrap().body, Default::default());
 
-    // It is read to find the first moment, and again to choose a copy.
+    // It is read to find the first recovery point, and again to choose a base backup.
     for reads in 0..2 {
         *expiring.0.lock() = (old.clone(), reads);
         assert_eq!(restored(&directory, end, &format!("{reads}.db")), [1]);
@@ -500,41 +500,41 @@ fn a_restore_goes_on_while_old_copies_of_the_database_are_removed() {
 }
 
 #[test]
-fn a_checksum_that_is_wrong_is_found_at_every_moment() {
+fn a_checksum_that_is_wrong_is_found_at_every_recovery_point() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     let before = get(&node, "/status?key=auto_backups.history.index").text();
     node.kill();
     configure(&directory, "1h");
     node.start();
-    // A new leader archives at once. If that took the first row along, the second one would be in a pack of its own, which the
-    // moment between them doesn't need.
+    // A new leader archives at once. If that took the first row along, the second one would be in a log segment of its own, which the
+    // recovery point between them doesn't need.
     wait_for_archive(&node);
     node.execute("INSERT INTO t VALUES(1)");
-    let index = get(&node, "/status").json()["store"]["db_applied_index"].to_string();
+    let index = node.status("store.db_applied_index").to_string();
     node.execute("INSERT INTO t VALUES(2)");
     node.kill();
     configure(&directory, "50ms");
     node.start();
     wait_for_archive(&node);
-    let [end] = &ends(&directory)[..] else { panic!("there are several lines") };
-    let line = end.split('/').next().unwrap();
-    let at = format!("{line}/{index}");
+    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
+    let timeline = end.split('/').next().unwrap();
+    let at = format!("{timeline}/{index}");
     assert_eq!(restored(&directory, &at, "sound.db"), [1]);
-    let pack = objects(&directory, "*/log/*").pop().unwrap();
+    let segment = objects(&directory, "*/log/*").pop().unwrap();
     node.execute("INSERT INTO t VALUES(3)");
     wait_for_archive(&node);
-    let mut bytes = std::fs::read(&pack).unwrap();
+    let mut bytes = std::fs::read(&segment).unwrap();
     let checksum = bytes.len() - 8;
     bytes[checksum] ^= 1;
-    std::fs::write(&pack, bytes).unwrap();
+    std::fs::write(&segment, bytes).unwrap();
     let file = directory.path().join("damaged.db").display().to_string();
     assert!(!rqlited(&["-restore-from", &config_file(&directory), "-at", &at, &file]).status.success());
-    assert!(restored(&directory, &format!("{line}/{before}"), "before.db").is_empty());
+    assert!(restored(&directory, &format!("{timeline}/{before}"), "before.db").is_empty());
 }
 
 #[test]
-fn a_moment_inside_a_load_is_the_state_before_it() {
+fn a_recovery_point_inside_a_load_is_the_state_before_it() {
     let directory = tempfile::tempdir().unwrap();
     let node = begin(&directory);
     let empty = get(&node, "/db/backup").body;
@@ -542,10 +542,10 @@ fn a_moment_inside_a_load_is_the_state_before_it() {
     assert_eq!(node.post("/db/load", empty).status, 200);
     wait_for_archive(&node);
     let status = get(&node, "/status").json();
-    let line = status["auto_backups"]["history"]["line"].as_str().unwrap().to_string();
+    let timeline = status["auto_backups"]["history"]["line"].as_str().unwrap().to_string();
     let chunk = status["store"]["db_applied_index"].as_u64().unwrap() - 1;
     let file = directory.path().join("inside.db");
-    let at = format!("{line}/{chunk}");
+    let at = format!("{timeline}/{chunk}");
     let output = rqlited(&["-restore-from", &config_file(&directory), "-at", &at, file.to_str().unwrap()]);
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(said.contains(&format!("the state after log entry {chunk}, of 2")), "{said}");
@@ -561,41 +561,46 @@ fn objects(directory: &TempDir, pattern: &str) -> Vec<String> {
 }
 
 #[test]
-fn moments_are_right_although_leaders_are_killed() {
+fn recovery_points_are_right_although_leaders_are_killed() {
     let directory = tempfile::tempdir().unwrap();
     configure(&directory, "200ms");
-    check_moments(&directory, 4, Duration::ZERO, Duration::ZERO);
+    check_recovery_points(&directory, 4, Duration::ZERO, Duration::ZERO);
 }
 
 #[test]
 #[ignore = "takes TEST_SECONDS, or an hour: `cargo xtask ci history` runs it"]
-fn moments_are_right_after_many_kills_in_s3() {
+fn recovery_points_are_right_after_many_kills_in_s3() {
     let (directory, store) = (tempfile::tempdir().unwrap(), S3::start());
     let more = json!({"interval": "1m", "history": {"every": "1s"}});
     write_config(directory.path(), "backup.json", &store.config("db.gz", more));
-    check_moments_for_long(&directory);
+    check_recovery_points_for_long(&directory);
 }
 
 #[test]
 #[ignore = "takes TEST_SECONDS, or an hour: `cargo xtask ci history` runs it"]
-fn moments_are_right_after_many_kills_in_a_directory() {
+fn recovery_points_are_right_after_many_kills_in_a_directory() {
     let directory = tempfile::tempdir().unwrap();
     configure(&directory, "1s");
-    check_moments_for_long(&directory);
+    check_recovery_points_for_long(&directory);
 }
 
 /// There is a kill every 20 seconds, or more often if the time is short.
-fn check_moments_for_long(directory: &TempDir) {
+fn check_recovery_points_for_long(directory: &TempDir) {
     let time = test_time(Duration::from_secs(3600));
     let kills = (time.as_secs() as u32 / 20).max(12);
-    let rows = check_moments(directory, kills as usize, time / kills, Duration::from_millis(10));
+    let rows = check_recovery_points(directory, kills as usize, time / kills, Duration::from_millis(10));
     assert!(rows > 10 * kills as usize, "only {rows} rows were written beside {kills} kills");
 }
 
 /// Kills the leader again and again while a client writes, with these pauses between kills and between writes. A backup
-/// names the log entry whose state it is, so each one tells what the history must have at that moment. Returns
-/// the number of rows at the last of these moments.
-fn check_moments(directory: &TempDir, kills: usize, between_kills: Duration, between_writes: Duration) -> usize {
+/// names the log entry whose state it is, so each one tells what the log archive must have at that recovery point. Returns
+/// the number of rows at the last of these recovery points.
+fn check_recovery_points(
+    directory: &TempDir,
+    kills: usize,
+    between_kills: Duration,
+    between_writes: Duration,
+) -> usize {
     let mut cluster = Cluster::form_with(3, &["-auto-backup", &config_file(directory)]);
     cluster.nodes[0].execute("CREATE TABLE t(a INTEGER PRIMARY KEY, b DEFAULT 0)");
     wait_for_archive(&cluster.nodes[cluster.leader(0)]);
@@ -638,13 +643,13 @@ fn check_moments(directory: &TempDir, kills: usize, between_kills: Duration, bet
     });
     cluster.nodes[0].execute("INSERT INTO t DEFAULT VALUES");
     wait_for_archive(&cluster.nodes[cluster.leader(0)]);
-    let [end] = &ends(directory)[..] else { panic!("there are several lines") };
-    let line = end.split('/').next().unwrap();
+    let [end] = &ends(directory)[..] else { panic!("there are several timelines") };
+    let timeline = end.split('/').next().unwrap();
     assert!(taken.len() > 6);
     for (number, (index, backup)) in taken.into_iter().enumerate() {
         let file = directory.path().join("backup.db");
         std::fs::write(&file, backup).unwrap();
-        let restored = restore(directory, &format!("{line}/{index}"), &format!("{number}.db"));
+        let restored = restore(directory, &format!("{timeline}/{index}"), &format!("{number}.db"));
         assert!(rows(&restored) == rows(&file), "entry {index}");
         println!("entry {index} was restored");
     }
@@ -659,7 +664,7 @@ fn rows(file: &Path) -> Vec<(i64, i64)> {
 }
 
 #[test]
-fn a_replay_needs_two_copies_of_the_database() {
+fn a_replay_needs_two_base_backups() {
     let directory = tempfile::tempdir().unwrap();
     let _node = begin(&directory);
     let output = rqlited(&["-history", &config_file(&directory), "-prove"]);
@@ -673,32 +678,32 @@ fn a_replay_needs_two_copies_of_the_database() {
 fn a_damaged_end_leaves_the_rest() {
     let directory = tempfile::tempdir().unwrap();
     let node = begin(&directory);
-    let mut packs = Vec::new();
+    let mut segments = Vec::new();
     for value in 1..=2 {
         node.execute(&format!("INSERT INTO t VALUES({value})"));
         wait_for_archive(&node);
-        packs.extend(objects(&directory, "*/log/*").pop());
+        segments.extend(objects(&directory, "*/log/*").pop());
     }
-    assert_ne!(packs[0], packs[1]);
-    std::fs::write(&packs[1], "nonsense").unwrap();
+    assert_ne!(segments[0], segments[1]);
+    std::fs::write(&segments[1], "nonsense").unwrap();
     assert_eq!(restored_ends(&directory), [[1]]);
     let why = refused(&directory, &now());
     assert!(why.contains("what follows is lost: ") && why.contains(" is damaged: "), "{why}");
 }
 
 #[test]
-fn a_history_that_can_not_be_read_is_named() {
+fn a_log_archive_that_can_not_be_read_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let _node = begin(&directory);
-    let [end] = &ends(&directory)[..] else { panic!("there are several lines") };
-    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one copy") };
+    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
+    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one base backup") };
     std::fs::write(base, "nonsense").unwrap();
     let why = refused(&directory, end);
     assert!(why.starts_with("there is no history that can be read\nline ") && why.contains(" is damaged: "), "{why}");
 }
 
 #[test]
-fn what_is_not_in_the_history_is_refused() {
+fn what_is_not_in_the_log_archive_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let _node = begin(&directory);
     let file = directory.path().join("new.db").display().to_string();

@@ -54,9 +54,7 @@ const UNCHANGED: &str = "/db/sql: nothing is rewritten, so it shows the text as 
 
 #[test]
 fn answers_are_those_of_rqlite() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let same = replay("single", Asked { leader: &node, follower: None });
     assert!(same >= 280, "only {same} exchanges were compared");
 }
@@ -65,9 +63,7 @@ fn answers_are_those_of_rqlite() {
 /// method has one of 0.
 #[test]
 fn a_head_without_a_body_has_no_length() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let length = |method, path| {
         let answer = node.request(method, path, &[], Vec::new());
         answer.headers().get("content-length").map(|length| length.to_str().unwrap().to_owned())
@@ -87,8 +83,7 @@ fn answers_through_a_follower_are_those_of_rqlite() {
 /// This node waits for two others that never start.
 #[test]
 fn answers_without_a_leader_are_those_of_rqlite() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     node.add_flags(&["-bootstrap-expect", "3", "-join", &node.raft()]);
     node.spawn();
     node.wait_until(|node| {

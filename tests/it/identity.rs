@@ -77,8 +77,8 @@ fn a_node_that_is_gone_is_replaced_by_one_with_its_id() {
     cluster.nodes[2].set_flags(&["-node-id", "3"]);
     cluster.nodes[2].spawn();
     write(&cluster.nodes[0], 1);
-    let told = "node 3 has another data directory than the member with this id";
-    eventually("the old directory is kept out", || cluster.nodes[..2].iter().any(|node| node.log().contains(told)));
+    let logged = "node 3 has another data directory than the member with this id";
+    eventually("the old directory is kept out", || cluster.nodes[..2].iter().any(|node| node.log().contains(logged)));
 }
 
 #[test]

@@ -23,9 +23,7 @@ struct Rows {
 
 #[test]
 fn fifty_kills_lose_no_acknowledged_write() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-raft-snap", "64", "-raft-snap-int", "20ms"]);
-    node.start();
+    let mut node = Node::started(&["-raft-snap", "64", "-raft-snap-int", "20ms"]);
     node.execute("CREATE TABLE t(id INTEGER NOT NULL, filler BLOB)");
 
     let rows = Rows::default();

@@ -16,9 +16,7 @@ const DUMP: &str = "-- customers of the shop\nPRAGMA foreign_keys=OFF;\nBEGIN TR
 /// Each way of saving a dump gives the same table, or an answer that names the cause. Then nothing changes.
 #[test]
 fn texts_as_tools_and_people_save_them() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     let gzip = |bytes: &[u8]| {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -78,9 +76,7 @@ fn texts_as_tools_and_people_save_them() {
 /// Migration tools rebuild a table with foreign keys switched off. SQLite ignores that in a transaction, so it is refused.
 #[test]
 fn a_rebuild_never_deletes_rows_of_other_tables() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-fk"]);
-    node.start();
+    let node = Node::started(&["-fk"]);
     node.execute("CREATE TABLE users(id INTEGER PRIMARY KEY)");
     node.execute("CREATE TABLE posts(author INTEGER REFERENCES users(id) ON DELETE CASCADE)");
     node.execute("INSERT INTO users VALUES(1)");
@@ -166,9 +162,7 @@ fn long_text(last: &str) -> String {
 
 #[test]
 fn a_long_text_is_loaded_whole_or_not_at_all() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("PRAGMA foreign_keys=ON");
 
     let answer = node.post("/db/load", long_text("INSERT INTO t VALUES(7,'again');\n")).text();

@@ -90,7 +90,7 @@ fn writes_are_found_by_text_table_and_time() {
     assert_eq!(texts(&log(&node, "from=10m")).len(), 5);
     assert!(texts(&log(&node, "until=10m")).is_empty());
 
-    // A load empties the log, and only a history would know what came before.
+    // A load empties the log, and only a log archive would know what came before.
     assert_eq!(node.post("/db/load", "CREATE TABLE other(a);").status, 200);
     eventually("the log is empty", || texts(&log(&node, "")).is_empty());
     assert!(comparable(&log(&node, "")["known_since"]) >= comparable(time(0)));
@@ -111,9 +111,7 @@ fn writes_are_found_by_text_table_and_time() {
 
 #[test]
 fn writes_are_found_by_the_rows_that_they_have_deleted() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-fk"]);
-    node.start();
+    let node = Node::started(&["-fk"]);
     node.execute("CREATE TABLE customers(id INTEGER PRIMARY KEY)");
     node.execute("CREATE TABLE orders(id INTEGER PRIMARY KEY, customer REFERENCES customers ON DELETE CASCADE)");
     node.execute("CREATE TABLE drafts(a); CREATE TRIGGER ordered AFTER INSERT ON orders BEGIN DELETE FROM drafts; END");
@@ -186,10 +184,10 @@ fn pages_lead_from_the_log_into_the_archive() {
     let oldest = pages.iter().flat_map(|page| page["writes"].as_array().unwrap()).next_back().unwrap();
     assert_eq!((&oldest["rows_changed"], &oldest["address"]), (&json!(1), &json!("127.0.0.1")), "{oldest}");
 
-    // Each write names the moment before it, which can be restored.
+    // Each write names the recovery point before it, which can be restored.
     let deleted = log(&node, "text=VALUES(7)");
-    let moment = deleted["writes"][0]["before"].as_str().unwrap();
-    assert_eq!(crate::history::restored(&directory, moment, "before.db"), (0..7).collect::<Vec<_>>());
+    let point = deleted["writes"][0]["before"].as_str().unwrap();
+    assert_eq!(crate::history::restored(&directory, point, "before.db"), (0..7).collect::<Vec<_>>());
 
     // A time is found without reading what came later.
     let time = deleted["writes"][0]["time"].as_str().unwrap();

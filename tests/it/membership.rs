@@ -72,7 +72,7 @@ fn a_node_that_lost_its_data_forms_no_cluster_of_its_own() {
     cluster.nodes[0].post("/db/execute", CREATE);
     write(&cluster.nodes[0], 7);
     cluster.nodes[1].kill();
-    eventually("nobody leads", || get(&cluster.nodes[0], "/status").json()["store"]["leader"]["node_id"] == "");
+    eventually("nobody leads", || cluster.nodes[0].status("store.leader.node_id") == "");
     let mut third = node(cluster.directory.path(), 3);
     let all = [&cluster.nodes[0], &cluster.nodes[1], &third].map(Node::raft).join(",");
     third.add_flags(&["-bootstrap-expect", "1", "-join", &all]);

@@ -121,7 +121,7 @@ fn the_object_store_of_an_older_version_is_read_and_continued() {
             file.display().to_string()
         };
         let backups = config("backup.json", json!({"interval": "1s", "timestamp": true, "history": {"every": "50ms"}}));
-        let check_moments = || {
+        let check_recovery_points = || {
             for line in fs::read_dir(directory.join("moments")).unwrap().map(|line| line.unwrap().path()) {
                 for expected in fs::read_dir(&line).unwrap().map(|file| file.unwrap().path()) {
                     let at = format!("{}/{}", name(&line), name(&expected));
@@ -134,7 +134,7 @@ fn the_object_store_of_an_older_version_is_read_and_continued() {
                 }
             }
         };
-        check_moments();
+        check_recovery_points();
 
         let restore = config("restore.json", json!({"latest": true}));
         let scratch = tempfile::tempdir().unwrap();
@@ -146,7 +146,7 @@ fn the_object_store_of_an_older_version_is_read_and_continued() {
         node.start();
         node.execute("INSERT INTO customers(name) VALUES ('Dara')");
         wait_for_archive(&node);
-        check_moments();
+        check_recovery_points();
     }
 }
 

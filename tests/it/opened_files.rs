@@ -1,4 +1,4 @@
-//! `/db/open`: files and automatic backups are queried, compared and restored like moments.
+//! `/db/open`: files and automatic backups are queried, compared and restored like recovery points.
 
 use std::io::Write;
 use std::process::Command;
@@ -42,7 +42,7 @@ fn shop(node: &Node) {
 }
 
 #[test]
-fn a_file_is_restored_through_a_follower_and_undone_without_a_history() {
+fn a_file_is_restored_through_a_follower_and_undone_without_a_log_archive() {
     let cluster = Cluster::form(2);
     let node = cluster.follower();
     shop(node);
@@ -69,9 +69,7 @@ fn a_file_is_restored_through_a_follower_and_undone_without_a_history() {
 
 #[test]
 fn what_is_no_database_is_refused_and_leaves_nothing() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     shop(&node);
     let file = get(&node, "/db/backup").body;
     for (path, body, why) in [
@@ -85,7 +83,7 @@ fn what_is_no_database_is_refused_and_leaves_nothing() {
         assert!(answer.status == 400 && answer.text().contains(why), "{why}: {} {}", answer.status, answer.text());
     }
     assert_eq!(node.query(ORDERS).len(), 2);
-    eventually("nothing is left", || std::fs::read_dir(directory.path().join("data/tmp")).unwrap().count() == 0);
+    eventually("nothing is left", || std::fs::read_dir(node.data_dir.join("tmp")).unwrap().count() == 0);
 }
 
 /// Files of other programs have a journal instead of a WAL, other pages, or another encoding.

@@ -9,7 +9,7 @@ use harness::wait::eventually;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, ffi};
 use serde_json::{Value, json};
-use tempfile::{TempDir, tempdir};
+use tempfile::tempdir;
 
 use crate::system_sqlite;
 
@@ -41,13 +41,6 @@ fn older(sql: &str) -> Vec<u8> {
     fs::read(path).unwrap()
 }
 
-fn start() -> (Node, TempDir) {
-    let directory = tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
-    (node, directory)
-}
-
 /// Returns the only warning of an answer.
 #[track_caller]
 fn warning(answer: &Answer) -> String {
@@ -59,7 +52,7 @@ fn warning(answer: &Answer) -> String {
 
 #[test]
 fn what_differs_by_version_is_rebuilt() {
-    let (node, _directory) = start();
+    let node = Node::started(&[]);
     let index = "rebuilt index i of table item,";
     for (sql, said, query, want) in [
         ("CREATE INDEX i ON item(round(price, 2))", index, "item INDEXED BY i WHERE round(price, 2) = 2.67", 1),
@@ -112,7 +105,7 @@ fn what_differs_by_version_is_rebuilt() {
 
 #[test]
 fn rows_stay_if_a_constraint_computes_differently() {
-    let (node, _directory) = start();
+    let node = Node::started(&[]);
     for (columns, said) in [
         (
             "a CHECK(a > 0) CHECK(round(a, 2) > 2.67)",
@@ -133,7 +126,7 @@ fn rows_stay_if_a_constraint_computes_differently() {
 
 #[test]
 fn a_number_with_a_zero_byte_stays_a_text() {
-    let (node, _directory) = start();
+    let node = Node::started(&[]);
     let file = |value: &str| {
         older(&format!(
             "CREATE TABLE t(a); CREATE INDEX i ON t(a); INSERT INTO t VALUES('1' || char(0)), ('one'), ({value});
@@ -149,7 +142,7 @@ fn a_number_with_a_zero_byte_stays_a_text() {
 
 #[test]
 fn damage_and_what_cannot_be_rebuilt_are_refused() {
-    let (node, _directory) = start();
+    let node = Node::started(&[]);
     node.execute("CREATE TABLE old(a)");
     let redefine =
         |sql: &str| format!("PRAGMA writable_schema=ON; UPDATE sqlite_schema SET sql = '{sql}' WHERE name = 'i'");
@@ -193,7 +186,8 @@ fn damage_and_what_cannot_be_rebuilt_are_refused() {
 
 #[test]
 fn boot_open_and_the_shell_say_what_was_rebuilt() {
-    let (node, directory) = start();
+    let directory = tempdir().unwrap();
+    let node = Node::started(&[]);
     let (file, path) = (older(&format!("{ITEMS} {CENTS}")), directory.path().join("older.sqlite"));
     assert!(warning(&node.post("/boot", &file)).starts_with("rebuilt index cents"));
     assert_eq!(node.query(BY_CENTS), [json!([1])]);
@@ -228,7 +222,8 @@ fn all_nodes_begin_with_the_rebuilt_backup() {
 /// Whichever version this machine has.
 #[test]
 fn a_file_of_stock_sqlite_is_sound_after_its_load() {
-    let (node, directory) = start();
+    let directory = tempdir().unwrap();
+    let node = Node::started(&[]);
     let indexes =
         ["round(a, 2)", "a || ''", "printf('%.20f', a)", "quote(a)", "json_array(a)", "datetime(a * 1e5)", "t + 0"];
     let indexes = indexes.iter().enumerate().map(|(number, key)| format!("CREATE INDEX i{number} ON n({key});"));

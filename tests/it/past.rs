@@ -8,12 +8,12 @@ use tempfile::TempDir;
 
 use crate::history::{config_file, configure, now, start, wait_for_archive};
 
-/// Runs a query at a moment.
+/// Runs a query at a recovery point.
 fn query(node: &Node, at: &str, sql: &str) -> Answer {
     node.post(&format!("/db/query?at={}", at.replace('+', "%2B")), json!([sql]).to_string())
 }
 
-/// The value that a query returns at a moment.
+/// The value that a query returns at a recovery point.
 #[track_caller]
 fn value(node: &Node, at: &str, sql: &str) -> Value {
     let answer = query(node, at, sql);
@@ -29,7 +29,7 @@ fn copies(node: &Node) -> usize {
 
 const COUNT: &str = "SELECT count(*) FROM t";
 
-/// A node with a history, three rows that were there once, and the moments before and after they were deleted.
+/// A node with a log archive, three rows that were there once, and the recovery points before and after they were deleted.
 fn mistaken(directory: &TempDir) -> (Node, String, String) {
     let node = start(directory);
     node.execute("CREATE TABLE t(a)");
@@ -52,7 +52,7 @@ fn a_query_sees_the_database_as_it_was() {
     let answer = get(&node, &format!("/db/query?q=SELECT+a+FROM+t&associative&at={before}"));
     assert_eq!(answer.json()["results"][0]["rows"], json!([{"a": 1}, {"a": 2}, {"a": 3}]));
 
-    // The list of writes names the moment before each of them.
+    // The list of writes names the recovery point before each of them.
     let deleted = get(&node, "/db/log?text=delete").json()["writes"][0].clone();
     assert_eq!(value(&node, deleted["before"].as_str().unwrap(), COUNT), 3);
 
@@ -70,7 +70,7 @@ fn a_query_sees_the_database_as_it_was() {
 }
 
 #[test]
-fn moments_that_nobody_knows_are_refused() {
+fn recovery_points_that_nobody_knows_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let (node, ..) = mistaken(&directory);
     for (at, why) in [
@@ -82,16 +82,14 @@ fn moments_that_nobody_knows_are_refused() {
         let answer = query(&node, at, COUNT);
         assert!(answer.status == 400 && answer.text().starts_with(why), "{at}: {} {}", answer.status, answer.text());
     }
-    let directory = tempfile::tempdir().unwrap();
-    let mut without = Node::new(directory.path(), &[]);
-    without.start();
+    let without = Node::started(&[]);
     let answer = query(&without, &now(), "SELECT 1");
     assert!(answer.status == 400 && answer.text().starts_with("this cluster has no history"), "{}", answer.text());
 }
 
 /// Who doesn't want to wait gets the progress, and the answer later.
 #[test]
-fn a_moment_is_restored_while_nobody_waits() {
+fn a_recovery_point_is_restored_while_nobody_waits() {
     let directory = tempfile::tempdir().unwrap();
     let (node, before, _) = mistaken(&directory);
     let ask = || node.post(&format!("/db/query?timeout=1ns&at={before}"), json!([COUNT]).to_string());
@@ -102,7 +100,7 @@ fn a_moment_is_restored_while_nobody_waits() {
 }
 
 #[test]
-fn a_node_that_does_not_know_the_history_asks_the_leader() {
+fn a_node_that_does_not_know_the_log_archive_asks_the_leader() {
     let directory = tempfile::tempdir().unwrap();
     configure(&directory, "50ms");
     let mut cluster = Cluster::form_with(1, &["-auto-backup", &config_file(&directory)]);
@@ -117,7 +115,7 @@ fn a_node_that_does_not_know_the_history_asks_the_leader() {
 }
 
 #[test]
-fn a_moment_since_the_last_checkpoint_needs_no_store() {
+fn a_recovery_point_since_the_last_checkpoint_needs_no_store() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(&directory);
     node.execute("CREATE TABLE t(a)");
@@ -130,10 +128,10 @@ fn a_moment_since_the_last_checkpoint_needs_no_store() {
     let older = now();
     node.execute("DELETE FROM t");
     wait_for_archive(&node);
-    // The objects are still there, so the history goes on, but none of them can be read.
-    let history = directory.path().join("backups/db.gz.history");
+    // The objects are still there, so the log archive goes on, but none of them can be read.
+    let archive = directory.path().join("backups/db.gz.history");
     let spoil = "find \"$0\" -path '*/base/*.gz' -exec truncate -s 20 {} +";
-    assert!(std::process::Command::new("sh").args(["-c", spoil]).arg(history).status().unwrap().success());
+    assert!(std::process::Command::new("sh").args(["-c", spoil]).arg(archive).status().unwrap().success());
 
     let count = |at: &str| get(&node, &format!("/db/query?at={at}&q=SELECT+count(*)+FROM+t"));
     assert_eq!(count(&recent).json()["results"][0]["values"][0][0], 1);

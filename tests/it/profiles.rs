@@ -59,9 +59,7 @@ fn flags_write_profiles_of_the_whole_run() {
 
 #[test]
 fn a_running_node_can_be_profiled() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let profile = |name: &str| get(&node, &format!("/debug/pprof/{name}?seconds=2")).body;
     let (cpu, memory) = std::thread::scope(|scope| {
         let profiles = scope.spawn(|| (profile("profile"), profile("heap")));

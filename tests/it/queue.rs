@@ -5,12 +5,10 @@ use serde_json::json;
 
 const QUEUE: &str = "/db/execute?queue";
 
-fn node(flags: &[&str]) -> (Node, tempfile::TempDir) {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), flags);
-    node.start();
+fn node(flags: &[&str]) -> Node {
+    let node = Node::started(flags);
     node.execute("CREATE TABLE t(a UNIQUE)");
-    (node, directory)
+    node
 }
 
 #[track_caller]
@@ -25,7 +23,7 @@ fn insert(value: i64) -> String {
 
 #[test]
 fn a_batch_is_written_when_it_is_full_in_the_order_of_its_numbers() {
-    let (node, _directory) = node(&["-write-queue-timeout", "1h", "-write-queue-batch-size", "3"]);
+    let node = node(&["-write-queue-timeout", "1h", "-write-queue-batch-size", "3"]);
     let first = accepted(&node.post(QUEUE, insert(3)));
     assert_eq!(accepted(&node.post(QUEUE, insert(1))), first + 1);
     assert_eq!(node.query("SELECT a FROM t"), Vec::<serde_json::Value>::new());
@@ -45,7 +43,7 @@ fn a_batch_is_written_when_it_is_full_in_the_order_of_its_numbers() {
 
 #[test]
 fn a_batch_that_is_a_transaction_is_all_or_nothing() {
-    let (node, _directory) = node(&["-write-queue-tx", "-write-queue-timeout=1h", "-write-queue-batch-size=2"]);
+    let node = node(&["-write-queue-tx", "-write-queue-timeout=1h", "-write-queue-batch-size=2"]);
     accepted(&node.post(QUEUE, insert(1)));
     accepted(&node.post("/db/execute?queue&wait", insert(1)));
     assert_eq!(node.query("SELECT a FROM t"), Vec::<serde_json::Value>::new());
@@ -56,7 +54,7 @@ fn a_batch_that_is_a_transaction_is_all_or_nothing() {
 
 #[test]
 fn what_is_queued_is_written_before_a_node_stops() {
-    let (mut node, _directory) = node(&["-write-queue-timeout", "1h"]);
+    let mut node = node(&["-write-queue-timeout", "1h"]);
     accepted(&node.post(QUEUE, insert(1)));
     node.stop();
     node.start();
@@ -65,7 +63,7 @@ fn what_is_queued_is_written_before_a_node_stops() {
 
 #[test]
 fn a_full_queue_refuses_after_the_time_that_the_client_gives_it() {
-    let (node, _directory) = node(&["-write-queue-capacity=1", "-write-queue-batch-size=1"]);
+    let node = node(&["-write-queue-capacity=1", "-write-queue-batch-size=1"]);
     let long = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 20000000)
         SELECT count(*) FROM n";
     // The first write is running, the second one fills the queue, and there is no room for a third.
@@ -79,7 +77,7 @@ fn a_full_queue_refuses_after_the_time_that_the_client_gives_it() {
 
 #[test]
 fn what_could_never_be_written_is_refused() {
-    let (node, _directory) = node(&[]);
+    let node = node(&[]);
     let refused = node.post(QUEUE, r#"["PRAGMA journal_mode=delete"]"#);
     assert_eq!(refused.text(), r#"{"results":[],"error":"disallowed pragma"}"#);
     let refused = node.post(QUEUE, "nope");

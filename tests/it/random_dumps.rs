@@ -31,9 +31,7 @@ fn seeds() -> Range<u64> {
 
 #[test]
 fn random_databases_come_back() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-fk"]);
-    node.start();
+    let node = Node::started(&["-fk"]);
     for seed in seeds() {
         let files = tempfile::Builder::new().prefix(&format!("dump-seed-{seed}-")).tempdir().unwrap().keep();
         let mut case = Case::new(seed, &files);

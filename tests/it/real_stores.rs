@@ -88,7 +88,7 @@ impl Store {
         const CLUSTER: &str = "7a1f6c1e-0000-4000-8000-000000000001";
         const OSD: &str = "7a1f6c1e-0000-4000-8000-000000000002";
         let mut store = is_installed(&format!("{CEPH}/usr/bin/radosgw")).then(Self::new)?;
-        let (home, monitor) = (store.directory.path().display().to_string(), free_address());
+        let (root, monitor) = (store.directory.path().display().to_string(), free_address());
         let libraries = format!("{CEPH}/usr/lib/{ARCH}-linux-gnu");
         let settings = format!(
             "[global]
@@ -101,13 +101,13 @@ impl Store {
             auth client required = none
             ms mon client mode = crc
             admin socket =
-            run dir = {home}
-            crash dir = {home}
-            log file = {home}/$name.log
-            mon cluster log file = {home}/cluster.log
-            mon data = {home}/mon
-            osd data = {home}/osd
-            rgw data = {home}/rgw
+            run dir = {root}
+            crash dir = {root}
+            log file = {root}/$name.log
+            mon cluster log file = {root}/cluster.log
+            mon data = {root}/mon
+            osd data = {root}/osd
+            rgw data = {root}/rgw
             plugin dir = {libraries}/ceph
             erasure code dir = {libraries}/ceph/erasure-code
             osd class dir = {libraries}/rados-classes
@@ -124,12 +124,12 @@ impl Store {
             ",
             store.address
         );
-        fs::write(format!("{home}/ceph.conf"), settings.replace("\n            ", "\n")).unwrap();
-        ["mon", "osd", "rgw"].into_iter().for_each(|name| fs::create_dir(format!("{home}/{name}")).unwrap());
+        fs::write(format!("{root}/ceph.conf"), settings.replace("\n            ", "\n")).unwrap();
+        ["mon", "osd", "rgw"].into_iter().for_each(|name| fs::create_dir(format!("{root}/{name}")).unwrap());
         let ceph = |line: &str| {
             let mut words = line.split(' ');
             let mut command = Command::new(format!("{CEPH}/usr/bin/{}", words.next().unwrap()));
-            command.args(words).current_dir(&home).env("CEPH_CONF", format!("{home}/ceph.conf"));
+            command.args(words).current_dir(&root).env("CEPH_CONF", format!("{root}/ceph.conf"));
             command.env("LD_LIBRARY_PATH", format!("{libraries}:{libraries}/ceph:{CEPH}/lib/{ARCH}-linux-gnu"));
             command.env("PYTHONPATH", format!("{CEPH}/usr/lib/python3/dist-packages"));
             command
@@ -150,11 +150,11 @@ impl Store {
 
     fn seaweedfs() -> Option<Self> {
         let mut store = is_installed(WEED).then(Self::new)?;
-        let home = store.directory.path().to_path_buf();
+        let root = store.directory.path().to_path_buf();
         let credentials = [json!({"accessKey": KEYS[0], "secretKey": KEYS[1]})];
         let accounts = json!({"identities": [{"name": "t", "credentials": credentials, "actions": ["Admin"]}]});
         let mut weed = Command::new(WEED);
-        weed.current_dir(&home).args([
+        weed.current_dir(&root).args([
             "server",
             "-dir=.",
             "-ip=127.0.0.1",
@@ -168,7 +168,7 @@ impl Store {
             "-s3",
             "-s3.port.iceberg=0",
         ]);
-        weed.arg(format!("-s3.config={}", write_config(&home, "accounts.json", &accounts)));
+        weed.arg(format!("-s3.config={}", write_config(&root, "accounts.json", &accounts)));
         weed.arg(format!("-s3.port={}", port(&store.address)));
         for name in [
             "master.port",
@@ -182,7 +182,7 @@ impl Store {
             weed.arg(format!("-{name}={}", port(&free_address())));
         }
         for name in ["filer", "s3"] {
-            weed.arg(format!("-{name}.localSocket={}/{name}.sock", home.display()));
+            weed.arg(format!("-{name}.localSocket={}/{name}.sock", root.display()));
         }
         store.spawn(&mut weed);
         Some(store.with_bucket())

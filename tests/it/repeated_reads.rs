@@ -5,9 +5,7 @@ use harness::node::Node;
 
 #[test]
 fn a_read_that_comes_again_sees_the_schema_as_it_is() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let steps = [
         ("CREATE TABLE t(a INTEGER)", r#"{"results":[{"columns":["a"],"types":["integer"]}]}"#),
         ("INSERT INTO t VALUES(1)", r#"{"results":[{"columns":["a"],"types":["integer"],"values":[[1]]}]}"#),
@@ -34,9 +32,7 @@ fn a_read_that_comes_again_sees_the_schema_as_it_is() {
 
 #[test]
 fn a_read_that_comes_again_has_its_own_parameters() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let cases = [
         (r#"[["SELECT ? AS a", 1]]"#, r#"{"results":[{"columns":["a"],"types":["integer"],"values":[[1]]}]}"#),
         (r#"[["SELECT ? AS a", "x"]]"#, r#"{"results":[{"columns":["a"],"types":["text"],"values":[["x"]]}]}"#),
@@ -51,9 +47,7 @@ fn a_read_that_comes_again_has_its_own_parameters() {
 /// SQLite takes these from the schema that a connection has in memory. Migration tools copy constraints by them.
 #[test]
 fn pragmas_and_explain_see_the_schema_as_it_is() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let table = |columns: &str| format!("CREATE TABLE t({columns})");
     for (columns, keys, plan) in [
         ("a, b", "[]", "SCAN t"),

@@ -17,12 +17,12 @@ fn done(answer: &Answer) -> Value {
     answer.json()
 }
 
-fn compare(node: &Node, wish: &str) -> Answer {
-    get(node, &format!("/db/compare?{wish}"))
+fn compare(node: &Node, query: &str) -> Answer {
+    get(node, &format!("/db/compare?{query}"))
 }
 
-fn restore(node: &Node, wish: &str) -> Answer {
-    node.post(&format!("/db/restore?{wish}"), "")
+fn restore(node: &Node, query: &str) -> Answer {
+    node.post(&format!("/db/restore?{query}"), "")
 }
 
 /// Follows the link in `undo`.
@@ -33,7 +33,7 @@ fn undo(node: &Node, answer: &Value) -> Value {
 
 const ORDERS: &str = "SELECT id, customer FROM orders ORDER BY id";
 
-/// A shop with four orders, and the moment when it had them.
+/// A shop with four orders, and the recovery point when it had them.
 fn shop(directory: &TempDir) -> (Node, String) {
     let node = start(directory);
     node.execute("CREATE TABLE orders(id INTEGER PRIMARY KEY AUTOINCREMENT, customer)");
@@ -137,7 +137,7 @@ fn a_large_table_comes_back_beside_new_rows() {
 }
 
 #[test]
-fn some_tables_or_all_go_back_to_a_moment() {
+fn some_tables_or_all_go_back_to_a_recovery_point() {
     let directory = tempfile::tempdir().unwrap();
     let (node, before) = shop(&directory);
     node.execute("UPDATE orders SET customer = 'nobody'");
@@ -182,7 +182,7 @@ fn wishes_that_mean_nothing_are_refused() {
     node.execute("ALTER TABLE items ADD COLUMN price");
     let columns = format!("at={before}&table=items");
     let unknown = format!("at={before}&table=other");
-    for (wish, why) in [
+    for (query, why) in [
         ("", "either at or write must say what to take back"),
         ("at=noon&write=3", "either at or write must say what to take back"),
         ("at=noon", "at: noon is neither a time"),
@@ -194,10 +194,10 @@ fn wishes_that_mean_nothing_are_refused() {
         ("write=3&table=orders", "write and table exclude each other"),
         (&unknown, "there is no table other, neither now nor at this moment"),
     ] {
-        for answer in [compare(&node, wish), restore(&node, wish)] {
+        for answer in [compare(&node, query), restore(&node, query)] {
             assert!(
                 answer.status == 400 && answer.text().starts_with(why),
-                "{wish}: {} {}",
+                "{query}: {} {}",
                 answer.status,
                 answer.text()
             );

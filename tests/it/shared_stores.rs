@@ -17,12 +17,12 @@ use serde_json::json;
 use tempfile::tempdir;
 
 use crate::auto_backups::{
-    NAME, counter, forget_signs, node, own_name, started_from, status, wait_for_backup, wait_until_backed_up,
+    NAME, counter, node, own_name, remove_heartbeats, started_from, status, wait_for_backup, wait_until_backed_up,
 };
 use crate::history::wait_for_archive;
 
 #[test]
-fn a_copy_of_a_cluster_that_lives_gets_a_place_of_its_own() {
+fn a_copy_of_a_cluster_that_lives_gets_a_backup_prefix_of_its_own() {
     for more in [json!({}), json!({"timestamp": true, "latest": true, "interval": "1s"})] {
         let (directory, store) = (tempdir().unwrap(), S3::start());
         let mut production = node(directory.path(), &store, more.clone());
@@ -180,7 +180,7 @@ fn odd_names_of_others_end_no_list() {
 }
 
 #[test]
-fn a_cluster_starts_from_a_history_without_a_backup() {
+fn a_cluster_starts_from_a_log_archive_without_a_backup() {
     let (directory, store) = (tempdir().unwrap(), S3::start());
     let more = json!({"interval": "1h", "history": {"every": "50ms"}});
     let mut node = node(directory.path(), &store, more.clone());
@@ -205,7 +205,7 @@ fn the_first_backup_does_not_wait_for_a_long_interval() {
 }
 
 #[test]
-fn a_history_that_somebody_removes_begins_again() {
+fn a_log_archive_that_somebody_removes_begins_again() {
     let (directory, store) = (tempdir().unwrap(), S3::start());
     let mut node = node(directory.path(), &store, json!({"history": {"every": "50ms"}}));
     node.start();
@@ -235,7 +235,7 @@ fn a_cluster_that_follows_is_newer_whatever_clocks_say() {
     let newest = || store.objects.names().into_iter().map(|(_, name)| name).rfind(is_backup);
     wait_until_backed_up(&lost);
     lost.kill();
-    forget_signs(&store);
+    remove_heartbeats(&store);
     // As if its clock had been ahead.
     let name = newest().unwrap();
     let backup = store.objects.get("backups", &name).unwrap();

@@ -60,9 +60,7 @@ impl Stream {
 
 #[test]
 fn a_transaction_reads_decides_and_writes() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-fk"]);
-    node.start();
+    let node = Node::started(&["-fk"]);
     node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v UNIQUE)");
     node.execute("CREATE TABLE c(t REFERENCES t(id) DEFERRABLE INITIALLY DEFERRED)");
     let (mut one, mut other) = (Stream::new(&node), Stream::new(&node));
@@ -104,9 +102,7 @@ fn a_transaction_reads_decides_and_writes() {
 
 #[test]
 fn two_transactions_that_take_the_first_row_conflict() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     node.execute("CREATE TABLE queue AS SELECT 1 AS id, 1 AS place UNION SELECT 2, 2");
     let mut streams = [Stream::new(&node), Stream::new(&node)];
     for stream in &mut streams {
@@ -120,9 +116,7 @@ fn two_transactions_that_take_the_first_row_conflict() {
 
 #[test]
 fn a_real_argument_is_stored_exactly() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let reals: Vec<f64> = (1..100).map(|n| 1.0 / f64::from(n * 7)).collect();
     let select =
         |real| json!({"type": "execute", "stmt": {"sql": "SELECT ?", "args": [{"type": "float", "value": real}]}});
@@ -136,9 +130,7 @@ fn a_real_argument_is_stored_exactly() {
 
 #[test]
 fn the_whole_protocol() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     assert_eq!(node.request("GET", "/v2", &[], Vec::new()).status(), 200);
     // Clients that ask for protobuf then use JSON.
     assert_eq!(node.request("GET", "/v3-protobuf", &[], Vec::new()).status(), 404);
@@ -220,9 +212,7 @@ fn the_whole_protocol() {
 /// A client that thinks for long keeps nobody from reading.
 #[test]
 fn an_idle_transaction_takes_no_place() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-db-max-ro-conns", "1"]);
-    node.start();
+    let node = Node::started(&["-db-max-ro-conns", "1"]);
     node.execute("CREATE TABLE t(v)");
     let mut streams: Vec<_> = (0..5).map(|_| Stream::new(&node)).collect();
     streams.iter_mut().for_each(|stream| drop(stream.run("BEGIN").unwrap()));
@@ -236,9 +226,7 @@ fn an_idle_transaction_takes_no_place() {
 /// A client that has waited in vain for the answer to its COMMIT can ask again.
 #[test]
 fn a_commit_that_is_sent_again_gets_the_same_answer() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     node.execute("CREATE TABLE t(v)");
     let commit = json!([{"type": "execute", "stmt": {"sql": "COMMIT"}}, {"type": "close"}]);
     let count = || node.query("SELECT count(*) FROM t")[0][0].as_u64().unwrap();
@@ -280,9 +268,7 @@ fn a_commit_that_is_sent_again_gets_the_same_answer() {
 /// The entry is still in the log, but the new process begins behind it, and doesn't know its outcome.
 #[test]
 fn a_commit_from_before_a_restart_is_not_denied() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(a)");
     let mut stream = Stream::new(&node);
     stream.run("BEGIN").unwrap();
@@ -345,12 +331,10 @@ fn permissions_within_a_transaction() {
 
 /// Each order gets the next number. Nobody has to run a transaction again because another order came at the same time.
 #[test]
-fn transactions_that_insert_into_the_same_table_take_turns() {
+fn transactions_that_insert_into_the_same_table_wait_for_the_write_lock() {
     const CLIENTS: usize = 6;
     const ORDERS: usize = 15;
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     node.execute("CREATE TABLE customer_order(id INTEGER PRIMARY KEY, customer)");
     node.execute("CREATE TABLE item(customer_order, name)");
     let order = |stream: &mut Stream, customer: usize| -> Result<(), String> {
@@ -374,7 +358,7 @@ fn transactions_that_insert_into_the_same_table_take_turns() {
             });
         }
     });
-    // On a busy machine, a turn may end before its transaction does.
+    // On a busy machine, a write lock may expire before its transaction does.
     let (again, orders) = (again.into_inner(), (CLIENTS * ORDERS) as u64);
     assert!(again < orders / 2, "{again} conflicts");
     let all = "SELECT count(*), max(id), (SELECT count(*) FROM item JOIN customer_order ON id = customer_order) FROM customer_order";

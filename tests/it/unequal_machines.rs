@@ -150,7 +150,7 @@ fn compare(cluster: &Cluster, seed: u64) {
     eventually("a write succeeds", || {
         cluster.nodes[0].post("/db/execute", r#"["DELETE FROM log WHERE what = 'again'"]"#).is_success()
     });
-    let attestation = |node: &Node| get(node, "/status").json()["store"]["attestation"].clone();
+    let attestation = |node: &Node| node.status("store.attestation");
     eventually("all nodes have applied the same entries", || {
         let found: Vec<Value> = cluster.nodes.iter().map(attestation).collect();
         let is_same = |key: &str| found.iter().all(|one| one[key] == found[0][key]);

@@ -68,9 +68,7 @@ fn a_form_of_another_site_changes_nothing() {
 
 #[test]
 fn a_node_without_users_answers_only_to_its_names() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-http-allow-hosts", "db.example"]);
-    node.start();
+    let node = Node::started(&["-http-allow-hosts", "db.example"]);
     let called = |host: &str| ask(&node, "", "GET", "/db/query?q=SELECT+1", &[("Host", host)], "").0;
     let names =
         ["localhost", "127.0.0.1:4001", "[::1]", "rqlite:4001", "db.example", "evil.example", "localhost.evil.example"];
@@ -207,9 +205,7 @@ fn an_export_for_spreadsheets_has_no_formulas() {
 
 #[test]
 fn nothing_from_the_database_controls_a_terminal() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     node.execute("CREATE TABLE nasty(v)");
     let mut commands = vec!["--keep-going".to_string()];
     for nasty in NASTY {

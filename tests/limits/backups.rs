@@ -9,7 +9,7 @@ use harness::node::Node;
 use crate::small_disk::SmallDisk;
 
 /// After a minute the node may end a backup that nobody reads. The second minute is for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
@@ -48,7 +48,7 @@ fn clients_that_stop_reading_backups_leave_room_for_writes() {
         } else {
             assert_eq!(answer.status, 507, "{}", answer.text());
         }
-        assert!(started.elapsed() < PATIENCE, "writes are still refused\n{}", node.log());
+        assert!(started.elapsed() < RECOVERY_TIMEOUT, "writes are still refused\n{}", node.log());
         thread::sleep(Duration::from_millis(100));
     }
     assert_eq!(node.query("SELECT count(*) FROM t")[0][0], rows);

@@ -33,8 +33,7 @@ fn read_until(log: ChildStderr, text: &'static str) -> BufReader<ChildStderr> {
 
 #[test]
 fn the_node_goes_on_while_nobody_reads_its_log() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-log-slow", "1ns"]);
+    let mut node = Node::temporary(&["-log-slow", "1ns"]);
     let log = node.spawn_with_pipe();
     node.wait_until_ready();
     log_much(&node);
@@ -49,8 +48,7 @@ fn the_node_goes_on_while_nobody_reads_its_log() {
 
 #[test]
 fn the_node_goes_on_after_the_reader_of_its_log_has_ended() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-log-slow", "1ns"]);
+    let mut node = Node::temporary(&["-log-slow", "1ns"]);
     drop(node.spawn_with_pipe());
     node.wait_until_ready();
     node.execute("CREATE TABLE t(a)");

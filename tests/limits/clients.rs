@@ -49,8 +49,7 @@ fn check_serves(node: &Node) {
 #[test]
 fn clients_leave_descriptors_to_the_log_and_checkpoints() {
     raise_own_limit();
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     node.set_limits(FEW);
     node.start();
     fill(&node);
@@ -66,9 +65,7 @@ fn clients_leave_descriptors_to_the_log_and_checkpoints() {
 /// Numbers take 4 bytes in JSON and 11 in a batch, and a leader takes only batches of a limited size.
 #[test]
 fn a_queued_request_that_fits_into_no_batch_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let statement = format!("[\"SELECT 1\"{}]", ",1e0".repeat(30_000));
     let body = |count| format!("[{}]", vec![statement.as_str(); count].join(","));
     assert_eq!(node.post("/db/execute?queue", body(1)).status, 200);

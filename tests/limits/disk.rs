@@ -127,8 +127,7 @@ fn small_writes_are_refused_before_the_disk_is_full() {
 /// systemd sets it with `LimitFSIZE`. The free disk space doesn't show it.
 #[test]
 fn a_limit_on_the_size_of_files_is_like_a_full_disk() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     // In blocks of 512 bytes.
     node.set_limits(&["-f 204800"]);
     check_refuses_in_time(node);

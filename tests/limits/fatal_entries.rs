@@ -31,8 +31,7 @@ fn killed_in_a_long_write(node: &mut Node) -> u64 {
 
 #[test]
 fn an_entry_in_which_the_node_ends_is_named_and_starts_slow_down() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     let index = killed_in_a_long_write(&mut node);
     node.spawn();
     let named = format!("the previous process ended while log entry {index} (INSERT INTO t WITH RECURSIVE");
@@ -55,8 +54,7 @@ fn an_entry_in_which_the_node_ends_is_named_and_starts_slow_down() {
 
 #[test]
 fn an_entry_can_be_passed_over_for_good() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     let index = killed_in_a_long_write(&mut node);
     node.set_flags(&["-skip-entry", &format!("{index},{}", index + 1000)]);
     node.start();

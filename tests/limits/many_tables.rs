@@ -13,9 +13,7 @@ const MOST: Duration = Duration::from_millis(300);
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_schema_change_costs_little_with_many_tables() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     let table = |n| format!("CREATE TABLE customer_{n}(id INTEGER PRIMARY KEY, name TEXT, created TEXT);\n");
     let loaded = node.post("/db/load", (0..TABLES).map(table).collect::<String>());
     assert!(loaded.is_success() && !loaded.text().contains("error"), "{}", loaded.text());

@@ -24,8 +24,7 @@ fn repeated(first: &str, item: &str, last: &str, bytes: usize) -> Vec<u8> {
 /// limit.
 #[track_caller]
 fn check(path: &str, body: &[u8], is_answer: impl Fn(u16, &str) -> bool) {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     node.set_limits(LITTLE);
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -74,8 +73,7 @@ fn the_voter_with_the_least_memory_decides() {
 /// Each of these reads needs 150 MB, so ten need more than the node has.
 #[test]
 fn reads_that_build_large_values_share_the_memory() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     node.set_limits(&["-d 600000"]);
     node.start();
     let idle = node.memory("VmData:");
@@ -100,9 +98,7 @@ fn reads_that_build_large_values_share_the_memory() {
 /// The value itself, and its base64, which is a third longer. This one is a little too long for a buffer that has grown by doubling.
 #[test]
 fn a_large_blob_takes_little_more_than_it_has_to() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let node = Node::started(&[]);
     node.execute("CREATE TABLE t(b BLOB)");
     node.execute("INSERT INTO t VALUES(zeroblob(101000000))");
     node.forget_peak_memory();
@@ -114,9 +110,7 @@ fn a_large_blob_takes_little_more_than_it_has_to() {
 
 #[test]
 fn a_flag_replaces_what_the_machine_has() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-mem-limit", "600000000"]);
-    node.start();
+    let node = Node::started(&["-mem-limit", "600000000"]);
     node.execute("CREATE TABLE t(a)");
     let large = br#"["INSERT INTO t SELECT 1 WHERE length(randomblob(200000000)) = 0"]"#;
     node.wait_until(|node| node.post("/db/execute", large).text().contains("needs more than 168 MiB"));

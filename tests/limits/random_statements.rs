@@ -36,8 +36,7 @@ fn a_hundred_thousand_random_statements_end_no_node() {
 
 fn run(seed: u64, &Run { count, readers, memory }: &Run) {
     println!("SEED={seed}");
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::temporary(&[]);
     node.set_limits(&[memory]);
     node.start();
     let mut random = Random(seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));

@@ -21,9 +21,7 @@ const HARMLESS: &[libc::c_int] = &[
 
 #[test]
 fn most_signals_end_nothing() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-write-queue-timeout", "1s"]);
-    node.start();
+    let mut node = Node::started(&["-write-queue-timeout", "1s"]);
     node.execute("CREATE TABLE t(a)");
     assert_eq!(node.post("/db/execute?queue", r#"["INSERT INTO t VALUES(1)"]"#).status, 200);
     for &signal in HARMLESS {
@@ -38,9 +36,7 @@ fn most_signals_end_nothing() {
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_stop_takes_a_minute_at_most() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(a)");
     let (agent, url) = (node.agent(), node.url("/db/execute"));
     let endless = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n) SELECT max(n) FROM n";

@@ -28,9 +28,7 @@ fn ask(node: &Node, path: &str, sql: &str) -> Value {
 
 #[test]
 fn selects_at_every_limit_have_an_answer() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(x)");
     node.execute("INSERT INTO t VALUES (1)");
     node.execute("CREATE VIRTUAL TABLE f USING fts5(x)");
@@ -83,9 +81,7 @@ fn selects_at_every_limit_have_an_answer() {
 
 #[test]
 fn writes_that_set_off_a_thousand_others_have_an_answer() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     node.execute("PRAGMA foreign_keys=1");
     // From the first table on, the chain has ten levels more than SQLite follows.
     let last = CHAIN + 20;

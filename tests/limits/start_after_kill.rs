@@ -16,9 +16,7 @@ fn written(node: &Node) -> Option<SystemTime> {
 /// An interrupted checkpoint makes the next start check the database. A full-text index that lacks rows is no damage.
 #[test]
 fn a_full_text_index_without_all_rows_survives_kills_during_checkpoints() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
-    node.start();
+    let mut node = Node::started(&[]);
     for sql in
         ["CREATE TABLE t(a)", "CREATE VIRTUAL TABLE f USING fts4(a, content='t')", "INSERT INTO t VALUES('hello')"]
     {

@@ -10,8 +10,7 @@ const READS: usize = 200;
 /// Each of these reads would get a thread of its own, but the process may not have the memory for so many stacks.
 #[test]
 fn reads_without_threads_wait_for_those_that_there_are() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &["-db-max-ro-conns", "1000"]);
+    let mut node = Node::temporary(&["-db-max-ro-conns", "1000"]);
     node.set_limits(&["-d 300000"]);
     node.start();
     node.execute("CREATE TABLE t(x)");

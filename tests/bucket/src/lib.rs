@@ -76,19 +76,19 @@ pub trait Trouble: Send + Sync {
     }
 }
 
-/// No trouble: all requests succeed.
+/// No faults: all requests succeed.
 pub struct Calm;
 impl Trouble for Calm {}
 
 /// The store. Clones share its objects.
 #[derive(Clone)]
 pub struct Objects {
-    state: Arc<Mutex<State>>,
-    trouble: Arc<dyn Trouble>,
+    state: Arc<Mutex<Contents>>,
+    faults: Arc<dyn Trouble>,
 }
 
 #[derive(Default)]
-struct State {
+struct Contents {
     /// All versions of each object, the current one last. `None` stands for a removal.
     versions: BTreeMap<Name, Vec<Option<Object>>>,
     uploads: BTreeMap<String, Upload>,
@@ -110,14 +110,14 @@ impl Default for Objects {
 }
 
 impl Objects {
-    /// Returns an empty store with this trouble.
-    pub fn with(trouble: Arc<dyn Trouble>) -> Self {
-        Self { state: Arc::default(), trouble }
+    /// Returns an empty store with these faults.
+    pub fn with(faults: Arc<dyn Trouble>) -> Self {
+        Self { state: Arc::default(), faults }
     }
 
-    /// Returns the same store for clients that have another trouble, such as an account that may do less.
-    pub fn share(&self, trouble: Arc<dyn Trouble>) -> Self {
-        Self { state: self.state.clone(), trouble }
+    /// Returns the same store for clients that meet other faults, such as an account that may do less.
+    pub fn share(&self, faults: Arc<dyn Trouble>) -> Self {
+        Self { state: self.state.clone(), faults }
     }
 
     /// Returns a service that answers requests which are signed with these keys.
@@ -171,14 +171,14 @@ impl Objects {
         self.state().uploads.len()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Contents> {
         self.state.lock()
     }
 
     /// Fails if the server wants a checksum and there is none.
     fn check_checksum(&self, checksum: Option<&String>) -> S3Result<()> {
         match checksum {
-            None if self.trouble.wants_checksums() => {
+            None if self.faults.wants_checksums() => {
                 Err(s3_error!(InvalidRequest, "Content-MD5 OR x-amz-checksum- HTTP header is required"))
             }
             _ => Ok(()),
@@ -189,12 +189,12 @@ impl Objects {
     fn check_form(&self, what: &'static str, headers: &hyper::HeaderMap) -> S3Result<()> {
         let condition = headers.get(IF_MATCH).or(headers.get(IF_NONE_MATCH)).and_then(|value| value.to_str().ok());
         condition
-            .and_then(|condition| self.trouble.refuses_condition(what, condition))
+            .and_then(|condition| self.faults.refuses_condition(what, condition))
             .map_or(Ok(()), |status| Err(refused(status)))
     }
 
     async fn fate(&self, what: &'static str, key: &str) -> S3Result<Fate> {
-        match self.trouble.fate(what, key) {
+        match self.faults.fate(what, key) {
             Fate::Refused(status) => Err(refused(status)),
             Fate::Never => std::future::pending().await,
             fate => Ok(fate),
@@ -218,7 +218,7 @@ impl Objects {
         fate: Fate,
     ) -> S3Result<ETag> {
         let mut state = self.state();
-        if self.trouble.supports_conditions() {
+        if self.faults.supports_conditions() {
             let current = state.versions.get(&name).and_then(|versions| versions.last()?.as_ref());
             let is_met = |condition: &ETagCondition| match condition {
                 ETagCondition::Any => current.is_some(),
@@ -235,7 +235,7 @@ impl Objects {
     }
 }
 
-impl State {
+impl Contents {
     /// Begins a multipart upload, and returns its id.
     fn begin(&mut self, name: Name, metadata: BTreeMap<String, String>, begun: SystemTime) -> String {
         self.begun += 1;

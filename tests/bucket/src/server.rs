@@ -32,8 +32,8 @@ impl S3 {
         Self::run(Arc::new(Calm), None)
     }
 
-    pub fn start_with(trouble: Arc<dyn Trouble>) -> S3 {
-        Self::run(trouble, None)
+    pub fn start_with(faults: Arc<dyn Trouble>) -> S3 {
+        Self::run(faults, None)
     }
 
     /// Starts a server with TLS. A new authority signs its certificate. The returned file holds the certificate of this
@@ -61,9 +61,9 @@ impl S3 {
         (Self::run(Arc::new(Calm), Some(TlsAcceptor::from(Arc::new(config)))), file)
     }
 
-    fn run(trouble: Arc<dyn Trouble>, tls: Option<TlsAcceptor>) -> S3 {
+    fn run(faults: Arc<dyn Trouble>, tls: Option<TlsAcceptor>) -> S3 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let objects = Objects::with(trouble);
+        let objects = Objects::with(faults);
         let service = objects.service(ACCESS_KEY, SECRET_KEY);
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address: SocketAddr = listener.local_addr().unwrap();

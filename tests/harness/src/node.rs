@@ -7,6 +7,7 @@ use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
+use tempfile::TempDir;
 use ureq::Agent;
 use ureq::http::{Request, Response};
 
@@ -14,8 +15,8 @@ pub use crate::ports::free_address;
 use crate::programs;
 use crate::wait::{PATIENCE, in_time};
 
-/// The time between two looks at a node.
-const PAUSE: Duration = Duration::from_millis(5);
+/// How often a waiting test checks the node.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A node that can be started again and again. It is killed when it goes out of scope.
 pub struct Node {
@@ -31,6 +32,8 @@ pub struct Node {
     /// Arguments of `ulimit`.
     limits: Vec<String>,
     process: Option<Child>,
+    /// The directory of a [`Node::temporary`], which is removed after the process has ended.
+    directory: Option<TempDir>,
 }
 
 /// The status and the whole body of an answer.
@@ -52,7 +55,24 @@ impl Node {
             environment: Vec::new(),
             limits: Vec::new(),
             process: None,
+            directory: None,
         }
+    }
+
+    /// A node that isn't started yet, in a temporary directory of its own.
+    pub fn temporary(flags: &[&str]) -> Node {
+        let directory = tempfile::tempdir().unwrap();
+        let mut node = Node::new(directory.path(), flags);
+        node.directory = Some(directory);
+        node
+    }
+
+    /// A node that is ready, in a temporary directory of its own.
+    #[track_caller]
+    pub fn started(flags: &[&str]) -> Node {
+        let mut node = Node::temporary(flags);
+        node.start();
+        node
     }
 
     /// The address for clients.
@@ -123,17 +143,17 @@ impl Node {
         command
     }
 
-    /// Waits until `is_so` returns true, but no longer than [`PATIENCE`].
+    /// Waits until `holds` returns true, but no longer than [`PATIENCE`].
     #[track_caller]
-    pub fn wait_until(&self, is_so: impl Fn(&Node) -> bool) {
-        assert!(in_time(PAUSE, || is_so(self)), "waited too long for a condition\n{}", self.log());
+    pub fn wait_until(&self, holds: impl Fn(&Node) -> bool) {
+        assert!(in_time(POLL_INTERVAL, || holds(self)), "waited too long for a condition\n{}", self.log());
     }
 
     #[track_caller]
     pub fn wait_until_ready(&mut self) {
         let (agent, url) = (self.agent(), self.url("/readyz"));
         let mut ended = None;
-        let is_settled = in_time(PAUSE, || {
+        let is_settled = in_time(POLL_INTERVAL, || {
             if try_get(&agent, &url).is_ok_and(|answer| answer.status == 200) {
                 return true;
             }
@@ -171,7 +191,7 @@ impl Node {
     #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
         let mut process = self.process.take().expect("the node runs");
-        if !in_time(PAUSE, || process.try_wait().unwrap().is_some()) {
+        if !in_time(POLL_INTERVAL, || process.try_wait().unwrap().is_some()) {
             let _ = process.kill();
             let _ = process.wait();
             panic!("the node doesn't end\n{}", self.log());
@@ -240,6 +260,13 @@ impl Node {
     /// Replaces the node's addresses, which vary, with placeholders.
     pub fn hide_addresses(&self, text: &str) -> String {
         text.replace(&self.http, "${HTTP}").replace(&self.raft, "${RAFT}")
+    }
+
+    /// Returns a value of `/status`, such as `store.leader.addr`, or null if it is missing.
+    #[track_caller]
+    pub fn status(&self, key: &str) -> Value {
+        let status = get(self, "/status").json();
+        key.split('.').fold(&status, |value, key| &value[key]).clone()
     }
 
     /// Runs one write, and fails the test if it fails.

@@ -12,7 +12,7 @@ pub fn eventually(what: &str, holds: impl Fn() -> bool) {
     assert!(in_time(Duration::from_millis(20), holds), "not in time: {what}");
 }
 
-/// Returns whether `holds` becomes true within [`PATIENCE`]. There is a `pause` between two looks.
+/// Returns whether `holds` becomes true within [`PATIENCE`]. There is a `pause` between two checks.
 pub(crate) fn in_time(pause: Duration, mut holds: impl FnMut() -> bool) -> bool {
     let started = Instant::now();
     while !holds() {

@@ -4,7 +4,7 @@ use harness::node::get;
 use harness::wait::eventually;
 use serde_json::json;
 
-use super::{BUCKET, Site, insert, rows, status};
+use super::{BUCKET, Site, insert, rows};
 
 /// Returns the first and the last recovery point of each stretch that `-history` offers, by entry and by time.
 fn offered(site: &Site) -> Vec<String> {
@@ -43,7 +43,7 @@ fn a_gap_is_reported_and_healed() {
     assert_eq!(last_rows(&site), [1, 1, 3, 3]);
     node.start();
     let is_healed = |gaps: usize| {
-        let history = status(&node, "/auto_backups/history");
+        let history = node.status("auto_backups.history");
         history["gaps"].as_array().unwrap().len() == gaps && history["last_error"] == ""
     };
     eventually("the first gap is healed", || is_healed(1) && site.keys("/base/").len() == 2);

@@ -14,11 +14,11 @@ const STALL_AFTER: usize = 300_000;
 
 pub struct Relay {
     pub address: String,
-    state: Arc<State>,
+    state: Arc<Traffic>,
 }
 
 #[derive(Default)]
-struct State {
+struct Traffic {
     is_stalling: AtomicBool,
     stalled: AtomicUsize,
     loses_answer: AtomicBool,
@@ -67,7 +67,7 @@ impl Relay {
     }
 }
 
-impl State {
+impl Traffic {
     fn pass_responses(&self, mut node: &TcpStream, mut proxy: &TcpStream) -> io::Result<()> {
         let (mut buffer, mut passed) = (vec![0; 64 << 10], 0);
         loop {
