@@ -152,25 +152,21 @@ impl Log {
         }
         let before = segments.first().map_or(next, |segment| segment.first);
         let first = file.purged.map_or(0, |purged| purged.index + 1).max(before);
-        let memory = Memory {
+        let mut memory = Memory {
             vote: file.vote.clone(),
             committed,
             purged: file.purged,
-            memberships_discarded: None,
             first,
             next,
             terms,
             segments,
             durable_next: next,
-            cache: Default::default(),
-            cache_bytes: 0,
             cache_bytes_max: options.cache_bytes,
-            cuts: 0,
-            changes: 0,
-            stopped: None,
+            ..Memory::default()
         };
         let active = memory.segments.last().zip(last).map(|(segment, file)| Active::new(segment, file));
         let last = memory.last();
+        memory.committed_next = committed.min(last).next_index();
         tracing::info!("opened the Raft log, which has {} entries", next.saturating_sub(first));
         let shared = Arc::new(Shared::new(memory, Box::new(on_fatal)));
         let writer = Writer {
@@ -237,10 +233,8 @@ impl Log {
     /// of it durable.
     pub(crate) fn is_durable(&self, vote: &Vote, last: Option<LogId>) -> bool {
         let memory = self.shared.memory();
-        let is_there = |last: LogId| {
-            let is_kept = (memory.first..memory.durable_next).contains(&last.index);
-            Some(last) <= memory.purged || (is_kept && memory.terms.log_id(last.index) == last)
-        };
+        let is_there =
+            |last: LogId| Some(last) <= memory.purged || (last.index < memory.durable_next && memory.contains(last));
         memory.stopped.is_none() && memory.cuts == 0 && memory.vote.as_ref() == Some(vote) && last.is_none_or(is_there)
     }
 
@@ -253,6 +247,12 @@ impl Log {
     /// a recovery (`raft/peers.json`) has replaced the members without the log.
     pub fn discard_memberships(&self, upto: Option<LogId>) {
         self.shared.memory().memberships_discarded = upto;
+    }
+
+    /// Allows purges up to `checkpoint`, the last entry that the main file holds.
+    pub(crate) fn allow_purge(&self, checkpoint: Option<LogId>) {
+        let mut memory = self.shared.memory();
+        memory.checkpoint = memory.checkpoint.max(Some(checkpoint));
     }
 
     /// Applies `change` to the memory and queues the job that it returns. Both happen under one lock, so the disk
@@ -333,8 +333,13 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let vote = vote.clone();
-        self.durable(|_, done| Job::Vote { vote, done }).await
+        self.durable(|memory, done| {
+            if let Some(saved) = &memory.vote {
+                assert_may_follow(saved, vote);
+            }
+            Job::Vote { vote: vote.clone(), done }
+        })
+        .await
     }
 
     /// The index is written with the next entries, or by [`Log::write_commit_index`].
@@ -342,6 +347,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let mut memory = self.shared.memory();
         check(&memory)?;
         memory.committed = memory.committed.max(committed);
+        memory.committed_next = memory.committed_next.max(committed.next_index());
         Ok(())
     }
 
@@ -393,5 +399,15 @@ impl RaftLogStorage<TypeConfig> for Log {
             Job::Purge { upto, done }
         })
         .await
+    }
+}
+
+/// Asserts that `vote` may replace `saved`. Otherwise two leaders could be elected in one term.
+fn assert_may_follow(saved: &Vote, vote: &Vote) {
+    let term = vote.leader_id.term;
+    assert!(saved.leader_id.term <= term, "the vote would go back to term {term}");
+    // A node follows an elected leader even if it voted for another candidate. Term 0 has no election.
+    if term == saved.leader_id.term && term > 0 && !vote.committed {
+        assert_eq!(saved.leader_id.voted_for, vote.leader_id.voted_for, "this node would vote twice in term {term}");
     }
 }

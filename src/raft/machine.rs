@@ -17,6 +17,9 @@ mod passed_over;
 mod steps;
 pub mod transaction;
 
+#[cfg(test)]
+mod fixture;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,6 +231,10 @@ impl Machine {
     /// Replaces the replicated state beside the database. Nothing may have been applied since the last checkpoint.
     pub fn replace_applied(&mut self, applied: Applied) -> Result<(), Fault> {
         assert_eq!(self.applied, self.clean, "the replicated state is replaced only before anything is applied");
+        assert_eq!(
+            applied.last_applied, self.clean.last_applied,
+            "db.state would name another entry than the main file"
+        );
         self.database.replace_applied(&applied.encode())?;
         self.cluster.set(applied.history());
         (self.clean, self.applied) = (applied.clone(), applied);
@@ -436,6 +443,7 @@ impl Machine {
             if !machine.database.is_clean() {
                 return Ok(None);
             }
+            machine.assert_checkpoint_is_stored();
             Ok(Some((machine.database.lease()?, machine.clean.clone())))
         })
     }
@@ -575,6 +583,7 @@ impl Machine {
             Outcome::Clean => {
                 self.wal_bytes = 0;
                 self.clean = self.applied.clone();
+                self.assert_checkpoint_is_stored();
                 Checkpoint::Clean(self.last_index())
             }
             Outcome::Busy => Checkpoint::Busy,
@@ -653,6 +662,7 @@ impl Machine {
         self.database.adopt(staged, &applied.encode())?;
         self.applied = applied;
         self.clean = self.applied.clone();
+        self.assert_checkpoint_is_stored();
         self.wal_bytes = 0;
         self.cluster.set(self.applied.history());
         self.set_foreign_keys(self.applied.foreign_keys)?;

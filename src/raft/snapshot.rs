@@ -135,6 +135,7 @@ impl Source {
     ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
         let _hold = self.outgoing.hold(known.map_or(0, |id| id.index));
         let (lease, applied) = self.lease().await?;
+        assert!(known <= applied.last_applied, "the snapshot is older than the checkpoint that Raft knows of");
         let index = applied.last_applied.ok_or(SendError::Nothing)?.index;
         let (end, delivered) = (applied.changes, applied.delivered);
         let mut connection = open(client, target, address, IDLE).await?;

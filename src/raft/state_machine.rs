@@ -33,6 +33,8 @@ const RETRY: Duration = Duration::from_millis(50);
 /// Called with the reason if this node can't go on.
 pub type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
+type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
+
 /// openraft's state machine. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
@@ -49,14 +51,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.machine.call(|machine| machine.applied().clone()).await;
         Ok((applied.last_applied, applied.membership))
     }
 
-    async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         let applied = self.apply_all(entries).await;
         self.log.release();
@@ -68,11 +70,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.clone()
     }
 
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMetaOf<TypeConfig>,
-        snapshot: SnapshotData,
-    ) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: SnapshotData) -> io::Result<()> {
         let SnapshotData::Received(staged) = snapshot else {
             unreachable!("openraft installs only received snapshots");
         };
@@ -84,16 +82,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             tracing::info!("replaced this node's database with the leader's, as of log entry {index}");
             Ok::<_, Fault>(())
         };
-        let installed = self.machine.call(install).await;
-        installed.map_err(|fault| {
-            (self.on_fatal)(fault.0.clone());
-            io::Error::other(fault.0)
-        })
+        self.machine.call(install).await.map_err(|fault| self.failed(fault))?;
+        self.log.allow_purge(meta.last_log_id);
+        Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<TypeConfig, SnapshotData>>, io::Error> {
-        let clean = self.machine.call(|machine| machine.clean().clone()).await;
-        Ok(clean.last_applied.is_some().then(|| snapshot(clean)))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(Some(self.last_checkpoint().await).filter(|snapshot| snapshot.meta.last_log_id.is_some()))
     }
 }
 
@@ -148,9 +143,9 @@ impl StateMachine {
         Ok(())
     }
 
-    async fn apply_all<S>(&self, entries: S) -> Result<(), io::Error>
+    async fn apply_all<S>(&self, entries: S) -> io::Result<()>
     where
-        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         let mut batches = entries.ready_chunks(BATCH);
         loop {
@@ -203,6 +198,14 @@ impl StateMachine {
         }
     }
 
+    /// Describes the last checkpoint for openraft, which may then purge the log up to there.
+    async fn last_checkpoint(&self) -> Snapshot {
+        let Applied { last_applied, membership, .. } = self.machine.call(|machine| machine.clean().clone()).await;
+        self.log.allow_purge(last_applied);
+        let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: last_applied, last_membership: membership };
+        Snapshot { meta, snapshot: SnapshotData::Own }
+    }
+
     fn failed(&self, fault: Fault) -> io::Error {
         (self.on_fatal)(fault.0.clone());
         io::Error::other(fault.0)
@@ -214,14 +217,9 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 
     /// Returns the last checkpoint. `store::checkpoint` has already made it, and triggers this call so that openraft
     /// learns of it.
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, SnapshotData>, io::Error> {
-        Ok(snapshot(self.machine.call(|machine| machine.clean().clone()).await))
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        Ok(self.last_checkpoint().await)
     }
-}
-
-fn snapshot(clean: Applied) -> SnapshotOf<TypeConfig, SnapshotData> {
-    let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: clean.last_applied, last_membership: clean.membership };
-    SnapshotOf::<TypeConfig, SnapshotData> { meta, snapshot: SnapshotData::Own }
 }
 
 type Entries = Vec<EntryResponder<TypeConfig>>;

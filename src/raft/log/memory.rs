@@ -20,11 +20,17 @@ use super::terms::Terms;
 use crate::types::{Entry, LogId, Vote};
 
 /// State of the log that the node's tasks and the lanes share.
+#[derive(Default)]
 pub(crate) struct Memory {
     /// The last vote that is durable.
     pub vote: Option<Vote>,
     /// The newest saved commit index.
     pub committed: Option<LogId>,
+    /// The index after the last entry that Raft was told is committed, or has committed since. No truncation may reach
+    /// below it. `committed` can't tell this: after a recovery, it may name an entry that the cluster has lost.
+    pub committed_next: u64,
+    /// The last checkpoint that Raft was told of. No purge may go beyond it. `None` until Raft has asked for one.
+    pub checkpoint: Option<Option<LogId>>,
     pub purged: Option<LogId>,
     /// Membership entries up to here are discarded (see [`super::Log::discard_memberships`]).
     pub memberships_discarded: Option<LogId>,
@@ -75,6 +81,11 @@ impl Memory {
         if self.first < self.next { Some(self.terms.log_id(self.next - 1)) } else { self.purged }
     }
 
+    /// Whether the log holds the entry `id`.
+    pub(crate) fn contains(&self, id: LogId) -> bool {
+        (self.first..self.next).contains(&id.index) && self.terms.log_id(id.index) == id
+    }
+
     /// Adds an entry at the end.
     pub(crate) fn push(&mut self, entry: Entry) {
         let index = entry.log_id.index;
@@ -91,6 +102,7 @@ impl Memory {
 
     /// Forgets the entries from `cut` on.
     pub(crate) fn truncate(&mut self, cut: u64) {
+        assert!(cut >= self.committed_next.min(self.next), "a truncation would remove the committed entry {cut}");
         self.changes += 1;
         self.next = self.next.min(cut).max(self.first);
         self.terms.truncate(self.next);
@@ -101,6 +113,8 @@ impl Memory {
 
     /// Forgets the entries up to `purged`, which may lie beyond the last.
     pub(crate) fn purge(&mut self, purged: LogId) {
+        let is_covered = self.checkpoint.is_none_or(|checkpoint| Some(purged) <= checkpoint);
+        assert!(is_covered, "a purge up to entry {} would go beyond the last checkpoint", purged.index);
         self.changes += 1;
         self.first = purged.index + 1;
         self.purged = Some(purged);
@@ -135,14 +149,10 @@ impl Memory {
         }
         let cached = self.next - self.cache.len() as u64;
         if from >= cached {
-            let mut bytes = 0;
             let wanted = self.cache.range((from - cached) as usize..(to - cached) as usize);
-            let fitting = wanted.take_while(|entry| {
-                let first = bytes == 0;
-                bytes += weight(entry);
-                first || bytes <= bytes_max
-            });
-            return Plan::Entries(fitting.cloned().collect());
+            let entries = take_bytes(wanted, bytes_max);
+            assert_eq!(entries[0].log_id.index, from, "the cache has another entry than the one that was asked for");
+            return Plan::Entries(entries);
         }
 
         let at = self.segments.partition_point(|segment| segment.first <= from);
@@ -163,6 +173,17 @@ impl Memory {
     }
 }
 
+/// Returns the first of `entries`, and as many more as fit into `bytes_max` bytes together with it.
+pub(super) fn take_bytes<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: usize) -> Vec<Entry> {
+    let mut bytes = 0;
+    let fitting = entries.take_while(|entry| {
+        let is_first = bytes == 0;
+        bytes += weight(entry);
+        is_first || bytes <= bytes_max
+    });
+    fitting.cloned().collect()
+}
+
 /// Approximate bytes that an entry takes in memory.
 pub fn weight(entry: &Entry) -> usize {
     record::HEAD
@@ -179,23 +200,7 @@ mod tests {
     use crate::convert::log_id;
 
     fn memory(count: u64) -> Memory {
-        let mut memory = Memory {
-            vote: None,
-            committed: None,
-            purged: None,
-            memberships_discarded: None,
-            first: 0,
-            next: 0,
-            terms: Terms::default(),
-            segments: Vec::new(),
-            durable_next: 0,
-            cache: VecDeque::new(),
-            cache_bytes: 0,
-            cache_bytes_max: 0,
-            cuts: 0,
-            changes: 0,
-            stopped: None,
-        };
+        let mut memory = Memory::default();
         for index in 0..count {
             memory.push(Entry { log_id: log_id(1, index), payload: EntryPayload::Blank });
         }

@@ -5,7 +5,7 @@ use std::io;
 
 use super::Log;
 use super::error::{Context, Error};
-use super::memory::{Memory, Place, weight};
+use super::memory::{Memory, Place, take_bytes};
 use super::reader::read;
 use super::record::{self, HEAD, Kind};
 use super::writer::check;
@@ -63,14 +63,7 @@ fn plan(memory: &Memory, end: u64, bytes_max: usize) -> Plan {
     }
     let cached = memory.next - memory.cache.len() as u64;
     if end > cached {
-        let mut bytes = 0;
-        let wanted = memory.cache.range(..(end - cached) as usize).rev();
-        let fitting = wanted.take_while(|entry| {
-            let is_last = bytes == 0;
-            bytes += weight(entry);
-            is_last || bytes <= bytes_max
-        });
-        let mut entries: Vec<Entry> = fitting.cloned().collect();
+        let mut entries = take_bytes(memory.cache.range(..(end - cached) as usize).rev(), bytes_max);
         entries.reverse();
         return Plan::Entries(entries);
     }

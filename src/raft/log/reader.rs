@@ -57,8 +57,7 @@ impl Log {
     /// Whether the log has this entry, or begins right after it.
     pub(crate) fn contains(&self, id: LogId) -> bool {
         let memory = self.shared.memory();
-        let is_there = (memory.first..memory.next).contains(&id.index) && memory.terms.log_id(id.index) == id;
-        memory.purged == Some(id) || is_there
+        memory.purged == Some(id) || memory.contains(id)
     }
 
     /// Returns the members that the last membership entry after `after` names.
@@ -76,6 +75,8 @@ impl Log {
     /// there is any.
     async fn chunk(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let mut entries = self.stored_chunk(from, to).await?;
+        let is_consecutive = entries.windows(2).all(|pair| pair[0].log_id.index + 1 == pair[1].log_id.index);
+        assert!(is_consecutive, "the entries that were read from {from} on have a gap");
         let void = self.shared.memory().memberships_discarded;
         for entry in entries.iter_mut().filter(|entry| Some(entry.log_id) <= void) {
             if let EntryPayload::Membership(_) = entry.payload {

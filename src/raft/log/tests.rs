@@ -1,5 +1,6 @@
 //! Tests of the whole log. Power failures are tested in `sim/tests/it/raft_log.rs`, on the simulated disk.
 
+mod assertions;
 mod edges;
 mod newest;
 mod order;

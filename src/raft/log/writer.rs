@@ -342,7 +342,8 @@ impl Writer {
             return Err(Error::TooLarge { index: id.index, size: payload.len(), max: record::PAYLOAD_MAX });
         }
         let offset = self.record(kind, id, id.index, &payload)?;
-        self.active.as_mut().expect("a record was written").offsets.push(offset as u32);
+        let offset = u32::try_from(offset).expect("a segment stays below 4 GiB");
+        self.active.as_mut().expect("a record was written").offsets.push(offset);
         self.next = id.index + 1;
         self.last = Some(id);
         Ok(())
@@ -368,6 +369,8 @@ impl Writer {
         }
         let active = self.active.as_mut().expect("there is an active segment now");
         let offset = active.segment.end;
+        assert!(offset.is_multiple_of(record::ALIGN as u64), "a record would start where no scan looks for one");
+        assert!(offset + size <= active.segment.bytes, "a record would end beyond its segment");
         let head = Head {
             kind,
             index: id.index,
@@ -382,13 +385,12 @@ impl Writer {
         if payload.len() < WRITE_BUFFER_BYTES {
             active.gathered.extend_from_slice(payload);
             active.gathered.resize(active.gathered.len() + size as usize - head.len() - payload.len(), 0);
-            active.segment.end = offset + size;
         } else {
             active.write_gathered()?;
-            active.file.write_at(payload, active.segment.end).context("write", &active.segment.path)?;
             // The padding up to the next record is zero already.
-            active.segment.end = offset + size;
+            active.file.write_at(payload, active.segment.end).context("write", &active.segment.path)?;
         }
+        active.segment.end = offset + size;
         self.chain = crc;
         self.dirty = true;
         if active.gathered.len() >= WRITE_BUFFER_BYTES {
@@ -414,6 +416,7 @@ impl Writer {
     fn roll(&mut self, first: u64, size: u64) -> Result<(), Error> {
         self.sync_active()?;
         self.replace_empty(first)?;
+        assert!(self.last.is_none_or(|last| last.index + 1 == first), "segment {first} would leave a hole in the log");
         let chain = if self.active.is_some() { self.chain } else { 0 };
         let header = Header { first, before: self.last, chain, salt: self.world.entropy.next_u64() };
         let bytes = self.segment_bytes.max(HEADER as u64 + size).next_multiple_of(record::ALIGN as u64);
@@ -449,6 +452,7 @@ impl Writer {
     fn sync(&mut self) -> Result<(), Error> {
         self.commit_index()?;
         self.sync_active()?;
+        assert_eq!(self.durable_next, self.next, "entries would be acknowledged before they are durable");
         let mut waiting = self.waiting.drain(..).peekable();
         while let Some(flushed) = waiting.next() {
             // openraft needs only the newest of these notifications, and each one wakes it. If it were told of the
@@ -473,7 +477,9 @@ impl Writer {
 
         let mut memory = self.shared.memory();
         let known = memory.segments.last_mut().expect("the memory has the active segment");
+        assert_eq!(known.first, active.segment.first, "the offsets would be added to another segment");
         known.offsets.append(&mut active.offsets);
+        assert_eq!(known.next(), self.next, "the segment doesn't have exactly one offset for each entry");
         (known.end, known.bytes) = (active.segment.end, active.segment.bytes);
         memory.durable_next = self.durable_next;
         memory.evict();
@@ -481,6 +487,7 @@ impl Writer {
     }
 
     fn vote(&mut self, vote: Vote) -> Result<(), Error> {
+        assert_eq!(self.durable_next, self.next, "a vote would overtake entries that aren't durable");
         self.file.vote = Some(vote.clone());
         self.write_file()?;
         self.shared.memory().vote = Some(vote);
@@ -553,6 +560,7 @@ impl Writer {
         } else {
             self.chain = last_crc(&*file, segment)?;
         }
+        assert_eq!(segment.next(), cut, "the log doesn't end where it was truncated");
         self.active = Some(Active::new(segment, file));
         // A commit index that was saved after the cut is gone from the segment, but the vote file has it.
         *self.shared.memory().segments.last_mut().expect("a segment was kept") = segment.clone();
@@ -578,6 +586,7 @@ impl Writer {
             // which does no harm.
             return Ok(());
         }
+        assert!(removed.iter().all(|segment| segment.next() <= after), "a purge would remove entries after {upto}");
         self.file.purged = Some(upto);
         if jumps {
             (self.active, self.chain, self.last) = (None, 0, Some(upto));

@@ -86,6 +86,13 @@ impl Machine {
             attempt.end(self.applied.last_applied.map_or(0, |id| id.index));
         }
         applied?;
+        assert!(
+            !self.database.writer().is_sharing(),
+            "entries would be answered before their transaction is committed"
+        );
+        if let Some((last, _)) = entries[..batch.responses.len()].last() {
+            assert_eq!(self.applied.last_applied, Some(last.log_id), "other entries were applied than answered");
+        }
         let payload_bytes = |(entry, _): &(Entry, bool)| match &entry.payload {
             EntryPayload::Normal(payload) => payload.0.len() as u64,
             _ => 0,
@@ -153,6 +160,9 @@ impl Machine {
     /// Applies an entry. Returns `None` if the transaction that it shared with other entries was undone.
     fn apply_entry(&mut self, entry: &Entry, wants_rows: bool, batch: &mut Batch) -> Result<Option<Response>, Fault> {
         let log_id = entry.log_id;
+        if let Some(last) = self.last_index() {
+            assert_eq!(log_id.index, last + 1, "an entry would be left out or applied twice");
+        }
         let at = |fault: Fault| Fault(format!("cannot apply log entry {}: {}", log_id.index, fault.0));
         let response = match &entry.payload {
             EntryPayload::Blank => Response::Done,
@@ -225,40 +235,22 @@ impl Machine {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods)]
 mod tests {
-    use tempfile::TempDir;
-
-    use super::*;
     use crate::convert::log_id;
-    use crate::types::Payload;
-    use rqlite_os as os;
-    use rqlite_storage::command::{Execute, Kind, Statement, Statements};
-    use rqlite_storage::db::database::Paths;
-    use rqlite_storage::db::engine;
+    use crate::machine::fixture::{self, entry, execute};
+    use crate::machine::{Machine, Response};
     use rqlite_storage::db::value::{StatementResult, Value};
 
-    /// A machine with a table, and its directory.
-    fn machine() -> (Machine, TempDir) {
-        engine::initialize(&std::env::temp_dir());
-        let directory = TempDir::new().unwrap();
-        std::fs::create_dir(directory.path().join("db")).unwrap();
-        let mut machine = Machine::open(&os::world(), &Paths::new(directory.path()), Default::default()).unwrap();
-        machine.apply(entry(1, "CREATE TABLE t(v UNIQUE)"), true).unwrap();
+    /// Returns a machine with a table, and its directory.
+    fn machine() -> (Machine, tempfile::TempDir) {
+        let (mut machine, directory) = fixture::machine();
+        machine.apply(entry(1, execute("CREATE TABLE t(v UNIQUE)")), true).unwrap();
         (machine, directory)
-    }
-
-    fn entry(index: u64, sql: &str) -> Entry {
-        let mut statements = Statements::default();
-        statements.push(&Statement { sql: sql.into(), parameters: Vec::new() });
-        let kind = Some(Kind::Execute(Execute { statements, transaction: false }));
-        let payload = Payload::from(&Command { kind, ..Command::default() });
-        Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(payload) }
     }
 
     /// Applies the statements as entries of one batch, and returns what they answer.
     fn answers(machine: &mut Machine, sqls: &[&str]) -> Vec<String> {
-        let entries: Vec<_> = (2..).zip(sqls).map(|(index, sql)| (entry(index, sql), true)).collect();
+        let entries: Vec<_> = (2..).zip(sqls).map(|(index, sql)| (entry(index, execute(sql)), true)).collect();
         let mut answers = Vec::new();
         while answers.len() < entries.len() {
             for response in machine.apply_some(&entries[answers.len()..]).unwrap() {
@@ -285,6 +277,13 @@ mod tests {
         assert_eq!(answers(&mut machine, &sqls), expected);
         assert_eq!(machine.applied.last_applied, Some(log_id(1, 5)));
         assert_eq!(machine.metrics.db.executions.get(), 5);
+    }
+
+    #[test]
+    #[should_panic(expected = "left out or applied twice")]
+    fn no_entry_is_left_out() {
+        let (mut machine, _directory) = machine();
+        let _ = machine.apply(entry(3, execute("DELETE FROM t")), true);
     }
 
     #[test]

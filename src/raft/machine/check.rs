@@ -17,31 +17,38 @@ impl Machine {
             assert!(clean < load.id && load.id <= applied, "the last checkpoint ({clean}) is within load {}", load.id);
         }
         if cfg!(debug_assertions) && self.database.is_clean() {
-            let stored = Applied::decode(self.database.applied()).expect("a node can read what it writes");
-            assert_eq!(stored, self.clean, "db.state has another state than the last checkpoint");
+            self.assert_checkpoint_is_stored();
         }
+    }
+
+    /// Asserts that `db.state` describes the main file. Otherwise a restart, or the receiver of a snapshot, would leave
+    /// entries out or apply them twice. This decodes the state, so release builds don't check it after each batch.
+    pub(super) fn assert_checkpoint_is_stored(&self) {
+        let stored = Applied::decode(self.database.applied()).expect("a node can read what it writes");
+        assert_eq!(stored, self.clean, "db.state has another state than the last checkpoint");
     }
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods)]
 mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
-    use tempfile::TempDir;
-
     use super::*;
     use crate::convert::log_id;
-    use rqlite_os as os;
-    use rqlite_storage::db::database::Paths;
-    use rqlite_storage::db::engine;
+    use crate::machine::fixture::{entry, execute, machine};
+
+    #[test]
+    #[should_panic(expected = "db.state has another state")]
+    fn a_snapshot_is_never_sent_with_the_state_of_another_index() {
+        let (mut machine, _directory) = machine();
+        machine.apply(entry(1, execute("CREATE TABLE t(v)")), true).unwrap();
+        machine.clean = machine.applied.clone();
+        let _ = machine.lease_clean();
+    }
 
     #[test]
     fn a_checkpoint_ahead_of_what_is_applied_is_found() {
-        engine::initialize(&std::env::temp_dir());
-        let directory = TempDir::new().unwrap();
-        std::fs::create_dir(directory.path().join("db")).unwrap();
-        let mut machine = Machine::open(&os::world(), &Paths::new(directory.path()), Default::default()).unwrap();
+        let (mut machine, _directory) = machine();
         machine.check();
         for wrong in [
             Applied { last_change: Some(log_id(1, 7)), ..Applied::default() },

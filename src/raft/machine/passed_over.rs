@@ -220,24 +220,13 @@ fn kind(entry: &Entry) -> Option<Kind> {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods)]
 mod tests {
-    use tempfile::TempDir;
-
     use super::*;
-    use crate::convert::log_id;
-    use crate::types::Payload;
-    use rqlite_os as os;
-    use rqlite_storage::command::{Execute, Statement, Statements};
-    use rqlite_storage::db::database::Paths;
-    use rqlite_storage::db::engine;
+    use crate::machine::fixture::{entry, execute, machine};
 
     #[test]
     fn a_node_that_is_chosen_after_another_applies_everything() {
-        engine::initialize(&std::env::temp_dir());
-        let directory = TempDir::new().unwrap();
-        std::fs::create_dir(directory.path().join("db")).unwrap();
-        let mut machine = Machine::open(&os::world(), &Paths::new(directory.path()), Default::default()).unwrap();
+        let (mut machine, _directory) = machine();
         machine.introduce("ours");
         let engine = machine.engine.clone();
         let choose = |instance: &str| {
@@ -262,24 +251,10 @@ mod tests {
 
     #[test]
     fn a_replay_goes_on_after_a_choice() {
-        engine::initialize(&std::env::temp_dir());
-        let directory = TempDir::new().unwrap();
-        std::fs::create_dir(directory.path().join("db")).unwrap();
-        let mut machine = Machine::open(&os::world(), &Paths::new(directory.path()), Default::default()).unwrap();
+        let (mut machine, _directory) = machine();
         let (engine, instance) = (machine.engine.clone(), "a node".into());
         let recompute = Kind::Recompute(Recompute { engine, instance, ..Recompute::default() });
         assert_eq!(machine.apply(entry(1, recompute), false).unwrap(), Response::Done);
         assert!(matches!(machine.apply(entry(2, execute("CREATE TABLE t(v)")), false), Ok(Response::Executed(_))));
-    }
-
-    fn execute(sql: &str) -> Kind {
-        let mut statements = Statements::default();
-        statements.push(&Statement { sql: sql.into(), parameters: Vec::new() });
-        Kind::Execute(Execute { statements, transaction: false })
-    }
-
-    fn entry(index: u64, kind: Kind) -> Entry {
-        let payload = Payload::from(&Command { kind: Some(kind), ..Command::default() });
-        Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(payload) }
     }
 }

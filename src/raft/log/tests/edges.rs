@@ -194,14 +194,3 @@ fn a_purge_under_a_stream_is_an_error_not_a_gap() {
         assert_eq!(before.iter().map(|one| one.as_ref().unwrap().clone()).collect::<Vec<_>>(), entries(1, 1..=1));
     });
 }
-
-#[test]
-#[should_panic(expected = "hole in the log")]
-fn a_hole_is_a_bug() {
-    run(async {
-        let home = Home::new();
-        let mut log = home.opened();
-        append(&mut log, entries(1, 0..=2)).await;
-        append(&mut log, entries(1, 4..=4)).await;
-    });
-}
