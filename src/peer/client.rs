@@ -58,6 +58,9 @@ struct Shared {
     forced: AtomicU64,
 }
 
+/// The address of another process that has the same node id.
+pub(super) struct InUseAt(pub String);
+
 impl Client {
     /// Creates a client that introduces this node as `identity`, and notes in `peers` whom it meets.
     pub fn new(net: Arc<dyn Net>, identity: Arc<Identity>, peers: Arc<Peers>, dial: Duration) -> Self {
@@ -153,8 +156,8 @@ impl Client {
     }
 
     /// Notes who is at the other end of a connection. If its node id was last used at another address, and the node
-    /// there still answers, the error is that address. So this node talks to only one of two copies of a node.
-    pub(super) async fn meet(&self, theirs: &Hello) -> Result<(), String> {
+    /// there still answers, this fails. So this node talks to only one of two copies of a node.
+    pub(super) async fn meet(&self, theirs: &Hello) -> Result<(), InUseAt> {
         let Some(address) = self.shared.peers.rival(theirs) else {
             self.shared.peers.heard(theirs);
             return Ok(());
@@ -162,14 +165,14 @@ impl Client {
         // A process never changes its address. So somebody else has copied its hello, and sends it with another
         // address.
         if self.shared.peers.is_current(theirs) {
-            return Err(address);
+            return Err(InUseAt(address));
         }
         // This is a task, so that the result is noted even if the caller has given up. A heartbeat doesn't wait for as
         // long as it takes to find out that a machine is gone.
         let (client, theirs) = (self.clone(), theirs.clone());
         let asked = rqlite_base::world::spawn(async move {
             if client.is_in_use(&theirs.node_id, &theirs.run, &address).await {
-                return Err(address);
+                return Err(InUseAt(address));
             }
             client.shared.peers.heard(&theirs);
             Ok(())
@@ -210,7 +213,7 @@ impl Client {
         if self.shared.identity.is_claimed_by(&theirs) {
             return Err(Error::InUse { id: ours.node_id, address: theirs.raft_addr });
         }
-        if let Err(address) = self.meet(&theirs).await {
+        if let Err(InUseAt(address)) = self.meet(&theirs).await {
             let reason = in_use(&theirs.node_id, &address);
             self.shared.peers.refused(&theirs.node_id, &reason);
             return Err(Error::Refused { address: theirs.raft_addr, reason });

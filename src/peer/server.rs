@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::client::in_use;
+use super::client::{InUseAt, in_use};
 use super::connection::Unknown;
 use super::{Client, Connection, Error, Purpose, identity};
 use rqlite_base::world::net::BoxFuture;
@@ -144,7 +144,7 @@ async fn converse(
         ours.in_use_at.clone_from(&ours.raft_addr);
         Err(in_use(&theirs.node_id, &theirs.raft_addr))
     } else {
-        server.client.meet(&theirs).await.map_err(|address| {
+        server.client.meet(&theirs).await.map_err(|InUseAt(address)| {
             ours.in_use_at = address;
             in_use(&theirs.node_id, &ours.in_use_at)
         })

@@ -25,8 +25,12 @@ pub struct Archived {
 
 /// Why archived entries can't be read.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("it is damaged: {0}")]
-pub struct Damaged(String);
+pub enum Damaged {
+    #[error("it is damaged: {0}")]
+    Decode(#[from] prost::DecodeError),
+    #[error("it is damaged: an entry has no index")]
+    NoIndex,
+}
 
 impl Archived {
     /// Returns what `entry` did. Entries in `skipped` did nothing.
@@ -111,8 +115,7 @@ impl Decoder {
                 return Ok(None);
             }
             self.waiting.advance(4);
-            let head = proto::ArchivedEntry::decode(self.waiting.split_to(length));
-            self.head = Some(head.map_err(|error| Damaged(error.to_string()))?);
+            self.head = Some(proto::ArchivedEntry::decode(self.waiting.split_to(length))?);
         }
         let Some(head) = &self.head else { return Ok(None) };
         let whole = head.command_bytes.unwrap_or(0) as usize;
@@ -120,7 +123,7 @@ impl Decoder {
         if self.waiting.len() < length {
             return Ok(None);
         }
-        let id = head.log_id.as_ref().ok_or_else(|| Damaged("an entry has no index".into()))?;
+        let id = head.log_id.as_ref().ok_or(Damaged::NoIndex)?;
         let (term, index) = (id.term, id.index);
         let command = self.waiting.split_to(length).freeze();
         let command = head.command_bytes.map(|_| command);
@@ -176,6 +179,17 @@ mod tests {
             prop_assert!(decoder.is_empty());
             prop_assert_eq!(found, entries);
         }
+    }
+
+    #[test]
+    fn damage_says_what_is_wrong() {
+        let decode = |bytes: &[u8]| {
+            let mut decoder = Decoder::default();
+            decoder.push(bytes);
+            decoder.take()
+        };
+        assert!(matches!(decode(&[0, 0, 0, 0]), Err(Damaged::NoIndex)));
+        assert!(matches!(decode(&[1, 0, 0, 0, 0xff]), Err(Damaged::Decode(_))));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! knows. Only `src/raft` sees openraft, the library behind them.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,15 +17,16 @@ use openraft::metrics::{RaftMetrics, RaftServerMetrics, WaitError};
 use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use openraft::type_config::alias::WatchReceiverOf;
-use openraft::{ChangeMembers, Config, EntryPayload, ReadPolicy, SnapshotPolicy};
+use openraft::{ChangeMembers, Config, ConfigError, EntryPayload, ReadPolicy, SnapshotPolicy};
 use tokio::sync::Notify;
+use tokio::task::JoinError;
 
 use super::abstention::Abstention;
 use super::contact::Contact;
 use super::log::Log;
 use super::machine::{Machine, Response};
 use super::network::Network;
-use super::snapshot::Source;
+use super::snapshot::{SendError, Source};
 use super::state::{Role, State};
 use super::state_machine::{OnFatal, StateMachine};
 use super::types::{CommittedLeaderId, Membership, Node, NodeId, Payload, StoredMembership, TypeConfig};
@@ -41,10 +43,25 @@ pub enum Error {
     /// all the same.
     #[error("the entry was removed from the log")]
     Discarded,
-    #[error("{0}")]
-    Stopped(String),
-    #[error("{0}")]
-    Other(String),
+    #[error(transparent)]
+    Stopped(Box<Fatal<TypeConfig>>),
+    /// The log or the database has failed while Raft was starting.
+    #[error(transparent)]
+    Storage(#[from] io::Error),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// Raft didn't reach the expected state in time, or has stopped meanwhile.
+    #[error(transparent)]
+    Wait(#[from] WaitError),
+    /// The cluster couldn't be formed, or its members couldn't be changed.
+    #[error(transparent)]
+    Membership(Box<dyn std::error::Error + Send + Sync>),
+    #[error("node {0} isn't a member")]
+    NotMember(NodeId),
+    #[error(transparent)]
+    Snapshot(#[from] SendError),
+    #[error(transparent)]
+    Shutdown(JoinError),
 }
 
 /// What Raft needs to start.
@@ -98,7 +115,7 @@ impl Raft {
             let abstention = Abstention::begin(lease_timeout);
             // If the node stopped right after a boot, the log that the boot discarded may still be on the disk.
             if let Some(void) = machine.applied().void {
-                log.purge(void).await.map_err(other)?;
+                log.purge(void).await?;
             }
             let attestation = machine.attestation().clone();
             let machine = Lane::start(&*world.lanes, "writer", machine);
@@ -110,14 +127,14 @@ impl Raft {
                 catching_up: Arc::default(),
                 on_fatal,
             };
-            state_machine.replay().await.map_err(other)?;
+            state_machine.replay().await?;
             let outgoing = Default::default();
             let source = Source { world: world.clone(), machine: machine.clone(), outgoing, compresses };
             let network = Network::new(client, source, attestation, lease_timeout);
             let config = Config { enable_elect: false, ..config(heartbeat_timeout, lease_timeout) };
-            let config = Arc::new(config.validate().map_err(other)?);
+            let config = Arc::new(config.validate()?);
             // A node saves its leader's vote before it answers the first message.
-            let is_new = log.read_vote().await.map_err(other)?.is_none();
+            let is_new = log.read_vote().await?.is_none();
             let core = openraft::Raft::new(node_id.into(), config, network.clone(), log.clone(), state_machine.clone())
                 .await?;
             let (state, contact) = (core.metrics(), Contact::default());
@@ -193,7 +210,7 @@ impl Raft {
     }
 
     /// Applies what this node has passed over, if it may.
-    pub async fn catch_up(&self) -> std::io::Result<()> {
+    pub async fn catch_up(&self) -> io::Result<()> {
         self.state_machine.catch_up().await
     }
 
@@ -220,7 +237,7 @@ impl Raft {
 
     /// Stops Raft.
     pub async fn shutdown(&self) -> Result<(), Error> {
-        self.core.shutdown().await.map_err(other)
+        self.core.shutdown().await.map_err(Error::Shutdown)
     }
 }
 
@@ -271,8 +288,8 @@ impl Raft {
         let id = NodeId::from(id);
         let vote = self.core.with_raft_state(|state| state.vote_ref().clone()).await?;
         let node = self.membership().await?.membership().get_node(&id).cloned();
-        let node = node.ok_or_else(|| other(format!("node {id} isn't a member")))?;
-        self.network.share_database(id, &node, vote).await.map_err(other)
+        let node = node.ok_or_else(|| Error::NotMember(id.clone()))?;
+        Ok(self.network.share_database(id, &node, vote).await?)
     }
 
     /// Forms a cluster of `members`, which all get a vote. Does nothing if this node has already been part of a cluster,
@@ -281,7 +298,7 @@ impl Raft {
         match self.core.initialize(members).await {
             Ok(()) => Ok(true),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
-            Err(error) => Err(other(error)),
+            Err(error) => Err(Error::Membership(error.into())),
         }
     }
 
@@ -416,13 +433,9 @@ fn is_changed(result: Result<ClientWriteResponse<TypeConfig>, WriteError>) -> Re
     }
 }
 
-fn other(error: impl ToString) -> Error {
-    Error::Other(error.to_string())
-}
-
 impl From<Fatal<TypeConfig>> for Error {
     fn from(fatal: Fatal<TypeConfig>) -> Self {
-        Self::Stopped(fatal.to_string())
+        Self::Stopped(fatal.into())
     }
 }
 
@@ -443,7 +456,7 @@ impl From<ClientWriteError<TypeConfig>> for Error {
         match error {
             ClientWriteError::ForwardToLeader(_) => Self::NotLeader,
             ClientWriteError::LogEntryDiscarded(_) => Self::Discarded,
-            error => other(error),
+            error => Self::Membership(error.into()),
         }
     }
 }
@@ -451,11 +464,5 @@ impl From<ClientWriteError<TypeConfig>> for Error {
 impl From<LinearizableReadError<TypeConfig>> for Error {
     fn from(_: LinearizableReadError<TypeConfig>) -> Self {
         Self::NotLeader
-    }
-}
-
-impl From<WaitError> for Error {
-    fn from(error: WaitError) -> Self {
-        other(error)
     }
 }

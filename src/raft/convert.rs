@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use openraft::errors::MembershipError;
 use rqlite_base::level::TooNew;
 
 use super::types::{CommittedLeaderId, LogId, Membership, Node, NodeId, StoredMembership, Vote, proto};
@@ -16,7 +17,7 @@ pub enum Error {
     #[error("it can't be decoded: {0}")]
     Decode(#[from] prost::DecodeError),
     #[error("its membership is invalid: {0}")]
-    Membership(String),
+    Membership(#[from] MembershipError<NodeId>),
     #[error("it has no {0}")]
     Missing(&'static str),
     #[error("its log entries have a gap, or their terms are out of order")]
@@ -89,7 +90,7 @@ impl TryFrom<proto::Membership> for Membership {
             (NodeId::from(id.as_str()), Node { raft_addr, http_addr, wants_vote, instance })
         };
         let nodes: BTreeMap<NodeId, Node> = membership.nodes.into_iter().map(node).collect();
-        Membership::new(configs, nodes).map_err(|error| Error::Membership(error.to_string()))
+        Ok(Membership::new(configs, nodes)?)
     }
 }
 
@@ -124,7 +125,7 @@ mod tests {
     fn a_voter_without_an_address_is_refused() {
         let set = proto::VoterSet { ids: vec!["a".into()] };
         let membership = proto::Membership { configs: vec![set], nodes: Vec::new() };
-        assert!(Membership::try_from(membership).is_err());
+        assert!(matches!(Membership::try_from(membership), Err(Error::Membership(_))));
     }
 
     fn names() -> impl Strategy<Value = BTreeSet<NodeId>> {

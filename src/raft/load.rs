@@ -3,11 +3,14 @@
 //! The number of received bytes and their checksum must be equal on all nodes, so they follow from the log entries
 //! alone. An error of this node's disk is kept apart, and decides nothing before the commit.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::response::Refusal;
 use rqlite_base::world::{Disk, File, Open};
 use rqlite_storage::command::{LoadBegin, LoadContent};
+use rqlite_storage::db::SqlError;
 use rqlite_storage::db::check;
 use rqlite_storage::db::temporary::TemporaryFile;
 
@@ -16,6 +19,17 @@ pub struct Spool {
     /// Random id by which the entry `LoadBegin` or `Boot` names the file.
     pub id: u64,
     pub file: TemporaryFile,
+}
+
+/// Why this node can't commit a load.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum StageError {
+    #[error("{}", Refusal::NoSuchLoad)]
+    NoSuchLoad,
+    #[error("cannot stage the load: {0}")]
+    Write(#[source] Arc<io::Error>),
+    #[error("cannot stage the load: {0}")]
+    Prepare(#[source] SqlError),
 }
 
 /// A load in progress.
@@ -40,8 +54,7 @@ enum Staging {
     Received,
     /// The file is ready to become the database.
     Prepared,
-    /// This node could not stage the file, for this reason.
-    Failed(String),
+    Failed(StageError),
 }
 
 impl Load {
@@ -59,7 +72,7 @@ impl Load {
             None => {
                 let staging = match disk.open(&path, Open::Create).and_then(|file| file.set_len(0).map(|()| file)) {
                     Ok(file) => Staging::Writing(file),
-                    Err(error) => Staging::Failed(error.to_string()),
+                    Err(error) => Staging::Failed(StageError::Write(error.into())),
                 };
                 (TemporaryFile::new(disk.clone(), path), staging)
             }
@@ -79,7 +92,7 @@ impl Load {
             match file.write_at(data, offset) {
                 // Otherwise the whole file would be synced at once when it is prepared, and the log's syncs would wait for it.
                 Ok(()) => file.begin_write(offset, data.len() as u64),
-                Err(error) => self.staging = Staging::Failed(error.to_string()),
+                Err(error) => self.staging = Staging::Failed(StageError::Write(error.into())),
             }
         }
         true
@@ -91,27 +104,22 @@ impl Load {
     }
 
     /// Makes the staged file ready to become the database.
-    pub(crate) fn prepare(&mut self, disk: &dyn Disk) -> Result<(), String> {
+    pub(crate) fn prepare(&mut self, disk: &dyn Disk) -> Result<(), StageError> {
         self.check_staged()?;
         if self.content == LoadContent::Sql || matches!(self.staging, Staging::Prepared) {
             return Ok(());
         }
-        match check::prepare(disk, self.path()) {
-            Ok(()) => {
-                self.staging = Staging::Prepared;
-                Ok(())
-            }
-            Err(error) => {
-                self.staging = Staging::Failed(error.message);
-                self.prepare(disk)
-            }
-        }
+        self.staging = match check::prepare(disk, self.path()) {
+            Ok(()) => Staging::Prepared,
+            Err(error) => Staging::Failed(StageError::Prepare(error)),
+        };
+        self.check_staged()
     }
 
     /// Fails if this node could not stage the file.
-    pub(crate) fn check_staged(&self) -> Result<(), String> {
+    pub(crate) fn check_staged(&self) -> Result<(), StageError> {
         match &self.staging {
-            Staging::Failed(why) => Err(format!("cannot stage the load: {why}")),
+            Staging::Failed(error) => Err(error.clone()),
             Staging::Writing(_) | Staging::Received | Staging::Prepared => Ok(()),
         }
     }
@@ -119,5 +127,21 @@ impl Load {
     /// The staged file.
     pub(crate) fn path(&self) -> &Path {
         self.file.path()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_error_is_kept_until_the_commit() {
+        let (disk, directory) = (rqlite_os::world().disk, tempfile::tempdir().unwrap());
+        let begin = LoadBegin { size: 1, ..LoadBegin::default() };
+        let mut load = Load::begin(&disk, 1, &begin, None, directory.path().join("missing/load"));
+        assert!(load.append(0, b"x"));
+        assert!(
+            matches!(load.prepare(&*disk), Err(StageError::Write(error)) if error.kind() == io::ErrorKind::NotFound)
+        );
     }
 }

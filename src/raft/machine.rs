@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use super::applied::Applied;
 use super::attestation::{Attestation, Mark};
 use super::convert;
-use super::load::{Load, Spool};
+use super::load::{Load, Spool, StageError};
 use super::observed::Observed;
 use super::outcomes::Outcomes;
 pub use super::response::{Refusal, Response};
@@ -516,13 +516,9 @@ impl Machine {
         }
     }
 
-    /// Prepares the load `load_id` for its commit. Whatever can fail on this node fails here, before the commit; the
-    /// error is the reason, as text.
-    pub fn stage(&mut self, load_id: u64) -> Result<(), String> {
-        match self.load.as_mut().filter(|load| load.id == load_id) {
-            Some(load) => load.prepare(&*self.world.disk),
-            None => Err(Refusal::NoSuchLoad.to_string()),
-        }
+    /// Prepares the load `load_id` for its commit. Whatever can fail on this node fails here, before the commit.
+    pub fn stage(&mut self, load_id: u64) -> Result<(), StageError> {
+        self.load.as_mut().filter(|load| load.id == load_id).ok_or(StageError::NoSuchLoad)?.prepare(&*self.world.disk)
     }
 
     /// Updates what [`Machine::observed`] shows. `command` is the last entry that held a command, and the time when it

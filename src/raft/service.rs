@@ -266,7 +266,7 @@ impl RaftService {
         // If this node hasn't applied the chunks yet, the answer is an error and not a refusal, so the load can still
         // be committed.
         let staged = connection.while_working(staging).await?;
-        Ok(staged.map(|staged| stage::message(staged.err().unwrap_or_default())))
+        Ok(staged.map(|staged| stage::message(staged.err().map_or_else(String::new, text))))
     }
 }
 

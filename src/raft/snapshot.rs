@@ -38,6 +38,7 @@ use rqlite_base::world::{Lane, World};
 use rqlite_peer::connection::Received as Part;
 use rqlite_peer::{self as peer, Connection};
 use rqlite_storage::changes::Position;
+use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::lease::Lease;
 use rqlite_storage::db::temporary::TemporaryFile;
 
@@ -68,15 +69,17 @@ pub struct Staged {
 
 /// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SendError {
+pub enum SendError {
     #[error(transparent)]
     Peer(#[from] peer::Error),
     #[error("cannot read the snapshot: {0}")]
     Read(#[from] io::Error),
     #[error("this node's database has failed: {0}")]
-    Fault(String),
+    Fault(#[from] Fault),
     #[error("this node has no checkpoint yet")]
-    Nothing,
+    NoCheckpoint,
+    #[error("this node has just stopped recording changes")]
+    NoChanges,
     #[error("the other node doesn't need this database")]
     Unwanted,
 }
@@ -136,7 +139,7 @@ impl Source {
         let _hold = self.outgoing.hold(known.map_or(0, |id| id.index));
         let (lease, applied) = self.lease().await?;
         assert!(known <= applied.last_applied, "the snapshot is older than the checkpoint that Raft knows of");
-        let index = applied.last_applied.ok_or(SendError::Nothing)?.index;
+        let index = applied.last_applied.ok_or(SendError::NoCheckpoint)?.index;
         let (end, delivered) = (applied.changes, applied.delivered);
         let mut connection = open(client, target, address, IDLE).await?;
         let size = lease.size;
@@ -174,9 +177,7 @@ impl Source {
 
     /// Sends the recorded changes from number `first` up to `end`.
     async fn send_changes(&self, connection: &mut Connection, first: u64, end: u64) -> Result<(), SendError> {
-        let Some(reader) = self.machine.call(|machine| machine.changes()).await else {
-            return Err(peer::Error::Protocol("this node has just stopped recording changes").into());
-        };
+        let reader = self.machine.call(|machine| machine.changes()).await.ok_or(SendError::NoChanges)?;
         let lane = Lane::start(&*self.world.lanes, "changes-send", (reader, Position::default(), 0));
         lane.call(move |(reader, position, _)| reader.find(first).map(|found| *position = found)).await?;
         let read = || {
@@ -192,8 +193,7 @@ impl Source {
     /// Leases the last checkpoint. If the next one is just being made, this waits for it.
     async fn lease(&self) -> Result<(Arc<Lease>, Applied), SendError> {
         loop {
-            let leased = self.machine.call(|machine| machine.lease_clean()).await;
-            match leased.map_err(|fault| SendError::Fault(fault.0))? {
+            match self.machine.call(|machine| machine.lease_clean()).await? {
                 Some(leased) => return Ok(leased),
                 None => tokio::time::sleep(RETRY).await,
             }

@@ -254,7 +254,7 @@ impl Machine {
     /// Runs the SQL text of a load.
     fn load_text(&mut self, log_id: LogId, load: &Load, limits: &Limits) -> Result<Executed, Fault> {
         let fault = |error| Fault(format!("cannot read the SQL text of the load: {error}"));
-        load.check_staged().map_err(Fault)?;
+        load.check_staged().map_err(|error| Fault(error.to_string()))?;
         let text = self.world.disk.open(load.path(), Open::Read).map_err(fault)?;
         let executed = self.database.writer().load_text(&*text, load.size, limits)?;
         if executed.changed {
@@ -266,7 +266,7 @@ impl Machine {
     /// Makes the file of a committed load the database. Its content was checked before the load began, so an error is a
     /// fault of this node: it stops with the old database, and tries again at the next start.
     fn adopt(&mut self, log_id: LogId, mut load: Load, commit: LoadCommit) -> Result<Response, Fault> {
-        load.prepare(&*self.world.disk).map_err(Fault)?;
+        load.prepare(&*self.world.disk).map_err(|error| Fault(error.to_string()))?;
         let mut applied = self.loaded(log_id, commit.sha256);
         if commit.unchanged_since.is_some() {
             applied.foreign_keys = self.applied.foreign_keys;
