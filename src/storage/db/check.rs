@@ -116,12 +116,12 @@ pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), SqlError> {
     let connection = Connection::open(path, disk.sqlite_vfs(), Role::Writer)?;
     let schema = connection.raw.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
     schema.map_err(SqlError::from)?;
-    super::frames::checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE).map_err(failed)?;
+    let frames = super::frames::checkpoint(&connection, ffi::SQLITE_CHECKPOINT_TRUNCATE).map_err(failed)?;
+    assert!(frames.all_checkpointed(), "a WAL would be removed before all its frames were copied");
     let synced = main_file::MainFile::of(&connection).sync();
     drop(connection);
     let mut wal = path.as_os_str().to_owned();
     wal.push("-wal");
-    // The WAL is empty, because the checkpoint has copied everything to the file.
     let removed = synced.and_then(|()| match disk.remove(Path::new(&wal)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -19,6 +19,8 @@
 //!
 //! Some file systems take a second to give back the space of 1 GB. So a long WAL is first used again from its beginning
 //! ([`Database::checkpoint_keeping_wal`]), and then shortened in steps ([`Database::cut_wal`]).
+//!
+//! Assertions guard this order. They look only at memory, so no disk and no damaged file can make them fail.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,7 +70,7 @@ impl Database {
             return Ok(Outcome::Leased);
         }
         self.check_main_file()?;
-        let frames = self.frames()?;
+        let frames = self.checked_frames()?;
         if frames.all_checkpointed() && self.state.checkpointing.is_none() {
             let empties = mode == ffi::SQLITE_CHECKPOINT_TRUNCATE;
             if empties && frames.log == 0 && !self.open_wal()?.is_empty().map_err(Fault::io("checkpoint"))? {
@@ -79,7 +81,10 @@ impl Database {
             return self.write_clean(applied.to_vec()).map(|()| Outcome::Clean);
         }
         self.write_checkpointing(applied.to_vec(), frames.log)?;
+        let recorded = frames.log;
         let frames = checkpoint(&self.writer.connection, mode)?;
+        let was_emptied = mode == ffi::SQLITE_CHECKPOINT_TRUNCATE && frames.log == 0;
+        assert!(frames.log == recorded || was_emptied, "a checkpoint copied other frames than db.state records");
         if !frames.all_checkpointed() {
             self.draw_wal_salt()?;
             return Ok(Outcome::Busy);
@@ -98,22 +103,22 @@ impl Database {
     /// checkpoint is running, or a lease reads the main file. `db.state` stays `checkpointing` until
     /// [`Database::end_background`] or, if the returned value is dropped instead, until the next checkpoint.
     pub fn begin_background(&mut self, applied: &[u8]) -> Result<Option<Background>, Fault> {
-        let frames = self.frames()?;
+        let frames = self.checked_frames()?;
         if self.is_copying() || frames.all_checkpointed() || self.leases.any_reads_main_file() {
             return Ok(None);
         }
         self.check_main_file()?;
         self.write_checkpointing(applied.to_vec(), frames.log)?;
         let open = |role| Connection::open(&self.main_path(), self.vfs(), role).map_err(Fault::of);
-        let pin = open(Role::Reader)?;
-        pin.run("BEGIN; SELECT count(*) FROM sqlite_schema").map_err(Fault::of)?;
-        // This appends a frame to the WAL. `pin` now reads a state before the WAL's end, so SQLite can't start the WAL
+        let reader = open(Role::Reader)?;
+        reader.run("BEGIN; SELECT count(*) FROM sqlite_schema").map_err(Fault::of)?;
+        // This appends a frame to the WAL. `reader` now reads a state before the WAL's end, so SQLite can't start the WAL
         // again from the beginning while the copy runs.
         self.draw_wal_salt()?;
         let copier = open(Role::Internal)?;
         let wal = self.open_wal()?;
         self.copy_failed = Arc::default();
-        Ok(Some(Background { _pin: pin, copier, wal, frames: frames.log, failed: self.copy_failed.clone() }))
+        Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed: self.copy_failed.clone() }))
     }
 
     /// Whether a background checkpoint is running, or has failed. After a failed sync, a later one that succeeds
@@ -135,7 +140,7 @@ impl Database {
         let fault = Fault::io("shortening the WAL");
         let wal = self.open_wal()?;
         let length = wal.len().map_err(fault)?;
-        let used = wal::end(&*wal, self.frames()?.log).map_err(fault)?;
+        let used = wal::end(&*wal, self.checked_frames()?.log).map_err(fault)?;
         let wanted = used.max(length.saturating_sub(most));
         if wanted < length {
             wal.set_len(wanted).map_err(fault)?;
@@ -153,6 +158,16 @@ impl Database {
         checkpoint(&self.writer.connection, NOOP)
     }
 
+    /// Like [`Database::frames`], for a step that changes files. Must not be called after a fault, which may have kept
+    /// `db.state` from being updated.
+    fn checked_frames(&self) -> Result<Frames, Fault> {
+        assert!(self.writer.connection.is_autocommit(), "a checkpoint runs in the middle of a transaction");
+        let frames = self.frames()?;
+        let recorded = self.state.checkpointing.as_ref().map_or(0, |checkpointing| checkpointing.frames);
+        assert!(frames.log >= recorded, "the WAL was reset while db.state still needs its frames");
+        Ok(frames)
+    }
+
     /// Opens the WAL, so that another lane can sync it before a checkpoint pauses the writer. The sync during the pause
     /// is short then.
     pub fn open_wal(&self) -> Result<Box<dyn File>, Fault> {
@@ -164,13 +179,18 @@ impl Database {
     /// and draws the salt from its random generator. During an entry, that would change the random numbers that the
     /// entry's statements get.
     pub(super) fn draw_wal_salt(&self) -> Result<(), Fault> {
+        let resets_wal = self.checked_frames()?.all_checkpointed();
+        assert!(!resets_wal || self.is_clean(), "the WAL would be reset before db.state is clean");
         let connection = &self.writer.connection;
         let version = connection.pragma("user_version").map_err(Fault::of)?.unwrap_or_default();
         connection.pragma(&format!("user_version={version}")).map_err(Fault::of)?;
         Ok(())
     }
 
+    /// Records that the first `frames` frames of the WAL belong to `applied`. Only then may the main file change.
     fn write_checkpointing(&mut self, applied: Vec<u8>, frames: u64) -> Result<(), Fault> {
+        assert!(!self.leases.any_reads_main_file(), "a checkpoint would change a main file that is pinned");
+        assert!(!self.is_copying(), "a checkpoint begins while another one runs");
         let fault = Fault::io("checkpoint");
         let wal = self.open_wal()?;
         wal.sync().map_err(fault)?;
@@ -191,7 +211,11 @@ impl Database {
         self.write_state(state)
     }
 
+    /// Records that the main file alone contains `applied`. From then on, a start discards the WAL.
     pub(super) fn write_clean(&mut self, applied: Vec<u8>) -> Result<(), Fault> {
+        if !self.is_clean() {
+            assert!(self.frames()?.all_checkpointed(), "a checkpoint ends before all frames were copied");
+        }
         let main_file = MainFile::of(&self.writer.connection)
             .identity(self.disk(), &self.main_path())
             .map_err(Fault::io("checkpoint"))?;
@@ -201,6 +225,9 @@ impl Database {
     }
 
     pub(super) fn write_state(&mut self, state: State) -> Result<(), Fault> {
+        assert!(state.main_file.is_some(), "db.state describes no main file, so a start would delete the database");
+        assert!(state.generation >= self.state.generation, "db.state goes back to an older database file");
+        assert!(state.level >= self.state.level, "db.state goes back to an older format version");
         state::write(self.disk(), &self.paths.state(), &state).map_err(Fault::io("writing db.state"))?;
         self.state = state;
         Ok(())
@@ -236,7 +263,7 @@ impl Database {
 /// A background checkpoint: it copies while the writer goes on. Dropping it ends it.
 pub struct Background {
     /// An open read transaction. SQLite copies no frame that is newer than it.
-    _pin: Connection,
+    _reader: Connection,
     copier: Connection,
     wal: Box<dyn File>,
     /// Number of frames that were in the WAL at the beginning.
@@ -250,7 +277,8 @@ impl Background {
     /// Copies the frames into the main file, and syncs that file and the WAL, so that little is left to do while the
     /// writer pauses.
     pub fn copy(&self) -> Result<(), Fault> {
-        let copied = checkpoint(&self.copier, ffi::SQLITE_CHECKPOINT_PASSIVE).and_then(|_| {
+        let copied = checkpoint(&self.copier, ffi::SQLITE_CHECKPOINT_PASSIVE).and_then(|frames| {
+            assert!(frames.checkpointed <= self.frames, "a background checkpoint copied frames that db.state lacks");
             let synced = MainFile::of(&self.copier).sync().and_then(|()| self.wal.sync());
             synced.map_err(Fault::io("checkpoint"))
         });
@@ -263,3 +291,6 @@ impl Background {
         Ok(self.frames.saturating_sub(checkpoint(&self.copier, NOOP)?.checkpointed))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -164,6 +164,7 @@ impl Database {
     /// Replaces the replicated state that [`Database::applied`] returns. The database must be in the state of its last
     /// checkpoint.
     pub fn replace_applied(&mut self, applied: &[u8]) -> Result<(), Fault> {
+        assert!(self.is_clean(), "the replicated state is replaced in the middle of a checkpoint");
         self.write_clean(applied.to_vec())
     }
 
@@ -211,7 +212,8 @@ impl Database {
         let (main, disk) = (self.paths.main(generation), self.world.disk.clone());
         disk.rename(staged, &main).map_err(fault)?;
         let connection = Connection::open(&main, self.vfs(), Role::Writer).map_err(Fault::of)?;
-        checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
+        let frames = checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
+        assert!(frames.all_checkpointed(), "the new main file is incomplete without its WAL");
         // Makes the names of the file and of its WAL durable.
         disk.sync_dir(&self.paths.directory()).map_err(fault)?;
         let identity = MainFile::of(&connection).identity(&*disk, &main).map_err(fault)?;

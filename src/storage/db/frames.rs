@@ -40,7 +40,12 @@ pub(super) fn checkpoint(connection: &Connection, mode: i32) -> Result<Frames, F
         connection.pragma("synchronous=OFF").map_err(Fault::of)?;
     }
     match error.primary() {
+        // SQLite hasn't looked at the WAL. The caller would take it for empty, and the main file for complete.
+        ffi::SQLITE_BUSY if log < 0 && mode >= ffi::SQLITE_CHECKPOINT_RESTART => {
+            Err(Fault(format!("a checkpoint could not start: {error}")))
+        }
         ffi::SQLITE_OK | ffi::SQLITE_BUSY => {
+            assert!(checkpointed <= log, "more frames were copied than the WAL has");
             Ok(Frames { log: log.max(0) as u64, checkpointed: checkpointed.max(0) as u64 })
         }
         _ => Err(Fault::of(error)),

@@ -259,6 +259,7 @@ impl Lease {
         let mut source = self.source();
         let length = most.min((self.size - source.offset) as usize);
         let mut buffer = vec![0; length];
+        self.check_is_held(&source, length);
         source.read_at(&mut buffer, source.offset)?;
         source.offset += length as u64;
         *self.read_at.lock() = Instant::now();
@@ -291,7 +292,10 @@ impl Lease {
 
     /// Fills `buffer` with the bytes from `offset` on. [`Lease::read_in_any_order`] has to come first.
     pub(super) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.source().read_at(buffer, offset)?;
+        let source = self.source();
+        assert!(source.comes_again, "a pin is read out of order, but its copy may lack the beginning");
+        self.check_is_held(&source, buffer.len());
+        source.read_at(buffer, offset)?;
         *self.read_at.lock() = Instant::now();
         Ok(())
     }
@@ -341,6 +345,14 @@ impl Lease {
                 let needed = if source.comes_again { 0 } else { source.offset };
                 assert!(base <= needed, "the copy of a lease begins at {base}, but {needed} comes next");
             }
+        }
+    }
+
+    /// Checks that no checkpoint can have changed the `length` bytes that are read next.
+    fn check_is_held(&self, source: &Source, length: usize) {
+        if length > 0 && matches!(source.from, From::MainFile(_)) {
+            let is_held = self.reads_main_file.load(Ordering::Acquire);
+            assert!(is_held, "a pin reads the main file after it has let checkpoints go on");
         }
     }
 

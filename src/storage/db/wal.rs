@@ -53,6 +53,7 @@ pub(crate) fn end(wal: &dyn File, frames: u64) -> io::Result<u64> {
 /// Returns the position after frame number `frames`. The frame isn't verified, because the caller has just written and
 /// synced it.
 pub(crate) fn position(wal: &dyn File, frames: u64) -> io::Result<Position> {
+    assert!(frames > 0, "an empty WAL has no last frame");
     let header = read_header(wal)?.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage.0))?;
     let mut frame = [0; FRAME_HEADER as usize];
     read_exact(wal, &mut frame, length(frames, header.page_size) - header.page_size - FRAME_HEADER)?;
