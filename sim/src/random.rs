@@ -3,7 +3,7 @@
 //! They come from SplitMix64, which is written out here so that no update of a crate changes what a seed means.
 
 /// A stream of random numbers that depends only on its seed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Random(u64);
 
 impl Random {

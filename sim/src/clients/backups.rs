@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use hyper::Method;
-
-use super::http::{Client, Manner, Vanishes};
+use super::http::{CallOptions, Client, Vanishes};
 use crate::cluster::shared::Shared;
 use crate::database::backup_form::Form;
 use crate::random::Random;
@@ -15,13 +12,13 @@ pub async fn backup(client: &mut Client, random: &mut Random, shared: &Shared) -
     let form = Form::draw(random);
     let is_local = form.is_noleader && client.servers() > 1;
     let floor = (!is_local).then(|| shared.history().floor());
-    let mut manner = Manner::quick(Duration::from_secs(15));
+    let mut manner = CallOptions::new(Duration::from_secs(15));
     match random.below(8) {
         0 => manner = manner.vanishing(Vanishes::Receiving(random.below(60_000) as usize)),
         1 | 2 => manner = manner.slow(Duration::from_millis(random.below(60))),
         _ => {}
     }
-    let result = client.call(Method::GET, &form.path(), Bytes::new(), manner).await;
+    let result = client.get(&form.path(), manner).await;
     if manner.vanishes.is_some() {
         shared.history().reached.note("backups: client vanished");
     }

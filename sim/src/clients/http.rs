@@ -1,6 +1,5 @@
 //! An HTTP client on a simulated machine.
 
-use std::fmt::Write as _;
 use std::io;
 use std::time::Duration;
 
@@ -21,6 +20,9 @@ use crate::world::trace::{HASH_START, Trace, fold};
 /// The port at which nodes serve clients.
 pub const HTTP_PORT: u16 = 4001;
 
+/// The result of a call. An error doesn't tell whether the server executed the request.
+pub type Reply = Result<Answer, String>;
+
 /// A complete answer.
 #[derive(Clone, Debug)]
 pub struct Answer {
@@ -39,11 +41,15 @@ impl Answer {
     pub fn json(&self) -> Option<Value> {
         serde_json::from_slice(&self.body).ok()
     }
+
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into()
+    }
 }
 
 /// How a client behaves during a call.
 #[derive(Clone, Copy, Debug)]
-pub struct Manner {
+pub struct CallOptions {
     pub timeout: Duration,
     /// Pause between the head of the request and its body.
     pub hesitates: Duration,
@@ -66,9 +72,15 @@ const PART: usize = 8 << 10;
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-impl Manner {
-    /// Sends and reads as fast as it can.
-    pub const fn quick(timeout: Duration) -> Self {
+impl From<Duration> for CallOptions {
+    fn from(timeout: Duration) -> Self {
+        Self::new(timeout)
+    }
+}
+
+impl CallOptions {
+    /// Options of a client that sends and reads as fast as it can.
+    pub fn new(timeout: Duration) -> Self {
         Self { timeout, hesitates: Duration::ZERO, pause: Duration::ZERO, vanishes: None }
     }
 
@@ -130,46 +142,64 @@ impl Client {
         }
     }
 
-    /// Sends a request. An error doesn't tell whether the server did what was asked.
-    pub async fn call(&mut self, method: Method, path: &str, body: Bytes, manner: Manner) -> Result<Answer, String> {
+    pub async fn get(&mut self, path: &str, options: impl Into<CallOptions>) -> Reply {
+        self.call(Method::GET, path, "", options).await
+    }
+
+    pub async fn post(&mut self, path: &str, body: impl Into<Bytes>, options: impl Into<CallOptions>) -> Reply {
+        self.call(Method::POST, path, body, options).await
+    }
+
+    /// Sends a request. `options` can be just a timeout.
+    pub async fn call(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: impl Into<Bytes>,
+        options: impl Into<CallOptions>,
+    ) -> Reply {
+        let body = body.into();
+        let options = options.into();
         self.calls += 1;
         let (call, length, hash) = (self.calls, body.len(), fold(HASH_START, &body));
         self.trace.line(format_args!("{} call {call} {method} {path} {length} {hash:016x}", self.name));
-        let exchange = self.exchange(method, path, body, manner);
-        let result = match tokio::time::timeout(manner.timeout, exchange).await {
+        let exchange = self.exchange(method, path, body, options);
+        let result = match tokio::time::timeout(options.timeout, exchange).await {
             Ok(result) => result.map_err(|error| format!("{error:#}")),
             Err(_) => Err("timeout".into()),
         };
-        let mut told = String::new();
-        match &result {
+        let summary = match &result {
             Ok(answer) => {
-                let (length, hash) = (answer.body.len(), fold(HASH_START, &answer.body));
-                write!(told, "{} {length} {hash:016x}", answer.status).expect("writing to a string can't fail");
                 if answer.status == 503 {
                     self.turn_to((self.at + 1) % self.servers.len());
                 }
-                if answer.status != 200 {
-                    told += &format!(" {:?}", String::from_utf8_lossy(&answer.body));
-                }
+                let text = if answer.status == 200 { String::new() } else { format!(" {:?}", answer.text()) };
+                format!("{} {} {:016x}{text}", answer.status, answer.body.len(), fold(HASH_START, &answer.body))
             }
             Err(error) => {
                 // Drop the connection: a late answer to this call could be taken for the answer to the next one.
                 self.connection = None;
                 self.turn_to((self.at + 1) % self.servers.len());
-                told = format!("failed: {error}");
+                format!("failed: {error}")
             }
-        }
-        self.trace.line(format_args!("{} answer {call} {told}", self.name));
+        };
+        self.trace.line(format_args!("{} answer {call} {summary}", self.name));
         result
     }
 
-    async fn exchange(&mut self, method: Method, path: &str, body: Bytes, manner: Manner) -> anyhow::Result<Answer> {
+    async fn exchange(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        options: CallOptions,
+    ) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(path).header("host", &self.servers[self.at]);
         // Without this, the node wouldn't look at whom the body names as the next leader.
         let names_leader = path.starts_with("/leader") && !body.is_empty();
         let request = if names_leader { request.header("content-type", "application/json") } else { request };
         // The full length is announced, even if the client will send less.
-        let request = request.header("content-length", body.len()).body(outgoing(body, manner))?;
+        let request = request.header("content-length", body.len()).body(outgoing(body, options))?;
         let mut sender = match self.connection.take() {
             Some(sender) if sender.is_ready() => sender,
             _ => {
@@ -194,13 +224,13 @@ impl Client {
             if let Ok(data) = part?.into_data() {
                 body.extend_from_slice(&data);
             }
-            if let Some(Vanishes::Receiving(most)) = manner.vanishes
+            if let Some(Vanishes::Receiving(most)) = options.vanishes
                 && body.len() >= most
             {
                 anyhow::bail!("the client is gone");
             }
-            if !manner.pause.is_zero() {
-                tokio::time::sleep(manner.pause).await;
+            if !options.pause.is_zero() {
+                tokio::time::sleep(options.pause).await;
             }
         }
         self.connection = Some(sender);
@@ -209,12 +239,12 @@ impl Client {
 }
 
 /// Returns the body as the client sends it: in parts if it is slow, and cut short if it disappears.
-fn outgoing(body: Bytes, manner: Manner) -> Body {
-    let end = match manner.vanishes {
+fn outgoing(body: Bytes, options: CallOptions) -> Body {
+    let end = match options.vanishes {
         Some(Vanishes::Sending(most)) => most.min(body.len()),
         _ => body.len(),
     };
-    if end == body.len() && manner.pause.is_zero() && manner.hesitates.is_zero() {
+    if end == body.len() && options.pause.is_zero() && options.hesitates.is_zero() {
         return Full::new(body).map_err(|never| match never {}).boxed_unsync();
     }
     let parts = stream::unfold(Some(0), move |at| {
@@ -225,7 +255,7 @@ fn outgoing(body: Bytes, manner: Manner) -> Body {
                 // An error in the body breaks the connection.
                 return (end < body.len()).then(|| (Err(io::ErrorKind::BrokenPipe.into()), None));
             }
-            tokio::time::sleep(if at == 0 { manner.hesitates + manner.pause } else { manner.pause }).await;
+            tokio::time::sleep(if at == 0 { options.hesitates + options.pause } else { options.pause }).await;
             let next = end.min(at + PART);
             Some((Ok(Frame::data(body.slice(at..next))), Some(next)))
         }

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::Method;
 
-use super::http::{Answer, Client, Manner, Vanishes};
+use super::http::{Answer, CallOptions, Client, Vanishes};
 use crate::checks::operations::Work;
 use crate::cluster::shared::Shared;
 use crate::database::images::{self, Bad};
@@ -13,8 +12,7 @@ use crate::database::schema;
 use crate::random::Random;
 use crate::world::clock;
 
-/// For clients that load without a pause.
-const QUICK: Manner = Manner::quick(Duration::from_secs(15));
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Loads a valid file, or boots from it. Returns whether there was an answer.
 pub async fn load(client: &mut Client, random: &mut Random, filler_bytes: u64, shared: &Shared) -> bool {
@@ -28,8 +26,8 @@ pub async fn load(client: &mut Client, random: &mut Random, filler_bytes: u64, s
     let (path, done) = if is_boot { ("/boot", "") } else { ("/db/load", r#"{"results":[]}"#) };
     let id = shared.history().call(Work::Load { file: image.file.clone(), hash: image.hash, is_boot });
     let began = clock::elapsed();
-    let manner = if random.chance(1, 8) { QUICK.slow(Duration::from_millis(random.below(50))) } else { QUICK };
-    let result = client.call(Method::POST, path, image.file, manner).await;
+    let pause = Duration::from_millis(if random.chance(1, 8) { random.below(50) } else { 0 });
+    let result = client.post(path, image.file, CallOptions::new(TIMEOUT).slow(pause)).await;
     let mut history = shared.history();
     match result {
         Ok(answer) if answer.status == 200 && answer.body == done => {
@@ -47,7 +45,7 @@ pub async fn load(client: &mut Client, random: &mut Random, filler_bytes: u64, s
             true
         }
         Ok(answer) if answer.status == 400 => {
-            let text = String::from_utf8_lossy(&answer.body);
+            let text = answer.text();
             history.record_violation(format!("loads: the good file of operation {id} was refused: {text}"));
             false
         }
@@ -87,13 +85,14 @@ fn is_certain_refusal(answer: &Answer) -> bool {
 /// Sends only a part of a valid file or text. It must not be loaded, even if the part is valid by itself.
 pub async fn vanish_during_load(client: &mut Client, random: &mut Random, shared: &Shared) {
     let op = shared.history().next_id();
-    let body: Bytes = match random.chance(1, 2) {
-        true => schema::text(op, random, 100).text.into(),
-        false => images::good(op, random, 0, &shared.scratch).file,
+    let body: Bytes = if random.chance(1, 2) {
+        schema::text(op, random, 100).text.into()
+    } else {
+        images::good(op, random, 0, &shared.scratch).file
     };
     shared.history().call(Work::BadLoad);
     let (sent, length) = (random.below(body.len() as u64) as usize, body.len());
-    let result = client.call(Method::POST, "/db/load", body, QUICK.vanishing(Vanishes::Sending(sent))).await;
+    let result = client.post("/db/load", body, CallOptions::new(TIMEOUT).vanishing(Vanishes::Sending(sent))).await;
     let mut history = shared.history();
     history.reached.note("loads: client vanished");
     if let Ok(answer) = result
@@ -109,7 +108,7 @@ pub async fn text(client: &mut Client, random: &mut Random, value_bytes: u64, sh
     let is_good = statements.is_some();
     let work = statements.map_or(Work::BadLoad, |statements| Work::Execute { statements, transaction: true });
     let id = shared.history().call(work);
-    let result = client.call(Method::POST, "/db/load", text.into(), QUICK).await;
+    let result = client.post("/db/load", text, TIMEOUT).await;
     let mut history = shared.history();
     let Ok(answer) = result else {
         history.reached.note("loads: unknown");
@@ -143,10 +142,10 @@ pub async fn text(client: &mut Client, random: &mut Random, value_bytes: u64, sh
 pub async fn bad_load(client: &mut Client, random: &mut Random, shared: &Shared) -> bool {
     let (bad, bytes) = images::bad(shared.history().next_id(), random, &shared.scratch);
     let id = shared.history().call(Work::BadLoad);
-    let result = client.call(Method::POST, "/db/load", bytes.into(), QUICK).await;
+    let result = client.post("/db/load", bytes, TIMEOUT).await;
     let mut history = shared.history();
     let Ok(answer) = result else { return false };
-    let text = String::from_utf8_lossy(&answer.body).into_owned();
+    let text = answer.text();
     let is_empty = bad == Bad::Empty;
     match answer.status {
         200 if is_empty && text == r#"{"results":[]}"# => history.refuse(id),

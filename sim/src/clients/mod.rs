@@ -10,13 +10,10 @@ pub mod writes;
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use hyper::Method;
-
 use crate::cluster::shared::{Phase, Shared};
 use crate::plan::workload::Workload;
 use crate::random::Random;
-use http::{Client, Manner};
+use http::Client;
 
 #[derive(Clone, Copy)]
 enum Call {
@@ -86,8 +83,8 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
 /// Asks a node for something that takes long, and leaves before it is done.
 async fn give_up_early(client: &mut Client, random: &mut Random, options: &Workload, shared: &Shared) {
     let path = if random.chance(2, 3) || options.keeps_leader { "/snapshot" } else { "/leader?wait&timeout=5s" };
-    let manner = Manner::quick(Duration::from_millis(random.below(120)));
-    if client.call(Method::POST, path, Bytes::new(), manner).await.is_err() {
+    let manner = Duration::from_millis(random.below(120));
+    if client.post(path, "", manner).await.is_err() {
         shared.history().reached.note("operations: given up early");
     }
 }

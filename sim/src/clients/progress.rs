@@ -5,12 +5,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use hyper::Method;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::http::{Client, Manner};
+use super::http::Client;
 use super::{reads, writes};
 use crate::checks::invariants::queued;
 use crate::cluster::machine::Machine;
@@ -112,11 +110,11 @@ struct Member {
 /// is a violation.
 async fn settled(client: &mut Client, machines: &[Machine], shared: &Shared) -> Option<Vec<Member>> {
     let deadline = Instant::now() + 2 * BOUND;
-    let manner = Manner::quick(PATIENCE);
+    let manner = PATIENCE;
     for machine in machines {
         loop {
             client.turn_to_machine(machine.name());
-            let told = client.call(Method::GET, "/readyz?sync&timeout=4s", Bytes::new(), manner).await;
+            let told = client.get("/readyz?sync&timeout=4s", manner).await;
             if told.as_ref().is_ok_and(|answer| answer.status == 200) {
                 break;
             }
@@ -130,7 +128,7 @@ async fn settled(client: &mut Client, machines: &[Machine], shared: &Shared) -> 
             sleep(TRY_AGAIN).await;
         }
     }
-    let answer = client.call(Method::GET, "/nodes?nonvoters&ver=2", Bytes::new(), manner).await.ok()?;
+    let answer = client.get("/nodes?nonvoters&ver=2", manner).await.ok()?;
     let member = |node: &Value| {
         Some(Member {
             id: node["id"].as_str()?.into(),

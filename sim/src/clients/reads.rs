@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use hyper::Method;
 use serde_json::json;
 
-use super::http::{Client, Manner, Vanishes};
+use super::http::{CallOptions, Client, Vanishes};
 use crate::checks::invariants::reads;
 use crate::checks::operations::Index;
 use crate::cluster::shared::{Phase, Shared};
@@ -64,7 +62,7 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
         return read_fresh(client, random, shared).await;
     }
     let level = random.one_of(LEVELS);
-    let quick = Manner::quick(Duration::from_secs(5));
+    let quick = CallOptions::new(Duration::from_secs(5));
     match random.below(16) {
         0 => {
             let vanishes = Vanishes::Receiving(random.below(1_500_000) as usize);
@@ -74,7 +72,7 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
         }
         1..3 => {
             let longest = if random.chance(1, 4) { 150 } else { 30 };
-            let slow = Manner::quick(Duration::from_secs(15)).slow(Duration::from_millis(random.below(longest)));
+            let slow = CallOptions::new(Duration::from_secs(15)).slow(Duration::from_millis(random.below(longest)));
             let answered = read_as(client, level, MANY_MARKS, slow, shared).await;
             if answered {
                 shared.history().reached.note("reads: of a slow client");
@@ -91,7 +89,7 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
 
 /// Reads the state of the database at a level. Returns whether there was an answer.
 pub async fn read_at(client: &mut Client, level: &str, timeout: Duration, shared: &Shared) -> bool {
-    read_as(client, level, MARK, Manner::quick(timeout), shared).await
+    read_as(client, level, MARK, CallOptions::new(timeout), shared).await
 }
 
 /// Reads a node's own data, on the condition that it is fresh.
@@ -99,20 +97,21 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
     let (node, began) = (client.server().to_string(), clock::elapsed());
     let silent = shared.network.heard(&node).map_or(0, |heard| began.saturating_sub(heard).as_millis() as u64);
     let hesitates = if random.chance(1, 4) { random.between(50, 2_000) } else { 0 };
-    let freshness = match random.chance(1, 2) {
-        true => random.between(100, 3_000),
+    let freshness = if random.chance(1, 2) {
+        random.between(100, 3_000)
+    } else {
         // Slightly less than the time for which the node will have heard nobody when it has the whole request, so the
         // node should refuse. If it takes its data for fresher than it is, it answers, and the check fails.
-        false => (silent + hesitates).saturating_sub(random.between(1, 20)).max(1),
+        (silent + hesitates).saturating_sub(random.between(1, 20)).max(1)
     };
     let hesitates = Duration::from_millis(hesitates);
     let freshness = Duration::from_millis(freshness);
     let strict = if random.chance(1, 2) { "&freshness_strict" } else { "" };
     let path = format!("/db/query?level=none&freshness={}ms{strict}", freshness.as_millis());
     let floors = Floors::now(&node, shared);
-    let body = json!([MARK]).to_string().into();
-    let manner = Manner::quick(Duration::from_secs(5)).hesitating(hesitates);
-    let result = client.call(Method::POST, &path, body, manner).await;
+    let body = json!([MARK]).to_string();
+    let manner = CallOptions::new(Duration::from_secs(5)).hesitating(hesitates);
+    let result = client.post(&path, body, manner).await;
     let Ok(answer) = result else { return false };
     let mark = answer.json().and_then(|parsed| mark_in(&parsed["results"][0]["values"][0]));
     let mut history = shared.history();
@@ -125,14 +124,15 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
             let heard = shared.network.heard(&node);
             let result = reads::check_fresh(&node, history.leader(), freshness, began + hesitates, heard);
             history.record_check(result);
-            match answer.is_forwarded {
-                true => history.read("none", floors.cluster, mark),
-                false => history.read_local(&node, floors.node, mark),
+            if answer.is_forwarded {
+                history.read("none", floors.cluster, mark);
+            } else {
+                history.read_local(&node, floors.node, mark);
             }
             true
         }
         None => {
-            if String::from_utf8_lossy(&answer.body).contains("stale read") {
+            if answer.text().contains("stale read") {
                 history.reached.note("reads: stale");
             }
             false
@@ -143,8 +143,7 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
 /// Waits until a node says that it is in sync with its leader, then reads the node's own data.
 async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
     let (node, floor) = (client.server().to_string(), shared.history().floor());
-    let manner = Manner::quick(Duration::from_secs(5));
-    let result = client.call(Method::GET, "/readyz?sync&timeout=4s", Bytes::new(), manner).await;
+    let result = client.get("/readyz?sync&timeout=4s", Duration::from_secs(5)).await;
     if !result.is_ok_and(|answer| answer.status == 200) {
         return false;
     }
@@ -153,7 +152,7 @@ async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
 }
 
 /// Reads with a query whose rows all tell the state of the database. All rows of an answer must show the same state.
-async fn read_as(client: &mut Client, level: &str, query: &str, manner: Manner, shared: &Shared) -> bool {
+async fn read_as(client: &mut Client, level: &str, query: &str, manner: CallOptions, shared: &Shared) -> bool {
     let node = client.server().to_string();
     // A read begins when the node has the whole request, so it shows what was there when the body left the client.
     let floors = async {
@@ -162,9 +161,9 @@ async fn read_as(client: &mut Client, level: &str, query: &str, manner: Manner, 
         }
         Floors::now(&node, shared)
     };
-    let body = json!([query]).to_string().into();
+    let body = json!([query]).to_string();
     let path = format!("/db/query?level={level}");
-    let (floors, result) = futures::join!(floors, client.call(Method::POST, &path, body, manner));
+    let (floors, result) = futures::join!(floors, client.post(&path, body, manner));
     let Ok(answer) = result else { return false };
     // At level `none` a node answers from its own data if it can, and other nodes may be ahead of it.
     let is_local = level == "none" && client.servers() > 1 && !answer.is_forwarded;
@@ -180,9 +179,10 @@ async fn read_as(client: &mut Client, level: &str, query: &str, manner: Manner, 
             if query == MARK {
                 history.record_check(reads::check_total(result["values"][0][3].as_i64()));
             }
-            match is_local {
-                true => history.read_local(&node, floors.node, mark),
-                false => history.read(level, floors.cluster, mark),
+            if is_local {
+                history.read_local(&node, floors.node, mark);
+            } else {
+                history.read(level, floors.cluster, mark);
             }
             true
         }

@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Value, json};
 
-use super::http::{Client, Manner};
+use super::http::Client;
 use super::writes::execute;
 use crate::checks::invariants::registers::{Action, COUNT, Call};
 use crate::checks::operations::Outcome;
@@ -44,9 +43,8 @@ pub async fn call(number: u64, client: &mut Client, random: &mut Random, shared:
 type Told = Option<(Action, bool)>;
 
 async fn read(id: u64, level: &str, client: &mut Client) -> Told {
-    let body = json!([["SELECT v FROM register WHERE id = ?", id]]).to_string().into();
-    let manner = Manner::quick(Duration::from_secs(5));
-    let answer = client.call(Method::POST, &format!("/db/query?level={level}"), body, manner).await;
+    let body = json!([["SELECT v FROM register WHERE id = ?", id]]).to_string();
+    let answer = client.post(&format!("/db/query?level={level}"), body, Duration::from_secs(5)).await;
     let parsed = answer.ok().filter(|answer| answer.status == 200)?.json()?;
     // A result without columns is an error.
     let result = parsed["results"].get(0).filter(|result| result["columns"].is_array())?;

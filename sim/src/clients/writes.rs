@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::Method;
 use serde_json::{Value, json};
 
-use super::http::{Answer, Client, Manner, Vanishes};
+use super::http::{Answer, CallOptions, Client, Reply, Vanishes};
 use crate::checks::history::History;
 use crate::checks::operations::{self, Work};
 use crate::cluster::shared::{Phase, Shared};
@@ -67,8 +66,8 @@ async fn break_off(
     let id = shared.history().call(Work::Execute { statements, transaction });
     shared.history().refuse(id);
     let hesitates = Duration::from_millis(random.below(300));
-    let manner = Manner::quick(PATIENCE).hesitating(hesitates).vanishing(Vanishes::Sending(sent));
-    let result = client.call(Method::POST, &path, body, manner).await;
+    let manner = CallOptions::new(PATIENCE).hesitating(hesitates).vanishing(Vanishes::Sending(sent));
+    let result = client.post(&path, body, manner).await;
     let mut history = shared.history();
     history.reached.note("writes: client vanished");
     if result.is_ok_and(|answer| answer.status == 200 && answer.body.starts_with(b"{\"results\":[{")) {
@@ -94,10 +93,10 @@ pub async fn push(
     let body = body(&statements);
     let path = format!("/db/execute?queue{}&timeout={}ms", if waits { "&wait" } else { "" }, timeout.as_millis());
     let id = shared.history().call(Work::Execute { statements, transaction: false });
-    let result = client.call(Method::POST, &path, body, Manner::quick(timeout)).await;
+    let result = client.post(&path, body, timeout).await;
     let mut history = shared.history();
     // A node whose database isn't open yet says so with status 200.
-    let is_queued = |answer: &Answer| String::from_utf8_lossy(&answer.body).contains("sequence_number");
+    let is_queued = |answer: &Answer| answer.text().contains("sequence_number");
     match result {
         Ok(answer) if answer.status == 200 && is_queued(&answer) && !waits => {
             // An answer to a client that doesn't wait promises nothing.
@@ -154,7 +153,7 @@ async fn request(
     let (body, count) = (body(&with_read), with_read.len());
     let id = shared.history().call(Work::Execute { statements, transaction });
     let floor = shared.history().floor();
-    let result = client.call(Method::POST, &path("/db/request", transaction), body, Manner::quick(timeout)).await;
+    let result = client.post(&path("/db/request", transaction), body, timeout).await;
     let Some(results) = told(id, transaction, result, timeout, shared) else { return false };
     if let Some(read) = results.get(count - 1) {
         let mut history = shared.history();
@@ -213,16 +212,16 @@ async fn execute_with(
     let term = shared.history().term(client.server());
     // Some clients send the head of a request first, or are slow.
     let manner = match id % 16 {
-        3 => Manner::quick(timeout).hesitating(Duration::from_millis(id % 900)),
-        7 => Manner::quick(timeout).slow(Duration::from_millis(id % 40)),
-        _ => Manner::quick(timeout),
+        3 => CallOptions::new(timeout).hesitating(Duration::from_millis(id % 900)),
+        7 => CallOptions::new(timeout).slow(Duration::from_millis(id % 40)),
+        _ => CallOptions::new(timeout),
     };
-    let mut result = client.call(Method::POST, &path, body.clone(), manner).await;
+    let mut result = client.post(&path, body.clone(), manner).await;
     if let Ok(Answer { status: 301, location, .. }) = &result {
         // A node that redirects has done nothing, so the client asks the leader.
         let node = shared.history().redirect(location.as_deref().unwrap_or_default(), term)?;
         client.turn_to_machine(&node);
-        result = client.call(Method::POST, &path, body, Manner::quick(timeout)).await;
+        result = client.post(&path, body, timeout).await;
     }
     told(id, transaction, result, timeout, shared)
 }
@@ -252,13 +251,7 @@ fn is_refusal(answer: &Answer) -> bool {
 }
 
 /// Records what an answer says about an operation. Returns the operation's results if it was answered.
-fn told(
-    id: OpId,
-    transaction: bool,
-    result: Result<Answer, String>,
-    timeout: Duration,
-    shared: &Shared,
-) -> Option<Vec<Value>> {
+fn told(id: OpId, transaction: bool, result: Reply, timeout: Duration, shared: &Shared) -> Option<Vec<Value>> {
     let mut history = shared.history();
     if let Ok(answer) = &result
         && is_refusal(answer)
@@ -285,15 +278,12 @@ fn told(
     // Without a transaction only the first statement counts: it appends the operation to `ops`.
     let failed = |result: &Value| result.get("error").is_some();
     let is_refused = if transaction { results.iter().any(failed) } else { failed(&results[0]) };
-    match is_refused {
-        true => {
-            history.reached.note("writes: refused");
-            history.refuse(id);
-        }
-        false => {
-            history.reached.note("writes");
-            history.acknowledge(id, index);
-        }
+    if is_refused {
+        history.reached.note("writes: refused");
+        history.refuse(id);
+    } else {
+        history.reached.note("writes");
+        history.acknowledge(id, index);
     }
     Some(results.clone())
 }

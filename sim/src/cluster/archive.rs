@@ -33,15 +33,9 @@ const UNCLEAR: &str = "the clock of a leader was wrong";
 
 /// Observes a restore. Its name in the history is `archive`.
 pub struct Restoring {
-    disk: SimDisk,
-    shared: Shared,
-    is_upgraded: bool,
-}
-
-impl Restoring {
-    pub fn new(disk: &SimDisk, shared: &Shared, is_upgraded: bool) -> Self {
-        Self { disk: disk.clone(), shared: shared.clone(), is_upgraded }
-    }
+    pub disk: SimDisk,
+    pub shared: Shared,
+    pub is_upgraded: bool,
 }
 
 impl Observer for Restoring {
@@ -159,7 +153,7 @@ fn note_gaps(found: &[Range], shared: &Shared) {
 
 /// Returns what can be restored, and when the entry at `index` was archived.
 async fn find(world: &World, index: Index) -> Result<(Vec<Range>, Option<Duration>), String> {
-    let place = config::backup(world, Path::new(CONFIG))?.place;
+    let place = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.place;
     let (bucket, ranges, _) = ranges(world, &place).await.map_err(|error| error.to_string())?;
     let mut archived = None;
     for range in ranges.iter().filter(|range| range.last.0 >= index) {
@@ -191,10 +185,9 @@ fn draw_time(
 }
 
 async fn prove(world: &World, shared: &Shared) -> Result<(), String> {
-    let place = config::backup(world, Path::new(CONFIG))?.place;
-    let trace = shared.trace.clone();
-    let mut tell = |line: &str| trace.line(format_args!("archive {line}"));
-    restore::prove(world, &place, Path::new("/proof"), &mut tell).await
+    let place = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.place;
+    let mut tell = |line: &str| shared.trace.line(format_args!("archive {line}"));
+    restore::prove(world, &place, Path::new("/proof"), &mut tell).await.map_err(|error| error.to_string())
 }
 
 /// Restores a moment. The last entry in it must be one of those that are `wanted`.
@@ -205,10 +198,11 @@ async fn check_moment(
     directory: &Path,
     shared: &Shared,
 ) -> Result<(), String> {
-    let place = config::backup(world, Path::new(CONFIG))?.place;
-    let trace = shared.trace.clone();
-    let mut tell = |line: &str| trace.line(format_args!("archive {line}"));
-    let restored = restore::restore(world, &place, moment, directory, &mut 0, &mut tell).await?;
+    let place = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.place;
+    let mut tell = |line: &str| shared.trace.line(format_args!("archive {line}"));
+    let restored = restore::restore(world, &place, moment, directory, &mut 0, &mut tell)
+        .await
+        .map_err(|error| error.to_string())?;
     let is_time = matches!(moment, Moment::Time { .. });
     if !wanted.contains(&restored.index) {
         return Err(format!("the state after entry {} was restored", restored.index));

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::header::{HeaderValue, LOCATION};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rqlite::world::Net;
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::shared::{Phase, Shared};
 use crate::checks::invariants::changes::Copy;
-use crate::clients::http::{Client, Manner};
+use crate::clients::http::Client;
 use crate::random::Random;
 use crate::world::net::SimNet;
 
@@ -96,10 +96,13 @@ impl Endpoint {
         let mut result = Err("changes: the database could not be read".to_string());
         for _ in 0..120 {
             for table in Copy::TABLES {
-                let query = json!([format!("SELECT rowid AS rowid, * FROM {table}")]).to_string().into();
+                let query = json!([format!("SELECT rowid AS rowid, * FROM {table}")]).to_string();
                 let path = "/db/query?level=strong&associative";
-                let manner = Manner::quick(std::time::Duration::from_secs(20));
-                let answer = client.call(Method::POST, path, query, manner).await.ok().and_then(|answer| answer.json());
+                let answer = client
+                    .post(path, query, std::time::Duration::from_secs(20))
+                    .await
+                    .ok()
+                    .and_then(|answer| answer.json());
                 let Some(rows) = answer.as_ref().and_then(|answer| answer["results"][0]["rows"].as_array()) else {
                     break;
                 };

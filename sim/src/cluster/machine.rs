@@ -157,11 +157,8 @@ impl Machine {
         self.shared.hold_address(&self.name).await;
         let (world, config) = (self.world(&seed), self.config());
         let (stop, stopped) = watch::channel(false);
-        let hosts = self.hosts();
-        {
-            let mut life = self.life();
-            (life.stop, life.hosts) = (Some(stop), hosts);
-        }
+        self.life().stop = Some(stop);
+        self.life().hosts = self.hosts();
         let announced = trace.clone();
         let announce = move |address: &str| announced.line(format_args!("{address} ready"));
         let run = rqlite::node::run(world, config, stopped, Box::new(announce));
@@ -257,19 +254,15 @@ impl Machine {
     /// Makes the next process on this machine a copy of `original`, with the same version: with its data if `has_data`,
     /// otherwise only with its id. An older version would be refused for its age once all others have the new one.
     pub fn become_copy(&self, original: &Machine, has_data: bool) {
-        match has_data {
-            true => self.disk.copy(&original.disk),
-            false => {
-                self.disk.kill();
-                self.disk.wipe();
-                self.disk.undisturbed(|| self.prepare_disk());
-            }
+        if has_data {
+            self.disk.copy(&original.disk);
+        } else {
+            self.disk.kill();
+            self.disk.wipe();
+            self.disk.undisturbed(|| self.prepare_disk());
         }
-        let is_upgraded = original.is_upgraded();
-        {
-            let mut life = self.life();
-            (life.copied, life.is_to_be_upgraded) = (Some(original.name.clone()), is_upgraded);
-        }
+        self.life().copied = Some(original.name.clone());
+        self.life().is_to_be_upgraded = original.is_upgraded();
         self.begin();
     }
 
@@ -300,20 +293,6 @@ impl Machine {
     /// The address at which other nodes reach this one now.
     pub fn raft_addr(&self) -> String {
         self.shared.raft_addr(&self.name)
-    }
-
-    /// Gives the next process another address.
-    pub fn move_away(&self) {
-        self.shared.move_away(&self.name);
-    }
-
-    /// Gives the next process the address of `other`, which gets that of this one if they swap, and otherwise a new one. Both have to be
-    /// restarted.
-    pub fn take_address(&self, other: &Self, they_swap: bool) {
-        match they_swap {
-            true => self.shared.swap_addresses(&self.name, &other.name),
-            false => self.shared.take_address(&self.name, &other.name),
-        }
     }
 
     /// Gives the next process an empty data directory. Does nothing if no process has run yet.
@@ -419,7 +398,8 @@ impl Machine {
     /// enough space.
     pub fn restorer(&self, seed: &Random, is_upgraded: bool) -> World {
         self.disk.set_size(None);
-        let observer = Box::new(archive::Restoring::new(&self.disk, &self.shared, is_upgraded));
+        let observer =
+            Box::new(archive::Restoring { disk: self.disk.clone(), shared: self.shared.clone(), is_upgraded });
         let (alive, trace) = (Random::new(self.options.seed).fork("chaos"), self.shared.trace.clone());
         let chaos = Arc::new(SimChaos::new("archive", alive, seed.fork("chaos"), trace, observer));
         World { chaos, ..self.world(seed) }

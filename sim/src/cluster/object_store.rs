@@ -10,8 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bucket::{Fate, Name, Object, Objects, Trouble};
-use bytes::Bytes;
-use hyper::Method;
 use parking_lot::Mutex;
 use rqlite::auto::history::archiver::FIRST_REST;
 use rqlite::world::Net;
@@ -21,7 +19,7 @@ use serde_json::{Value, json};
 use super::shared::{Phase, Shared};
 use crate::checks::invariants::kept;
 use crate::checks::invariants::uploads::{self, Upload};
-use crate::clients::http::{Client, Manner};
+use crate::clients::http::Client;
 use crate::database::backup_form::{Form, Format};
 use crate::plan::storage::Storage;
 use crate::random::Random;
@@ -161,8 +159,7 @@ impl Store {
             tokio::time::sleep(interval).await;
             let Some(leader) = self.shared.history().leader().map(str::to_string) else { continue };
             client.turn_to_machine(&leader);
-            let status =
-                client.call(Method::GET, "/status?key=auto_backups", Bytes::new(), Manner::quick(interval)).await;
+            let status = client.get("/status?key=auto_backups", interval).await;
             let index = status.ok().and_then(|status| status.json()?["last_index"].as_str()?.parse::<u64>().ok());
             let Some(index) = index.filter(|index| *index > 0) else { continue };
             let versions = self.objects.versions(BUCKET, NAME).into_iter().flatten();

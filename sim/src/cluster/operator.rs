@@ -97,9 +97,10 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
             2 => {
                 let other = &machines[random.below(machines.len() as u64) as usize];
                 if random.chance(1, 3) || other.name() == chosen.name() {
-                    chosen.move_away();
+                    shared.move_away(chosen.name());
                 } else {
-                    chosen.take_address(other, random.chance(1, 2));
+                    let change = if random.chance(1, 2) { Shared::swap_addresses } else { Shared::take_address };
+                    change(&shared, chosen.name(), other.name());
                     other.ask_to_stop();
                     shared.trace.line(format_args!("operator moves {} to {}", other.name(), other.raft_addr()));
                     shared.history().reached.note("members: got the address of another node");

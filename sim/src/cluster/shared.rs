@@ -18,9 +18,10 @@ use crate::world::net::{NetworkState, RAFT_PORTS};
 use crate::world::trace::Trace;
 
 /// The phases of a run, in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// The first client creates the schema.
+    #[default]
     Setup,
     /// Clients call, and the nemesis injects faults.
     Chaos,
@@ -74,6 +75,7 @@ impl Addresses {
     }
 }
 
+#[derive(Default)]
 struct Stage {
     phase: Phase,
     /// See [`Shared::is_quiet`].
@@ -90,18 +92,12 @@ impl Shared {
     pub fn new(trace: Trace, clients: u64) -> Self {
         let scratch = Scratch::new();
         Self {
-            history: Arc::new(Mutex::new(History::default())),
+            history: Arc::default(),
             trace,
             network: NetworkState::default(),
             addresses: Arc::default(),
             orders: Arc::default(),
-            stage: Arc::new(Mutex::new(Stage {
-                phase: Phase::Setup,
-                is_quiet: false,
-                lacks_writes: false,
-                busy_clients: clients,
-                resting: Vec::new(),
-            })),
+            stage: Arc::new(Mutex::new(Stage { busy_clients: clients, ..Stage::default() })),
             model: Arc::new(Mutex::new(Model::new(&scratch))),
             scratch: Arc::new(scratch),
         }
@@ -112,7 +108,6 @@ impl Shared {
         Self { network: self.network.clone(), ..Self::new(self.trace.clone(), 1) }
     }
 
-    /// The history.
     pub fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock()
     }
@@ -154,11 +149,8 @@ impl Shared {
 
     /// Begins to use the address of the machine `name`, as soon as the process that had it has ended.
     pub async fn hold_address(&self, name: &str) {
-        {
-            let mut addresses = self.addresses();
-            for (address, _) in addresses.held.extract_if(.., |_, holder| holder == name) {
-                self.network.lead(&address, None);
-            }
+        for (address, _) in self.addresses().held.extract_if(.., |_, holder| holder == name) {
+            self.network.lead(&address, None);
         }
         while !self.try_hold_address(name) {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -180,7 +172,6 @@ impl Shared {
         self.addresses.lock()
     }
 
-    /// The present phase.
     pub fn phase(&self) -> Phase {
         self.stage().phase
     }
@@ -202,12 +193,10 @@ impl Shared {
         self.stage().lacks_writes
     }
 
-    /// Changes [`Shared::lacks_writes`].
     pub fn set_lacks_writes(&self, lacks_writes: bool) {
         self.stage().lacks_writes = lacks_writes;
     }
 
-    /// Changes [`Shared::is_quiet`].
     pub fn set_quiet(&self, is_quiet: bool) {
         self.stage().is_quiet = is_quiet;
     }
@@ -227,7 +216,6 @@ impl Shared {
         self.stage().busy_clients
     }
 
-    /// Records that a client has finished.
     pub fn finish_client(&self) {
         self.stage().busy_clients -= 1;
     }

@@ -95,14 +95,11 @@ impl Form {
     /// Turns a complete backup of this form back into a database. Fails if `bytes` isn't such a backup.
     pub fn restore(self, scratch: &Scratch, bytes: &[u8]) -> Result<Database, String> {
         let mut plain = Vec::new();
-        let bytes = match self.is_compressed {
-            false => bytes,
-            true => {
-                let unpacked = MultiGzDecoder::new(bytes).read_to_end(&mut plain);
-                unpacked.map_err(|error| format!("backups: a compressed backup can't be unpacked: {error}"))?;
-                &plain
-            }
-        };
+        if self.is_compressed {
+            let unpacked = MultiGzDecoder::new(bytes).read_to_end(&mut plain);
+            unpacked.map_err(|error| format!("backups: a compressed backup can't be unpacked: {error}"))?;
+        }
+        let bytes = if self.is_compressed { &plain } else { bytes };
         let unreadable = |error: rusqlite::Error| format!("backups: a backup can't be read: {error}");
         self.format.check_start(bytes)?;
         if self.format != Format::Sql {

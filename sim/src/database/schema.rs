@@ -48,14 +48,14 @@ pub fn write(op: OpId, random: &mut Random, value_bytes: u64) -> (Vec<Statement>
     let mut statements = changes(op, random, value_bytes);
     let transaction = random.chance(2, 3);
     if random.chance(1, 3) {
-        statements.extend(match transaction {
-            true => risky(op, random),
+        statements.extend(if transaction {
+            risky(op, random)
+        } else if random.chance(1, 4) {
             // The pragma has no effect inside a transaction.
-            false if random.chance(1, 4) => {
-                vec![statement(random.one_of(["PRAGMA foreign_keys=ON", "PRAGMA foreign_keys=OFF"]), vec![])]
-            }
+            vec![statement(random.one_of(["PRAGMA foreign_keys=ON", "PRAGMA foreign_keys=OFF"]), vec![])]
+        } else {
             // Here each statement takes effect by itself, and half a transfer would lose money.
-            false => risky(op, random).into_iter().filter(|risky| !risky.sql.contains("account")).collect(),
+            risky(op, random).into_iter().filter(|risky| !risky.sql.contains("account")).collect()
         });
     }
     // This statement fails: within a transaction all others are undone, otherwise only this one has no effect.

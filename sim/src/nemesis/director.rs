@@ -239,7 +239,7 @@ fn on_machine(step: Step, sim: &mut turmoil::Sim<'_>, now: Duration, nemesis: &m
         Spoil(_, sql) => machine.spoil(sql),
         Damage(_) => machine.damage(),
         Move(_) => {
-            machine.move_away();
+            shared.move_away(machine.name());
             machine.ask_to_stop();
         }
         Remove(_) => shared.orders().push_back(Order::Remove(machine.name().into())),

@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use hyper::Method;
 use serde_json::Value;
 
 use crate::checks::invariants;
-use crate::clients::http::{Answer, Client, Manner, Vanishes};
+use crate::clients::http::{Answer, CallOptions, Client, Vanishes};
 use crate::clients::loads::vanish_during_load;
 use crate::clients::progress;
 use crate::clients::reads::{LEVELS, read_at};
@@ -27,7 +26,7 @@ const TRIES: usize = 60;
 /// Pause between two tries.
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 /// For requests that a node can answer without work.
-const SECOND: Manner = Manner::quick(Duration::from_secs(1));
+const SECOND: Duration = Duration::from_secs(1);
 /// A read that goes through the log.
 const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
 
@@ -100,10 +99,9 @@ pub async fn check_everything(
 /// Checks the whole history with what is in the database at the end.
 async fn check_last_backup(client: &mut Client, shared: &Shared) {
     let floor = shared.history().floor();
-    let manner = Manner::quick(Duration::from_secs(20));
     let mut last = None;
     for _ in 0..TRIES {
-        match client.call(Method::GET, "/db/backup", Bytes::new(), manner).await {
+        match client.get("/db/backup", Duration::from_secs(20)).await {
             Ok(answer) if answer.status == 200 => {
                 if let Some(ops) = shared.check_backup(Some(floor), Form::PLAIN, answer.index, &answer.body) {
                     shared.history().check_end(&ops, &shared.scratch);
@@ -143,8 +141,7 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
                 let is_done = !path.starts_with("/db/load") || answer.body.starts_with(b"{\"results\":[{");
                 (statuses.contains(&answer.status) && is_done).then_some(())
             };
-            let patience = Manner::quick(Duration::from_secs(5));
-            let done = ask_until(client, at, (method, path, body), patience, is_good).await;
+            let done = ask_until(client, at, (method, path, body), Duration::from_secs(5), is_good).await;
             let hangs = done.map_err(|last| format!("stops: {path} of {name} hangs after all faults ended: {last}"));
             shared.history().record_check(hangs);
         }
@@ -158,7 +155,7 @@ async fn check_history_goes_on(client: &mut Client, store: &Store, shared: &Shar
         if let Some(leader) = shared.history().leader() {
             client.turn_to_machine(leader);
         }
-        let status = client.call(Method::GET, "/status", Bytes::new(), SECOND).await;
+        let status = client.get("/status", SECOND).await;
         let mut status = status.ok().and_then(|status| status.json()).unwrap_or_default();
         let changed = status["store"]["db_applied_index"].as_u64();
         history = status["auto_backups"]["history"].take();
@@ -176,16 +173,16 @@ async fn ask_until<T>(
     client: &mut Client,
     at: usize,
     (method, path, body): (Method, &str, &'static str),
-    manner: Manner,
+    timeout: Duration,
     wanted: impl Fn(&Answer) -> Option<T>,
 ) -> Result<T, String> {
     let mut last = String::new();
     for _ in 0..TRIES {
         client.turn_to(at);
-        match client.call(method.clone(), path, body.into(), manner).await {
+        match client.call(method.clone(), path, body, timeout).await {
             Ok(answer) => match wanted(&answer) {
                 Some(found) => return Ok(found),
-                None => last = format!("{} {}", answer.status, String::from_utf8_lossy(&answer.body)),
+                None => last = format!("{} {}", answer.status, answer.text()),
             },
             Err(error) => last = error,
         }
@@ -222,8 +219,8 @@ async fn check_temporary_files(client: &mut Client, machines: &[Machine], shared
     let mut random = Random::new(shared.history().next_id());
     for format in Format::ALL {
         let path = Form { format, ..Form::PLAIN }.path();
-        let manner = Manner::quick(Duration::from_secs(20)).vanishing(Vanishes::Receiving(100));
-        let result = client.call(Method::GET, &path, Bytes::new(), manner).await;
+        let manner = CallOptions::new(Duration::from_secs(20)).vanishing(Vanishes::Receiving(100));
+        let result = client.get(&path, manner).await;
         // On nearly full disks, some formats are refused.
         if result.is_ok_and(|answer| answer.status == 200) {
             shared.history().record_violation("the harness: a client that vanished got an answer".into());

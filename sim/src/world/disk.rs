@@ -127,19 +127,10 @@ impl SimDisk {
             next_inode: ROOT + 1,
             process: 1,
             powered: true,
-            changes: 0,
-            syncs: 0,
-            temporaries: BTreeMap::new(),
-            armed: Vec::new(),
             size: CAPACITY,
             capacity: CAPACITY,
-            slowness: Duration::ZERO,
-            held_up: None,
-            slowed_down: None,
-            is_harness_reading: false,
-            was_full: false,
-            kept: None,
             random: Random::new(seed).fork("disk"),
+            ..State::default()
         };
         Self { shared: Arc::new(Shared { name: name.into(), clock, trace, state: Mutex::new(state) }) }
     }
@@ -302,28 +293,19 @@ impl SimDisk {
     /// Saves a copy of the disk for [`SimDisk::restore`].
     pub fn keep(&self) {
         let mut state = self.state();
-        state.kept = Some((state.inodes.clone(), state.next_inode));
+        state.kept = Some(state.image());
     }
 
     /// Replaces the disk by the saved copy. No process may be using it.
     pub fn restore(&self) {
-        let mut state = self.state();
-        let (inodes, next_inode) = state.kept.clone().expect("a copy was saved before");
-        (state.inodes, state.next_inode) = (inodes, next_inode);
-        state.begin_process();
-        state.collect();
+        let image = self.state().kept.clone().expect("a copy was saved before");
+        self.state().replace(image);
     }
 
     /// Replaces the disk by a copy of `other`. No process may be using it.
     pub fn copy(&self, other: &Self) {
-        let (inodes, next_inode) = {
-            let other = other.state();
-            (other.inodes.clone(), other.next_inode)
-        };
-        let mut state = self.state();
-        (state.inodes, state.next_inode) = (inodes, next_inode);
-        state.begin_process();
-        state.collect();
+        let image = other.state().image();
+        self.state().replace(image);
     }
 
     /// Flips one bit of a file on the medium. Returns false if the file has no such bit.
@@ -459,15 +441,9 @@ impl Disk for SimDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>> {
         let file = self.open_file(path, Open::Create)?;
-        let mut state = self.state();
-        let inode = state.inode(file.inode);
-        if inode.locked {
-            drop(state);
-            return self.traced(format_args!("lock {}", file.path), Err(io::ErrorKind::WouldBlock.into()));
-        }
-        inode.locked = true;
-        drop(state);
-        self.traced(format_args!("lock {}", file.path), Ok(()))?;
+        let was_locked = std::mem::replace(&mut self.state().inode(file.inode).locked, true);
+        let result = if was_locked { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) };
+        self.traced(format_args!("lock {}", file.path), result)?;
         Ok(Box::new(Lock(file)))
     }
 

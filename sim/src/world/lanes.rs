@@ -43,9 +43,10 @@ impl Lanes for SimLanes {
                 };
                 let service = disk.slowness() + Duration::from_millis(drawn_ms);
                 let service = disk.take_hold_up(&name).unwrap_or(service);
-                match service.is_zero() {
-                    true => tokio::task::yield_now().await,
-                    false => tokio::time::sleep(service).await,
+                if service.is_zero() {
+                    tokio::task::yield_now().await;
+                } else {
+                    tokio::time::sleep(service).await;
                 }
                 job();
             }

@@ -8,9 +8,7 @@ use futures::stream;
 use rqlite::db::backup::Format;
 use rqlite::store::backup::Options;
 
-use crate::single_store::{all, serve};
-
-const PLENTY: u64 = 1 << 30;
+use crate::single_store::{PLENTY, all, serve};
 
 #[test]
 fn a_backup_is_measured_on_a_full_disk_and_stays_the_same_after_a_checkpoint() {

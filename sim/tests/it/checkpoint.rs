@@ -17,7 +17,7 @@ use rqlite::world::{Disk, Open};
 use sim::random::Random;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 
-use crate::node_state::{DATA, Fate, Host, Known, Model, Node, Script, at_every_operation, survives};
+use crate::node_state::{DATA, Fate, Host, Known, Model, Node, Script, Trial, at_every_operation, survives};
 use workload::entries;
 
 /// How a node checkpoints while it applies entries.
@@ -38,37 +38,28 @@ enum Form {
 }
 
 impl Script for Checkpoints {
-    fn play(
-        &self,
-        _: &Host,
-        node: &mut Node,
-        model: &Model,
-        known: &mut Known,
-        random: &mut Random,
-    ) -> Result<(), Fault> {
+    fn play(&self, node: &mut Node, trial: &mut Trial<'_>) -> Result<(), Fault> {
         // The open readers, each with the index at which it is closed.
         let mut readers: Vec<(u64, Connection)> = Vec::new();
-        while node.index() < model.last() {
-            node.apply(model, known)?;
+        while node.index() < trial.model.last() {
+            node.apply(trial.model, &mut trial.known)?;
             let index = node.index();
             readers.retain(|(until, _)| *until > index);
-            if readers.len() < self.readers && random.chance(1, 3) && node_is_up(node) {
+            if readers.len() < self.readers && trial.random.chance(1, 3) && node_is_up(node) {
                 let reader = node.reader();
                 // If this fails, the reader just holds no transaction open.
                 let _ = reader.look(|raw| raw.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema"));
-                readers.push((index + 1 + random.below(2 * self.every), reader));
+                readers.push((index + 1 + trial.random.below(2 * self.every), reader));
             }
             if index.is_multiple_of(self.every) {
-                if self.form == Form::Background {
-                    background(node, model, known, random)?;
-                }
-                if self.form == Form::Steps {
-                    in_steps(node, model, known, random)?;
-                }
-                if self.form == Form::Frames {
-                    let outcome = node.machine.checkpoint()?;
-                    note(outcome, node.index(), known);
-                    assert!(outcome != Checkpoint::Busy || !readers.is_empty(), "busy without any reader");
+                match self.form {
+                    Form::Background => background(node, trial)?,
+                    Form::Steps => in_steps(node, trial)?,
+                    Form::Frames => {
+                        let outcome = node.machine.checkpoint()?;
+                        note(outcome, node.index(), &mut trial.known);
+                        assert!(outcome != Checkpoint::Busy || !readers.is_empty(), "busy without any reader");
+                    }
                 }
             }
         }
@@ -81,44 +72,44 @@ fn node_is_up(node: &Node) -> bool {
     node.world.disk.free_space(Path::new("/")).is_ok()
 }
 
-fn background(node: &mut Node, model: &Model, known: &mut Known, random: &mut Random) -> Result<(), Fault> {
+fn background(node: &mut Node, trial: &mut Trial<'_>) -> Result<(), Fault> {
     let Some(background) = node.machine.begin_background()? else {
         return Ok(());
     };
-    some_entries(node, model, known, random)?;
+    some_entries(node, trial)?;
     background.copy()?;
-    some_entries(node, model, known, random)?;
+    some_entries(node, trial)?;
     let outcome = node.machine.end_background(background)?;
-    note(outcome, node.index(), known);
+    note(outcome, node.index(), &mut trial.known);
     Ok(())
 }
 
-fn in_steps(node: &mut Node, model: &Model, known: &mut Known, random: &mut Random) -> Result<(), Fault> {
+fn in_steps(node: &mut Node, trial: &mut Trial<'_>) -> Result<(), Fault> {
     let mut progress = Progress::new(2);
     loop {
         match node.machine.continue_checkpoint(&mut progress)? {
             Step::Sync(wal) => wal.sync().map_err(Fault::io("checkpoint"))?,
             Step::Copy(background) => {
-                some_entries(node, model, known, random)?;
+                some_entries(node, trial)?;
                 background.copy()?;
-                some_entries(node, model, known, random)?;
+                some_entries(node, trial)?;
                 progress.copied = Some(background);
             }
             Step::Done(outcome) => {
-                note(outcome, node.index(), known);
+                note(outcome, node.index(), &mut trial.known);
                 break;
             }
         }
     }
-    some_entries(node, model, known, random)?;
+    some_entries(node, trial)?;
     while node.machine.shorten_wal()? {
-        some_entries(node, model, known, random)?;
+        some_entries(node, trial)?;
     }
-    some_entries(node, model, known, random)?;
+    some_entries(node, trial)?;
     node.machine.empty_short_wal().map(drop)
 }
 
-fn some_entries(node: &mut Node, model: &Model, known: &mut Known, random: &mut Random) -> Result<(), Fault> {
+fn some_entries(node: &mut Node, Trial { model, known, random, .. }: &mut Trial<'_>) -> Result<(), Fault> {
     for _ in 0..random.below(4).min(model.last() - node.index()) {
         node.apply(model, known)?;
     }
@@ -194,7 +185,8 @@ fn no_failed_sync_of_a_checkpoint_is_passed_over() {
             let mut node = host.start().expect("the disk doesn't fail");
             host.disk.arm(Failure { counted: Counted::Syncs, path: ".sqlite".into(), after: nth, error: Error::Io });
             let script = Checkpoints { form, readers: 1, every: 5 };
-            let played = script.play(&host, &mut node, &model, &mut Known::default(), &mut Random::new(8));
+            let mut trial = Trial { host: &host, model: &model, known: Known::default(), random: Random::new(8) };
+            let played = script.play(&mut node, &mut trial);
             if host.disk.disarm() > 0 {
                 assert!(nth > 0, "{form:?} syncs nothing");
                 break;
@@ -210,10 +202,7 @@ fn in_checkpointing(seed: u64) -> (Model, Host, u64) {
     let model = Model::new(entries(seed, 12));
     for nth in 0.. {
         let host = Host::new(seed);
-        let mut node = host.start().expect("the disk doesn't fail");
-        while node.index() < model.last() {
-            node.apply(&model, &mut Known::default()).expect("the disk doesn't fail");
-        }
+        let mut node = host.start_at(&model, model.last());
         // Cuts the power at the `nth` change to a database file. The first of them come before `db.state` says
         // `checkpointing`.
         let failure = Failure { counted: Counted::Changes, path: ".sqlite".into(), after: nth, error: Error::PowerCut };
@@ -235,7 +224,7 @@ fn in_checkpointing(seed: u64) -> (Model, Host, u64) {
 fn a_damaged_wal_in_checkpointing_is_refused() {
     let wal = Path::new(DATA).join("db/1.sqlite-wal");
     for seed in 0..60 {
-        let (model, host, frames) = in_checkpointing(seed);
+        let (_, host, frames) = in_checkpointing(seed);
         let length = host.disk.content(&wal).expect("the WAL is there").len() as u64;
         assert_eq!(length, 32 + frames * (24 + 4096), "the WAL doesn't end with its last frame");
         let mut random = Random::new(seed).fork("damage");
@@ -248,7 +237,6 @@ fn a_damaged_wal_in_checkpointing_is_refused() {
         }
         let why = host.start().map(drop).expect_err("damage was accepted");
         assert!(why.contains("1.sqlite-wal is damaged: "), "{why}");
-        drop(model);
     }
 }
 

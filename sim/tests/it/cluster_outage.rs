@@ -2,31 +2,28 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Client;
 use tokio::time::sleep;
 
-use super::small_cluster::{self, NON_VOTER, PATIENCE, Pair, VOTER, get, hand_over, rows, until};
-
-const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
-const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
+use crate::small_cluster::{
+    self, CREATE, INSERT, NON_VOTER, PATIENCE, Pair, VOTER, execute, get, hand_over, retry_get, retry_post, rows,
+};
 
 /// The outage lasts several times as long as any timeout of the queue.
 #[test]
 fn a_queued_write_waits_for_a_leader_however_long() {
     small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
-        until(&mut leader, Method::POST, "/db/execute", CREATE).await;
+        execute(&mut leader, CREATE).await;
         turmoil::partition("n1", VOTER);
         sleep(Duration::from_secs(10)).await;
         for node in [&mut leader, &mut follower] {
-            let patience = Manner::quick(Duration::from_secs(1));
-            let queued = node.call(Method::POST, "/db/execute?queue&noleader", INSERT.into(), patience).await;
+            let queued = node.post("/db/execute?queue&noleader", INSERT, Duration::from_secs(1)).await;
             assert_eq!(queued.unwrap().status, 200);
         }
         sleep(Duration::from_secs(130)).await;
         turmoil::repair("n1", VOTER);
         for node in [&mut leader, &mut follower] {
-            until(node, Method::POST, "/db/execute?queue&wait", "[]").await;
+            retry_post(node, "/db/execute?queue&wait", "[]").await;
         }
         assert_eq!(rows(&mut leader).await, 2);
     });
@@ -36,18 +33,18 @@ fn a_queued_write_waits_for_a_leader_however_long() {
 #[test]
 fn a_queued_write_waits_until_the_leader_has_disk_space() {
     small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
-        until(&mut follower, Method::POST, "/db/execute", CREATE).await;
+        execute(&mut follower, CREATE).await;
         hand_over(&mut leader, "n1").await;
         // This is less than the reserve.
         disk.set_size(Some(disk.used() + (20 << 20)));
         sleep(Duration::from_secs(2)).await;
         for node in [&mut leader, &mut follower] {
-            let queued = node.call(Method::POST, "/db/execute?queue&wait&timeout=3s", INSERT.into(), PATIENCE).await;
+            let queued = node.post("/db/execute?queue&wait&timeout=3s", INSERT, PATIENCE).await;
             assert_eq!(queued.unwrap().status, 408);
         }
         disk.set_size(None);
         for node in [&mut leader, &mut follower] {
-            until(node, Method::POST, "/db/execute?queue&wait", "[]").await;
+            retry_post(node, "/db/execute?queue&wait", "[]").await;
         }
         assert_eq!(rows(&mut leader).await, 2);
     });
@@ -57,16 +54,15 @@ fn a_queued_write_waits_until_the_leader_has_disk_space() {
 #[test]
 fn a_queued_write_happens_although_nobody_waits_any_more() {
     small_cluster::play(VOTER, async |Pair { mut leader, .. }| {
-        until(&mut leader, Method::POST, "/db/execute", CREATE).await;
+        execute(&mut leader, CREATE).await;
         turmoil::partition("n1", VOTER);
         sleep(Duration::from_secs(10)).await;
         for _ in 0..2 {
-            let queued =
-                leader.call(Method::POST, "/db/execute?queue&noleader&wait&timeout=1s", INSERT.into(), PATIENCE);
+            let queued = leader.post("/db/execute?queue&noleader&wait&timeout=1s", INSERT, PATIENCE);
             assert_eq!(queued.await.unwrap().status, 408);
         }
         turmoil::repair("n1", VOTER);
-        until(&mut leader, Method::POST, "/db/execute?queue&wait", "[]").await;
+        retry_post(&mut leader, "/db/execute?queue&wait", "[]").await;
         assert_eq!(rows(&mut leader).await, 2);
     });
 }
@@ -75,13 +71,13 @@ fn a_queued_write_happens_although_nobody_waits_any_more() {
 #[test]
 fn a_forwarded_queued_write_is_not_sent_again_if_it_may_still_happen() {
     small_cluster::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut leader, _, mut replica], _| {
-        until(&mut replica, Method::POST, "/db/execute", CREATE).await;
+        execute(&mut replica, CREATE).await;
         hand_over(&mut leader, "n1").await;
-        until(&mut replica, Method::POST, "/db/execute?queue&wait", CREATE).await;
+        retry_post(&mut replica, "/db/execute?queue&wait", CREATE).await;
         turmoil::partition("n1", VOTER);
-        let queued = replica.call(Method::POST, "/db/execute?queue&wait&timeout=20s", INSERT.into(), PATIENCE).await;
+        let queued = replica.post("/db/execute?queue&wait&timeout=20s", INSERT, PATIENCE).await;
         turmoil::repair("n1", VOTER);
-        until(&mut replica, Method::POST, "/db/execute?queue&wait", "[]").await;
+        retry_post(&mut replica, "/db/execute?queue&wait", "[]").await;
         assert_eq!(rows(&mut leader).await, 1);
         assert_eq!(queued.unwrap().status, 500);
     });
@@ -93,29 +89,25 @@ fn a_node_that_leads_again_waits_before_it_reaps() {
     async fn members(node: &mut Client) -> usize {
         get(node, "/status?key=store.nodes").await.as_array().expect("it is a list").len()
     }
-    small_cluster::run(
-        1,
-        &["n1", "n2", NON_VOTER],
-        &["-raft-reap-read-only-node-timeout=10s"],
-        async |[mut n1, mut n2, mut r1], _| {
-            for node in [&mut n1, &mut n2, &mut r1] {
-                until(node, Method::GET, "/readyz?sync", "").await;
-            }
-            hand_over(&mut n1, "n1").await;
-            sleep(Duration::from_secs(12)).await;
-            // The leader looks once a second. In some of these rounds, it never sees that it doesn't lead.
-            for _ in 0..4 {
-                ["n1", "n2"].into_iter().for_each(|node| turmoil::partition(node, NON_VOTER));
-                hand_over(&mut n1, "n2").await;
-                hand_over(&mut n2, "n1").await;
-                sleep(Duration::from_secs(4)).await;
-                assert_eq!(members(&mut n1).await, 3);
-                ["n1", "n2"].into_iter().for_each(|node| turmoil::repair(node, NON_VOTER));
-                sleep(Duration::from_millis(8_000)).await;
-            }
+    let flags = &["-raft-reap-read-only-node-timeout=10s"];
+    small_cluster::run(1, &["n1", "n2", NON_VOTER], flags, async |[mut n1, mut n2, mut r1], _| {
+        for node in [&mut n1, &mut n2, &mut r1] {
+            retry_get(node, "/readyz?sync").await;
+        }
+        hand_over(&mut n1, "n1").await;
+        sleep(Duration::from_secs(12)).await;
+        // The leader looks once a second. In some of these rounds, it never sees that it doesn't lead.
+        for _ in 0..4 {
             ["n1", "n2"].into_iter().for_each(|node| turmoil::partition(node, NON_VOTER));
-            sleep(Duration::from_secs(13)).await;
-            assert_eq!(members(&mut n1).await, 2);
-        },
-    );
+            hand_over(&mut n1, "n2").await;
+            hand_over(&mut n2, "n1").await;
+            sleep(Duration::from_secs(4)).await;
+            assert_eq!(members(&mut n1).await, 3);
+            ["n1", "n2"].into_iter().for_each(|node| turmoil::repair(node, NON_VOTER));
+            sleep(Duration::from_millis(8_000)).await;
+        }
+        ["n1", "n2"].into_iter().for_each(|node| turmoil::partition(node, NON_VOTER));
+        sleep(Duration::from_secs(13)).await;
+        assert_eq!(members(&mut n1).await, 2);
+    });
 }

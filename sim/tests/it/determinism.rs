@@ -1,20 +1,13 @@
 //! A seed determines the whole run: its trace is the same, byte for byte, in every process.
 
 use std::path::Path;
-use std::process::Command;
+
+use crate::harness::run_sim;
 
 /// Runs a seed in a process of its own and returns its trace.
 fn trace(seed: u64, directory: &Path, extra: &[&str]) -> Vec<u8> {
     let path = directory.join("trace");
-    let seed = seed.to_string();
-    let output = Command::new(env!("CARGO_BIN_EXE_sim"))
-        .args(["--seed", &seed, "--trace"])
-        .arg(&path)
-        .args(extra)
-        .output()
-        .expect("the binary is built with this test");
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{}", told.lines().last().unwrap_or_default());
+    run_sim(&[&["--seed", &seed.to_string(), "--trace", path.to_str().unwrap()], extra].concat());
     std::fs::read(path).expect("the run wrote its trace")
 }
 

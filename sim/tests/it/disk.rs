@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use rqlite::world::disk::{Disk, Open, read_small, replace_small};
+use rqlite::world::disk::{Disk, File, Open, read_small, replace_small};
 use sim::world::disk::{Counted, Error, Failure, PowerFailure, SimDisk};
 
 fn path(text: &str) -> &Path {
@@ -21,19 +21,19 @@ fn disk(seed: u64) -> SimDisk {
     disk
 }
 
-/// Creates the file `/d/f` with `content`, and makes it durable.
-fn file(disk: &SimDisk, content: &[u8]) {
+/// Creates the file `/d/f` with `content`, and makes it durable. Returns the open file.
+fn file(disk: &SimDisk, content: &[u8]) -> Box<dyn File> {
     let file = disk.open(path("/d/f"), Open::CreateNew).unwrap();
     file.write_at(content, 0).unwrap();
     file.sync().unwrap();
     disk.sync_dir(path("/d")).unwrap();
+    file
 }
 
 #[test]
 fn a_power_failure_drops_what_was_not_synced() {
     let disk = disk(1);
-    file(&disk, b"old");
-    let open = disk.open(path("/d/f"), Open::Write).unwrap();
+    let open = file(&disk, b"old");
     open.write_at(b"new and longer", 0).unwrap();
     assert_eq!(read(&disk, "/d/f").unwrap(), b"new and longer");
     disk.power_fail(PowerFailure::DropAll);
@@ -43,8 +43,7 @@ fn a_power_failure_drops_what_was_not_synced() {
 #[test]
 fn a_kill_drops_nothing_but_handles_and_locks() {
     let disk = disk(1);
-    file(&disk, b"old");
-    let open = disk.open(path("/d/f"), Open::Write).unwrap();
+    let open = file(&disk, b"old");
     let lock = disk.lock(path("/d/LOCK")).unwrap();
     assert_eq!(disk.lock(path("/d/LOCK")).err().unwrap().kind(), std::io::ErrorKind::WouldBlock);
     open.write_at(b"new", 0).unwrap();
@@ -97,8 +96,7 @@ fn replacing_a_small_file_is_all_or_nothing_at_every_operation() {
         for after in 0..8 {
             let disk = disk(seed);
             file(&disk, b"old");
-            let failure = Failure { counted: Counted::Changes, path: String::new(), after, error: Error::PowerCut };
-            disk.arm(failure);
+            disk.arm(Failure { counted: Counted::Changes, path: String::new(), after, error: Error::PowerCut });
             let done = replace_small(&disk, path("/d/f"), b"new").is_ok();
             disk.power_fail(PowerFailure::Random);
             let content = read(&disk, "/d/f").unwrap();
@@ -114,19 +112,13 @@ fn a_random_power_failure_tears_a_write_by_sectors() {
     let mut seen = [0, 0, 0];
     for seed in 0..200 {
         let disk = disk(seed);
-        file(&disk, &[0; 5000]);
-        let open = disk.open(path("/d/f"), Open::Write).unwrap();
+        let open = file(&disk, &[0; 5000]);
         open.write_at(&[1; 4000], 700).unwrap();
         disk.power_fail(PowerFailure::Random);
         let content = read(&disk, "/d/f").unwrap();
         let ones = content.iter().filter(|byte| **byte == 1).count();
-        seen[if ones == 0 {
-            0
-        } else if ones == 4000 {
-            2
-        } else {
-            1
-        }] += 1;
+        // Nothing, a part, or all of the write has survived.
+        seen[usize::from(ones > 0) + usize::from(ones == 4000)] += 1;
         for sector in content[..4608].chunks(512).skip(2) {
             assert!(sector.iter().all(|byte| *byte == sector[0]), "a sector was torn");
         }
@@ -139,11 +131,9 @@ fn what_a_failed_sync_forgot_is_not_written_by_the_next_one() {
     let mut lost = 0;
     for seed in 0..40 {
         let disk = disk(seed);
-        file(&disk, &[0; 8192]);
-        let open = disk.open(path("/d/f"), Open::Write).unwrap();
+        let open = file(&disk, &[0; 8192]);
         open.write_at(&[1; 4096], 0).unwrap();
-        let failure = Failure { counted: Counted::Syncs, path: "/f".into(), after: 0, error: Error::Io };
-        disk.arm(failure);
+        disk.arm(Failure { counted: Counted::Syncs, path: "/f".into(), after: 0, error: Error::Io });
         assert_eq!(open.sync().unwrap_err().raw_os_error(), Some(libc::EIO));
         open.write_at(&[2; 4096], 4096).unwrap();
         open.sync().unwrap();
@@ -174,8 +164,7 @@ fn a_full_disk_takes_nothing_new_and_has_room_again_after_a_remove() {
 #[test]
 fn without_power_nothing_works_and_nothing_changes() {
     let disk = disk(1);
-    file(&disk, b"old");
-    let open = disk.open(path("/d/f"), Open::Write).unwrap();
+    let open = file(&disk, b"old");
     disk.cut();
     assert!(open.write_at(b"new", 0).is_err());
     assert!(open.read_at(&mut [0], 0).is_err());
@@ -202,8 +191,7 @@ fn contents_are_those_of_a_vector() {
     let mut random = sim::random::Random::new(7);
     for seed in 0..30 {
         let disk = disk(seed);
-        file(&disk, b"");
-        let open = disk.open(path("/d/f"), Open::Write).unwrap();
+        let open = file(&disk, b"");
         let (mut model, mut durable) = (Vec::new(), Vec::new());
         for _ in 0..200 {
             match random.below(10) {

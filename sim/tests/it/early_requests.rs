@@ -2,27 +2,24 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::json;
-use sim::clients::http::Manner;
 use tokio::time::Instant;
 
-use super::small_cluster::{self, until};
+use crate::small_cluster::{self, PATIENCE, retry_get};
 
 /// Some clients look only at the status, and would take `store not open` for a success.
 #[test]
 fn no_statement_fails_with_status_200_while_a_node_starts() {
     small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
         disk.set_slowness(Duration::from_millis(500));
-        let patience = Manner::quick(Duration::from_secs(60));
         loop {
             let began = Instant::now();
-            let answer = node.call(Method::POST, "/db/execute", r#"["CREATE TABLE t(id)"]"#.into(), patience).await;
+            let answer = node.post("/db/execute", r#"["CREATE TABLE t(id)"]"#, Duration::from_secs(60)).await;
             let Some(answer) = answer.ok().filter(|answer| answer.status == 200) else {
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 continue;
             };
-            let body = String::from_utf8_lossy(&answer.body);
+            let body = answer.text();
             assert!(!body.contains("error"), "{body}");
             assert!(began.elapsed() > Duration::from_secs(1), "the node had started before the request");
             return;
@@ -35,9 +32,9 @@ fn no_statement_fails_with_status_200_while_a_node_starts() {
 fn a_new_cluster_has_transactions_as_soon_as_it_is_ready() {
     small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
         disk.set_slowness(Duration::from_millis(500));
-        until(&mut node, Method::GET, "/readyz", "").await;
+        retry_get(&mut node, "/readyz").await;
         let begin = json!({"baton": null, "requests": [{"type": "execute", "stmt": {"sql": "BEGIN"}}]}).to_string();
-        let answer = node.call(Method::POST, "/v3/pipeline", begin.into(), small_cluster::PATIENCE).await;
+        let answer = node.post("/v3/pipeline", begin, PATIENCE).await;
         let result = answer.unwrap().json().unwrap()["results"][0].take();
         assert_eq!(result["type"], "ok", "{result}");
     });

@@ -2,17 +2,12 @@
 //! start, append, apply, checkpoint, purge, backup, load and the swap of the database. No acknowledged write may be
 //! lost, and a load must be there completely or not at all. `cargo xtask sim --every-operation SEED` tries every n.
 
-use std::process::Command;
+use crate::harness::run_sim;
 
 /// Runs a short simulation whose disk fails at change `nth`. Returns how many changes there were.
 fn changes(nth: u64, error: &str) -> u64 {
-    let output = Command::new(env!("CARGO_BIN_EXE_sim"))
-        .args(["--seed", "1", "--fail-at", &nth.to_string(), "--error", error])
-        .output()
-        .expect("the binary is built with this test");
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "at {nth}, {error}: {}", told.lines().last().unwrap_or_default());
-    let changes = told.lines().find_map(|line| line.strip_prefix("changes ")).expect("the run prints changes");
+    let output = run_sim(&["--seed", "1", "--fail-at", &nth.to_string(), "--error", error]);
+    let changes = output.lines().find_map(|line| line.strip_prefix("changes ")).expect("the run prints changes");
     changes.parse().expect("a number")
 }
 

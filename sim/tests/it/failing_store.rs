@@ -4,95 +4,74 @@ use std::time::Duration;
 
 use bucket::{Fate, Objects};
 use bytes::Bytes;
-use hyper::Method;
 use rqlite::auto::history::archiver::PACK;
 use serde_json::json;
-use sim::clients::http::Manner;
 use sim::cluster::object_store::BUCKET;
 use sim::world::clock;
 use tokio::time::sleep;
 
-use crate::shared_store::play_seeds;
+use crate::shared_store::play;
 use crate::shared_store::scene::{Cluster, NAME, Scene, get};
-
-const BACKUP: &[&str] = &["-auto-backup=/backup.json"];
-
-#[test]
-fn backups_are_checked_although_the_first_reads_fail() {
-    play_seeds("failing_store::backups_are_checked_although_the_first_reads_fail", "0..2", fail_the_probe);
-}
-
-#[test]
-fn conditions_are_used_although_another_node_removes_the_test_object() {
-    let test = "failing_store::conditions_are_used_although_another_node_removes_the_test_object";
-    play_seeds(test, "0..2", remove_the_probe);
-}
-
-#[test]
-fn an_account_may_still_read_after_its_backup_was_removed() {
-    play_seeds("failing_store::an_account_may_still_read_after_its_backup_was_removed", "0..2", remove_the_backup);
-}
-
-#[test]
-fn a_damaged_backup_is_replaced_although_uploads_fail() {
-    play_seeds("failing_store::a_damaged_backup_is_replaced_although_uploads_fail", "0..2", fail_the_replacement);
-}
-
-#[test]
-fn a_restore_waits_for_the_newest_pack() {
-    play_seeds("failing_store::a_restore_waits_for_the_newest_pack", "0..4", fail_the_newest_pack);
-}
 
 #[test]
 fn the_log_is_kept_for_the_rest_of_a_backlog() {
-    play_seeds("failing_store::the_log_is_kept_for_the_rest_of_a_backlog", "0..1", fail_within_a_backlog);
+    play("0..1", fail_within_a_backlog);
 }
 
 #[test]
 fn a_late_pack_is_not_taken_for_a_longer_one() {
-    play_seeds("failing_store::a_late_pack_is_not_taken_for_a_longer_one", "0..2", delay_a_pack);
+    play("0..2", delay_a_pack);
 }
 
 /// No look at the test object succeeds until the node has decided whether it may read, however often it tries.
-async fn fail_the_probe(scene: Scene) {
-    let probe = format!("{NAME}.probe");
-    scene.decide(move |what, key| {
-        Some(if what == "HeadObject" && key == probe { Fate::Refused(503) } else { Fate::Done })
+#[test]
+fn backups_are_checked_although_the_first_reads_fail() {
+    play("0..2", async |scene| {
+        let probe = format!("{NAME}.probe");
+        scene.decide(move |what, key| {
+            Some(if what == "HeadObject" && key == probe { Fate::Refused(503) } else { Fate::Done })
+        });
+        let mut cluster = scene.start_first(&json!({})).await;
+        cluster.write().await;
+        let decided = cluster.wait_for("the test of the store", async |client| {
+            get(client, "/status?key=auto_backups").await?["may_read"].as_bool()
+        });
+        assert!(decided.await, "the account counts as write-only");
+        scene.decide(|_, _| None);
+        let checked = cluster.wait_for("a backup that was read back", async |client| {
+            let backups = get(client, "/status?key=auto_backups").await?;
+            assert_ne!(backups["may_read"], false, "the account counts as write-only");
+            (backups["last_verified_age"].as_str()? != "never").then_some(())
+        });
+        checked.await;
     });
-    let mut cluster = scene.start("first", scene.settings(true, NAME, &json!({})), BACKUP, 0).await;
-    cluster.write().await;
-    let decided = cluster.wait_for("the test of the store", async |client| {
-        get(client, "/status?key=auto_backups").await?["may_read"].as_bool()
-    });
-    assert!(decided.await, "the account counts as write-only");
-    scene.decide(|_, _| None);
-    let checked = cluster.wait_for("a backup that was read back", async |client| {
-        let backups = get(client, "/status?key=auto_backups").await?;
-        assert_ne!(backups["may_read"], false, "the account counts as write-only");
-        (backups["last_verified_age"].as_str()? != "never").then_some(())
-    });
-    checked.await;
 }
 
 /// Another node ends its own test before the second request of this one, or before the third.
-async fn remove_the_probe(scene: Scene) {
-    remove_before(&scene, format!("{NAME}.probe"), ["PutObject", "HeadObject"][scene.seed as usize % 2]);
-    let mut cluster = scene.start("first", scene.settings(true, NAME, &json!({})), BACKUP, 0).await;
-    cluster.write().await;
-    cluster.wait_for_backup().await;
-    assert_usual_abilities(&mut cluster).await;
+#[test]
+fn conditions_are_used_although_another_node_removes_the_test_object() {
+    play("0..2", async |scene| {
+        remove_before(&scene, format!("{NAME}.probe"), ["PutObject", "HeadObject"][scene.seed as usize % 2]);
+        let mut cluster = scene.start_first(&json!({})).await;
+        cluster.write().await;
+        cluster.wait_for_backup().await;
+        assert_usual_abilities(&mut cluster).await;
+    });
 }
 
 /// An operator removes the backup while the next one is on its way.
-async fn remove_the_backup(scene: Scene) {
-    scene.decide(|_, _| Some(Fate::Done));
-    let mut cluster = scene.start("first", scene.settings(true, NAME, &json!({})), BACKUP, 0).await;
-    cluster.write().await;
-    cluster.wait_for_backup().await;
-    remove_before(&scene, NAME.into(), "PutObject");
-    cluster.write().await;
-    cluster.wait_for_backup().await;
-    assert_usual_abilities(&mut cluster).await;
+#[test]
+fn an_account_may_still_read_after_its_backup_was_removed() {
+    play("0..2", async |scene| {
+        scene.decide(|_, _| Some(Fate::Done));
+        let mut cluster = scene.start_first(&json!({})).await;
+        cluster.write().await;
+        cluster.wait_for_backup().await;
+        remove_before(&scene, NAME.into(), "PutObject");
+        cluster.write().await;
+        cluster.wait_for_backup().await;
+        assert_usual_abilities(&mut cluster).await;
+    });
 }
 
 /// Removes the object `name` once, right before an `operation` would meet it. The account may not list objects, so the store
@@ -113,51 +92,54 @@ async fn assert_usual_abilities(cluster: &mut Cluster) {
     assert!(backups["conditional_writes"] == true && backups["may_read"] == true, "{backups}");
 }
 
-async fn fail_the_replacement(scene: Scene) {
-    let settings = scene.settings(true, NAME, &json!({"interval": "1s", "verify": "5s"}));
-    let mut cluster = scene.start("first", settings, BACKUP, 0).await;
-    cluster.write().await;
-    cluster.wait_for_backup().await;
+#[test]
+fn a_damaged_backup_is_replaced_although_uploads_fail() {
+    play("0..2", async |scene| {
+        let mut cluster = scene.start_first(&json!({"interval": "1s", "verify": "5s"})).await;
+        cluster.write().await;
+        cluster.wait_for_backup().await;
 
-    let backup = scene.objects.get(BUCKET, NAME).unwrap();
-    let mut damaged = backup.body.to_vec();
-    damaged[backup.body.len() / 2] ^= 0xff;
-    scene.objects.put(BUCKET, NAME, damaged.clone(), backup.metadata);
-    scene.refuse(Some("PutObject"), NAME);
-    let is_replaced = || scene.objects.get(BUCKET, NAME).is_some_and(|backup| backup.body != damaged);
-    cluster.wait_for("a sound backup", async |_| is_replaced().then_some(())).await;
-    assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
+        let backup = scene.objects.get(BUCKET, NAME).unwrap();
+        let mut damaged = backup.body.to_vec();
+        damaged[backup.body.len() / 2] ^= 0xff;
+        scene.objects.put(BUCKET, NAME, damaged.clone(), backup.metadata);
+        scene.refuse(Some("PutObject"), NAME);
+        let is_replaced = || scene.objects.get(BUCKET, NAME).is_some_and(|backup| backup.body != damaged);
+        cluster.wait_for("a sound backup", async |_| is_replaced().then_some(())).await;
+        assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
+    });
 }
 
-async fn fail_the_newest_pack(scene: Scene) {
-    let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
-    let mut cluster = scene.start("first", settings, BACKUP, 0).await;
-    for _ in 0..3 {
-        cluster.write().await;
-        cluster.wait_for_history().await;
-    }
-    scene.lose(&cluster).await;
-    // Without a backup, a cluster starts from the end of the history.
-    scene.clean_up(&[NAME]);
-    // The simulation adds bases by chance. Without them, only the packs have the last writes.
-    let bases = scene.objects.names().into_iter().filter(|(_, key)| key.contains("/base/"));
-    for (bucket, key) in bases.skip(1) {
-        scene.objects.remove(&bucket, &key);
-    }
-    // A request is repeated after 503 until the store is back. After 403 it fails, and the whole restore begins again.
-    let status = [403, 503][scene.seed as usize % 2];
-    let (newest, until) = (packs(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
-    scene.decide(move |_, key| {
-        Some(if key == newest && clock::elapsed() < until { Fate::Refused(status) } else { Fate::Done })
+#[test]
+fn a_restore_waits_for_the_newest_pack() {
+    play("0..4", async |scene| {
+        let mut cluster = scene.start_first(&json!({"history": {"every": "1s"}})).await;
+        for _ in 0..3 {
+            cluster.write().await;
+            cluster.wait_for_history().await;
+        }
+        scene.lose(&cluster).await;
+        // Without a backup, a cluster starts from the end of the history.
+        scene.clean_up(&[NAME]);
+        // The simulation adds bases by chance. Without them, only the packs have the last writes.
+        let bases = scene.objects.names().into_iter().filter(|(_, key)| key.contains("/base/"));
+        for (bucket, key) in bases.skip(1) {
+            scene.objects.remove(&bucket, &key);
+        }
+        // A request is repeated after 503 until the store is back. After 403 it fails, and the whole restore begins again.
+        let status = [403, 503][scene.seed as usize % 2];
+        let (newest, until) = (packs(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
+        scene.decide(move |_, key| {
+            Some(if key == newest && clock::elapsed() < until { Fate::Refused(status) } else { Fate::Done })
+        });
+        assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
     });
-    assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
 }
 
 async fn fail_within_a_backlog(scene: Scene) {
     /// After this many packs, the leader tells the cluster how far it has got.
     const PACKS: usize = 16;
-    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s"}}));
-    let mut cluster = scene.start("first", settings, BACKUP, 0).await;
+    let mut cluster = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
     cluster.write().await;
     let began = cluster.wait_for_history().await;
     let before = packs(&scene.objects).len();
@@ -187,15 +169,16 @@ async fn fail_within_a_backlog(scene: Scene) {
 
 /// An upload that has failed arrives after all, just before the next one of the same name, which has more entries.
 async fn delay_a_pack(scene: Scene) {
-    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s"}}));
-    let mut cluster = scene.start("first", settings, BACKUP, 0).await;
+    let mut cluster = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
     cluster.write().await;
     cluster.wait_for_history().await;
 
     let (objects, before) = (scene.objects.clone(), packs(&scene.objects).len());
-    scene.decide(move |what, key| match packs(&objects).len() > before {
-        true => Some(Fate::Refused(503)),
-        false => Some(if what == "PutObject" && key.contains("/log/") { Fate::ReplyLost } else { Fate::Done }),
+    scene.decide(move |what, key| {
+        if packs(&objects).len() > before {
+            return Some(Fate::Refused(503));
+        }
+        Some(if what == "PutObject" && key.contains("/log/") { Fate::ReplyLost } else { Fate::Done })
     });
     cluster.write().await;
     let name = cluster.wait_for("a pack", async |_| packs(&scene.objects).into_iter().nth(before)).await;
@@ -232,10 +215,9 @@ fn packs(objects: &Objects) -> Vec<String> {
 }
 
 async fn post(cluster: &mut Cluster, path: &str, body: &Bytes) {
-    let answered = cluster.wait_for(path, async |client| {
-        client.call(Method::POST, path, body.clone(), Manner::quick(Duration::from_secs(30))).await.ok()
-    });
+    let answered =
+        cluster.wait_for(path, async |client| client.post(path, body.clone(), Duration::from_secs(30)).await.ok());
     let answer = answered.await;
-    let text = String::from_utf8_lossy(&answer.body);
+    let text = answer.text();
     assert!((answer.status == 200 || answer.status == 204) && !text.contains("error"), "{path}: {text}");
 }

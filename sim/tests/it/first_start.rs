@@ -26,8 +26,7 @@ fn every_interruption_of_a_first_start_starts_again() {
     for error in [Error::PowerCut, Error::Io, Error::NoSpace] {
         // `None`: the process ends, but the power stays on.
         for power in [Some(PowerFailure::DropAll), Some(PowerFailure::Random), None] {
-            let mut nth = 0;
-            loop {
+            for nth in 0.. {
                 let host = Host::new(nth);
                 host.disk.arm(Failure { counted: Counted::Changes, path: String::new(), after: nth, error });
                 let first = start(&host);
@@ -44,7 +43,6 @@ fn every_interruption_of_a_first_start_starts_again() {
                     assert!(nth > 20, "a first start has only {nth} changes");
                     break;
                 }
-                nth += 1;
             }
         }
     }

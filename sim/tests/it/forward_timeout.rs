@@ -2,42 +2,33 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Client;
 use tokio::time::{Instant, sleep};
 
-use super::small_cluster::{self, Pair, VOTER, until};
-
-const EXECUTE: &str = "/db/execute";
-const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
+use crate::small_cluster::{self, CREATE, INSERT, Pair, VOTER, execute, hand_over, retry_get};
 
 /// The leader needs the follower's disk for each write. While that is slow, writes take longer than the 30 seconds that a
 /// client's `timeout` has by default. Without a `timeout`, the client still gets the answer that the leader would give it.
 #[test]
 fn a_follower_waits_as_long_as_its_leader_works() {
     small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
-        until(&mut leader, Method::POST, EXECUTE, r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
-        until(&mut follower, Method::GET, "/readyz", "").await;
-        let patience = Manner::quick(Duration::from_secs(5));
-        let status = leader.call(Method::GET, "/status?key=store.leader.node_id", "".into(), patience).await;
-        if !status.expect("the node answers").body.starts_with(b"\"n1\"") {
-            let hand_over = leader.call(Method::POST, "/leader?wait", r#"{"id":"n1"}"#.into(), patience).await;
-            assert_eq!(hand_over.expect("the node answers").status, 200);
-        }
+        execute(&mut leader, CREATE).await;
+        retry_get(&mut follower, "/readyz").await;
+        hand_over(&mut leader, "n1").await;
 
         disk.set_slowness(Duration::from_secs(32));
-        let (answer, took) = write(&mut follower, EXECUTE).await;
+        let (answer, took) = write(&mut follower, "/db/execute").await;
         assert!(answer.contains("rows_affected") && took > Duration::from_secs(30), "{took:?}: {answer}");
 
         disk.set_slowness(Duration::from_secs(10));
         let (answer, took) = write(&mut follower, "/db/execute?timeout=5s").await;
         assert!(answer.contains("i/o timeout") && took < Duration::from_secs(6), "{took:?}: {answer}");
         disk.set_slowness(Duration::ZERO);
-        until(&mut follower, Method::POST, EXECUTE, INSERT).await;
+        execute(&mut follower, INSERT).await;
 
         // A leader that no longer shows that it works isn't waited for.
         disk.set_slowness(Duration::from_secs(20));
-        let ((answer, took), ()) = tokio::join!(write(&mut follower, EXECUTE), async {
+        let ((answer, took), ()) = tokio::join!(write(&mut follower, "/db/execute"), async {
             sleep(Duration::from_secs(1)).await;
             turmoil::partition("n1", VOTER);
         });
@@ -50,6 +41,6 @@ fn a_follower_waits_as_long_as_its_leader_works() {
 /// Returns the answer to a write, and how long it took.
 async fn write(node: &mut Client, path: &str) -> (String, Duration) {
     let began = Instant::now();
-    let answer = node.call(Method::POST, path, INSERT.into(), Manner::quick(Duration::from_secs(100))).await;
-    (String::from_utf8_lossy(&answer.expect("the node answers").body).into(), began.elapsed())
+    let answer = node.post(path, INSERT, Duration::from_secs(100)).await;
+    (answer.expect("the node answers").text(), began.elapsed())
 }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Client;
 
-use super::small_cluster::{self, NON_VOTER, Pair, WAY, begin_with_table, insert_large_row, rows_at_once, until};
+use crate::small_cluster::{
+    self, CREATE, INSERT, NON_VOTER, Pair, WAY, begin_with_table, execute, insert_large_row, retry_get, rows_at_once,
+};
 
 /// How much longer each job takes on the follower's slow disk.
 const SLOW: Duration = Duration::from_secs(2);
@@ -16,10 +17,10 @@ const SLOW: Duration = Duration::from_secs(2);
 #[test]
 fn a_slow_disk_does_not_make_old_rows_fresh() {
     small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, disk }| {
-        until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
-        until(&mut follower, Method::GET, "/db/query?level=none&q=SELECT%20*%20FROM%20t", "").await;
+        execute(&mut leader, CREATE).await;
+        retry_get(&mut follower, "/db/query?level=none&q=SELECT%20*%20FROM%20t").await;
         disk.set_slowness(SLOW);
-        until(&mut leader, Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(1)"]"#).await;
+        execute(&mut leader, INSERT).await;
         tokio::time::sleep(4 * WAY).await;
         turmoil::partition("n1", NON_VOTER);
         tokio::time::sleep(SLOW + SLOW / 2).await;
@@ -41,17 +42,17 @@ fn a_follower_that_lacks_committed_entries_refuses_strict_reads() {
         // The first comparison of the databases is over by then.
         tokio::time::sleep(Duration::from_secs(3)).await;
         turmoil::partition("n1", NON_VOTER);
-        until(&mut leader, Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(1)"]"#).await;
+        execute(&mut leader, INSERT).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         turmoil::repair("n1", NON_VOTER);
-        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        retry_get(&mut follower, "/readyz?sync").await;
         assert_eq!(rows_at_once(&mut follower, STRICT).await, Some(1));
 
         insert_large_row(&mut leader).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert_eq!(rows_at_once(&mut follower, STRICT).await, None);
         assert_eq!(rows_at_once(&mut follower, "level=none&freshness=300ms").await, Some(1));
-        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        retry_get(&mut follower, "/readyz?sync").await;
         assert_eq!(rows_at_once(&mut follower, STRICT).await, Some(2));
     });
 }
@@ -79,7 +80,7 @@ fn followers_without_a_leader_do_not_keep_each_other_fresh() {
 /// Whether the node answers a read whose `freshness` is `most`, instead of calling it stale.
 async fn is_fresh(client: &mut Client, most: Duration) -> bool {
     let path = format!("/db/query?level=none&freshness={}ms&q=SELECT%20*%20FROM%20t", most.as_millis());
-    let answer = client.call(Method::GET, &path, "".into(), Manner::quick(Duration::from_secs(5))).await;
+    let answer = client.get(&path, Duration::from_secs(5)).await;
     let body = String::from_utf8(answer.expect("the node answers").body.to_vec()).unwrap();
     assert!(body.contains("stale read") != body.contains("columns"), "{body}");
     body.contains("columns")

@@ -2,29 +2,27 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use sim::clients::http::Manner;
 use sim::world::disk::{Counted, Error, Failure};
 
-use super::small_cluster::{self, PATIENCE, begin_with_table, rows_at_once, until, wait_for_successor};
-
-const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
+use crate::small_cluster::{
+    self, CREATE, INSERT, NODES, PATIENCE, begin_with_table, execute, rows_at_once, wait_for_successor,
+};
 
 #[test]
 fn a_leader_with_a_full_disk_shows_nothing_old() {
-    small_cluster::run(1, &["n1", "n2", "n3"], &[], async |mut nodes, mut disks| {
+    small_cluster::run(1, &NODES, &[], async |mut nodes, mut disks| {
         let [leader, ..] = begin_with_table(&mut nodes, &mut disks).await;
         let ([mut old, mut other, _], [disk, ..]) = (nodes, disks);
         // The disk gets full after the leader has accepted a write, and before the write is in its log.
         disk.hold_up("raft-log", Duration::from_millis(200));
-        let _ = old.call(Method::POST, "/db/execute", INSERT.into(), Manner::quick(Duration::from_millis(100))).await;
+        let _ = old.post("/db/execute", INSERT, Duration::from_millis(100)).await;
         disk.set_capacity(Some(disk.used()));
         disk.arm(Failure { counted: Counted::Changes, path: ".seg".into(), after: 0, error: Error::NoSpace });
 
         wait_for_successor(&mut other, leader).await;
-        until(&mut other, Method::POST, "/db/execute", INSERT).await;
-        let ready = old.call(Method::GET, "/readyz", "".into(), PATIENCE).await.unwrap();
-        assert!(String::from_utf8_lossy(&ready.body).contains("disk full"), "{ready:?}");
+        execute(&mut other, INSERT).await;
+        let ready = old.get("/readyz", PATIENCE).await.unwrap();
+        assert!(ready.text().contains("disk full"), "{ready:?}");
         let own = rows_at_once(&mut old, "level=none").await.expect("the node still shows its own data");
         for level in ["weak", "auto", "linearizable", "strong", "none&freshness=100ms"] {
             assert_ne!(rows_at_once(&mut old, &format!("level={level}")).await, Some(own), "{level}");
@@ -36,11 +34,11 @@ fn a_leader_with_a_full_disk_shows_nothing_old() {
 #[test]
 fn a_write_that_a_full_disk_interrupts_is_not_called_refused() {
     small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
-        until(&mut node, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+        execute(&mut node, CREATE).await;
         disk.set_capacity(Some(disk.used() + 100_000));
         let insert = r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#;
         for status in [500, 507] {
-            let answer = node.call(Method::POST, "/db/execute", insert.into(), PATIENCE).await.unwrap();
+            let answer = node.post("/db/execute", insert, PATIENCE).await.unwrap();
             assert_eq!(answer.status, status, "{answer:?}");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }

@@ -7,22 +7,19 @@
 
 use std::path::PathBuf;
 
-use hyper::Method;
-use rqlite::command::{Kind, LoadBegin, LoadChunk, LoadCommit, LoadContent};
 use rqlite::db::check;
 use rqlite::db::database::Fault;
 use rqlite::db::temporary::TemporaryFile;
 use rqlite::raft::applied::Applied;
 use rqlite::raft::machine::Checkpoint;
-use rqlite::raft::types::Entry;
 use rqlite::world::Open;
-use sim::database::scratch::Scratch;
 use sim::random::Random;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 
-use crate::checkpoint::workload;
-use crate::node_state::{Fate, Host, Known, Model, Node, Script, at_every_operation, entry, rest};
-use crate::small_cluster::{self, NON_VOTER, PATIENCE, get, until};
+use crate::checkpoint::workload::{self, load_begin, load_chunk, load_commit, push, push_writes};
+use crate::harness::database_file;
+use crate::node_state::{Fate, Host, Model, Node, Script, Trial, at_every_operation, rest};
+use crate::small_cluster::{self, CREATE, NON_VOTER, PATIENCE, execute, get};
 
 /// A snapshot as the leader sends it.
 struct Snapshot {
@@ -46,29 +43,13 @@ impl Story {
     fn new(seed: u64) -> (Self, Model) {
         let mut entries = workload::entries(seed, 9);
         let file = file(seed);
-        let begin = push(
-            &mut entries,
-            Kind::LoadBegin(LoadBegin { size: file.len() as u64, spool: 0, content: LoadContent::Database.into() }),
-        );
         let half = file.len() / 2;
-        let chunk = |offset: usize, data: &[u8]| {
-            Kind::LoadChunk(LoadChunk { load_id: begin, offset: offset as u64, data: data.to_vec().into() })
-        };
-        push(&mut entries, chunk(0, &file[..half]));
-        writes(&mut entries, seed, "t0(b)", 1);
-        push(&mut entries, chunk(half, &file[half..]));
-        let crc32c = crc32c::crc32c(&file);
-        push(
-            &mut entries,
-            Kind::LoadCommit(LoadCommit {
-                load_id: begin,
-                size: file.len() as u64,
-                crc32c,
-                unchanged_since: None,
-                sha256: String::new(),
-            }),
-        );
-        writes(&mut entries, seed, "loaded(b)", 8);
+        let load = push(&mut entries, 0, load_begin(&file, 0));
+        push(&mut entries, 0, load_chunk(load, 0, &file[..half]));
+        push_writes(&mut entries, seed, &["INSERT INTO t0(b) VALUES(randomblob(3000))"], 1);
+        push(&mut entries, 0, load_chunk(load, half, &file[half..]));
+        push(&mut entries, 0, load_commit(load, &file));
+        push_writes(&mut entries, seed, &["INSERT INTO loaded(b) VALUES(randomblob(3000))"], 8);
 
         let model = Model::new(entries);
         let snapshot = |index| snapshot(&model, index);
@@ -82,42 +63,20 @@ impl Story {
     }
 }
 
-fn push(entries: &mut Vec<Entry>, kind: Kind) -> u64 {
-    let index = entries.len() as u64 + 1;
-    entries.push(entry(index, Some(workload::of(0, index, kind))));
-    index
-}
-
-fn writes(entries: &mut Vec<Entry>, seed: u64, table: &str, count: u64) {
-    for _ in 0..count {
-        let index = entries.len() as u64 + 1;
-        let insert = format!("INSERT INTO {table} VALUES(randomblob(3000))");
-        entries.push(entry(index, Some(workload::execute(seed, index, vec![insert], false))));
-    }
-}
-
 /// A database file to load.
 fn file(seed: u64) -> Vec<u8> {
-    let scratch = Scratch::new();
-    let database = scratch.open(b"").expect("the scratch disk never fails");
     let rows = Random::new(seed).between(10, 20);
-    let sql = format!(
+    database_file(&format!(
         "CREATE TABLE loaded(id INTEGER PRIMARY KEY, b);
          INSERT INTO loaded(b) WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < {rows})
          SELECT zeroblob(900) FROM c"
-    );
-    database.connection.execute_batch(&sql).expect("the scratch disk never fails");
-    database.into_bytes()
+    ))
 }
 
 /// Returns the snapshot that a node without disk errors makes at `index`.
 fn snapshot(model: &Model, index: u64) -> Snapshot {
     let host = Host::new(7);
-    let mut node = host.start().expect("the disk doesn't fail");
-    let mut known = Known::default();
-    while node.index() < index {
-        node.apply(model, &mut known).expect("the disk doesn't fail");
-    }
+    let mut node = host.start_at(model, index);
     assert_eq!(node.machine.checkpoint(), Ok(Checkpoint::Clean(Some(index))));
     let (lease, applied) = node.machine.lease_clean().expect("the disk doesn't fail").expect("it is clean");
     assert_eq!(applied.last_applied.map(|id| id.index), Some(index));
@@ -136,14 +95,7 @@ fn receive(node: &Node, bytes: &[u8]) -> Result<TemporaryFile, String> {
 }
 
 impl Script for Story {
-    fn play(
-        &self,
-        host: &Host,
-        node: &mut Node,
-        model: &Model,
-        known: &mut Known,
-        _: &mut Random,
-    ) -> Result<(), Fault> {
+    fn play(&self, node: &mut Node, Trial { host, model, known, .. }: &mut Trial<'_>) -> Result<(), Fault> {
         let mut leases = Vec::new();
         let mut background = None;
         while node.index() < model.last() {
@@ -232,14 +184,13 @@ fn a_failed_read_is_a_fault_or_no_harm() {
 fn a_large_snapshot_is_sent_again_after_a_failed_sync() {
     const FLAGS: &[&str] = &["-raft-snap=10000", "-raft-snap-wal-size=0", "-attest-int=0s"];
     const INSERT: &str = r#"["INSERT INTO t VALUES(zeroblob(18000000)), (zeroblob(18000000))"]"#;
-    const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
     small_cluster::run(1, &["n1", NON_VOTER], FLAGS, async |[mut leader, mut follower], [_, disk]| {
         // The log is purged before the follower can join.
         turmoil::partition("n1", NON_VOTER);
         for write in [CREATE, INSERT, CREATE, CREATE] {
-            until(&mut leader, Method::POST, "/db/execute", write).await;
+            execute(&mut leader, write).await;
         }
-        let purged = leader.call(Method::POST, "/snapshot?trailing_logs=1", "".into(), PATIENCE).await;
+        let purged = leader.post("/snapshot?trailing_logs=1", "", PATIENCE).await;
         assert_eq!(purged.expect("the node answers").status, 200);
         disk.arm(Failure { counted: Counted::Syncs, path: "/tmp/snapshot-".into(), after: 0, error: Error::Io });
         turmoil::repair("n1", NON_VOTER);

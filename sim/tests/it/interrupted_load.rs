@@ -3,12 +3,9 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use sim::clients::http::Manner;
+use crate::small_cluster::{self, PATIENCE, Pair, VOTER, execute, hand_over, leader_id, retry_get, retry_post, rows};
 
-use super::small_cluster::{self, Pair, VOTER, hand_over, rows, until};
-
-const PATIENCE: Manner = Manner::quick(Duration::from_secs(5));
+const SHORT: Duration = Duration::from_secs(5);
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
 
 /// The entry that begins the load waits for the quorum until the request fails, and is committed later all the same.
@@ -17,26 +14,24 @@ const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
 #[test]
 fn a_load_that_begins_late_is_ended() {
     small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
-        until(&mut leader, Method::POST, "/db/load", TEXT).await;
-        until(&mut follower, Method::GET, "/readyz", "").await;
+        retry_post(&mut leader, "/db/load", TEXT).await;
+        retry_get(&mut follower, "/readyz").await;
         // Either node may have become the leader.
-        let status = leader.call(Method::GET, "/status?key=store.leader.node_id", "".into(), PATIENCE).await;
-        if status.expect("the node answers").body.starts_with(b"\"n2\"") {
+        if leader_id(&mut leader).await == VOTER {
             std::mem::swap(&mut leader, &mut follower);
         }
         turmoil::partition("n1", VOTER);
-        let given_up = leader.call(Method::POST, "/db/load", TEXT.into(), PATIENCE).await;
+        let given_up = leader.post("/db/load", TEXT, SHORT).await;
         assert_ne!(given_up.expect("the node answers").status, 200);
         turmoil::repair("n1", VOTER);
 
-        until(&mut leader, Method::GET, "/db/backup", "").await;
-        until(&mut leader, Method::POST, "/db/load", TEXT).await;
+        retry_get(&mut leader, "/db/backup").await;
+        retry_post(&mut leader, "/db/load", TEXT).await;
 
         // The quorum is gone while the leader sends the data. The load ends, and doesn't go on later.
         let comments = format!("-- {}\n", "x".repeat(1000)).repeat(12_000);
         disk.set_slowness(Duration::from_secs(2));
-        let patience = Manner::quick(Duration::from_secs(60));
-        let load = leader.call(Method::POST, "/db/load", format!("{comments}{TEXT}").into(), patience);
+        let load = leader.post("/db/load", format!("{comments}{TEXT}"), Duration::from_secs(60));
         let (given_up, ()) = tokio::join!(load, async {
             tokio::time::sleep(Duration::from_secs(5)).await;
             turmoil::partition("n1", VOTER);
@@ -44,7 +39,7 @@ fn a_load_that_begins_late_is_ended() {
         assert_ne!(given_up.expect("the node answers").status, 200);
         disk.set_slowness(Duration::ZERO);
         turmoil::repair("n1", VOTER);
-        until(&mut leader, Method::POST, "/db/load", TEXT).await;
+        retry_post(&mut leader, "/db/load", TEXT).await;
     });
 }
 
@@ -56,9 +51,8 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
         let mut was_unknown = false;
         for delay in (0..).step_by(15).map(Duration::from_millis) {
             hand_over(&mut leader, "n1").await;
-            until(&mut leader, Method::POST, "/db/load", "DROP TABLE IF EXISTS t; CREATE TABLE t(id);").await;
-            let load =
-                leader.call(Method::POST, "/db/load", "INSERT INTO t VALUES(1);".into(), small_cluster::PATIENCE);
+            retry_post(&mut leader, "/db/load", "DROP TABLE IF EXISTS t; CREATE TABLE t(id);").await;
+            let load = leader.post("/db/load", "INSERT INTO t VALUES(1);", PATIENCE);
             let (answer, ()) = tokio::join!(load, async {
                 tokio::time::sleep(delay).await;
                 turmoil::hold("n1", VOTER);
@@ -66,7 +60,7 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
                 turmoil::release("n1", VOTER);
             });
             let answer = answer.expect("the node answers");
-            let (text, count) = (String::from_utf8_lossy(&answer.body), rows(&mut leader).await);
+            let (text, count) = (answer.text(), rows(&mut leader).await);
             if text.contains("load outcome unknown") {
                 was_unknown = true;
                 continue;
@@ -83,14 +77,14 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
 #[test]
 fn a_load_whose_client_is_gone_runs_to_its_end() {
     small_cluster::play(VOTER, async |Pair { mut leader, disk, .. }| {
-        until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS other(id)"]"#).await;
+        execute(&mut leader, r#"["CREATE TABLE IF NOT EXISTS other(id)"]"#).await;
         hand_over(&mut leader, "n1").await;
         let comments = format!("-- {}\n", "x".repeat(1000)).repeat(3_000);
         disk.set_slowness(Duration::from_secs(2));
-        let load = leader.call(Method::POST, "/db/load", format!("{comments}{TEXT}").into(), PATIENCE).await;
+        let load = leader.post("/db/load", format!("{comments}{TEXT}"), SHORT).await;
         assert!(load.is_err(), "the load has ended before its client gave up");
         disk.set_slowness(Duration::ZERO);
-        until(&mut leader, Method::GET, "/db/query?q=SELECT%20*%20FROM%20t", "").await;
-        until(&mut leader, Method::GET, "/db/backup", "").await;
+        retry_get(&mut leader, "/db/query?q=SELECT%20*%20FROM%20t").await;
+        retry_get(&mut leader, "/db/backup").await;
     });
 }

@@ -2,27 +2,23 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::Value;
-use sim::clients::http::Manner;
 use tokio::time::sleep;
 
-use super::small_cluster::{self, NON_VOTER, Pair, begin_with_table, insert_large_row, rows_at_once, until};
-
-const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
-const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
-const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
+use crate::small_cluster::{
+    self, CREATE, INSERT, NODES, NON_VOTER, PATIENCE, Pair, begin_with_table, execute, insert_large_row,
+    leader_position, retry_get, retry_post, rows_at_once,
+};
 
 /// The entry is lost on its way, and the leader takes a while to notice that.
 #[test]
 fn a_node_that_has_missed_an_entry_is_not_in_sync() {
     small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
-        until(&mut leader, Method::POST, "/db/execute", CREATE).await;
-        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        execute(&mut leader, CREATE).await;
+        retry_get(&mut follower, "/readyz?sync").await;
         turmoil::partition("n1", NON_VOTER);
-        until(&mut leader, Method::POST, "/db/execute", INSERT).await;
+        execute(&mut leader, INSERT).await;
         turmoil::repair("n1", NON_VOTER);
-        until(&mut follower, Method::GET, "/readyz?sync", "").await;
+        retry_get(&mut follower, "/readyz?sync").await;
         assert_eq!(rows_at_once(&mut follower, "level=none").await, Some(1));
     });
 }
@@ -30,34 +26,31 @@ fn a_node_that_has_missed_an_entry_is_not_in_sync() {
 /// The leader hears nothing of its successor, and its lease would still last.
 #[test]
 fn a_leader_that_has_handed_over_shows_nothing_old() {
-    const NODES: [&str; 3] = ["n1", "n2", "n3"];
     const FLAGS: &[&str] =
         &["-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s", "-raft-leader-lease-timeout=4s"];
     small_cluster::run(1, &NODES, FLAGS, async |mut nodes, disks| {
-        until(&mut nodes[0], Method::POST, "/db/execute", CREATE).await;
+        execute(&mut nodes[0], CREATE).await;
         for node in &mut nodes {
-            until(node, Method::GET, "/readyz?sync", "").await;
+            retry_get(node, "/readyz?sync").await;
         }
-        let leader = nodes[0].call(Method::GET, "/status?key=store.leader.node_id", "".into(), PATIENCE).await;
-        let leader: Value = leader.unwrap().json().unwrap();
-        let old = NODES.iter().position(|name| leader == *name).expect("there is a leader");
+        let old = leader_position(&mut nodes).await;
         let others = [(old + 1) % 3, (old + 2) % 3];
         assert_eq!(rows_at_once(&mut nodes[old], "level=weak").await, Some(0));
 
         // The successor needs a while to write its vote, and asks the others only after that.
         others.iter().for_each(|node| disks[*node].hold_up("raft-log", Duration::from_millis(500)));
-        until(&mut nodes[old], Method::POST, "/leader", "").await;
+        retry_post(&mut nodes[old], "/leader", "").await;
         sleep(Duration::from_millis(300)).await;
         others.iter().for_each(|node| turmoil::partition(NODES[*node], NODES[old]));
         sleep(Duration::from_millis(1_500)).await;
-        let at_once = Manner::quick(Duration::from_millis(500));
-        let written = nodes[others[0]].call(Method::POST, "/db/execute", INSERT.into(), at_once).await;
+        let at_once = Duration::from_millis(500);
+        let written = nodes[others[0]].post("/db/execute", INSERT, at_once).await;
         assert_eq!(written.unwrap().json().unwrap()["results"][0]["rows_affected"], 1);
         for parameters in ["level=none&freshness=100ms", "level=weak"] {
             assert_ne!(rows_at_once(&mut nodes[old], parameters).await, Some(0), "{parameters}");
         }
-        let synced = nodes[old].call(Method::GET, "/readyz?sync&timeout=200ms", "".into(), PATIENCE).await.unwrap();
-        assert!(String::from_utf8_lossy(&synced.body).contains("sync timeout"), "{synced:?}");
+        let synced = nodes[old].get("/readyz?sync&timeout=200ms", PATIENCE).await.unwrap();
+        assert!(synced.text().contains("sync timeout"), "{synced:?}");
     });
 }
 
@@ -65,25 +58,25 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
 /// the write only after the third node has caught up, but that node answers heartbeats at once.
 #[test]
 fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
-    small_cluster::run(1, &["n1", "n2", "n3"], &[], async |mut nodes, mut disks| {
+    small_cluster::run(1, &NODES, &[], async |mut nodes, mut disks| {
         let [leader, successor, third] = begin_with_table(&mut nodes, &mut disks).await;
         let [mut old, mut new, _] = nodes;
         turmoil::partition(leader, third);
         insert_large_row(&mut old).await;
-        until(&mut new, Method::GET, "/readyz?sync", "").await;
+        retry_get(&mut new, "/readyz?sync").await;
 
         disks[1].hold_up("raft-log", Duration::from_millis(200));
         let cut = async {
             sleep(Duration::from_millis(100)).await;
             turmoil::partition_oneway(leader, successor);
         };
-        let write = old.call(Method::POST, "/db/execute", r#"["CREATE TABLE last(a)"]"#.into(), PATIENCE);
+        let write = old.post("/db/execute", r#"["CREATE TABLE last(a)"]"#, PATIENCE);
         let (written, ()) = tokio::join!(write, cut);
         assert!(written.unwrap().json().unwrap()["results"][0].as_object().is_some_and(|it| !it.contains_key("error")));
         turmoil::partition(leader, successor);
 
         let backup = loop {
-            let answer = new.call(Method::GET, "/db/backup?fmt=sql&redirect", "".into(), PATIENCE).await.unwrap();
+            let answer = new.get("/db/backup?fmt=sql&redirect", PATIENCE).await.unwrap();
             if answer.status == 200 {
                 break answer.body;
             }

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Value, json};
 use sim::clients::http::Client;
 use tokio::time::sleep;
 
-use super::small_cluster::{self, PATIENCE, Pair, VOTER, hand_over, rows, until};
+use crate::small_cluster::{self, CREATE, PATIENCE, Pair, VOTER, execute, hand_over, retry_get, retry_post, rows};
 
 /// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
 async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {
@@ -18,7 +17,7 @@ async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<Str
 async fn send_all(node: &mut Client, baton: &Value, requests: &[&Value]) -> (Value, Option<String>) {
     let body = json!({"baton": baton, "requests": requests}).to_string();
     loop {
-        let answer = node.call(Method::POST, "/v3/pipeline", body.clone().into(), PATIENCE).await;
+        let answer = node.post("/v3/pipeline", body.clone(), PATIENCE).await;
         // Other statuses say that there is no leader.
         if let Some(answer) = answer.ok().filter(|answer| answer.status == 200).and_then(|answer| answer.json()) {
             let error = &answer["results"][requests.len() - 1]["error"];
@@ -30,8 +29,8 @@ async fn send_all(node: &mut Client, baton: &Value, requests: &[&Value]) -> (Val
 
 /// Begins a transaction on `n1` that inserts a row. Returns its baton.
 async fn insert(leader: &mut Client, follower: &mut Client) -> Value {
-    until(leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
-    until(follower, Method::GET, "/readyz?sync", "").await;
+    execute(leader, CREATE).await;
+    retry_get(follower, "/readyz?sync").await;
     hand_over(leader, "n1").await;
     let mut baton = Value::Null;
     for sql in ["BEGIN", "INSERT INTO t VALUES(1)"] {
@@ -171,10 +170,10 @@ fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
         assert_eq!(send(&mut leader, &baton, "COMMIT").await.1, None);
         hand_over(&mut follower, VOTER).await;
         for _ in 0..4 {
-            until(&mut follower, Method::POST, "/db/execute", r#"["UPDATE t SET a = a + 1"]"#).await;
+            execute(&mut follower, r#"["UPDATE t SET a = a + 1"]"#).await;
         }
-        until(&mut leader, Method::GET, "/readyz?sync", "").await;
-        until(&mut follower, Method::POST, "/snapshot?trailing_logs=1", "").await;
+        retry_get(&mut leader, "/readyz?sync").await;
+        retry_post(&mut follower, "/snapshot?trailing_logs=1", "").await;
         assert_eq!(send(&mut follower, &baton, "COMMIT").await.1.as_deref(), Some("OUTCOME_UNKNOWN"));
         assert_eq!(rows(&mut follower).await, 1);
     });
@@ -184,7 +183,7 @@ fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
 #[test]
 fn a_commit_that_waits_for_disk_space_is_not_denied() {
     small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
-        until(&mut node, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+        execute(&mut node, CREATE).await;
         let (baton, _) = send(&mut node, &Value::Null, "BEGIN").await;
         let (baton, error) = send(&mut node, &baton, "INSERT INTO t VALUES(zeroblob(500000))").await;
         assert_eq!(error, None);

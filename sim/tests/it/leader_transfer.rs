@@ -9,32 +9,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use serde_json::{Value, json};
-use sim::clients::http::Manner;
 use sim::cluster::object_store::BUCKET;
 use tokio::time::sleep;
 
-use crate::shared_store::scene::{Cluster, NAME, Scene};
-use crate::shared_store::{play, play_seeds};
-
-#[test]
-fn a_base_outlives_its_leader() {
-    play("leader_transfer::a_base_outlives_its_leader", hand_over);
-}
-
-#[test]
-fn a_node_that_leads_again_replaces_a_removed_backup() {
-    play_seeds("leader_transfer::a_node_that_leads_again_replaces_a_removed_backup", "0..1", lead_again);
-}
+use crate::shared_store::scene::{BACKUP, Cluster, NAME, Scene};
+use crate::shared_store::{SEEDS, play};
 
 #[test]
 fn a_late_download_replaces_no_writes() {
-    play_seeds("leader_transfer::a_late_download_replaces_no_writes", "0..1", download_slowly);
+    play("0..1", download_slowly);
 }
 
 async fn call(node: &mut Cluster, method: Method, path: &str, body: Value) -> Value {
     let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
     node.wait_for(path, async |client| {
-        let answer = client.call(method.clone(), path, body.clone(), Manner::quick(Duration::from_secs(20))).await;
+        let answer = client.call(method.clone(), path, body.clone(), Duration::from_secs(20)).await;
         let answer = answer.ok().filter(|answer| answer.status == 200)?;
         Some(answer.json().unwrap_or_default()).filter(|found| found["error"].is_null())
     })
@@ -49,29 +38,32 @@ async fn lead(node: &mut Cluster) {
     }
 }
 
-async fn hand_over(scene: Scene) {
-    let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
-    let mut nodes = scene.start_three(&settings, &["-auto-backup=/backup.json"]).await;
-    for node in &mut nodes {
-        call(node, Method::GET, "/readyz?sync", Value::Null).await;
-        // A piece of the database takes this long, and there are eight.
-        node.slow_down("backup", Duration::from_secs(3));
-    }
-    let first = [
-        "CREATE TABLE IF NOT EXISTS large AS SELECT randomblob(1900000)",
-        "CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)",
-    ];
-    call(&mut nodes[0], Method::POST, "/db/execute", json!(first)).await;
-    assert!(change_leader(&scene, &mut nodes).await, "the history has no base");
+#[test]
+fn a_base_outlives_its_leader() {
+    play(SEEDS, async |scene| {
+        let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        for node in &mut nodes {
+            call(node, Method::GET, "/readyz?sync", Value::Null).await;
+            // A piece of the database takes this long, and there are eight.
+            node.slow_down("backup", Duration::from_secs(3));
+        }
+        let first = [
+            "CREATE TABLE IF NOT EXISTS large AS SELECT randomblob(1900000)",
+            "CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)",
+        ];
+        call(&mut nodes[0], Method::POST, "/db/execute", json!(first)).await;
+        assert!(change_leader(&scene, &mut nodes).await, "the history has no base");
 
-    // A base that has begun late must not end while the next one is watched.
-    nodes.iter().for_each(Cluster::speed_up);
-    sleep(Duration::from_secs(10)).await;
-    nodes.iter().for_each(|node| node.slow_down("backup", Duration::from_secs(3)));
+        // A base that has begun late must not end while the next one is watched.
+        nodes.iter().for_each(Cluster::speed_up);
+        sleep(Duration::from_secs(10)).await;
+        nodes.iter().for_each(|node| node.slow_down("backup", Duration::from_secs(3)));
 
-    // With most seeds, each write is followed by another base.
-    call(&mut nodes[0], Method::POST, "/db/execute", json!(["CREATE TABLE IF NOT EXISTS more(a)"])).await;
-    change_leader(&scene, &mut nodes).await;
+        // With most seeds, each write is followed by another base.
+        call(&mut nodes[0], Method::POST, "/db/execute", json!(["CREATE TABLE IF NOT EXISTS more(a)"])).await;
+        change_leader(&scene, &mut nodes).await;
+    });
 }
 
 /// Lets another node lead while a base is on its way. Returns whether a base follows, which must be that one.
@@ -97,31 +89,34 @@ async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
     next.is_some()
 }
 
-async fn lead_again(scene: Scene) {
-    let settings = scene.settings(true, NAME, &json!({"interval": "1s"}));
-    let mut nodes = scene.start_three(&settings, &["-auto-backup=/backup.json"]).await;
-    for node in &mut nodes {
-        call(node, Method::GET, "/readyz?sync", Value::Null).await;
-    }
-    let first = nodes.iter().position(Cluster::leads).expect("there is a leader");
-    nodes[first].write().await;
-    nodes[first].wait_for_backup().await;
-    for next in [(first + 1) % 3, first] {
-        lead(&mut nodes[next]).await;
-        sleep(Duration::from_secs(5)).await;
-    }
+#[test]
+fn a_node_that_leads_again_replaces_a_removed_backup() {
+    play("0..1", async |scene| {
+        let settings = scene.settings(true, NAME, &json!({"interval": "1s"}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        for node in &mut nodes {
+            call(node, Method::GET, "/readyz?sync", Value::Null).await;
+        }
+        let first = nodes.iter().position(Cluster::leads).expect("there is a leader");
+        nodes[first].write().await;
+        nodes[first].wait_for_backup().await;
+        for next in [(first + 1) % 3, first] {
+            lead(&mut nodes[next]).await;
+            sleep(Duration::from_secs(5)).await;
+        }
 
-    scene.clean_up(&[NAME]);
-    sleep(Duration::from_secs(15)).await;
-    assert!(scene.has_backup(NAME), "the backup is not replaced");
-    assert!(scene.objects.get(BUCKET, &format!("{NAME}.owner/sign")).is_some(), "there is no sign of life");
+        scene.clean_up(&[NAME]);
+        sleep(Duration::from_secs(15)).await;
+        assert!(scene.has_backup(NAME), "the backup is not replaced");
+        assert!(scene.objects.get(BUCKET, &format!("{NAME}.owner/sign")).is_some(), "there is no sign of life");
+    });
 }
 
 async fn download_slowly(scene: Scene) {
     /// A download has several steps, and each takes this long.
     const STEP: Duration = Duration::from_secs(10);
     let settings = scene.settings(true, NAME, &json!({}));
-    let mut lost = scene.start("lost", settings.clone(), &["-auto-backup=/backup.json"], 0).await;
+    let mut lost = scene.start("lost", settings.clone(), BACKUP, 0).await;
     lost.write().await;
     lost.wait_for_backup().await;
     scene.lose(&lost).await;

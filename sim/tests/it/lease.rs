@@ -3,78 +3,74 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::json;
 use sim::random::Random;
 use tokio::time::sleep;
 
-use super::shared_store::play;
-use super::shared_store::scene::{Cluster, Scene};
-use super::small_cluster::{self, WAY, begin_with_table, rows_at_once, until, wait_for_successor};
+use crate::shared_store::scene::Cluster;
+use crate::shared_store::{SEEDS, play};
+use crate::small_cluster::{self, INSERT, NODES, WAY, begin_with_table, execute, rows_at_once, wait_for_successor};
 
 /// Long enough for an election and a write.
 const FLAGS: &[&str] = &["-raft-heartbeat-timeout=2s", "-raft-election-timeout=2s", "-raft-leader-lease-timeout=2s"];
 
 #[test]
 fn a_leader_that_is_cut_off_shows_nothing_old() {
-    play("lease::a_leader_that_is_cut_off_shows_nothing_old", cut_off);
-}
+    play(SEEDS, async |scene| {
+        let mut nodes = scene.start_three(&json!({}), FLAGS).await;
+        let (mut random, mut rows) = (Random::new(scene.seed).fork("pauses"), Vec::new());
+        for _ in 0..4 {
+            nodes[0].wait_for_leader(0).await;
+            write(&mut nodes[0], &mut rows).await;
+            for node in &mut nodes {
+                node.wait_for_rows(&rows).await;
+            }
+            let leader = nodes.iter().position(Cluster::leads).expect("somebody leads");
+            let [restarted, other] = [(leader + 1) % 3, (leader + 2) % 3];
+            let name = |node: usize| ["n1", "n2", "n3"][node];
 
-async fn cut_off(scene: Scene) {
-    let mut nodes = scene.start_three(&json!({}), FLAGS).await;
-    let (mut random, mut rows) = (Random::new(scene.seed).fork("pauses"), Vec::new());
-    for _ in 0..4 {
-        nodes[0].wait_for_leader(0).await;
-        write(&mut nodes[0], &mut rows).await;
-        for node in &mut nodes {
-            node.wait_for_rows(&rows).await;
+            // This node has everything, hears nothing more, and wants to lead.
+            turmoil::partition(name(leader), name(other));
+            sleep(Duration::from_millis(random.between(2_500, 5_000))).await;
+            scene.lose(&nodes[restarted]).await;
+            turmoil::partition(name(leader), name(restarted));
+            scene.bring_back(&nodes[restarted]).await;
+            write(&mut nodes[other], &mut rows).await;
+            if let Some(Ok(read)) = nodes[leader].read("weak").await {
+                assert_eq!(read, rows, "{} was replaced, and shows an old state", name(leader));
+            }
+            for node in [restarted, other] {
+                turmoil::repair(name(leader), name(node));
+            }
         }
-        let leader = nodes.iter().position(Cluster::leads).expect("somebody leads");
-        let [restarted, other] = [(leader + 1) % 3, (leader + 2) % 3];
-        let name = |node: usize| ["n1", "n2", "n3"][node];
-
-        // This node has everything, hears nothing more, and wants to lead.
-        turmoil::partition(name(leader), name(other));
-        sleep(Duration::from_millis(random.between(2_500, 5_000))).await;
-        scene.lose(&nodes[restarted]).await;
-        turmoil::partition(name(leader), name(restarted));
-        scene.bring_back(&nodes[restarted]).await;
-        write(&mut nodes[other], &mut rows).await;
-        if let Some(Ok(read)) = nodes[leader].read("weak").await {
-            assert_eq!(read, rows, "{} was replaced, and shows an old state", name(leader));
-        }
-        for node in [restarted, other] {
-            turmoil::repair(name(leader), name(node));
-        }
-    }
-}
-
-#[test]
-fn a_lease_gets_shorter_with_the_timeouts_of_the_followers() {
-    play("lease::a_lease_gets_shorter_with_the_timeouts_of_the_followers", shorten_timeouts);
+    });
 }
 
 /// The followers come back with the default timeouts, one after the other. The leader is cut off before its turn.
-async fn shorten_timeouts(scene: Scene) {
-    const LONG: &[&str] = &["-raft-heartbeat-timeout=8s", "-raft-election-timeout=8s", "-raft-leader-lease-timeout=8s"];
-    let (mut nodes, mut rows) = (scene.start_three(&json!({}), LONG).await, Vec::new());
-    write(&mut nodes[0], &mut rows).await;
-    let first = nodes.iter().position(Cluster::leads).expect("somebody leads");
-    nodes.rotate_left(first);
-    let [leader, followers @ ..] = &mut nodes;
-    for (follower, machine) in followers.iter_mut().zip(["x1", "x2"]) {
-        follower.wait_for_rows(&rows).await;
-        // A machine keeps its flags, so the node moves to another one.
-        scene.lose(follower).await;
-        *follower = scene.copy(machine, follower, &[], 0).await;
-        write(follower, &mut rows).await;
-    }
-    assert_eq!(leader.read("weak&redirect").await, Some(Ok(rows.clone())), "the leader is still the same");
+#[test]
+fn a_lease_gets_shorter_with_the_timeouts_of_the_followers() {
+    play(SEEDS, async |scene| {
+        const LONG: &[&str] =
+            &["-raft-heartbeat-timeout=8s", "-raft-election-timeout=8s", "-raft-leader-lease-timeout=8s"];
+        let (mut nodes, mut rows) = (scene.start_three(&json!({}), LONG).await, Vec::new());
+        write(&mut nodes[0], &mut rows).await;
+        let first = nodes.iter().position(Cluster::leads).expect("somebody leads");
+        nodes.rotate_left(first);
+        let [leader, followers @ ..] = &mut nodes;
+        for (follower, machine) in followers.iter_mut().zip(["x1", "x2"]) {
+            follower.wait_for_rows(&rows).await;
+            // A machine keeps its flags, so the node moves to another one.
+            scene.lose(follower).await;
+            *follower = scene.copy(machine, follower, &[], 0).await;
+            write(follower, &mut rows).await;
+        }
+        assert_eq!(leader.read("weak&redirect").await, Some(Ok(rows.clone())), "the leader is still the same");
 
-    followers.iter().for_each(|follower| turmoil::partition(leader.name(), follower.name()));
-    sleep(Duration::from_secs(2)).await;
-    write(&mut followers[0], &mut rows).await;
-    assert_eq!(leader.read("weak").await, None, "{} was replaced, and still answers", leader.name());
+        followers.iter().for_each(|follower| turmoil::partition(leader.name(), follower.name()));
+        sleep(Duration::from_secs(2)).await;
+        write(&mut followers[0], &mut rows).await;
+        assert_eq!(leader.read("weak").await, None, "{} was replaced, and still answers", leader.name());
+    });
 }
 
 /// The followers' answers to a heartbeat are under way for almost the whole lease, and nothing gets through after them.
@@ -87,7 +83,7 @@ fn a_late_answer_does_not_renew_the_lease() {
         "-raft-leader-lease-timeout=4s",
         "-raft-commit-timeout=100ms",
     ];
-    small_cluster::run(1, &["n1", "n2", "n3"], LONG, async |mut nodes, mut disks| {
+    small_cluster::run(1, &NODES, LONG, async |mut nodes, mut disks| {
         let [leader, followers @ ..] = begin_with_table(&mut nodes, &mut disks).await;
         // The first comparison of the databases is over by then, and only heartbeats are sent.
         sleep(Duration::from_secs(3)).await;
@@ -100,7 +96,7 @@ fn a_late_answer_does_not_renew_the_lease() {
         }
         followers.iter().for_each(|name| turmoil::partition(leader, *name));
         wait_for_successor(&mut nodes[1], leader).await;
-        until(&mut nodes[1], Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(1)"]"#).await;
+        execute(&mut nodes[1], INSERT).await;
         assert_eq!(rows_at_once(&mut nodes[0], "level=weak").await, None);
     });
 }

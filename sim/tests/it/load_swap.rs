@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use rqlite::command::{Kind, LoadAbort, LoadBegin, LoadChunk, LoadCommit, LoadContent};
+use rqlite::command::{Kind, LoadAbort};
 use rqlite::db::database::Fault;
 use rqlite::db::temporary::TemporaryFile;
 use rqlite::raft::load::Spool;
@@ -18,8 +18,8 @@ use sim::database::scratch::Scratch;
 use sim::random::Random;
 use sim::world::disk::{Counted, Error, PowerFailure};
 
-use crate::checkpoint::workload;
-use crate::node_state::{DATA, Fate, Host, Known, Model, Node, Script, at_every_operation, entry};
+use crate::checkpoint::workload::{self, load_begin, load_chunk, load_commit, push, push_writes};
+use crate::node_state::{DATA, Fate, Model, Node, Script, Trial, at_every_operation};
 
 const CHUNK: usize = 12 << 10;
 const SPOOL: u64 = 77;
@@ -63,7 +63,7 @@ impl Story {
         story.writes(seed, 1);
         story.refused_checkpoints.push(story.index());
         story.begin(&received, 0);
-        story.chunks(id, &staged[CHUNK..], CHUNK as u64);
+        story.chunks(id, &staged[CHUNK..], CHUNK);
         story.stages.push(story.index());
         story.leases.push(story.checkpoints[1]);
         story.commit(id, &staged);
@@ -75,7 +75,7 @@ impl Story {
         let id = story.begin(&received, 0);
         story.chunks(id, &received[..CHUNK], 0);
         story.chunks(id, &received[..CHUNK], 0);
-        story.push(seed, Kind::LoadAbort(LoadAbort { load_id: id, reason: "test".into() }));
+        push(&mut story.entries, seed, Kind::LoadAbort(LoadAbort { load_id: id, reason: "test".into() }));
         let id = story.begin(&received, 0);
         story.chunks(id, &received[..CHUNK], 0);
         story.commit(id, &received);
@@ -99,69 +99,33 @@ impl Story {
         self.entries.len() as u64
     }
 
-    fn push(&mut self, seed: u64, kind: Kind) -> u64 {
-        let index = self.index() + 1;
-        self.entries.push(entry(index, Some(workload::of(seed, index, kind))));
-        index
-    }
-
     fn writes(&mut self, seed: u64, count: u64) {
-        for _ in 0..count {
-            let index = self.index() + 1;
-            let insert = "INSERT INTO t0(a, b) VALUES(1, randomblob(3000))".to_string();
-            let update = "UPDATE t0 SET b = randomblob(200) WHERE id = 1".to_string();
-            self.entries.push(entry(index, Some(workload::execute(seed, index, vec![insert, update], false))));
-        }
+        let insert = "INSERT INTO t0(a, b) VALUES(1, randomblob(3000))";
+        push_writes(&mut self.entries, seed, &[insert, "UPDATE t0 SET b = randomblob(200) WHERE id = 1"], count);
     }
 
     fn writes_to_loaded(&mut self, seed: u64, count: u64) {
-        for _ in 0..count {
-            let index = self.index() + 1;
-            let insert = "INSERT INTO loaded(b) VALUES(randomblob(2000))".to_string();
-            let update = "UPDATE loaded SET b = randomblob(100) WHERE id % 5 = 1".to_string();
-            self.entries.push(entry(index, Some(workload::execute(seed, index, vec![insert, update], false))));
-        }
+        let update = "UPDATE loaded SET b = randomblob(100) WHERE id % 5 = 1";
+        push_writes(&mut self.entries, seed, &["INSERT INTO loaded(b) VALUES(randomblob(2000))", update], count);
     }
 
     fn begin(&mut self, file: &[u8], spool: u64) -> u64 {
-        self.push(
-            0,
-            Kind::LoadBegin(LoadBegin { size: file.len() as u64, spool, content: LoadContent::Database.into() }),
-        )
+        push(&mut self.entries, 0, load_begin(file, spool))
     }
 
-    fn chunks(&mut self, load_id: u64, bytes: &[u8], from: u64) {
+    fn chunks(&mut self, load_id: u64, bytes: &[u8], from: usize) {
         for (n, data) in bytes.chunks(CHUNK).enumerate() {
-            let offset = from + (n * CHUNK) as u64;
-            self.push(0, Kind::LoadChunk(LoadChunk { load_id, offset, data: data.to_vec().into() }));
+            push(&mut self.entries, 0, load_chunk(load_id, from + n * CHUNK, data));
         }
     }
 
     fn commit(&mut self, load_id: u64, file: &[u8]) {
-        let crc32c = crc32c::crc32c(file);
-        let index = self.push(
-            0,
-            Kind::LoadCommit(LoadCommit {
-                load_id,
-                size: file.len() as u64,
-                crc32c,
-                unchanged_since: None,
-                sha256: String::new(),
-            }),
-        );
-        self.commits.push(index);
+        self.commits.push(push(&mut self.entries, 0, load_commit(load_id, file)));
     }
 }
 
 impl Script for Story {
-    fn play(
-        &self,
-        host: &Host,
-        node: &mut Node,
-        model: &Model,
-        known: &mut Known,
-        _: &mut Random,
-    ) -> Result<(), Fault> {
+    fn play(&self, node: &mut Node, Trial { host, model, known, .. }: &mut Trial<'_>) -> Result<(), Fault> {
         let (mut leases, mut background) = (Vec::new(), None);
         while node.index() < model.last() {
             let index = node.index();
@@ -242,9 +206,8 @@ fn file(random: &mut Random) -> Vec<u8> {
 }
 
 fn every_failure(seed: u64, fates: &[Fate]) {
-    let mut story = Story::new(seed);
-    let model = Model::new(std::mem::take(&mut story.entries));
-    story.entries.clone_from(&model.entries);
+    let story = Story::new(seed);
+    let model = Model::new(story.entries.clone());
     for fate in fates {
         at_every_operation(&model, &story, seed, *fate);
     }
@@ -282,8 +245,7 @@ fn a_failed_read_is_a_fault_or_no_harm() {
 #[test]
 fn a_first_start_can_fail_anywhere() {
     let model = Model::new(workload::entries(6, 3));
-    let story = Story { checkpoints: vec![3], ..Story::default() };
-    let story = Story { entries: model.entries.clone(), ..story };
+    let story = Story { entries: model.entries.clone(), checkpoints: vec![3], ..Story::default() };
     for seed in 0..4 {
         for mode in [PowerFailure::DropAll, PowerFailure::Random] {
             at_every_operation(&model, &story, seed, Fate::Power(mode));

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use sim::clients::http::Manner;
 use tokio::time::{Instant, sleep};
 
-use super::small_cluster::{self, VOTER, until};
+use crate::small_cluster::{self, CREATE, INSERT, VOTER, execute, retry_get};
 
 const STATEMENT: Duration = Duration::from_secs(120);
 
@@ -31,13 +29,13 @@ const FLAGS: &[&str] = &["-skip-entry=1000000", "-raft-heartbeat-timeout=4s", "-
 fn a_long_statement_holds_up_nothing_but_writes() {
     small_cluster::run(1, &["n1", VOTER], FLAGS, async |mut clients, disks| {
         for client in &mut clients {
-            until(client, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
-            until(client, Method::GET, REQUESTS[6], "").await;
+            execute(client, CREATE).await;
+            retry_get(client, REQUESTS[6]).await;
         }
         let began = Instant::now();
         disks.iter().for_each(|disk| disk.hold_up("writer", STATEMENT));
-        let short = Manner::quick(Duration::from_secs(1));
-        let write = clients[0].call(Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(1)"]"#.into(), short);
+        let short = Duration::from_secs(1);
+        let write = clients[0].post("/db/execute", INSERT, short);
         assert!(write.await.is_err(), "the statement was to take long");
 
         let mut has_broken = false;
@@ -45,9 +43,9 @@ fn a_long_statement_holds_up_nothing_but_writes() {
             for (client, name) in clients.iter_mut().zip(["n1", VOTER]) {
                 for path in REQUESTS {
                     let after = began.elapsed();
-                    let answer = client.call(Method::GET, path, "".into(), short).await;
+                    let answer = client.get(path, short).await;
                     let answer = answer.unwrap_or_else(|error| panic!("{name} {path} after {after:?}: {error:?}"));
-                    let body = String::from_utf8_lossy(&answer.body);
+                    let body = answer.text();
                     assert_eq!(answer.status, 200, "{name} {path} after {after:?}: {body}");
                 }
             }
@@ -60,6 +58,6 @@ fn a_long_statement_holds_up_nothing_but_writes() {
             }
             sleep(Duration::from_secs(1)).await;
         }
-        until(&mut clients[0], Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(2)"]"#).await;
+        execute(&mut clients[0], r#"["INSERT INTO t VALUES(2)"]"#).await;
     });
 }

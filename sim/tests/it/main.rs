@@ -21,6 +21,7 @@ mod freshness;
 mod full_follower;
 mod full_leader;
 mod half_applied_entry;
+mod harness;
 mod install;
 mod interrupted_load;
 mod lagging_node;

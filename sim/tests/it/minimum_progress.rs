@@ -6,11 +6,11 @@ use sim::plan::options::Options;
 use sim::plan::workload::WRITES;
 use sim::run::{self, Manner};
 
-use crate::shared_store::in_processes;
+use crate::harness::for_each_seed;
 
 #[test]
 fn a_cluster_that_is_always_down_gets_time_for_writes() {
-    in_processes("minimum_progress::a_cluster_that_is_always_down_gets_time_for_writes", "0..1", |seed| {
+    for_each_seed("0..1", |seed| {
         let mut options = Options {
             clients: 3,
             workload: WRITES,

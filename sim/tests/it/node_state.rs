@@ -79,16 +79,17 @@ pub enum Fate {
     Fails(Counted, Error, PowerFailure),
 }
 
+/// One run of a script, across all restarts of its node.
+pub struct Trial<'a> {
+    pub host: &'a Host,
+    pub model: &'a Model,
+    pub known: Known,
+    pub random: Random,
+}
+
 /// What a node does with the model's entries, until it is interrupted or done.
 pub trait Script {
-    fn play(
-        &self,
-        host: &Host,
-        node: &mut Node,
-        model: &Model,
-        known: &mut Known,
-        random: &mut Random,
-    ) -> Result<(), Fault>;
+    fn play(&self, node: &mut Node, trial: &mut Trial<'_>) -> Result<(), Fault>;
 }
 
 impl Host {
@@ -99,6 +100,15 @@ impl Host {
         let temporary = Path::new(DATA).join("tmp");
         let vfs = vfs::register(&disk, Arc::new(SimClock::new(0, 0)), entropy, &temporary);
         Self { disk, _vfs: vfs }
+    }
+
+    /// Starts the node on a disk that doesn't fail, and applies the model's entries up to `index`.
+    pub fn start_at(&self, model: &Model, index: u64) -> Node {
+        let mut node = self.start().expect("the node starts");
+        while node.index() < index {
+            node.apply(model, &mut Known::default()).expect("the disk doesn't fail");
+        }
+        node
     }
 
     /// Starts the node. The error is what the node would print.
@@ -119,14 +129,8 @@ impl Host {
         let directory = DataDir::open(&world, data, "1").map_err(|error| error.to_string())?;
         // A data directory without a log is refused, so this creates one. Failures of the log itself are tested in
         // `raft_log`.
-        let log = || {
-            Log::open(
-                &World { disk: Arc::new(self.disk.clone()), ..os::world() },
-                &data.join("raft"),
-                Default::default(),
-                |_| {},
-            )
-        };
+        let plain = World { disk: Arc::new(self.disk.clone()), ..os::world() };
+        let log = || Log::open(&plain, &data.join("raft"), Default::default(), |_| {});
         self.disk.undisturbed(log).map_err(|error| error.to_string())?;
         let paths = Paths::new(data);
         let machine = Machine::open(&world, &paths, Default::default()).map_err(|error| error.to_string())?;
@@ -250,21 +254,21 @@ fn answer(response: &Response) -> String {
 pub fn survives(model: &Model, script: &impl Script, seed: u64, nth: u64, fate: Fate) -> bool {
     let _context = Context(format!("seed {seed}, operation {nth}, {fate:?}"));
     let host = Host::new(seed ^ nth << 20);
-    let mut random = Random::new(seed ^ nth << 20).fork("fate");
-    let mut known = Known::default();
+    let random = Random::new(seed ^ nth << 20).fork("fate");
+    let mut trial = Trial { host: &host, model, known: Known::default(), random };
     let (counted, error, mode) = match fate {
         Fate::Power(mode) | Fate::Killed(mode) => (Counted::Changes, Error::PowerCut, mode),
         Fate::Fails(counted, error, mode) => (counted, error, mode),
     };
     host.disk.arm(Failure { counted, path: String::new(), after: nth, error });
-    let ended = live(&host, model, script, &mut known, &mut random);
+    let ended = live(script, &mut trial);
     if host.disk.disarm() > 0 {
         assert_eq!(ended, Ok(()));
         return false;
     }
     if let (Ok(()), Fate::Power(_) | Fate::Killed(_)) = (&ended, fate) {
         // The script is done: the failure hit an operation that comes when the node is dropped.
-        assert_eq!(known.applied, model.last());
+        assert_eq!(trial.known.applied, model.last());
     }
     match fate {
         Fate::Power(mode) => host.disk.power_fail(mode),
@@ -272,22 +276,19 @@ pub fn survives(model: &Model, script: &impl Script, seed: u64, nth: u64, fate: 
     }
     // The restart may be interrupted too, up to twice. If it isn't, the power fails after it.
     for _ in 0..2 {
-        let is_hit = random.chance(1, 2);
+        let is_hit = trial.random.chance(1, 2);
         if is_hit {
-            let after = random.below(60);
+            let after = trial.random.below(60);
             host.disk.arm(Failure { counted: Counted::Changes, path: String::new(), after, error: Error::PowerCut });
         }
-        let ended = match is_hit {
-            true => live(&host, model, script, &mut known, &mut random),
-            false => check_start(&host, model, &mut known).map(drop),
-        };
+        let ended = if is_hit { live(script, &mut trial) } else { check_start(&mut trial).map(drop) };
         assert!(ended.is_ok() || is_hit, "{ended:?}");
         host.disk.power_fail(mode);
     }
-    assert_eq!(live(&host, model, script, &mut known, &mut random), Ok(()));
-    assert_eq!(known.applied, model.last(), "the script left out the last entries");
+    assert_eq!(live(script, &mut trial), Ok(()));
+    assert_eq!(trial.known.applied, model.last(), "the script left out the last entries");
     host.disk.power_fail(PowerFailure::DropAll);
-    check_start(&host, model, &mut known).expect("the disk doesn't fail");
+    check_start(&mut trial).expect("the disk doesn't fail");
     true
 }
 
@@ -302,23 +303,17 @@ pub fn at_every_operation(model: &Model, script: &impl Script, seed: u64, fate: 
 }
 
 /// Runs one process of the node, from its start until it is interrupted or done with the script.
-fn live(
-    host: &Host,
-    model: &Model,
-    script: &impl Script,
-    known: &mut Known,
-    random: &mut Random,
-) -> Result<(), String> {
-    let mut node = check_start(host, model, known)?;
-    let played = script.play(host, &mut node, model, known, random);
+fn live(script: &impl Script, trial: &mut Trial<'_>) -> Result<(), String> {
+    let mut node = check_start(trial)?;
+    let played = script.play(&mut node, trial);
     match &played {
-        Ok(()) => model.check(host, &node),
+        Ok(()) => trial.model.check(trial.host, &node),
         Err(_) => {
             // Jobs that are queued behind the fault must make nothing durable.
             let outcome = node.machine.checkpoint();
             assert!(!matches!(outcome, Ok(Checkpoint::Clean(_))), "a checkpoint after a fault");
             // The process has ended: dropping the node must write nothing more.
-            host.disk.cut();
+            trial.host.disk.cut();
         }
     }
     drop(node);
@@ -326,7 +321,7 @@ fn live(
 }
 
 /// Starts the node, and checks what it found.
-fn check_start(host: &Host, model: &Model, known: &mut Known) -> Result<Node, String> {
+fn check_start(Trial { host, model, known, .. }: &mut Trial<'_>) -> Result<Node, String> {
     let node = host.start().inspect_err(|why| {
         for wrong in ["damaged", "another program"] {
             assert!(!why.contains(wrong), "the node took the work of a failing disk for damage: {why}");

@@ -12,14 +12,14 @@ use hyper::Method;
 use rqlite::go::time::rfc3339;
 use rqlite::world::Clock;
 use serde_json::{Value, json};
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Client;
 use sim::plan::options::Options;
 use sim::random::Random;
 use sim::world::clock::SimClock;
 use tokio::time::sleep;
 
-use crate::shared_store::play;
-use crate::shared_store::scene::{Cluster, NAME, Scene};
+use crate::shared_store::scene::{BACKUP, Cluster, NAME, Scene};
+use crate::shared_store::{SEEDS, play};
 
 /// Number of things that happen in a story.
 const STEPS: u64 = 40;
@@ -30,13 +30,13 @@ const MARGIN: Duration = Duration::from_millis(50);
 /// After this time, nobody works on a request any more that got no answer.
 const SETTLED: Duration = Duration::from_secs(60);
 
-const PATIENCE: Manner = Manner::quick(Duration::from_secs(20));
+const PATIENCE: Duration = Duration::from_secs(20);
 
 type Rows = BTreeMap<u64, String>;
 
 #[test]
 fn any_moment_is_as_it_was() {
-    play("past::any_moment_is_as_it_was", look_back);
+    play(SEEDS, look_back);
 }
 
 /// A cluster, and what it must contain.
@@ -61,7 +61,7 @@ struct Story {
 
 async fn look_back(scene: Scene) {
     let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
-    let nodes = scene.start_three(&settings, &["-auto-backup=/backup.json"]).await;
+    let nodes = scene.start_three(&settings, BACKUP).await;
     let random = Random::new(scene.seed).fork("past");
     let clock = SimClock::new(0, Options::draw(scene.seed).clock_drift_ms);
     let (rows, moments, changes) = (Rows::new(), Vec::new(), Vec::new());
@@ -116,12 +116,12 @@ impl Story {
         }
     }
 
-    /// Returns a time after all writes so far, and before all later ones.
-    async fn now(&self) -> String {
+    /// Adds a recovery point to the model: a time after all writes so far, and before all later ones.
+    async fn add_point(&mut self) {
         sleep(MARGIN).await;
         let now = Duration::from_millis(self.clock.unix_now().as_millis() as u64);
         sleep(MARGIN).await;
-        rfc3339(Some(now))
+        self.moments.push((rfc3339(Some(now)), self.rows.clone()));
     }
 
     /// Changes some rows, here and in the model.
@@ -152,14 +152,12 @@ impl Story {
         });
         written.await;
         self.changes.push((n, before, self.rows.clone()));
-        let moment = self.now().await;
-        self.moments.push((moment, self.rows.clone()));
+        self.add_point().await;
     }
 
     /// Looks at a random moment through a random node.
     async fn look(&mut self) {
-        let Some(drawn) = self.random.next().checked_rem(self.moments.len() as u64) else { return };
-        let (moment, wanted) = self.moments[drawn as usize].clone();
+        let Some((moment, wanted)) = pick(&self.moments, self.random.next()) else { return };
         let path = at(&moment);
         let node = self.node();
         let found = node.wait_for(&format!("the state of {moment}"), async |client| rows(client, &path).await).await;
@@ -183,7 +181,7 @@ impl Story {
 
     async fn back_up(&mut self) {
         let file = self.node().wait_for("a backup", async |client| {
-            let answer = client.call(Method::GET, "/db/backup", Bytes::new(), PATIENCE).await.ok()?;
+            let answer = client.get("/db/backup", PATIENCE).await.ok()?;
             (answer.status == 200).then_some(answer.body)
         });
         self.backup = Some((file.await, self.rows.clone()));
@@ -194,13 +192,12 @@ impl Story {
         let Some((file, rows)) = self.backup.take() else { return };
         self.calm_down().await;
         let loaded = self.node().wait_for("a load", async |client| {
-            let answer = client.call(Method::POST, "/db/load", file.clone(), Manner::quick(SETTLED)).await.ok()?;
-            (answer.status == 200 && !String::from_utf8_lossy(&answer.body).contains("error")).then_some(())
+            let answer = client.post("/db/load", file.clone(), SETTLED).await.ok()?;
+            (answer.status == 200 && !answer.text().contains("error")).then_some(())
         });
         loaded.await;
         self.rows = rows;
-        let moment = self.now().await;
-        self.moments.push((moment, self.rows.clone()));
+        self.add_point().await;
     }
 
     /// Starts all nodes, and waits until no request without an answer can happen any more. Nobody could tell it from what follows.
@@ -213,8 +210,7 @@ impl Story {
 
     /// Asks what a restore of the table to a random moment would change.
     async fn compare(&mut self) {
-        let Some(drawn) = self.random.next().checked_rem(self.moments.len() as u64) else { return };
-        let (moment, then) = self.moments[drawn as usize].clone();
+        let Some((moment, then)) = pick(&self.moments, self.random.next()) else { return };
         let (path, wanted) = (format!("/db/compare?at={moment}&table=t"), counts(&self.rows, &then, 0));
         let found = self.node().wait_for("a comparison", async |client| answer(client, Method::GET, &path).await).await;
         assert_eq!(counted(&found), wanted, "compared with {moment}: {found}");
@@ -226,15 +222,11 @@ impl Story {
         let before = self.rows.clone();
         let drawn = self.random.next();
         let (parameters, kept) = if self.random.chance(1, 2) {
-            let Some((moment, then)) = self.moments.get(drawn as usize % self.moments.len().max(1)).cloned() else {
-                return;
-            };
+            let Some((moment, then)) = pick(&self.moments, drawn) else { return };
             self.rows = then;
             (format!("at={moment}{}", if self.random.chance(1, 2) { "&table=t" } else { "" }), 0)
         } else {
-            let Some((n, then, since)) = self.changes.get(drawn as usize % self.changes.len().max(1)).cloned() else {
-                return;
-            };
+            let Some((n, then, since)) = pick(&self.changes, drawn) else { return };
             let Some(write) = self.find(n).await else { return };
             let mut kept = 0;
             for a in then.keys().chain(since.keys()).collect::<BTreeSet<_>>() {
@@ -258,8 +250,7 @@ impl Story {
             self.rows = before;
             self.check(undo).await;
         }
-        let moment = self.now().await;
-        self.moments.push((moment, self.rows.clone()));
+        self.add_point().await;
     }
 
     /// Compares the rows with those of the model.
@@ -279,6 +270,11 @@ impl Story {
     }
 }
 
+/// Returns the item that the random number `drawn` selects. `None`: there are no items.
+fn pick<T: Clone>(items: &[T], drawn: u64) -> Option<T> {
+    items.get(drawn as usize % items.len().max(1)).cloned()
+}
+
 /// Returns how many rows a restore adds, removes and changes to get from `now` to `then`, and how many it keeps.
 fn counts(now: &Rows, then: &Rows, kept: u64) -> [u64; 4] {
     let added = then.keys().filter(|a| !now.contains_key(a)).count();
@@ -295,7 +291,7 @@ fn counted(answer: &Value) -> [u64; 4] {
 
 /// Sends a request without a body. `None`: there is no answer, or not yet.
 async fn answer(client: &mut Client, method: Method, path: &str) -> Option<Value> {
-    let answer = client.call(method, path, Bytes::new(), Manner::quick(SETTLED)).await.ok()?;
+    let answer = client.call(method, path, "", SETTLED).await.ok()?;
     answer.json().filter(|_| answer.status == 200)
 }
 

@@ -3,15 +3,12 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Client;
 use tokio::time::{Instant, sleep};
 
-use super::small_cluster::{self, NON_VOTER, WAY, until};
-
-const NODES: [&str; 3] = ["n1", "n2", "n3"];
-const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
-const TABLE: &str = r#"["CREATE TABLE IF NOT EXISTS t(v)"]"#;
+use crate::small_cluster::{
+    self, CREATE, NODES, NON_VOTER, PATIENCE, WAY, execute, leader_id, leader_position, retry_get,
+};
 
 #[test]
 fn followers_wait_for_the_heartbeat_timeout() {
@@ -44,11 +41,11 @@ fn candidates_wait_for_the_election_timeout() {
 #[test]
 fn idle_followers_are_called_once_in_the_commit_timeout() {
     small_cluster::run(1, &["n1", NON_VOTER], &["-raft-commit-timeout=20ms"], async |[mut leader, mut follower], _| {
-        until(&mut leader, Method::POST, "/db/execute", TABLE).await;
-        until(&mut follower, Method::GET, "/readyz", "").await;
+        execute(&mut leader, CREATE).await;
+        retry_get(&mut follower, "/readyz").await;
         for _ in 0..50 {
-            let contact = status(&mut follower, "store.raft.last_contact").await;
-            let ms = contact.trim_matches('"').strip_suffix("ms").and_then(|ms| ms.parse::<f64>().ok());
+            let contact = follower.get("/status?key=store.raft.last_contact", PATIENCE).await.unwrap().text();
+            let ms = contact.trim().trim_matches('"').strip_suffix("ms").and_then(|ms| ms.parse::<f64>().ok());
             // Times below a millisecond are given in microseconds, and give `None` here.
             assert!(ms.is_none_or(|ms| ms < 45.0), "{contact}");
             sleep(Duration::from_millis(17)).await;
@@ -63,30 +60,29 @@ const SMALL_LOGS: u64 = 8;
 #[test]
 fn writes_wait_for_the_log_for_the_apply_timeout() {
     small_cluster::run(SMALL_LOGS, &["n1"], &["-raft-apply-timeout=3s"], async |[mut leader], [disk]| {
-        until(&mut leader, Method::POST, "/db/execute", TABLE).await;
+        execute(&mut leader, CREATE).await;
         disk.set_slowness(Duration::from_secs(20));
         let large = format!(r#"["INSERT INTO t VALUES('{}')"]"#, "x".repeat(41 << 10));
-        let _ = leader.call(Method::POST, "/db/execute", large.into(), Manner::quick(Duration::from_secs(5))).await;
+        let _ = leader.post("/db/execute", large, Duration::from_secs(5)).await;
         let began = Instant::now();
-        let write = leader.call(Method::POST, "/db/execute", r#"["INSERT INTO t VALUES('small')"]"#.into(), PATIENCE);
+        let write = leader.post("/db/execute", r#"["INSERT INTO t VALUES('small')"]"#, PATIENCE);
         let answer = write.await.expect("the node answers");
         assert_eq!(answer.body, r#"{"results":[],"error":"timed out enqueuing operation"}"#);
         between(began.elapsed(), 3_000, 3_100);
         disk.set_slowness(Duration::ZERO);
-        let count = "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t%20WHERE%20v='small'";
-        let count = leader.call(Method::GET, count, "".into(), PATIENCE).await.expect("the node answers");
-        assert!(String::from_utf8_lossy(&count.body).contains(r#""values":[[0]]"#), "the write was executed");
+        let count = "/db/query?level=strong&q=SELECT%20count(*)%20FROM%20t%20WHERE%20a='small'";
+        let count = leader.get(count, PATIENCE).await.expect("the node answers");
+        assert!(count.text().contains(r#""values":[[0]]"#), "the write was executed");
     });
 }
 
 /// Waits until all nodes work. Returns the number of the leader.
 async fn led(nodes: &mut [Client; 3]) -> usize {
-    until(&mut nodes[0], Method::POST, "/db/execute", TABLE).await;
+    execute(&mut nodes[0], CREATE).await;
     for node in &mut *nodes {
-        until(node, Method::GET, "/readyz", "").await;
+        retry_get(node, "/readyz").await;
     }
-    let leader = status(&mut nodes[0], "store.leader.node_id").await;
-    NODES.iter().position(|name| leader == format!("\"{name}\"")).expect("one of them leads")
+    leader_position(nodes).await
 }
 
 /// Cuts these nodes off from all others.
@@ -102,17 +98,12 @@ fn isolate(nodes: &[usize]) {
 async fn succeeded(nodes: &mut [Client; 3], old: usize) {
     let node = &mut nodes[(old + 1) % 3];
     loop {
-        let leader = status(node, "store.leader.node_id").await;
-        if leader != "\"\"" && leader != format!("\"{}\"", NODES[old]) {
+        let leader = leader_id(node).await;
+        if leader != "" && leader != NODES[old] {
             return;
         }
         sleep(WAY).await;
     }
-}
-
-async fn status(node: &mut Client, key: &str) -> String {
-    let answer = node.call(Method::GET, &format!("/status?key={key}"), "".into(), PATIENCE).await;
-    String::from_utf8_lossy(&answer.expect("the node answers").body).trim().into()
 }
 
 #[track_caller]

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use rqlite::db::backup::Format;
+use rqlite::db::readers::Reading;
 use rqlite::world::spawn;
 use sim::database::scratch::Scratch;
 use sim::world::disk::{Counted, Error, Failure};
 use tokio::time::Instant;
 
-use crate::single_store::{Rows, SingleStore, all, rest, serve, take};
-
-const PLENTY: u64 = 1 << 30;
+use crate::harness::database_file;
+use crate::single_store::{PLENTY, Rows, SingleStore, all, rest, serve, take};
 
 /// A query with more rows than a client takes at once.
 const ROWS: &str = "SELECT id, b FROM t ORDER BY id";
@@ -106,8 +106,7 @@ fn a_client_that_stops_reading_a_query_stops_nobody() {
 fn a_stalled_query_doesnt_stop_a_backup() {
     serve(PLENTY, |served| async move {
         served.insert(200).await;
-        let stalled = served.query(&[ROWS]).await.unwrap();
-        let taken = take(&stalled, 5).await;
+        let (stalled, taken) = stalled_query(&served).await;
         let written = served.insert(50).await;
         let began = Instant::now();
         let backup = served.backup(Format::Binary).await;
@@ -121,8 +120,7 @@ fn a_stalled_query_doesnt_stop_a_backup() {
 fn a_client_that_goes_leaves_nothing() {
     serve(PLENTY, |served| async move {
         served.insert(200).await;
-        let stalled = served.query(&[ROWS]).await.unwrap();
-        take(&stalled, 5).await;
+        let (stalled, _) = stalled_query(&served).await;
         let written = served.insert(1).await;
         assert!(served.checkpoint().await >= written);
         assert_eq!(served.temporary_files().len(), 1);
@@ -171,8 +169,7 @@ fn slow_clients_get_no_more_than_their_part_of_the_disk() {
         assert_eq!((kept.rows, kept.ended), (200, 1), "{kept:?}");
 
         // Both reads are over, so there is room again.
-        let third = served.query(&[ROWS]).await.unwrap();
-        let of_third = take(&third, 5).await;
+        let (third, of_third) = stalled_query(&served).await;
         served.insert(1).await;
         served.checkpoint().await;
         assert_eq!(rest(third, of_third).await.rows, 250);
@@ -183,8 +180,7 @@ fn slow_clients_get_no_more_than_their_part_of_the_disk() {
 fn a_disk_that_fills_up_ends_the_slow_first() {
     serve(PLENTY, |served| async move {
         served.insert(200).await;
-        let stalled = served.query(&[ROWS]).await.unwrap();
-        let taken = take(&stalled, 5).await;
+        let (stalled, taken) = stalled_query(&served).await;
         let written = served.insert(50).await;
         // This much space is enough for a checkpoint, but too little to keep results for slow clients.
         served.disk.set_capacity(Some(served.disk.used() + (8 << 20)));
@@ -193,6 +189,13 @@ fn a_disk_that_fills_up_ends_the_slow_first() {
         assert_eq!(served.read("SELECT count(*) FROM t").await.first, Some(250));
         served.disk.set_capacity(None);
     });
+}
+
+/// Starts a query and reads only its first rows. Returns both.
+async fn stalled_query(served: &SingleStore) -> (Reading, Rows) {
+    let reading = served.query(&[ROWS]).await.unwrap();
+    let taken = take(&reading, 5).await;
+    (reading, taken)
 }
 
 /// Starts a backup and reads only its first piece. Returns both.
@@ -208,7 +211,7 @@ fn a_client_that_stops_reading_a_backup_stops_nobody() {
         let reads_a_copy = format == Format::Vacuumed;
         serve(PLENTY, move |served| async move {
             served.insert(1000).await;
-            let (mut stalled, mut bytes) = stalled_backup(&served, format.clone()).await;
+            let (stalled, mut bytes) = stalled_backup(&served, format.clone()).await;
             let written = served.insert(50).await;
             let began = Instant::now();
             assert!(served.checkpoint().await >= written, "{format:?} held up the checkpoint");
@@ -219,9 +222,7 @@ fn a_client_that_stops_reading_a_backup_stops_nobody() {
             assert!(other.index >= written);
             drop(other);
 
-            while let Some(more) = stalled.next().await.unwrap() {
-                bytes.extend(more);
-            }
+            bytes.extend(all(stalled).await.unwrap());
             assert_eq!(count(&bytes), 1000, "{format:?}");
         });
     }
@@ -338,7 +339,9 @@ fn a_lease_on_a_replaced_database_is_not_spooled() {
     serve(PLENTY, |served| async move {
         served.insert(1000).await;
         let (stalled, mut bytes) = stalled_backup(&served, Format::Binary).await;
-        served.load(file(3)).await;
+        served
+            .load(database_file("CREATE TABLE t(id INTEGER PRIMARY KEY, b); INSERT INTO t(b) VALUES(1), (1), (1)"))
+            .await;
         served.insert(4).await;
         served.checkpoint().await;
         assert_eq!(served.temporary_files(), [""; 0]);
@@ -346,17 +349,6 @@ fn a_lease_on_a_replaced_database_is_not_spooled() {
         assert_eq!(count(&bytes), 1000);
         assert_eq!(served.read("SELECT count(*) FROM t").await.first, Some(7));
     });
-}
-
-/// Returns a database file with `rows` rows in the table `t`.
-fn file(rows: u64) -> Vec<u8> {
-    let scratch = Scratch::new();
-    let database = scratch.open(b"").unwrap();
-    database.connection.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY, b)").unwrap();
-    for _ in 0..rows {
-        database.connection.execute_batch("INSERT INTO t(b) VALUES(1)").unwrap();
-    }
-    database.into_bytes()
 }
 
 /// Counts the rows of `t` in a backup of any format.

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Method;
 use rqlite::changes::{Change, Queue};
 use rqlite::world::Disk;
 use sim::world::disk::SimDisk;
 use tokio::time::sleep;
 
-use super::small_cluster::{self, get, hand_over, until};
+use crate::small_cluster::{self, execute, get, hand_over};
 
 const MIB: u64 = 1 << 20;
 
@@ -58,7 +57,7 @@ fn a_lost_quorum_delivers_nothing() {
     small_cluster::run(1, &["n1", "n2"], &["-cdc-config=http://n1:9/changes"], async |[mut node, _], _| {
         while get(&mut node, "/status?key=store.cdc.enabled").await != true {}
         let write = r#"["CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)", "INSERT OR IGNORE INTO t VALUES(1)"]"#;
-        until(&mut node, Method::POST, "/db/execute", write).await;
+        execute(&mut node, write).await;
         for tenths in 5..20 {
             hand_over(&mut node, "n1").await;
             sleep(Duration::from_secs(2)).await;

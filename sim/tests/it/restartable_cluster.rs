@@ -1,7 +1,6 @@
 //! Runs nodes in the simulated world that a test starts and kills one by one, as an operator would. No client calls in
 //! the background, so a test knows exactly which writes each node has.
 
-use std::any::type_name_of_val;
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
@@ -14,19 +13,18 @@ use rqlite::level::LEVEL;
 use rqlite::world::runtime::scope;
 use rqlite::world::{Chaos, Disk, World};
 use serde_json::{Value, json};
-use sim::clients::http::{Client, HTTP_PORT, Manner};
+use sim::clients::http::{Client, HTTP_PORT};
 use sim::cluster::machine::Machine;
-use sim::cluster::shared::Shared;
 use sim::plan::cluster::Cluster;
 use sim::plan::options::Options;
 use sim::random::Random;
-use sim::world::clock;
 use sim::world::disk::SimDisk;
 use sim::world::trace::Trace;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::small_cluster::{WAY, alone};
+use crate::harness::{client_of, drive, enter, in_child_process};
+use crate::small_cluster::WAY;
 
 const DATA: &str = "/data";
 
@@ -143,9 +141,8 @@ impl Node {
 
     /// Returns the body of an answer that reports no error.
     pub async fn call(&mut self, method: Method, path: &str, body: &str) -> Result<Value, String> {
-        let manner = Manner::quick(Duration::from_secs(3));
-        let answer = self.client.call(method, path, body.to_string().into(), manner).await?;
-        let text = String::from_utf8_lossy(&answer.body);
+        let answer = self.client.call(method, path, body.to_string(), Duration::from_secs(3)).await?;
+        let text = answer.text();
         if answer.status != 200 || text.contains("\"error\"") {
             return Err(format!("{} {text}", answer.status));
         }
@@ -220,7 +217,7 @@ pub fn run<const N: usize, F: Future<Output = ()> + 'static>(
     names: [&'static str; N],
     test: impl FnOnce([Node; N]) -> F + 'static,
 ) {
-    alone(type_name_of_val(&test), || run_here(names, test));
+    in_child_process(1, || run_here(names, test));
 }
 
 fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
@@ -234,9 +231,7 @@ fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
         storage: None,
         ..Options::draw(1)
     };
-    sim::world::libc::enter(options.seed);
-    rqlite::db::engine::initialize(Path::new("/nowhere"));
-    let shared = Shared::new(Trace::silent(), 1);
+    let shared = enter(options.seed, Trace::silent());
     // Long ticks make it cheap to wait for minutes.
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(1_000))
@@ -251,16 +246,10 @@ fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
         sim.host(name, move || process(machine.clone(), plan.clone()));
     }
     let nodes = machines.clone().map(|(machine, plan)| {
-        let server = format!("{}:{HTTP_PORT}", machine.name());
-        let client = Client::new("client", &[server], &shared.network, shared.trace.clone());
+        let client = client_of(machine.name(), &shared);
         Node { disk: machine.disk.clone(), client, version: Version::CURRENT, flags: &[], machine, plan }
     });
-    sim.client("client", async move {
-        scope(1, test(nodes)).await;
-        Ok(())
-    });
-    while !sim.step().unwrap() {
-        clock::publish(sim.elapsed());
+    drive(&mut sim, test(nodes), |sim| {
         for (machine, plan) in &machines {
             if std::mem::take(&mut plan.borrow_mut().is_new) {
                 machine.disk.cut();
@@ -269,7 +258,7 @@ fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
                 sim.bounce(machine.name());
             }
         }
-    }
+    });
 }
 
 /// Runs what `plan` says until the machine gets another plan.

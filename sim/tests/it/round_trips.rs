@@ -5,22 +5,22 @@
 use std::time::Duration;
 
 use hyper::Method;
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Client;
 use tokio::time::Instant;
 
-use super::small_cluster::{self, NON_VOTER, Pair, WAY, until};
+use crate::small_cluster::{self, CREATE, INSERT, NON_VOTER, Pair, WAY, execute, retry_get};
 
 const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 
 #[test]
 fn a_forwarded_request_takes_one_round_trip_more_and_connections_stay() {
     small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
-        until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
-        until(&mut follower, Method::GET, READ, "").await;
+        execute(&mut leader, CREATE).await;
+        retry_get(&mut follower, READ).await;
         for (method, path, body) in [
             (Method::GET, READ, ""),
             (Method::GET, "/db/query?level=linearizable&q=SELECT%20*%20FROM%20t", ""),
-            (Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(1)"]"#),
+            (Method::POST, "/db/execute", INSERT),
         ] {
             let direct = shortest(&mut leader, &method, path, body).await;
             let forwarded = shortest(&mut follower, &method, path, body).await;
@@ -29,7 +29,7 @@ fn a_forwarded_request_takes_one_round_trip_more_and_connections_stay() {
         // A client may keep an idle connection for as long as it likes. (The two minutes are simulated time.)
         tokio::time::sleep(Duration::from_secs(120)).await;
         let began = Instant::now();
-        until(&mut leader, Method::GET, READ, "").await;
+        retry_get(&mut leader, READ).await;
         assert!(began.elapsed() < 4 * WAY, "the idle connection was not used again");
     });
 }
@@ -39,7 +39,7 @@ async fn shortest(client: &mut Client, method: &Method, path: &str, body: &'stat
     let mut shortest = Duration::MAX;
     for _ in 0..20 {
         let began = Instant::now();
-        let answer = client.call(method.clone(), path, body.into(), Manner::quick(Duration::from_secs(5))).await;
+        let answer = client.call(method.clone(), path, body, Duration::from_secs(5)).await;
         assert_eq!(answer.expect("the node answers").status, 200);
         shortest = shortest.min(began.elapsed());
     }

@@ -1,25 +1,15 @@
 //! Plays known bugs of similar systems on a whole simulated cluster. `sim::plan::scenarios` tells the story of each.
 
-use std::process::Command;
-
 use sim::plan::scenarios;
 
-/// Plays a scenario. The seed decides everything that the scenario leaves open.
-fn play(name: &str) {
-    let output = Command::new(env!("CARGO_BIN_EXE_sim"))
-        .args(["--seed", "1", "--scenario", name])
-        .output()
-        .expect("the binary is built with this test");
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{name}: {}", told.lines().last().unwrap_or_default());
-}
+use crate::harness::run_sim;
 
-/// Makes a test of each scenario, with the same name.
+/// Makes a test of each scenario, with the same name. The seed decides everything that the scenario leaves open.
 macro_rules! scenarios {
     ($($name:ident)*) => {
         $(#[test]
         fn $name() {
-            play(stringify!($name));
+            run_sim(&["--seed", "1", "--scenario", stringify!($name)]);
         })*
 
         #[test]

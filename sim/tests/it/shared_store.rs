@@ -13,69 +13,33 @@
 
 pub mod scene;
 
-use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
 use sim::random::Random;
 use tokio::time::sleep;
 
-use scene::{Cluster, NAME, Scene};
+use crate::harness::for_each_seed;
+use scene::{BACKUP, Cluster, NAME, Scene};
 
 /// The seeds of a usual run. Together they have each kind of account, clock and name.
-const SEEDS: &str = "0..4";
-
-/// Tells a process of this program which seed it plays.
-const SEED: &str = "SHARED_STORE_SEED";
+pub const SEEDS: &str = "0..4";
 
 const YEAR_MS: i64 = 365 * 24 * 3_600_000;
 
 #[test]
 fn each_cluster_restores_its_own_newest_state() {
-    play("shared_store::each_cluster_restores_its_own_newest_state", share_a_store);
-}
-
-#[test]
-fn copies_of_a_disk_have_histories_of_their_own() {
-    play("shared_store::copies_of_a_disk_have_histories_of_their_own", share_a_disk);
+    play(SEEDS, share_a_store);
 }
 
 #[test]
 fn a_cluster_begins_with_a_backup_although_its_leaders_are_killed() {
-    play(
-        "shared_store::a_cluster_begins_with_a_backup_although_its_leaders_are_killed",
-        begin_while_leaders_are_killed,
-    );
+    play(SEEDS, begin_while_leaders_are_killed);
 }
 
-#[test]
-fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
-    play("shared_store::the_backup_of_a_lost_cluster_stays_until_it_is_copied", follow_while_the_copy_fails);
-}
-
-/// Plays a story with several seeds. Each runs in a process of its own, because two simulated runs can't share one. `test` is the path of
-/// the test that calls this.
-pub fn play<F: Future<Output = ()> + 'static>(test: &str, story: fn(Scene) -> F) {
-    play_seeds(test, SEEDS, story);
-}
-
-/// Does the same as [`play`], with other seeds for a usual run.
-pub fn play_seeds<F: Future<Output = ()> + 'static>(test: &str, usual: &str, story: fn(Scene) -> F) {
-    in_processes(test, usual, |seed| scene::run(seed, story));
-}
-
-/// Calls `run` with each seed, in a process of its own. `test` is the name of the caller.
-pub fn in_processes(test: &str, usual: &str, run: impl FnOnce(u64)) {
-    if let Ok(seed) = std::env::var(SEED) {
-        return run(seed.parse().unwrap());
-    }
-    let seeds = std::env::var("SEEDS").unwrap_or(usual.into());
-    let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..300");
-    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        let this = std::env::current_exe().unwrap();
-        let output = Command::new(this).args(["--exact", test]).env(SEED, seed.to_string()).output().unwrap();
-        assert!(output.status.success(), "seed {seed}: {}", String::from_utf8_lossy(&output.stdout));
-    }
+/// Plays a story with each of the `seeds`, unless `$SEEDS` names others.
+pub fn play<F: Future<Output = ()> + 'static>(seeds: &str, story: impl FnOnce(Scene) -> F + 'static) {
+    for_each_seed(seeds, |seed| scene::run(seed, story));
 }
 
 async fn share_a_store(scene: Scene) {
@@ -87,7 +51,7 @@ async fn share_a_store(scene: Scene) {
         _ => json!({"timestamp": true, "latest": true, "keep": 2}),
     };
     let begin = async |name: &str, may_read, wrong_ms| {
-        scene.start(name, scene.settings(may_read, NAME, &settings), &["-auto-backup=/backup.json"], wrong_ms).await
+        scene.start(name, scene.settings(may_read, NAME, &settings), BACKUP, wrong_ms).await
     };
     let begin_from = async |name: &str, original: &Cluster, wrong_ms| {
         let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
@@ -153,30 +117,31 @@ async fn share_a_store(scene: Scene) {
     }
 }
 
-async fn follow_while_the_copy_fails(scene: Scene) {
-    let settings = scene.settings(true, NAME, &json!({}));
-    let mut first = scene.start("first", settings.clone(), &["-auto-backup=/backup.json"], 0).await;
-    first.write().await;
-    first.wait_for_backup().await;
-    let aside = first.own_place().await;
-    scene.lose(&first).await;
-    scene.forget_sign();
-    scene.refuse_for_a_while(&aside);
+#[test]
+fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
+    play(SEEDS, async |scene| {
+        let settings = scene.settings(true, NAME, &json!({}));
+        let mut first = scene.start("first", settings.clone(), BACKUP, 0).await;
+        first.write().await;
+        first.wait_for_backup().await;
+        let aside = first.own_place().await;
+        scene.lose(&first).await;
+        scene.forget_sign();
+        scene.refuse(None, &aside);
 
-    let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
-    let mut successor = scene.start("successor", settings, flags, 0).await;
-    successor.write().await;
-    assert_eq!(successor.wait_for_backup().await, NAME);
-    assert!(scene.has_backup(&aside), "the lost cluster's backup is gone");
-    assert_eq!(scene.restored(&aside, &json!({})).await, first.rows);
+        let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
+        let mut successor = scene.start("successor", settings, flags, 0).await;
+        successor.write().await;
+        assert_eq!(successor.wait_for_backup().await, NAME);
+        assert!(scene.has_backup(&aside), "the lost cluster's backup is gone");
+        assert_eq!(scene.restored(&aside, &json!({})).await, first.rows);
+    });
 }
 
 /// The restore takes a fraction of a second, so some of the leaders are killed before it, some during the download, and some while the
 /// backup is loaded.
 async fn begin_while_leaders_are_killed(scene: Scene) {
-    let history = json!({"history": {"every": "1s"}});
-    let flags = &["-auto-backup=/backup.json"];
-    let mut first = scene.start("first", scene.settings(true, NAME, &history), flags, 0).await;
+    let mut first = scene.start_first(&json!({"history": {"every": "1s"}})).await;
     for _ in 0..3 {
         first.write().await;
     }
@@ -208,23 +173,25 @@ async fn begin_while_leaders_are_killed(scene: Scene) {
     }
 }
 
-async fn share_a_disk(scene: Scene) {
-    let settings = json!({"history": {"every": "1s"}});
-    let flags = &["-auto-backup=/backup.json"];
-    let mut original = scene.start("original", scene.settings(true, NAME, &settings), flags, YEAR_MS).await;
-    original.write().await;
-    assert_eq!(original.wait_for_backup().await, NAME);
-    original.wait_for_history().await;
-    let mut copy = scene.copy("copy", &original, flags, -YEAR_MS).await;
-    for _ in 0..3 {
-        copy.write().await;
+#[test]
+fn copies_of_a_disk_have_histories_of_their_own() {
+    play(SEEDS, async |scene| {
+        let settings = json!({"history": {"every": "1s"}});
+        let mut original = scene.start("original", scene.settings(true, NAME, &settings), BACKUP, YEAR_MS).await;
         original.write().await;
-        for cluster in [&mut original, &mut copy] {
-            let moment = cluster.wait_for_history().await;
-            assert_eq!(scene.restored(NAME, &json!({"at": moment})).await, cluster.rows, "restored {moment}");
+        assert_eq!(original.wait_for_backup().await, NAME);
+        original.wait_for_history().await;
+        let mut copy = scene.copy("copy", &original, BACKUP, -YEAR_MS).await;
+        for _ in 0..3 {
+            copy.write().await;
+            original.write().await;
+            for cluster in [&mut original, &mut copy] {
+                let moment = cluster.wait_for_history().await;
+                assert_eq!(scene.restored(NAME, &json!({"at": moment})).await, cluster.rows, "restored {moment}");
+            }
         }
-    }
-    original.wait_for_backup().await;
-    assert_eq!(scene.restored(NAME, &json!({})).await, original.rows);
-    copy.wait_for_error("runs from a copy of the other's disk").await;
+        original.wait_for_backup().await;
+        assert_eq!(scene.restored(NAME, &json!({})).await, original.rows);
+        copy.wait_for_error("runs from a copy of the other's disk").await;
+    });
 }

@@ -1,17 +1,14 @@
 //! Processes that end, in order or not: what becomes of queued writes, and of changes that aren't delivered yet.
 
-use std::path::Path;
 use std::time::Duration;
 
-use hyper::Method;
-use rqlite::world::Disk;
 use sim::world::disk::{Counted, Error, Failure};
 use tokio::time::sleep;
 
+use crate::harness::undelivered_changes;
 use crate::restartable_cluster::{form, run};
-use crate::small_cluster::{PATIENCE, get, hand_over, rows, until};
+use crate::small_cluster::{NODES, PATIENCE, execute, get, hand_over, retry_post, rows};
 
-const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const INSERT: &str = r#"["INSERT INTO t VALUES(NULL)"]"#;
 
 /// The batch is committed, but the leader hasn't applied it yet. Then the leader is killed, or its Raft stops because
@@ -23,9 +20,9 @@ fn a_queued_write_is_not_sent_again_if_its_leader_ends() {
         let [n1, n2, _] = &mut nodes;
         for (count, error) in (2..).zip([None, Some(Error::Io), Some(Error::NoSpace)]) {
             hand_over(&mut n1.client, "n1").await;
-            until(&mut n2.client, Method::POST, "/db/execute?queue&wait", r#"["DELETE FROM t WHERE 0"]"#).await;
+            retry_post(&mut n2.client, "/db/execute?queue&wait", r#"["DELETE FROM t WHERE 0"]"#).await;
             n1.disk.hold_up("writer", Duration::from_secs(1));
-            let queued = n2.client.call(Method::POST, "/db/execute?queue&wait&timeout=20s", INSERT.into(), PATIENCE);
+            let queued = n2.client.post("/db/execute?queue&wait&timeout=20s", INSERT, PATIENCE);
             let (queued, ()) = tokio::join!(queued, async {
                 sleep(Duration::from_millis(500)).await;
                 let Some(error) = error else { return n1.kill().await };
@@ -33,7 +30,7 @@ fn a_queued_write_is_not_sent_again_if_its_leader_ends() {
             });
             n1.kill().await;
             n1.start().await;
-            until(&mut n2.client, Method::POST, "/db/execute?queue&wait", "[]").await;
+            retry_post(&mut n2.client, "/db/execute?queue&wait", "[]").await;
             assert_eq!(rows(&mut n2.client).await, count, "{error:?}");
             assert_eq!(queued.unwrap().status, 500, "{error:?}");
         }
@@ -49,7 +46,7 @@ fn a_node_that_stops_waits_for_a_leader_to_write_its_queue() {
         ["n1", "n3"].into_iter().for_each(|node| turmoil::hold(node, "n2"));
         sleep(Duration::from_secs(3)).await;
         for (path, status) in [("/db/execute?queue", 503), ("/db/execute?queue&noleader", 200)] {
-            assert_eq!(n2.client.call(Method::POST, path, INSERT.into(), PATIENCE).await.unwrap().status, status);
+            assert_eq!(n2.client.post(path, INSERT, PATIENCE).await.unwrap().status, status);
         }
         tokio::join!(n2.stop(), async {
             sleep(Duration::from_millis(500)).await;
@@ -69,7 +66,7 @@ fn changes_are_kept_for_a_voter_that_is_down() {
         let [mut n1, mut n2, mut n3] = nodes;
         while get(&mut n1.client, "/status?key=store.cdc.enabled").await != true {}
         let insert = r#"["CREATE TABLE recorded(a)", "INSERT INTO recorded VALUES(1)"]"#;
-        until(&mut n1.client, Method::POST, "/db/execute", insert).await;
+        execute(&mut n1.client, insert).await;
         n1.kill().await;
         for is_restarted in [false, true] {
             if is_restarted {
@@ -81,10 +78,7 @@ fn changes_are_kept_for_a_voter_that_is_down() {
             for node in [&mut n2, &mut n3] {
                 let is_enabled = get(&mut node.client, "/status?key=store.cdc.enabled").await;
                 assert_eq!(is_enabled, true, "restarted: {is_restarted}");
-                let (disk, directory) = (&node.disk, Path::new("/data/cdc"));
-                let kept = disk.list(directory).unwrap().into_iter();
-                let kept: Vec<u8> = kept.filter_map(|name| disk.content(&directory.join(name))).flatten().collect();
-                assert!(String::from_utf8_lossy(&kept).contains("recorded"), "restarted: {is_restarted}");
+                assert!(undelivered_changes(&node.disk).contains("recorded"), "restarted: {is_restarted}");
             }
         }
     });

@@ -2,7 +2,6 @@
 //! instead of through the HTTP API.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +28,9 @@ use sim::world::vfs::{self, Registered};
 use tokio::sync::Semaphore;
 
 const DATA: &str = "/data";
+
+/// More spool space than any test needs.
+pub const PLENTY: u64 = 1 << 30;
 
 /// The store of one running node, with its disk.
 pub struct SingleStore {

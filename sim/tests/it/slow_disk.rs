@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use sim::clients::http::Manner;
-
-use super::small_cluster::{self, Pair, VOTER, until};
+use crate::small_cluster::{self, CREATE, INSERT, Pair, VOTER, execute, hand_over, retry_get};
 
 const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 
@@ -15,20 +12,16 @@ const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 #[test]
 fn a_slow_disk_costs_no_leadership() {
     small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
-        until(&mut leader, Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(id)"]"#).await;
-        until(&mut follower, Method::GET, READ, "").await;
-        let patience = Manner::quick(Duration::from_secs(5));
-        let status = leader.call(Method::GET, "/status?key=store.leader.node_id", "".into(), patience).await;
-        if !status.expect("the node answers").body.starts_with(b"\"n1\"") {
-            let hand_over = leader.call(Method::POST, "/leader?wait", r#"{"id":"n1"}"#.into(), patience).await;
-            assert_eq!(hand_over.expect("the node answers").status, 200);
-        }
+        execute(&mut leader, CREATE).await;
+        retry_get(&mut follower, READ).await;
+        let patience = Duration::from_secs(5);
+        hand_over(&mut leader, "n1").await;
         disk.set_slowness(Duration::from_secs(2));
-        let write = leader.call(Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(1)"]"#.into(), patience);
-        assert!(String::from_utf8_lossy(&write.await.expect("the node answers").body).contains("rows_affected"));
+        let write = leader.post("/db/execute", INSERT, patience);
+        assert!(write.await.expect("the node answers").text().contains("rows_affected"));
         for _ in 0..20 {
-            let read = leader.call(Method::GET, READ, "".into(), patience).await.expect("the node answers");
-            assert_eq!(read.status, 200, "{}", String::from_utf8_lossy(&read.body));
+            let read = leader.get(READ, patience).await.expect("the node answers");
+            assert_eq!(read.status, 200, "{}", read.text());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         disk.set_slowness(Duration::ZERO);

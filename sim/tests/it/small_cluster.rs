@@ -1,33 +1,34 @@
 //! Runs a leader `n1` and one follower, or a few other nodes, in the simulated world. Every network segment takes the
-//! same time, and the only faults are those that the test causes. Two simulated runs can't share a process, so a test
-//! file holds one run, or starts a process for each.
-#![allow(dead_code, reason = "each test file uses only a part of this module")]
+//! same time, and the only faults are those that the test causes.
 
-use std::any::type_name_of_val;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
-use sim::clients::http::{Client, HTTP_PORT, Manner};
+use sim::clients::http::Client;
 use sim::cluster::machine::Machine;
-use sim::cluster::shared::Shared;
 use sim::plan::cluster::{Cluster, Node};
 use sim::plan::options::Options;
-use sim::world::clock;
 use sim::world::disk::SimDisk;
 use sim::world::trace::Trace;
+
+use crate::harness::{client_of, drive, enter, in_child_process};
 
 /// How long each network segment takes.
 pub const WAY: Duration = Duration::from_millis(10);
 
 /// Long enough for any answer that doesn't wait for a fault to end.
-pub const PATIENCE: Manner = Manner::quick(Duration::from_secs(30));
+pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Names for the follower: `n2` has a vote, `r1` has none.
 pub const VOTER: &str = "n2";
 pub const NON_VOTER: &str = "r1";
+
+pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// Request bodies for the table `t`, which most tests use.
+pub const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
+pub const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
 
 /// Clients of the two nodes, and a disk.
 pub struct Pair {
@@ -39,12 +40,7 @@ pub struct Pair {
 
 /// Runs the leader and `follower` until `test` is done.
 pub fn play<F: Future<Output = ()> + 'static>(follower: &'static str, test: impl FnOnce(Pair) -> F + 'static) {
-    alone(type_name_of_val(&test), || {
-        run_here(1, &["n1", follower], &[], move |clients, disks| {
-            let ([leader, follower], [_, disk]) = (clients, disks);
-            test(Pair { leader, follower, disk })
-        });
-    });
+    run(1, &["n1", follower], &[], |[leader, follower], [_, disk]| test(Pair { leader, follower, disk }));
 }
 
 /// Runs `nodes`, each with `flags`, until `test` is done. The test gets a client and the disk of each node.
@@ -54,24 +50,7 @@ pub fn run<const N: usize, F: Future<Output = ()> + 'static>(
     flags: &'static [&'static str],
     test: impl FnOnce([Client; N], [SimDisk; N]) -> F + 'static,
 ) {
-    alone(type_name_of_val(&test), || run_here(seed, nodes, flags, test));
-}
-
-/// Runs the test again that contains the closure with this name, in another process. There it calls `run`.
-pub fn alone(closure: &str, run: impl FnOnce()) {
-    const ALONE: &str = "SIM_TEST_ALONE";
-    if std::env::var_os(ALONE).is_some() {
-        return run();
-    }
-    let test = closure.split_once("::").and_then(|(_, path)| path.split("::{{").next()).expect("a test is in a module");
-    let this = std::env::current_exe().expect("the path of this program is known");
-    let output = Command::new(this).args(["--exact", test]).env(ALONE, "1").output().expect("it starts again");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        output.status.success() && said.contains("1 passed"),
-        "{said}\n{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    in_child_process(seed, || run_here(seed, nodes, flags, test));
 }
 
 /// Does the same as [`run`] in this process, which may have no other run.
@@ -87,9 +66,7 @@ pub fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
     let drawn = Options::draw(seed);
     let options =
         Options { cluster, lane_longest_ms: 0, disk_bytes: None, node: Node { flags, ..drawn.node }, ..drawn };
-    sim::world::libc::enter(options.seed);
-    rqlite::db::engine::initialize(Path::new("/nowhere"));
-    let shared = Shared::new(Trace::silent(), 1);
+    let shared = enter(options.seed, Trace::silent());
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(200))
         .min_message_latency(WAY)
@@ -102,37 +79,49 @@ pub fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
         sim.host(name, move || machine.clone().run_node());
         disk
     });
-    sim.client("client", async move {
-        let clients = nodes.map(|server| {
-            Client::new("client", &[format!("{server}:{HTTP_PORT}")], &shared.network, shared.trace.clone())
-        });
-        rqlite::world::runtime::scope(1, test(clients, disks)).await;
-        Ok(())
-    });
-    loop {
-        let is_over = sim.step().unwrap();
-        clock::publish(sim.elapsed());
-        if is_over {
-            break;
-        }
-    }
+    let clients = nodes.map(|name| client_of(name, &shared));
+    drive(&mut sim, test(clients, disks), |_| {});
 }
 
 /// Repeats a request until it succeeds.
-pub async fn until(client: &mut Client, method: Method, path: &str, body: &'static str) {
+async fn retry(client: &mut Client, method: Method, path: &str, body: &'static str) {
     loop {
-        let answer = client.call(method.clone(), path, body.into(), Manner::quick(Duration::from_secs(5))).await;
-        if answer.is_ok_and(|answer| answer.status == 200 && !answer.body.windows(7).any(|word| word == b"\"error\"")) {
+        let answer = client.call(method.clone(), path, body, Duration::from_secs(5)).await;
+        if answer.is_ok_and(|answer| answer.status == 200 && !answer.text().contains("\"error\"")) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
+pub async fn retry_get(node: &mut Client, path: &str) {
+    retry(node, Method::GET, path, "").await;
+}
+
+pub async fn retry_post(node: &mut Client, path: &str, body: &'static str) {
+    retry(node, Method::POST, path, body).await;
+}
+
+/// Repeats a write until it succeeds.
+pub async fn execute(node: &mut Client, statements: &'static str) {
+    retry(node, Method::POST, "/db/execute", statements).await;
+}
+
+/// Returns the id of the leader that `node` knows, or an empty text.
+pub async fn leader_id(node: &mut Client) -> Value {
+    node.get("/status?key=store.leader.node_id", PATIENCE).await.unwrap().json().unwrap()
+}
+
+/// Returns the position in `nodes` of the leader that the first node knows.
+pub async fn leader_position(nodes: &mut [Client]) -> usize {
+    let leader = leader_id(&mut nodes[0]).await;
+    nodes.iter().position(|node| leader == node.server()).expect("there is a leader")
+}
+
 /// Returns the JSON of a page, once the node answers.
 pub async fn get(node: &mut Client, path: &str) -> Value {
-    until(node, Method::GET, path, "").await;
-    node.call(Method::GET, path, "".into(), PATIENCE).await.unwrap().json().unwrap()
+    retry_get(node, path).await;
+    node.get(path, PATIENCE).await.unwrap().json().unwrap()
 }
 
 /// Returns the number of rows in the table `t`, after all writes so far.
@@ -143,17 +132,17 @@ pub async fn rows(node: &mut Client) -> Value {
 /// Makes the node `to` the leader, and waits until it has applied its log.
 pub async fn hand_over(node: &mut Client, to: &str) {
     while get(node, "/status?key=store.leader.node_id").await != to {
-        let _ = node.call(Method::POST, "/leader?wait", json!({"id": to}).to_string().into(), PATIENCE).await;
+        let _ = node.post("/leader?wait", json!({"id": to}).to_string(), PATIENCE).await;
     }
-    until(node, Method::GET, "/db/query?level=strong&q=SELECT%201", "").await;
+    retry_get(node, "/db/query?level=strong&q=SELECT%201").await;
 }
 
 /// Waits until all nodes of a new cluster have the empty table `t`. Then moves the leader's client and disk to the front,
 /// and returns the names of the nodes in the new order.
 pub async fn begin_with_table<const N: usize>(nodes: &mut [Client; N], disks: &mut [SimDisk; N]) -> [&'static str; N] {
-    until(&mut nodes[0], Method::POST, "/db/execute", r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#).await;
+    execute(&mut nodes[0], CREATE).await;
     for node in &mut *nodes {
-        until(node, Method::GET, "/readyz?sync", "").await;
+        retry_get(node, "/readyz?sync").await;
     }
     let leader = get(&mut nodes[0], "/status?key=store.leader.node_id").await;
     let first = nodes.iter().position(|node| leader == node.server()).expect("there is a leader");
@@ -176,13 +165,13 @@ pub async fn wait_for_successor(node: &mut Client, old: &str) {
 /// isn't answered at once.
 pub async fn rows_at_once(node: &mut Client, parameters: &str) -> Option<u64> {
     let path = format!("/db/query?{parameters}&q=SELECT%20count(*)%20FROM%20t");
-    let answer = node.call(Method::GET, &path, "".into(), Manner::quick(Duration::from_millis(200))).await.ok()?;
+    let answer = node.get(&path, Duration::from_millis(200)).await.ok()?;
     answer.json()?["results"][0]["values"][0][0].as_u64()
 }
 
 /// Adds a row of a megabyte to the table `t`. It needs more than a second to get from one node to another.
 pub async fn insert_large_row(node: &mut Client) {
     let insert = format!(r#"["INSERT INTO t VALUES('{}')"]"#, "x".repeat(1 << 20));
-    let answer = node.call(Method::POST, "/db/execute", insert.into(), PATIENCE).await.unwrap();
+    let answer = node.post("/db/execute", insert, PATIENCE).await.unwrap();
     assert_eq!(answer.json().unwrap()["results"][0]["rows_affected"], 1, "{answer:?}");
 }

@@ -3,29 +3,28 @@
 use std::path::Path;
 use std::time::Duration;
 
-use hyper::Method;
 use rqlite::world::Disk;
 use sim::world::disk::SimDisk;
 use tokio::time::{Instant, sleep};
 
-use super::small_cluster::{self, PATIENCE, WAY, begin_with_table, hand_over, rows_at_once, until};
+use crate::small_cluster::{self, NODES, PATIENCE, WAY, begin_with_table, execute, hand_over, retry_get, rows_at_once};
 
 /// The nodes make checkpoints only when the test asks for them.
 const FLAGS: &[&str] = &["-raft-snap-int=1h", "-raft-snap=100000", "-raft-snap-wal-size=100000000"];
 
 #[test]
 fn a_snapshot_that_stalls_makes_way_for_the_next_one() {
-    small_cluster::run(1, &["n1", "n2", "n3"], FLAGS, async |mut nodes, mut disks| {
+    small_cluster::run(1, &NODES, FLAGS, async |mut nodes, mut disks| {
         let [first, second, behind] = begin_with_table(&mut nodes, &mut disks).await;
         let ([mut next, mut sender, mut receiver], [.., disk]) = (nodes, disks);
         turmoil::partition(behind, first);
         turmoil::partition(behind, second);
-        until(&mut next, Method::POST, "/db/execute", r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#).await;
+        execute(&mut next, r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#).await;
         // A leader keeps no log for a node that has never answered it.
         hand_over(&mut sender, second).await;
         for node in [&mut next, &mut sender] {
-            until(node, Method::GET, "/readyz?sync", "").await;
-            let purged = node.call(Method::POST, "/snapshot?trailing_logs=1", "".into(), PATIENCE).await;
+            retry_get(node, "/readyz?sync").await;
+            let purged = node.post("/snapshot?trailing_logs=1", "", PATIENCE).await;
             assert_eq!(purged.unwrap().status, 200);
         }
         // The leader purges its log only after its last attempt to send these entries has failed.

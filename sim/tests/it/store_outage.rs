@@ -5,18 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bucket::Fate;
-use bytes::Bytes;
-use hyper::Method;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
-use sim::clients::http::Manner;
+use serde_json::json;
 use sim::cluster::object_store::BUCKET;
 use tokio::time::{Instant, sleep};
 
-use crate::shared_store::play_seeds;
-use crate::shared_store::scene::{Cluster, NAME, Scene, get};
+use crate::shared_store::play;
+use crate::shared_store::scene::{BACKUP, Cluster, NAME, Scene, get};
 
-const BACKUP: &[&str] = &["-auto-backup=/backup.json"];
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The backup has three parts.
 const LARGE: &str = "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(17000000)";
@@ -25,18 +22,8 @@ const LARGE: &str = "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(1700000
 const OUTAGE: Duration = Duration::from_secs(90);
 
 #[test]
-fn a_transfer_goes_on_after_each_outage() {
-    play_seeds("store_outage::a_transfer_goes_on_after_each_outage", "0..1", interrupt_each_step);
-}
-
-#[test]
-fn an_upload_that_waits_ends_with_the_leadership() {
-    play_seeds("store_outage::an_upload_that_waits_ends_with_the_leadership", "0..1", hand_over_meanwhile);
-}
-
-#[test]
 fn a_base_backup_outlives_lost_answers_to_segments() {
-    play_seeds("store_outage::a_base_backup_outlives_lost_answers_to_segments", "0..1", lose_answers_beside_a_base);
+    play("0..1", lose_answers_beside_a_base);
 }
 
 /// The requests for the backup.
@@ -68,15 +55,6 @@ fn watch(scene: &Scene, trigger: (&'static str, u32)) -> Arc<Mutex<Requests>> {
     requests
 }
 
-async fn post(node: &mut Cluster, path: &str, body: Value) {
-    let body = Bytes::from(body.to_string());
-    node.wait_for(path, async |client| {
-        let answer = client.call(Method::POST, path, body.clone(), Manner::quick(Duration::from_secs(30))).await;
-        answer.ok().filter(|answer| answer.status == 200 && !String::from_utf8_lossy(&answer.body).contains("error"))
-    })
-    .await;
-}
-
 async fn wait_until_shown(node: &mut Cluster) {
     node.wait_for("the outage in /status", async |client| {
         let backups = get(client, "/status?key=auto_backups").await?;
@@ -85,63 +63,67 @@ async fn wait_until_shown(node: &mut Cluster) {
     .await;
 }
 
-async fn interrupt_each_step(scene: Scene) {
-    let requests = watch(&scene, ("CreateMultipartUpload", 0));
-    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "no_compress": true}));
-    let mut node = scene.start("first", settings, BACKUP, 0).await;
-    post(&mut node, "/db/execute", json!([LARGE])).await;
-    // The last outage interrupts the download that checks the backup.
-    for next in [Some(("UploadPart", 1)), Some(("CompleteMultipartUpload", 0)), Some(("GetObject", 2)), None] {
-        node.wait_for("an outage", async |_| requests.lock().is_down.then_some(())).await;
-        sleep(OUTAGE).await;
-        wait_until_shown(&mut node).await;
-        let mut requests = requests.lock();
-        (requests.trigger, requests.is_down) = (next, false);
-    }
-    let checked = node.wait_for("a backup that was read back", async |client| {
-        get(client, "/status?key=auto_backups").await.filter(|backups| backups["last_verified_age"] != "never")
+#[test]
+fn a_transfer_goes_on_after_each_outage() {
+    play("0..1", async |scene| {
+        let requests = watch(&scene, ("CreateMultipartUpload", 0));
+        let mut node = scene.start_first(&json!({"interval": "1h", "no_compress": true})).await;
+        node.post("/db/execute", json!([LARGE]), TIMEOUT).await;
+        // The last outage interrupts the download that checks the backup.
+        for next in [Some(("UploadPart", 1)), Some(("CompleteMultipartUpload", 0)), Some(("GetObject", 2)), None] {
+            node.wait_for("an outage", async |_| requests.lock().is_down.then_some(())).await;
+            sleep(OUTAGE).await;
+            wait_until_shown(&mut node).await;
+            let mut requests = requests.lock();
+            (requests.trigger, requests.is_down) = (next, false);
+        }
+        let checked = node.wait_for("a backup that was read back", async |client| {
+            get(client, "/status?key=auto_backups").await.filter(|backups| backups["last_verified_age"] != "never")
+        });
+        assert_eq!(checked.await["last_error"], "");
+        let done = requests.lock().done.clone();
+        let count = |what: &str| done.get(what).copied().unwrap_or(0);
+        let steps = ["CreateMultipartUpload", "UploadPart", "CompleteMultipartUpload", "AbortMultipartUpload"];
+        assert_eq!(steps.map(count), [1, 3, 1, 0], "{done:?}");
+        // One connection, and ranges of 4 MiB for the rest.
+        assert!((4..=5).contains(&count("GetObject")), "{done:?}");
     });
-    assert_eq!(checked.await["last_error"], "");
-    let done = requests.lock().done.clone();
-    let count = |what: &str| done.get(what).copied().unwrap_or(0);
-    let steps = ["CreateMultipartUpload", "UploadPart", "CompleteMultipartUpload", "AbortMultipartUpload"];
-    assert_eq!(steps.map(count), [1, 3, 1, 0], "{done:?}");
-    // One connection, and ranges of 4 MiB for the rest.
-    assert!((4..=5).contains(&count("GetObject")), "{done:?}");
 }
 
-async fn hand_over_meanwhile(scene: Scene) {
-    watch(&scene, ("UploadPart", 1));
-    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "no_compress": true}));
-    let mut nodes = scene.start_three(&settings, BACKUP).await;
-    post(&mut nodes[0], "/db/execute", json!([LARGE])).await;
-    let old = nodes.iter().position(Cluster::leads).expect("there is a leader");
-    wait_until_shown(&mut nodes[old]).await;
+#[test]
+fn an_upload_that_waits_ends_with_the_leadership() {
+    play("0..1", async |scene| {
+        watch(&scene, ("UploadPart", 1));
+        let settings = scene.settings(true, NAME, &json!({"interval": "1h", "no_compress": true}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        nodes[0].post("/db/execute", json!([LARGE]), TIMEOUT).await;
+        let old = nodes.iter().position(Cluster::leads).expect("there is a leader");
+        wait_until_shown(&mut nodes[old]).await;
 
-    // Only parts fail from now on, so the old leader can remove what it has sent.
-    let aborted = Arc::new(Mutex::new(false));
-    let seen = aborted.clone();
-    scene.decide(move |what, key| {
-        *seen.lock() |= key == NAME && what == "AbortMultipartUpload";
-        // The next leader doesn't get as far as removing the parts itself.
-        let is_refused = what == "UploadPart" && key == NAME || what == "ListMultipartUploads";
-        Some(if is_refused { Fate::Refused(503) } else { Fate::Done })
+        // Only parts fail from now on, so the old leader can remove what it has sent.
+        let aborted = Arc::new(Mutex::new(false));
+        let seen = aborted.clone();
+        scene.decide(move |what, key| {
+            *seen.lock() |= key == NAME && what == "AbortMultipartUpload";
+            // The next leader doesn't get as far as removing the parts itself.
+            let is_refused = what == "UploadPart" && key == NAME || what == "ListMultipartUploads";
+            Some(if is_refused { Fate::Refused(503) } else { Fate::Done })
+        });
+        let new = &mut nodes[(old + 1) % 3];
+        while !new.leads() {
+            let to = json!({"id": new.name()});
+            new.post("/leader?wait", to, TIMEOUT).await;
+        }
+        let began = Instant::now();
+        new.wait_for("the end of the upload", async |_| aborted.lock().then_some(())).await;
+        assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
     });
-    let new = &mut nodes[(old + 1) % 3];
-    while !new.leads() {
-        let to = json!({"id": new.name()});
-        post(new, "/leader?wait", to).await;
-    }
-    let began = Instant::now();
-    new.wait_for("the end of the upload", async |_| aborted.lock().then_some(())).await;
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
 }
 
 async fn lose_answers_beside_a_base(scene: Scene) {
     scene.decide(|_, _| Some(Fate::Done));
-    let settings = scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s"}}));
-    let mut node = scene.start("first", settings, BACKUP, 0).await;
-    post(&mut node, "/db/execute", json!(["CREATE TABLE IF NOT EXISTS large AS SELECT randomblob(1900000)"])).await;
+    let mut node = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
+    node.post("/db/execute", json!(["CREATE TABLE IF NOT EXISTS large AS SELECT randomblob(1900000)"]), TIMEOUT).await;
     node.wait_for_history().await;
     // The database has eight pieces, so a base backup takes long enough for several segments beside it.
     node.slow_down("backup", Duration::from_secs(3));

@@ -1,28 +1,25 @@
 //! Clients run transactions of random reads and writes through all nodes, while nodes are cut off, hand over leadership and make
 //! checkpoints. Then an order must explain everything that the clients were told.
 //!
-//! `SEEDS=0..300 cargo xtask test transactions_are_strictly` tries more seeds than usual. `SEED=7` runs one of them, and prints why it
-//! fails.
+//! `SEEDS=0..300 cargo xtask test transactions_are_strictly` tries more seeds than usual. `SEEDS=7..8` runs one of them.
 
 mod order;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hyper::Method;
 use serde_json::{Value, json};
-use sim::clients::http::{Client, Manner};
+use sim::clients::http::Client;
 use sim::random::Random;
 use sim::world::clock;
 use tokio::time::sleep;
 
-use super::small_cluster::{self, until};
+use crate::harness::for_each_seed;
+use crate::small_cluster::{self, NODES, execute, retry_get};
 use order::Transaction;
-
-const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// Number of rows that the transactions share.
 const REGISTERS: u64 = 4;
@@ -31,71 +28,56 @@ const REGISTERS: u64 = 4;
 const OPEN: usize = 2;
 const COUNT: usize = 60;
 
-/// Seeds that are tried if `SEEDS` doesn't say others.
-const SEEDS: &str = "1..7";
+/// The nodes make checkpoints all the time.
+const FLAGS: &[&str] = &["-raft-snap", "20", "-raft-snap-int", "200ms"];
 
 #[test]
 fn transactions_are_strictly_serializable() {
-    if let Ok(seed) = std::env::var("SEED") {
-        return run(seed.parse().expect("SEED is a number"));
-    }
-    let seeds = std::env::var("SEEDS").unwrap_or(SEEDS.into());
-    let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..300");
-    let this = std::env::current_exe().expect("the path of this program is known");
-    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        // Two simulated runs can't share a process.
-        let name = ["--exact", "transactions::transactions_are_strictly_serializable", "--nocapture"];
-        let output = Command::new(&this).args(name).env("SEED", seed.to_string()).output().expect("it starts again");
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success() && out.contains("1 passed"), "seed {seed}: {out}\n{err}");
-    }
+    for_each_seed("1..7", |seed| {
+        let ended = Rc::new(Cell::new(false));
+        let has_ended = ended.clone();
+        small_cluster::run_here(seed, &NODES, FLAGS, async move |nodes, _| {
+            run(seed, nodes).await;
+            ended.set(true);
+        });
+        assert!(has_ended.get(), "the run took too long");
+    });
 }
 
-fn run(seed: u64) {
-    let ended = Rc::new(Cell::new(false));
-    let has_ended = ended.clone();
-    small_cluster::run_here(
-        seed,
-        &NODES,
-        &["-raft-snap", "20", "-raft-snap-int", "200ms"],
-        async move |mut nodes, _| {
-            let create = r#"["CREATE TABLE IF NOT EXISTS register(id INTEGER PRIMARY KEY, v INTEGER)"]"#;
-            until(&mut nodes[0], Method::POST, "/db/execute", create).await;
-            for node in &mut nodes {
-                until(node, Method::GET, "/readyz", "").await;
+async fn run(seed: u64, mut nodes: [Client; 3]) {
+    let create = r#"["CREATE TABLE IF NOT EXISTS register(id INTEGER PRIMARY KEY, v INTEGER)"]"#;
+    execute(&mut nodes[0], create).await;
+    for node in &mut nodes {
+        retry_get(node, "/readyz").await;
+    }
+    let (done, next, is_over) = (RefCell::new(Vec::new()), Cell::new(0), Cell::new(false));
+    let clients = nodes.into_iter().zip(1..).map(|(node, number)| Runner {
+        client: node,
+        random: Random::new(seed * 10 + number),
+        next: &next,
+        done: &done,
+    });
+    let mut clients: Vec<_> = clients.collect();
+    let committed = || done.borrow().iter().filter(|one: &&Transaction| !one.writes.is_empty()).count();
+    let clients = async {
+        // While nobody leads, clients use up their transactions in no time.
+        for _ in 0..3 {
+            join_all(clients.iter_mut().map(|client| client.run())).await;
+            if committed() > COUNT / 4 {
+                break;
             }
-            let (done, next, is_over) = (RefCell::new(Vec::new()), Cell::new(0), Cell::new(false));
-            let clients = nodes.into_iter().zip(1..).map(|(node, number)| Runner {
-                client: node,
-                random: Random::new(seed * 10 + number),
-                next: &next,
-                done: &done,
-            });
-            let mut clients: Vec<_> = clients.collect();
-            let committed = || done.borrow().iter().filter(|one: &&Transaction| !one.writes.is_empty()).count();
-            let clients = async {
-                // While nobody leads, clients use up their transactions in no time.
-                for _ in 0..3 {
-                    join_all(clients.iter_mut().map(|client| client.run())).await;
-                    if committed() > COUNT / 4 {
-                        break;
-                    }
-                }
-                is_over.set(true);
-            };
-            tokio::join!(clients, disturb(Random::new(seed), &is_over));
-            let committed = committed();
-            let done = done.take();
-            println!("{committed} of {} transactions have written", done.len());
-            assert!(committed > COUNT / 4, "hardly any transaction was committed");
-            match order::check(&done) {
-                Ok(is_complete) => println!("checked{}", if is_complete { "" } else { " in part" }),
-                Err(violation) => panic!("{violation}"),
-            }
-            ended.set(true);
-        },
-    );
-    assert!(has_ended.get(), "the run took too long");
+        }
+        is_over.set(true);
+    };
+    tokio::join!(clients, disturb(Random::new(seed), &is_over));
+    let committed = committed();
+    let done = done.take();
+    println!("{committed} of {} transactions have written", done.len());
+    assert!(committed > COUNT / 4, "hardly any transaction was committed");
+    match order::check(&done) {
+        Ok(is_complete) => println!("checked{}", if is_complete { "" } else { " in part" }),
+        Err(violation) => panic!("{violation}"),
+    }
 }
 
 /// Cuts off one node after the other.
@@ -240,8 +222,7 @@ impl Runner<'_> {
     async fn call(&mut self, open: &mut Open, sql: &str) -> Told {
         let requests = json!([{"type": "execute", "stmt": {"sql": sql}}]);
         let body = json!({"baton": open.baton, "requests": requests}).to_string();
-        let manner = Manner::quick(Duration::from_secs(6));
-        let Ok(answer) = self.client.call(Method::POST, "/v3/pipeline", body.into(), manner).await else {
+        let Ok(answer) = self.client.post("/v3/pipeline", body, Duration::from_secs(6)).await else {
             return Told::Unknown;
         };
         let Some(mut answer) = answer.json().filter(|_| answer.status == 200) else { return Told::Unknown };

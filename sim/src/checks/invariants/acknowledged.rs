@@ -32,8 +32,7 @@ pub fn check_end(operations: &Operations, ops: &[OpId]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::history::History;
-    use crate::checks::invariants::tests::{applied, write};
+    use crate::checks::invariants::tests::two_writes;
 
     #[test]
     fn an_acknowledged_write_that_was_not_applied_is_found() {
@@ -44,11 +43,7 @@ mod tests {
 
     #[test]
     fn an_acknowledged_write_that_is_gone_is_found() {
-        let mut history = History::default();
-        let first = write(&mut history);
-        let second = write(&mut history);
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (mut history, [first, second]) = two_writes();
         history.acknowledge(first, Some(7));
         assert!(check_end(history.operations(), &[first]).is_ok(), "the second is unknown");
         assert!(check_end(history.operations(), &[second]).is_err());

@@ -10,35 +10,26 @@ use crate::database::content::Content;
 /// Checks a backup with content `found` that names `index`, where the database was `state`. `floor` is the newest index
 /// that a client had seen when the backup was requested.
 pub fn check(floor: Index, index: Index, form: Form, found: Content, state: Option<State>) -> Result<(), String> {
-    if index < floor {
-        return Err(format!("backups: a backup at {index}, after index {floor} was acknowledged"));
-    }
-    let state = state.map(|state| state.content);
-    let (found, wanted) = match form.keeps_rowids() {
-        true => (found.hash, state.map(|state| state.hash)),
-        false => (found.without_rowids, state.map(|state| state.without_rowids)),
-    };
-    match wanted {
-        Some(wanted) if wanted == found => Ok(()),
-        wanted => Err(format!("backups: a {form:?} at {index} has {found:016x}, the state there is {wanted:x?}")),
-    }
+    ensure!(index >= floor, "backups: a backup at {index}, after index {floor} was acknowledged");
+    let hash = |content: Content| if form.keeps_rowids() { content.hash } else { content.without_rowids };
+    let found = hash(found);
+    let wanted = state.map(|state| hash(state.content));
+    ensure!(wanted == Some(found), "backups: a {form:?} at {index} has {found:016x}, the state there is {wanted:x?}");
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::checks::history::History;
-    use crate::checks::invariants::tests::{applied, state, write};
+    use crate::checks::invariants::tests::{applied, state, two_writes, write};
     use crate::database::backup_form::Format;
 
     const DUMP: Form = Form { format: Format::Sql, ..Form::PLAIN };
 
     #[test]
     fn a_backup_of_another_index_is_found() {
-        let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (mut history, [first, second]) = two_writes();
         let content = state(&[first, second]).content;
         history.backup(Some(7), 8, Form::PLAIN, content);
         history.backup(Some(7), 8, DUMP, Content { hash: 0, ..content });
@@ -67,10 +58,7 @@ mod tests {
     /// a backup of the follower's own data doesn't mean that later answers must show these entries.
     #[test]
     fn what_a_follower_shows_of_its_own_is_no_promise_of_the_leader() {
-        let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (mut history, [first, second]) = two_writes();
         history.backup(None, 8, Form::PLAIN, state(&[first, second]).content);
         assert_eq!((history.violation(), history.floor()), (None, 0));
         history.backup(Some(0), 8, Form::PLAIN, state(&[first, second]).content);

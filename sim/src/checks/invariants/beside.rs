@@ -47,9 +47,12 @@ pub fn check(node: &str, index: Index, now: ReplicatedState, known: &mut Known) 
         known.insert(index, now);
         return Ok(());
     };
-    if before.others != now.others {
-        return Err(format!("beside: at {index} {node} has {}; before it was {}", now.others, before.others));
-    }
+    ensure!(
+        before.others == now.others,
+        "beside: at {index} {node} has {}; before it was {}",
+        now.others,
+        before.others
+    );
     match (&before.members, &now.members) {
         (Some(members), Some(now_members)) if before.incarnation == now.incarnation && members != now_members => {
             Err(format!("beside: at {index} {node} has the members {now_members}; before they were {members}"))

@@ -29,16 +29,12 @@ impl Copy {
         let before = self.last;
         for transaction in envelope["payload"].as_array().into_iter().flatten() {
             let index = transaction["index"].as_u64().unwrap_or_default();
-            if index > applied {
-                return Err(format!("changes: those of entry {index} came before it was committed ({applied})"));
-            }
+            ensure!(index <= applied, "changes: those of entry {index} came before it was committed ({applied})");
             // A new leader sends the last ones of the leader before it once more.
             if index <= before {
                 continue;
             }
-            if index < self.last {
-                return Err(format!("changes: those of entry {index} came after those of {}", self.last));
-            }
+            ensure!(index >= self.last, "changes: those of entry {index} came after those of {}", self.last);
             self.last = index;
             for event in transaction["events"].as_array().into_iter().flatten() {
                 self.change(event).ok_or_else(|| format!("changes: {event} of entry {index} changes no row"))?;

@@ -9,26 +9,19 @@ pub type Leaders = BTreeMap<u64, String>;
 
 /// Checks that no other node leads in `term`, and records that `node` does.
 pub fn check(term: u64, node: &str, leaders: &mut Leaders) -> Result<(), String> {
-    match leaders.get(&term) {
-        Some(other) if other != node => Err(format!("elections: {node} and {other} both lead in term {term}")),
-        Some(_) => Ok(()),
-        None => {
-            leaders.insert(term, node.into());
-            Ok(())
-        }
-    }
+    let leader = leaders.entry(term).or_insert_with(|| node.into());
+    ensure!(leader == node, "elections: {node} and {leader} both lead in term {term}");
+    Ok(())
 }
 
 /// Checks that a redirect to `location` names a node that leads, or has led, in `term` or later. `term` is the newest
 /// term that the redirecting node knew. Returns the name of the node at `location`.
 pub fn check_redirect(location: &str, term: u64, leaders: &Leaders) -> Result<String, String> {
     let node = location.strip_prefix("http://").and_then(|rest| rest.split_once(':')).map(|(node, _)| node);
-    match node.and_then(|node| leaders.range(term..).map(|(_, leader)| leader).find(|leader| *leader == node)) {
-        Some(node) => Ok(node.clone()),
-        None => {
-            Err(format!("elections: a redirection to {location:?}, which has not led since term {term}: {leaders:?}"))
-        }
-    }
+    let leader = leaders.range(term..).map(|(_, leader)| leader).find(|leader| Some(leader.as_str()) == node);
+    let violation =
+        || format!("elections: a redirect to {location:?}, which has not led since term {term}: {leaders:?}");
+    leader.cloned().ok_or_else(violation)
 }
 
 #[cfg(test)]

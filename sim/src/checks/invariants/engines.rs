@@ -18,10 +18,9 @@ pub fn is_upgraded(fingerprint: &str) -> bool {
 /// Checks an entry that a node has applied. `has_changed`: the entry changed the database. `required` is the SQLite that
 /// the cluster required then.
 pub fn check(has_changed: bool, was_upgraded: bool, required: &str) -> Result<(), String> {
-    match has_changed && !required.is_empty() && is_upgraded(required) != was_upgraded {
-        true => Err("engines: a node has applied a write that belongs to another SQLite".into()),
-        false => Ok(()),
-    }
+    let may_change = required.is_empty() || is_upgraded(required) == was_upgraded;
+    ensure!(may_change || !has_changed, "engines: a node has applied a write that belongs to another SQLite");
+    Ok(())
 }
 
 #[cfg(test)]

@@ -24,9 +24,10 @@ pub fn check(objects: &[Object], keep: Duration) -> Result<(), String> {
         let replaces = |object: &Object| {
             object.is_base && object.is_there && object.index >= removed.index && object.written + keep <= now
         };
-        if !line().any(replaces) {
-            return Err(format!("history: {removed:?} was removed, and is needed for a moment less than {keep:?} ago"));
-        }
+        ensure!(
+            line().any(replaces),
+            "history: {removed:?} was removed, and is needed for a moment less than {keep:?} ago"
+        );
     }
     Ok(())
 }

@@ -4,10 +4,8 @@
 
 /// Checks a node that knows the levels up to `known`, and has the replicated state of the level `found`.
 pub fn check(known: u32, found: u32) -> Result<(), String> {
-    match found > known {
-        true => Err(format!("levels: a node that knows level {known} has applied an entry that begins level {found}")),
-        false => Ok(()),
-    }
+    ensure!(found <= known, "format versions: a node that knows version {known} has applied version {found}");
+    Ok(())
 }
 
 #[cfg(test)]

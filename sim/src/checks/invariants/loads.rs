@@ -8,10 +8,8 @@ use crate::database::ops::OpId;
 /// Checks the load `op`, applied at `index`. `file` is the hash of the file's content, `applied` that of the database
 /// now.
 pub fn check(op: OpId, index: Index, file: u64, applied: u64) -> Result<(), String> {
-    if file == applied {
-        return Ok(());
-    }
-    Err(format!("loads: operation {op} at {index} loaded content {file:016x}, but the database has {applied:016x}"))
+    ensure!(file == applied, "loads: operation {op} at {index} loaded {file:016x}, the database has {applied:016x}");
+    Ok(())
 }
 
 #[cfg(test)]

@@ -26,6 +26,16 @@
 //! | [`kept`] | what is removed from the archive isn't needed for a moment that is kept | at the end |
 //! | [`stops`] | a node stops only for a reason, and starts when nothing prevents it | at each stop, at the end |
 
+/// Returns the formatted violation unless the condition holds.
+macro_rules! ensure {
+    ($holds:expr, $($violation:tt)+) => {
+        let holds: bool = $holds;
+        if !holds {
+            return Err(format!($($violation)+));
+        }
+    };
+}
+
 pub mod acknowledged;
 pub mod answers;
 pub mod backups;
@@ -74,6 +84,15 @@ pub mod tests {
     /// Records that a client calls a write.
     pub fn write(history: &mut History) -> OpId {
         history.call(Work::Execute { statements: Vec::new(), transaction: true })
+    }
+
+    /// Returns a history with two writes, which were applied at the indexes 7 and 8, and the numbers of these writes.
+    pub fn two_writes() -> (History, [OpId; 2]) {
+        let mut history = History::default();
+        let ops = [write(&mut history), write(&mut history)];
+        applied(&mut history, 7, &ops[..1]);
+        applied(&mut history, 8, &ops);
+        (history, ops)
     }
 
     /// Records that a node applies an entry, after which `ops` has these rows.

@@ -44,15 +44,11 @@ pub fn check_end(operations: &Operations, ops: &[OpId]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::history::History;
-    use crate::checks::invariants::tests::{applied, state, write};
+    use crate::checks::invariants::tests::{state, two_writes};
 
     #[test]
     fn an_operation_that_is_applied_again_is_found() {
-        let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (mut history, [first, second]) = two_writes();
         assert_eq!(history.violation(), None);
         history.apply("n1", 9, state(&[first, second, first]));
         assert!(history.violation().unwrap().starts_with("once: operation 1"));
@@ -60,10 +56,7 @@ mod tests {
 
     #[test]
     fn rows_that_are_not_the_logs_are_found() {
-        let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (history, [first, second]) = two_writes();
         assert!(check_end(history.operations(), &[first, second]).is_ok());
         assert!(check_end(history.operations(), &[first]).is_err());
         assert!(check_end(history.operations(), &[first, second, second]).is_err());

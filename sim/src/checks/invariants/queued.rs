@@ -9,10 +9,11 @@ use crate::database::ops::OpId;
 /// Checks that all writes `ids`, which `node` had queued before it stopped, were applied in this order.
 pub fn check(node: &str, ids: &[OpId], operations: &Operations) -> Result<(), String> {
     let applied: Vec<Option<Index>> = ids.iter().map(|id| operations.index_of.get(id).copied()).collect();
-    match applied.iter().all(Option::is_some) && applied.is_sorted() {
-        true => Ok(()),
-        false => Err(format!("queued: {node} was stopped in order, and its queued writes {ids:?} are at {applied:?}")),
-    }
+    ensure!(
+        applied.iter().all(Option::is_some) && applied.is_sorted(),
+        "queued: {node} was stopped in order, and its queued writes {ids:?} are at {applied:?}"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

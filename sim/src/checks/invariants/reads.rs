@@ -27,13 +27,9 @@ pub fn check(level: &str, floor: Index, mark: Mark, operations: &Operations) -> 
         // Only a node has applied it so far whose data is known to be wrong.
         None => mark,
     };
-    if state != mark {
-        return Err(format!("reads: {level} shows {mark:?}, but index {seen} is {state:?}"));
-    }
+    ensure!(state == mark, "reads: {level} shows {mark:?}, but index {seen} is {state:?}");
     let needed = operations.last_index(floor);
-    if seen < needed {
-        return Err(format!("reads: {level} shows index {seen}, after index {needed} was seen"));
-    }
+    ensure!(seen >= needed, "reads: {level} shows index {seen}, after index {needed} was seen");
     Ok(seen)
 }
 
@@ -48,12 +44,11 @@ pub fn check_fresh(
     began: Duration,
     heard: Option<Duration>,
 ) -> Result<(), String> {
-    if leader == Some(node) || heard.is_some_and(|heard| heard + freshness >= began) {
-        return Ok(());
-    }
-    Err(format!(
+    ensure!(
+        leader == Some(node) || heard.is_some_and(|heard| heard + freshness >= began),
         "reads: {node} answered with freshness {freshness:?} at {began:?}, but last heard from others at {heard:?}"
-    ))
+    );
+    Ok(())
 }
 
 /// Checks that all rows of one answer show the state `first`, even if the database was replaced while they were read.
@@ -67,12 +62,9 @@ pub fn check_rows(rows: impl Iterator<Item = Option<Mark>>, first: Mark) -> Resu
 /// Checks the sum of all accounts that a read saw. It never changes, because money moves from one account to another in
 /// a single transaction.
 pub fn check_total(total: Option<i64>) -> Result<(), String> {
-    match total {
-        Some(total) if total != TOTAL => {
-            Err(format!("reads: all accounts hold {total}, not {TOTAL}: half a transaction is visible"))
-        }
-        _ => Ok(()),
-    }
+    let total = total.unwrap_or(TOTAL);
+    ensure!(total == TOTAL, "reads: all accounts hold {total}, not {TOTAL}: half a transaction is visible");
+    Ok(())
 }
 
 #[cfg(test)]
@@ -81,14 +73,11 @@ mod tests {
 
     use super::{Mark, TOTAL};
     use crate::checks::history::History;
-    use crate::checks::invariants::tests::{applied, mark, write};
+    use crate::checks::invariants::tests::{mark, two_writes};
 
     #[test]
     fn a_read_of_an_older_state_is_found() {
-        let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (mut history, [first, second]) = two_writes();
         history.read("weak", 0, mark(&[first]));
         history.acknowledge(second, Some(8));
         let floor = history.floor();
@@ -99,10 +88,7 @@ mod tests {
 
     #[test]
     fn a_node_that_goes_back_is_found() {
-        let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (mut history, [first, second]) = two_writes();
         history.read_local("a", history.local_floor("a"), mark(&[first, second]));
         history.read_local("b", history.local_floor("b"), mark(&[first]));
         assert_eq!(history.violation(), None, "each node has its own");
@@ -141,10 +127,7 @@ mod tests {
 
     #[test]
     fn a_read_of_a_state_that_never_was_is_found() {
-        let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (mut history, [first, second]) = two_writes();
         history.read("none", 0, Mark { count: 1, ..mark(&[first, second]) });
         assert!(history.violation().unwrap().contains("but index 8 is"));
 

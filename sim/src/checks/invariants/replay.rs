@@ -17,15 +17,11 @@ pub fn check(index: Index, before: Option<State>, now: State) -> Result<(), Stri
 
 #[cfg(test)]
 mod tests {
-    use crate::checks::history::History;
-    use crate::checks::invariants::tests::{applied, state, write};
+    use crate::checks::invariants::tests::{applied, state, two_writes};
 
     #[test]
     fn a_replay_that_differs_is_found() {
-        let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
-        applied(&mut history, 7, &[first]);
-        applied(&mut history, 8, &[first, second]);
+        let (mut history, [first, second]) = two_writes();
         applied(&mut history, 7, &[first]);
         assert_eq!(history.violation(), None);
         let mut different = state(&[first, second]);

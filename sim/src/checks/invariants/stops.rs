@@ -6,32 +6,30 @@
 /// Checks a node that stopped or didn't start, and gave `reason`. `is_disturbed`: disk faults were injected since it
 /// began.
 pub fn check(reason: &str, is_disturbed: bool) -> Result<(), String> {
-    if reason.trim().is_empty() {
-        return Err("stops: the node stopped and gave no reason".into());
-    }
-    if !is_disturbed {
-        return Err(format!("stops: the node stopped although its disk didn't fail: {reason}"));
-    }
+    ensure!(!reason.trim().is_empty(), "stops: the node stopped and gave no reason");
+    ensure!(is_disturbed, "stops: the node stopped although its disk didn't fail: {reason}");
     Ok(())
 }
 
 /// Checks that a copy of the node `original`, which runs at `address`, stopped because the node's id is in use, and for no other
 /// reason.
 pub fn check_copy(original: &str, address: &str, reason: &str) -> Result<(), String> {
-    match reason.contains(&format!("node id {original} is in use at {address}")) {
-        true => Ok(()),
-        false => Err(format!("stops: a copy of {original} was not refused because of its id, but stopped: {reason}")),
-    }
+    ensure!(
+        reason.contains(&format!("node id {original} is in use at {address}")),
+        "stops: a copy of {original} was not refused because of its id, but stopped: {reason}"
+    );
+    Ok(())
 }
 
 /// Checks that a node stopped for the right reason after it was told to recover alone while its cluster runs.
 pub fn check_misled(reason: &str) -> Result<(), String> {
     // It is the second one if only some of the others answer, for example while one restarts for an upgrade.
     let refusals = ["the other nodes of the cluster are running", "leaves it out, so there could be two clusters"];
-    match refusals.iter().any(|refusal| reason.contains(refusal)) {
-        true => Ok(()),
-        false => Err(format!("stops: a recovery beside a running cluster was not refused: {reason}")),
-    }
+    ensure!(
+        refusals.iter().any(|refusal| reason.contains(refusal)),
+        "stops: a recovery beside a running cluster was not refused: {reason}"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

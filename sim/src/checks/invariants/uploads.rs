@@ -26,13 +26,9 @@ pub fn read(metadata: &BTreeMap<String, String>) -> Result<Upload, String> {
 /// conditions, a state may be uploaded twice after a lost answer, and a deposed leader may upload late.
 pub fn check(uploads: &[Upload], index: u64, is_conditional: bool) -> Result<(), String> {
     let newest = uploads.last().map_or(0, |upload| upload.changed.1);
-    if newest != index {
-        return Err(format!("uploads: the newest holds the state at {newest}, the cluster is at {index}"));
-    }
+    ensure!(newest == index, "uploads: the newest holds the state at {newest}, the cluster is at {index}");
     for pair in uploads.windows(2).filter(|_| is_conditional) {
-        if pair[0] == pair[1] {
-            return Err(format!("uploads: the same state was uploaded twice: {:?}", pair[0]));
-        }
+        ensure!(pair[0] != pair[1], "uploads: the same state was uploaded twice: {:?}", pair[0]);
         if pair[0].incarnation == pair[1].incarnation && pair[0].changed > pair[1].changed {
             return Err(format!("uploads: {:?} was replaced by the older {:?}", pair[0], pair[1]));
         }
@@ -42,12 +38,11 @@ pub fn check(uploads: &[Upload], index: u64, is_conditional: bool) -> Result<(),
 
 /// Checks what `node` reports: that there is a backup whose last change is at `index`.
 pub fn check_reported(node: &str, index: u64, uploads: &[Upload]) -> Result<(), String> {
-    match uploads.iter().any(|upload| upload.changed.1 == index) {
-        true => Ok(()),
-        false => {
-            Err(format!("uploads: {node} reports a backup of the state at {index}, which the store has never got"))
-        }
-    }
+    ensure!(
+        uploads.iter().any(|upload| upload.changed.1 == index),
+        "uploads: {node} reports a backup of the state at {index}, which the store has never got"
+    );
+    Ok(())
 }
 
 /// Checks `names`, which are all objects beside the backup. There must be only one, named `wanted`.

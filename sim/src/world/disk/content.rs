@@ -146,13 +146,7 @@ pub enum Survivors {
 
 impl Survivors {
     pub fn draw(random: &mut Random) -> Self {
-        match random.below(5) {
-            0 => Self::Nothing,
-            1 => Self::Prefix,
-            2 => Self::Half,
-            3 => Self::Most,
-            _ => Self::Everything,
-        }
+        random.one_of([Self::Nothing, Self::Prefix, Self::Half, Self::Most, Self::Everything])
     }
 }
 

@@ -64,18 +64,10 @@ impl Directory {
     }
 
     fn change(&mut self, change: Change) {
-        match &change {
-            Change::Link(name, inode) => {
-                self.now.insert(name.clone(), *inode);
-            }
-            Change::Unlink(name) => {
-                self.now.remove(name);
-            }
-            Change::Rename(from, to) => {
-                let inode = self.now.remove(from).expect("the caller looked the name up");
-                self.now.insert(to.clone(), inode);
-            }
+        if let Change::Rename(from, _) = &change {
+            assert!(self.now.contains_key(from), "the caller looked the name up");
         }
+        apply(&mut self.now, change.clone());
         self.unsynced.push(change);
         if self.unsynced.len() > UNSYNCED_MAX {
             for change in self.unsynced.drain(..UNSYNCED_MAX / 2) {

@@ -13,6 +13,7 @@ use crate::random::Random;
 /// The inode of `/`.
 pub const ROOT: u64 = 1;
 
+#[derive(Default)]
 pub struct State {
     pub inodes: BTreeMap<u64, Inode>,
     pub next_inode: u64,
@@ -39,8 +40,11 @@ pub struct State {
     /// See [`super::SimDisk::was_full`].
     pub was_full: bool,
     /// See [`super::SimDisk::keep`].
-    pub kept: Option<(BTreeMap<u64, Inode>, u64)>,
+    pub kept: Option<Image>,
 }
+
+/// A copy of a disk: its inodes, and the number of the next one.
+pub type Image = (BTreeMap<u64, Inode>, u64);
 
 #[derive(Clone)]
 pub struct Inode {
@@ -132,6 +136,16 @@ impl State {
             inode.open = 0;
             inode.locked = false;
         }
+    }
+
+    pub fn image(&self) -> Image {
+        (self.inodes.clone(), self.next_inode)
+    }
+
+    pub fn replace(&mut self, image: Image) {
+        (self.inodes, self.next_inode) = image;
+        self.begin_process();
+        self.collect();
     }
 
     pub fn find(&self, path: &Path) -> Option<u64> {

@@ -5,10 +5,9 @@ use std::any::Any;
 use rqlite::db::connection::Connection;
 use rqlite::db::value::StatementResult;
 use rqlite::raft::machine::{Checkpoint, Response, Room};
-use rqlite::raft::types::Entry;
 
-use super::workload::execute;
-use crate::node_state::{Host, Known, Model, Node, entry};
+use super::workload::write;
+use crate::node_state::{Host, Known, Model, Node};
 
 /// The checkpoint copies only what the reader can see. The main file then holds neither the old state nor the new one.
 #[test]
@@ -69,10 +68,6 @@ fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
         }
         assert!(obstacle.is_none(), "no entry had to wait");
     }
-}
-
-fn write(index: u64, sql: &str) -> Entry {
-    entry(index, Some(execute(1, index, vec![sql.into()], false)))
 }
 
 /// Returns a reader that sees the present state until it is dropped.

@@ -7,8 +7,8 @@ use rqlite::raft::machine::{Progress, Step};
 use rqlite::world::Open;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure, SimDisk};
 
-use super::workload::{execute, of};
-use crate::node_state::{Host, Known, Model, Node, entry};
+use super::workload::{of, write};
+use crate::node_state::{Host, Model, Node, entry};
 
 /// A start completes a checkpoint that has begun, and doesn't apply its entries again. So their changes must be durable
 /// by then.
@@ -45,7 +45,6 @@ fn with_a_long_wal(node: &mut Node) -> Result<(), Fault> {
 
 /// Stops `checkpoint` at each operation, and calls `end`. The node must start again, and have all rows and changes.
 fn at_every_operation(checkpoint: fn(&mut Node) -> Result<(), Fault>, end: fn(&SimDisk)) {
-    let write = |index, sql: &str| entry(index, Some(execute(1, index, vec![sql.into()], false)));
     let model = Model::new(vec![
         entry(1, Some(of(1, 1, Kind::Capture(Capture { on: true })))),
         write(2, "CREATE TABLE t(a)"),
@@ -53,7 +52,7 @@ fn at_every_operation(checkpoint: fn(&mut Node) -> Result<(), Fault>, end: fn(&S
     ]);
     for nth in 0.. {
         let host = Host::new(1);
-        let mut node = caught_up(&host, &model);
+        let mut node = host.start_at(&model, model.last());
         let recorded = changes(&node);
         assert!(!recorded.is_empty());
         host.disk.arm(Failure { counted: Counted::Changes, path: String::new(), after: nth, error: Error::PowerCut });
@@ -63,7 +62,7 @@ fn at_every_operation(checkpoint: fn(&mut Node) -> Result<(), Fault>, end: fn(&S
         drop(node);
         end(&host.disk);
 
-        let node = caught_up(&host, &model);
+        let node = host.start_at(&model, model.last());
         model.check(&host, &node);
         assert_eq!(changes(&node), recorded, "after operation {nth}");
         if is_last {
@@ -72,15 +71,6 @@ fn at_every_operation(checkpoint: fn(&mut Node) -> Result<(), Fault>, end: fn(&S
             break;
         }
     }
-}
-
-/// Starts the node, and applies the entries that it lacks.
-fn caught_up(host: &Host, model: &Model) -> Node {
-    let mut node = host.start().expect("the node starts");
-    while node.index() < model.last() {
-        node.apply(model, &mut Known::default()).expect("the disk doesn't fail");
-    }
-    node
 }
 
 fn changes(node: &Node) -> Vec<Change> {

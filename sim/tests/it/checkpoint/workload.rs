@@ -1,7 +1,9 @@
 //! Random entries that change many pages of the database: small and large rows, DDL, VACUUM, ANALYZE, and statements
 //! that fail.
 
-use rqlite::command::{Command, Execute, Kind, Limits, Settings, Statement};
+use rqlite::command::{
+    Command, Execute, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Settings, Statement,
+};
 use rqlite::raft::types::Entry;
 use sim::random::Random;
 
@@ -12,8 +14,42 @@ pub fn entries(seed: u64, count: u64) -> Vec<Entry> {
     (1..=count).map(|index| entry(index, command(seed, index))).collect()
 }
 
+/// An entry that executes one statement.
+pub fn write(index: u64, sql: &str) -> Entry {
+    entry(index, Some(execute(1, index, vec![sql.into()], false)))
+}
+
+/// Appends an entry of this kind. Returns its index.
+pub fn push(entries: &mut Vec<Entry>, seed: u64, kind: Kind) -> u64 {
+    let index = entries.len() as u64 + 1;
+    entries.push(entry(index, Some(of(seed, index, kind))));
+    index
+}
+
+/// Appends `count` entries that each execute `statements`.
+pub fn push_writes(entries: &mut Vec<Entry>, seed: u64, statements: &[&str], count: u64) {
+    for _ in 0..count {
+        let index = entries.len() as u64 + 1;
+        let statements = statements.iter().map(ToString::to_string).collect();
+        entries.push(entry(index, Some(execute(seed, index, statements, false))));
+    }
+}
+
+pub fn load_begin(file: &[u8], spool: u64) -> Kind {
+    Kind::LoadBegin(LoadBegin { size: file.len() as u64, spool, content: LoadContent::Database.into() })
+}
+
+pub fn load_chunk(load_id: u64, offset: usize, data: &[u8]) -> Kind {
+    Kind::LoadChunk(LoadChunk { load_id, offset: offset as u64, data: data.to_vec().into() })
+}
+
+pub fn load_commit(load_id: u64, file: &[u8]) -> Kind {
+    let crc32c = crc32c::crc32c(file);
+    Kind::LoadCommit(LoadCommit { load_id, size: file.len() as u64, crc32c, ..Default::default() })
+}
+
 /// A command that executes `statements`.
-pub fn execute(seed: u64, index: u64, statements: Vec<String>, transaction: bool) -> Command {
+fn execute(seed: u64, index: u64, statements: Vec<String>, transaction: bool) -> Command {
     let statements = statements.into_iter().map(|sql| Statement { sql, ..Default::default() }).collect();
     of(seed, index, Kind::Execute(Execute { statements, transaction }))
 }

@@ -7,25 +7,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bucket::{Fate, Objects, Trouble};
-use bytes::Bytes;
-use hyper::Method;
 use parking_lot::Mutex;
 use rqlite::world::disk::replace_small;
 use rqlite::world::runtime::scope;
 use serde_json::{Value, json};
-use sim::clients::http::{Client, HTTP_PORT, Manner};
+use sim::clients::http::Client;
 use sim::cluster::machine::Machine;
 use sim::cluster::object_store::{self, BUCKET, CONFIG, HOST, PORT};
 use sim::cluster::shared::Shared;
 use sim::plan::cluster::{self, Node};
 use sim::plan::options::Options;
 use sim::random::Random;
-use sim::world::clock;
 use sim::world::trace::Trace;
 use tokio::time::{Instant, sleep};
 
+use crate::harness::{client_of, drive, enter};
+
 /// Name of the backups in all settings.
 pub const NAME: &str = "db.sqlite3.gz";
+
+/// The flags for automatic backups.
+pub const BACKUP: &[&str] = &["-auto-backup=/backup.json"];
 
 /// Port of an account that may write objects, but neither read nor list them.
 const WRITE_ONLY: u16 = 9001;
@@ -87,11 +89,10 @@ impl Trouble for Account {
             return fate;
         }
         let mut random = self.random.lock();
-        match random.below(100) < self.failures {
-            false => Fate::Done,
-            true if is_read || random.chance(1, 2) => Fate::Refused(503),
-            true => Fate::ReplyLost,
+        if random.below(100) >= self.failures {
+            return Fate::Done;
         }
+        if is_read || random.chance(1, 2) { Fate::Refused(503) } else { Fate::ReplyLost }
     }
 }
 
@@ -99,10 +100,7 @@ impl Trouble for Account {
 pub fn run<F: Future<Output = ()> + 'static>(seed: u64, story: impl FnOnce(Scene) -> F + 'static) {
     let trace = std::env::var_os("TRACE");
     let trace = trace.map_or(Trace::silent(), |path| Trace::start(Path::new(&path)).unwrap());
-    sim::world::libc::enter(seed);
-    rqlite::db::engine::initialize(Path::new("/nowhere"));
-    let shared = Shared::new(trace, 1);
-    let traced = shared.clone();
+    let shared = enter(seed, trace.clone());
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(3600))
         .tick_duration(TICK)
@@ -134,22 +132,9 @@ pub fn run<F: Future<Output = ()> + 'static>(seed: u64, story: impl FnOnce(Scene
     });
     let acts = Rc::<RefCell<Vec<Act>>>::default();
     let scene = Scene { seed, objects, outage, shared, settings, acts: Rc::clone(&acts), restored: Cell::new(0) };
-    sim.client("client", async move {
-        scope(1, story(scene)).await;
-        Ok(())
-    });
-    loop {
-        let is_over = sim.step().unwrap();
-        clock::publish(sim.elapsed());
-        for act in acts.take() {
-            act(&mut sim);
-        }
-        if is_over {
-            break;
-        }
-    }
+    drive(&mut sim, story(scene), |sim| acts.take().into_iter().for_each(|act| act(sim)));
     // This also writes the end of the trace.
-    traced.trace.digest();
+    trace.digest();
     // The process ends soon, so all destructors are skipped. They would only get in the way.
     std::mem::forget(sim);
 }
@@ -168,11 +153,19 @@ impl Scene {
     /// Starts a new cluster. Its clock is wrong by this many milliseconds.
     pub async fn start(&self, name: &str, settings: Value, flags: &'static [&'static str], wrong_ms: i64) -> Cluster {
         let cluster = self.cluster(name, flags, wrong_ms);
-        let written = replace_small(&cluster.machine.disk, Path::new(CONFIG), settings.to_string().as_bytes());
-        written.unwrap();
-        let machine = cluster.machine.clone();
-        self.change(move |sim| host(sim, machine)).await;
+        self.launch(&cluster, &settings).await;
         cluster
+    }
+
+    /// Starts the cluster `first`, which makes backups. `more` is added to its settings.
+    pub async fn start_first(&self, more: &Value) -> Cluster {
+        self.start("first", self.settings(true, NAME, more), BACKUP, 0).await
+    }
+
+    async fn launch(&self, node: &Cluster, settings: &Value) {
+        replace_small(&node.machine.disk, Path::new(CONFIG), settings.to_string().as_bytes()).unwrap();
+        let machine = node.machine.clone();
+        self.change(move |sim| host(sim, machine)).await;
     }
 
     /// Starts a copy of `original`, with its disk. The two can't reach each other.
@@ -193,10 +186,7 @@ impl Scene {
         let (voters, shared) = (cluster::Cluster { voters: 3, ..Default::default() }, self.shared.of_another_cluster());
         let nodes = ["n1", "n2", "n3"].map(|name| self.node(name, flags, 0, &voters, &shared));
         for node in &nodes {
-            let written = replace_small(&node.machine.disk, Path::new(CONFIG), settings.to_string().as_bytes());
-            written.unwrap();
-            let machine = node.machine.clone();
-            self.change(move |sim| host(sim, machine)).await;
+            self.launch(node, settings).await;
         }
         nodes
     }
@@ -225,8 +215,7 @@ impl Scene {
             ..drawn
         };
         let machine = Machine::new(name, &options, shared, true);
-        let client = Client::new("client", &[format!("{name}:{HTTP_PORT}")], &shared.network, shared.trace.clone());
-        Cluster { machine, shared: shared.clone(), client, rows: Vec::new() }
+        Cluster { machine, shared: shared.clone(), client: client_of(name, shared), rows: Vec::new() }
     }
 
     /// Ends the process of a cluster's node.
@@ -289,12 +278,8 @@ impl Scene {
         self.objects.names().iter().any(|(_, key)| is_backup(name, key))
     }
 
-    /// Lets the store refuse so many requests about the object `key` that a node gives up several times.
-    pub fn refuse_for_a_while(&self, key: &str) {
-        self.refuse(None, key);
-    }
-
-    /// Does the same for one `operation` of S3, or for all.
+    /// Makes the store refuse so many requests for the object `key` that a node gives up several times. `operation`
+    /// limits this to one S3 operation.
     pub fn refuse(&self, operation: Option<&'static str>, key: &str) {
         let (failing, mut left) = (key.to_string(), 0..16);
         self.decide(move |what, key| {
@@ -325,7 +310,7 @@ fn host(sim: &mut turmoil::Sim<'static>, machine: Machine) {
 
 /// Returns the JSON of a page, if the node answers.
 pub async fn get(client: &mut Client, path: &str) -> Option<Value> {
-    let answer = client.call(Method::GET, path, Bytes::new(), Manner::quick(Duration::from_secs(5))).await.ok()?;
+    let answer = client.get(path, Duration::from_secs(5)).await.ok()?;
     answer.json().filter(|_| answer.status == 200)
 }
 
@@ -385,15 +370,18 @@ impl Cluster {
         let row = format!("{} of {}", self.rows.len(), self.name());
         // Who gets no answer sends this again.
         let insert = format!("INSERT OR IGNORE INTO t VALUES('{row}')");
-        let body = Bytes::from(json!(["CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)", insert]).to_string());
-        self.wait_for("a write", async |client| {
-            let patience = Manner::quick(Duration::from_secs(5));
-            let answer = client.call(Method::POST, "/db/execute", body.clone(), patience).await.ok()?;
-            let is_done = answer.status == 200 && !String::from_utf8_lossy(&answer.body).contains("error");
-            is_done.then_some(())
+        let statements = json!(["CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)", insert]);
+        self.post("/db/execute", statements, Duration::from_secs(5)).await;
+        self.rows.push(row);
+    }
+
+    /// Repeats a request until it succeeds.
+    pub async fn post(&mut self, path: &str, body: Value, timeout: Duration) {
+        self.wait_for(path, async |client| {
+            let answer = client.post(path, body.to_string(), timeout).await;
+            answer.ok().filter(|answer| answer.status == 200 && !answer.text().contains("error"))
         })
         .await;
-        self.rows.push(row);
     }
 
     /// Waits until there is a backup of the last write. Returns the name of the backups.

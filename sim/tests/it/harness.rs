@@ -1,0 +1,93 @@
+//! What tests of all kinds share: child processes, the main loop of a simulation, and database files.
+
+use std::path::Path;
+use std::process::Command;
+
+use rqlite::world::Disk;
+use rqlite::world::runtime::scope;
+use sim::clients::http::{Client, HTTP_PORT};
+use sim::cluster::shared::Shared;
+use sim::database::scratch::Scratch;
+use sim::world::clock;
+use sim::world::disk::SimDisk;
+use sim::world::trace::Trace;
+
+/// The environment variable that tells a child process its seed.
+const SEED: &str = "SIM_TEST_SEED";
+
+/// Runs the program `sim`, which must succeed. Returns its output.
+pub fn run_sim(arguments: &[&str]) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().expect("`sim` is built");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{arguments:?}: {}", stdout.lines().last().unwrap_or_default());
+    stdout.into()
+}
+
+/// Runs the calling test again in a child process, where this function calls `run`. Two simulations can't share a
+/// process.
+pub fn in_child_process(seed: u64, run: impl FnOnce()) {
+    if std::env::var_os(SEED).is_some() {
+        return run();
+    }
+    let thread = std::thread::current();
+    let test = thread.name().expect("a test's thread has the name of the test");
+    let this = std::env::current_exe().expect("the path of this program is known");
+    let output = Command::new(this).args(["--exact", test]).env(SEED, seed.to_string()).output().unwrap();
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(output.status.success() && stdout.contains("1 passed"), "seed {seed}: {stdout}\n{stderr}");
+}
+
+/// Calls `run` with each seed of `$SEEDS`, or else of `default`, each time in a child process.
+pub fn for_each_seed(default: &str, run: impl FnOnce(u64)) {
+    if let Ok(seed) = std::env::var(SEED) {
+        return run(seed.parse().expect("a seed is a number"));
+    }
+    let seeds = std::env::var("SEEDS").unwrap_or(default.into());
+    let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..300");
+    for seed in first.parse().unwrap()..end.parse().unwrap() {
+        in_child_process(seed, || unreachable!("this is the parent process"));
+    }
+}
+
+/// Prepares this process for a simulation.
+pub fn enter(seed: u64, trace: Trace) -> Shared {
+    sim::world::libc::enter(seed);
+    rqlite::db::engine::initialize(Path::new("/nowhere"));
+    Shared::new(trace, 1)
+}
+
+/// Returns a client that calls only the node on the machine `name`.
+pub fn client_of(name: &str, shared: &Shared) -> Client {
+    Client::new("client", &[format!("{name}:{HTTP_PORT}")], &shared.network, shared.trace.clone())
+}
+
+/// Runs the simulation until `test` is done. `after_step` can start and crash machines.
+pub fn drive(
+    sim: &mut turmoil::Sim<'static>,
+    test: impl Future<Output = ()> + 'static,
+    mut after_step: impl FnMut(&mut turmoil::Sim<'static>),
+) {
+    sim.client("client", async move {
+        scope(1, test).await;
+        Ok(())
+    });
+    while !sim.step().unwrap() {
+        clock::publish(sim.elapsed());
+        after_step(sim);
+    }
+}
+
+/// Returns the database file that `sql` creates.
+pub fn database_file(sql: &str) -> Vec<u8> {
+    let scratch = Scratch::new();
+    let database = scratch.open(b"").unwrap();
+    database.connection.execute_batch(sql).unwrap();
+    database.into_bytes()
+}
+
+/// Returns the content of all files in which a node keeps undelivered changes.
+pub fn undelivered_changes(disk: &SimDisk) -> String {
+    let directory = Path::new("/data/cdc");
+    let files = disk.list(directory).unwrap().into_iter().filter_map(|name| disk.content(&directory.join(name)));
+    String::from_utf8_lossy(&files.flatten().collect::<Vec<u8>>()).into()
+}
