@@ -7,23 +7,34 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 
-use crate::db::{engine, extensions};
+use crate::db::{SqlError, engine, extensions};
 use crate::world::{Disk, File, Open, World};
+
+/// Why the extensions can't be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("extension path does not exist: {}", .0.display())]
+    Missing(PathBuf),
+    #[error("{}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Sqlite(#[from] SqlError),
+}
 
 /// Copies what `paths` names into `directory`, which is emptied first, and loads it on each connection from now on.
 /// `temporary` is for SQLite's temporary files.
-pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path) -> Result<(), String> {
+pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path) -> Result<(), Error> {
     let disk = &*world.disk;
-    let failed = |error: io::Error| format!("{}: {error}", directory.display());
+    let failed = |source| Error::Io { path: directory.into(), source };
     disk.create_dir(directory).map_err(failed)?;
     for name in disk.list(directory).map_err(failed)? {
         disk.remove(&directory.join(name)).map_err(failed)?;
     }
     for path in paths {
         if !disk.exists(path).is_ok_and(|exists| exists) {
-            return Err(format!("extension path does not exist: {}", path.display()));
+            return Err(Error::Missing(path.clone()));
         }
-        collect(disk, path, directory).map_err(|error| format!("{}: {error}", path.display()))?;
+        collect(disk, path, directory).map_err(|source| Error::Io { path: path.clone(), source })?;
     }
     let (mut files, mut crc32c) = (Vec::new(), 0);
     for name in disk.list(directory).map_err(failed)? {
@@ -43,7 +54,7 @@ pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path
         return Ok(());
     }
     engine::initialize(temporary);
-    extensions::load(&files, crc32c).map_err(|error| error.message)?;
+    extensions::load(&files, crc32c)?;
     tracing::info!("loaded these SQLite extensions: {}", extensions::names().join(", "));
     Ok(())
 }

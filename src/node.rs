@@ -4,6 +4,7 @@ pub mod drill;
 
 mod backups;
 
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,6 +111,12 @@ pub enum Error {
     DiskFull(String),
 }
 
+/// Returns a function that puts the text of an error into `variant`. [`Error`] is a stable interface, so its variants hold
+/// texts instead of the error types of the layers below, which may change.
+fn reported<E: Display>(variant: fn(String) -> Error) -> impl Fn(E) -> Error {
+    move |error| variant(error.to_string())
+}
+
 /// Runs a node until `stop` becomes true, or until the node can't go on. Calls `announce` with the address of the HTTP
 /// API once the node is part of a cluster.
 ///
@@ -149,17 +156,18 @@ async fn live(
         .as_deref()
         .zip(auto.as_ref())
         .and_then(|(path, auto)| Some(backups::follow(&world, path, (auto.http.clone(), auto.backup.clone()?))));
-    let cdc = config.cdc.as_ref().map(|given| Cdc::read(&world, given.reveal())).transpose().map_err(Error::Cdc)?;
+    let cdc =
+        config.cdc.as_ref().map(|given| Cdc::read(&world, given.reveal())).transpose().map_err(reported(Error::Cdc))?;
     let metrics = Arc::<Metrics>::default();
     let reporter = config.otlp.as_ref().map(|options| Reporter::new(&world, options, &config.node_id, &metrics));
-    let reporter = reporter.transpose().map_err(Error::Otlp)?.map(Arc::new);
+    let reporter = reporter.transpose().map_err(reported(Error::Otlp))?.map(Arc::new);
     if let Some(reporter) = &reporter {
         spawn(reporter.clone().watch());
     }
     let https = config.http_tls.as_ref().map(|options| tls::read(&world, options));
-    let https = https.transpose().map_err(Error::HttpTls)?;
+    let https = https.transpose().map_err(reported(Error::HttpTls))?;
     let nodes = encrypted(&world, &config, &metrics)?;
-    let auth = Auth::open(&world, config.auth.as_deref(), metrics.clone()).map_err(Error::Auth)?;
+    let auth = Auth::open(&world, config.auth.as_deref(), metrics.clone()).map_err(reported(Error::Auth))?;
     let mut data_dir = tokio::select! {
         biased;
         data_dir = lock(&world, &config) => data_dir?,
@@ -167,7 +175,7 @@ async fn live(
     };
     if !config.extensions.is_empty() {
         let (directory, temporary) = (config.data_dir.join("extensions"), Paths::new(&config.data_dir).temporary());
-        extensions::load(&world, &config.extensions, &directory, &temporary).map_err(Error::Extensions)?;
+        extensions::load(&world, &config.extensions, &directory, &temporary).map_err(reported(Error::Extensions))?;
     }
     let peers = nodes.net.listen(&config.raft_addr).await;
     let peers = peers.map_err(|error| Error::ListenRaft { address: config.raft_addr.clone(), error })?;
@@ -195,7 +203,7 @@ async fn live(
         streams: Default::default(),
         memory: Memory::new(memory_for_requests(memory(&world, &config))),
         transfers: Arc::new(Semaphore::new(shares.transfers)),
-        discovery: cluster::form::discovery(&world, &config.cluster).map_err(Error::Clustering)?,
+        discovery: cluster::form::discovery(&world, &config.cluster).map_err(reported(Error::Clustering))?,
         moments: Default::default(),
         obstacle: Default::default(),
         open: SetOnce::new(),
@@ -238,7 +246,7 @@ async fn live(
     spawn(cluster::find_leader::watch(store.clone(), client.clone()));
     let formed = tokio::select! {
         biased;
-        formed = cluster::form::form(&world, &store, client, &config.cluster, api.discovery.as_ref()) => formed.map_err(|e| e.to_string()),
+        formed = cluster::form::form(&world, &store, client, &config.cluster, api.discovery.as_ref()) => formed,
         why = store.failed() => return only_read(&store, &config, &api, asked(stop), why).await,
         () = asked(stop.clone()) => {
             // A member has answered clients while it looked for its cluster.
@@ -248,16 +256,16 @@ async fn live(
             return Err(Error::Canceled(cluster::form::canceled(&config.cluster)));
         }
     };
-    if let Err(why) = formed {
+    if let Err(error) = formed {
         store.close().await;
-        return Err(Error::Clustering(why));
+        return Err(Error::Clustering(error.to_string()));
     }
     announce(&config.http_adv);
     let without_backup = async {
         if let Some(restore) = restore
-            && let Err(why) = restore.run().await
+            && let Err(error) = restore.run().await
         {
-            return why;
+            return error.to_string();
         }
         std::future::pending().await
     };
@@ -425,7 +433,7 @@ fn encrypted(world: &World, config: &Config, metrics: &Arc<Metrics>) -> Result<W
     let metrics = metrics.clone();
     let net = tls::Encrypted {
         net: world.net.clone(),
-        configs: tls::read(world, options).map_err(Error::NodeTls)?,
+        configs: tls::read(world, options).map_err(reported(Error::NodeTls))?,
         server_name: options.server_name.clone(),
         plain_answer: peer::refusal("this node uses TLS; set -node-cert and -node-key"),
         count: Arc::new(move || metrics.mux.num_tls_cert_fetched.increment()),

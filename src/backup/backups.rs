@@ -189,12 +189,12 @@ impl Backups {
         let (uploader, began) = (&self.metrics.uploader, Instant::now());
         if let Err(error) = self.try_restore(&name).await {
             uploader.num_verifications_fail.increment();
-            if matches!(error, fetch::Error::Damaged(_)) {
+            if matches!(error, Failure::Read(fetch::Error::Damaged(_))) {
                 memory.unverified = None;
                 memory.is_damaged = memory.replaced != memory.known;
                 memory.replaced.clone_from(&memory.known);
             }
-            return Err(Failure::Backup(format!("cannot read the backup back: {error}")));
+            return Err(Failure::Verification(Box::new(error)));
         }
         uploader.num_verifications_ok.increment();
         (memory.verified, memory.unverified) = (Some((Instant::now(), name)), None);
@@ -208,17 +208,16 @@ impl Backups {
     }
 
     /// Downloads and unpacks a backup. If the disk has room for the file, also checks it as a restore would.
-    async fn try_restore(&self, name: &str) -> Result<(), fetch::Error> {
+    async fn try_restore(&self, name: &str) -> Result<(), Failure> {
         let bucket = self.bucket()?;
-        let size = bucket.look(name).await?.and_then(|found| identity::seal(&found.labels)).map_or(0, |seal| seal.size);
-        let Some(path) = self.store.room_for(size) else {
-            return fetch::fetch(&self.world, &*bucket, name, None, &mut 0).await.map(drop);
-        };
-        let file = TemporaryFile::new(self.world.disk.clone(), path);
-        fetch::fetch(&self.world, &*bucket, name, Some(file.path()), &mut 0).await?;
+        let found = bucket.look(name).await.map_err(fetch::Error::from)?;
+        let size = found.and_then(|found| identity::seal(&found.labels)).map_or(0, |seal| seal.size);
+        let file = self.store.room_for(size).map(|path| TemporaryFile::new(self.world.disk.clone(), path));
+        fetch::fetch(&self.world, &*bucket, name, file.as_ref().map(TemporaryFile::path), &mut 0).await?;
+        let Some(file) = file else { return Ok(()) };
         self.store.check(file.path(), ()).await.map_err(|error| match error {
-            store::Error::InvalidData(why) => fetch::Error::Damaged(why),
-            other => fetch::Error::Disk(other.to_string()),
+            store::Error::InvalidData(why) => fetch::Error::Damaged(why).into(),
+            other => other.into(),
         })
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use chrono::{DateTime, NaiveDateTime};
 
 use super::config::Keep;
+use super::error::RestoreError;
 use super::identity;
 use super::retention::surplus;
 use rqlite_net::objects::{Bucket, Error, Labels, TIME_DIGITS, has_time, split};
@@ -144,9 +145,14 @@ impl Catalogue {
         found
     }
 
-    /// Returns the name of the newest backup of `cluster`, or of any one. Fails if nobody can tell which one is the newest.
-    pub(crate) fn newest(&self, cluster: Option<&str>) -> Result<Option<&str>, String> {
-        let found = self.in_order(cluster);
+    /// Returns the name of the newest backup of `cluster`.
+    pub(crate) fn newest_of(&self, cluster: &str) -> Option<&str> {
+        self.in_order(Some(cluster)).pop().map(|(name, _)| name)
+    }
+
+    /// Returns the name of the newest backup of any cluster. Fails if the labels don't show which one that is.
+    pub(crate) fn newest(&self) -> Result<Option<&str>, RestoreError> {
+        let found = self.in_order(None);
         let Some(&(newest, entry)) = found.last() else { return Ok(None) };
         let cluster = entry.log().0;
         if !cluster.is_empty() && found.iter().all(|(_, entry)| entry.number == 0) {
@@ -156,9 +162,9 @@ impl Catalogue {
             let living: BTreeSet<&str> = since.filter(|cluster| !cluster.is_empty()).collect();
             if living.len() > 1 {
                 let living = living.into_iter().collect::<Vec<_>>().join(", ");
-                return Err(format!(
+                return Err(RestoreError::Ambiguous(format!(
                     "several clusters have made backups like {newest}; choose one with \"cluster\": {living}"
-                ));
+                )));
             }
         }
         Ok(Some(newest))
@@ -222,38 +228,38 @@ mod tests {
     fn the_newest_backup_is_found_whatever_clocks_say() {
         // The clock was ahead while 2028 was written.
         let ahead = [("2027_a", "c", 1, 5), ("2028_a", "c", 2, 6), ("2027_b", "c", 3, 7)];
-        assert_eq!(catalogue(&ahead).newest(None), Ok(Some("2027_b")));
+        assert_eq!(catalogue(&ahead).newest().unwrap(), Some("2027_b"));
         // A new cluster goes on with the backups of a lost one, and its log is shorter.
         let followed = [("2027_a", "c", 50, 50), ("2028_a", "d", 51, 6)];
-        assert_eq!(catalogue(&followed).newest(None), Ok(Some("2028_a")));
-        assert_eq!(catalogue(&followed).newest(Some("c")), Ok(Some("2027_a")));
+        assert_eq!(catalogue(&followed).newest().unwrap(), Some("2028_a"));
+        assert_eq!(catalogue(&followed).newest_of("c"), Some("2027_a"));
         assert_eq!(catalogue(&followed).next_number(), 52);
-        assert_eq!(catalogue(&[]).newest(None), Ok(None));
+        assert_eq!(catalogue(&[]).newest().unwrap(), None);
         // Some nodes of the cluster still run an older version, and lead now and then.
         let mixed =
             [("2026", "c", 0, 3), ("2027", "c", 1, 5), ("2028", "c", 0, 7), ("2029", "c", 2, 8), ("2030", "c", 0, 9)];
-        assert_eq!(catalogue(&mixed).newest(None), Ok(Some("2030")));
-        assert_eq!(catalogue(&mixed[..4]).newest(Some("c")), Ok(Some("2029")));
+        assert_eq!(catalogue(&mixed).newest().unwrap(), Some("2030"));
+        assert_eq!(catalogue(&mixed[..4]).newest_of("c"), Some("2029"));
         assert_eq!(catalogue(&mixed).surplus("c", Keep::Newest(2)), ["2026", "2027", "2028"]);
         // The next leader could not list the others.
-        assert_eq!(catalogue(&[("2027", "c", 9, 5), ("2028", "c", 1, 7)]).newest(None), Ok(Some("2028")));
+        assert_eq!(catalogue(&[("2027", "c", 9, 5), ("2028", "c", 1, 7)]).newest().unwrap(), Some("2028"));
         // An older version has made the backup after a boot. Or the account may not list objects, and the number is the index.
         for number in [0, 9] {
             let booted = catalogue(&[("2027", "c", 8, 8), ("2028", "c booted", number, 9), ("2029", "b", 3, 3)]);
-            assert_eq!((booted.newest(None), booted.newest(Some("b"))), (Ok(Some("2028")), Ok(Some("2029"))));
+            assert_eq!((booted.newest().unwrap(), booted.newest_of("b")), (Some("2028"), Some("2029")));
         }
         // After a recovery without its last entries, a cluster goes on with lower indexes.
-        assert_eq!(catalogue(&[("2027", "c", 8, 8), ("2026", "c recovered", 9, 6)]).newest(None), Ok(Some("2026")));
+        assert_eq!(catalogue(&[("2027", "c", 8, 8), ("2026", "c recovered", 9, 6)]).newest().unwrap(), Some("2026"));
 
         // Older versions have made these.
         let old = |backups: &[(&'static str, &'static str, u64)]| {
             catalogue(&backups.iter().map(|&(name, cluster, index)| (name, cluster, 0, index)).collect::<Vec<_>>())
         };
-        assert_eq!(old(&[("2027", "c", 5), ("2028", "c", 9), ("2029", "c", 6)]).newest(None), Ok(Some("2028")));
-        assert_eq!(old(&[("2027", "c", 50), ("2028", "d", 6)]).newest(None), Ok(Some("2028")));
-        assert_eq!(old(&[("2027", "", 0), ("2028", "", 0)]).newest(None), Ok(Some("2028")));
+        assert_eq!(old(&[("2027", "c", 5), ("2028", "c", 9), ("2029", "c", 6)]).newest().unwrap(), Some("2028"));
+        assert_eq!(old(&[("2027", "c", 50), ("2028", "d", 6)]).newest().unwrap(), Some("2028"));
+        assert_eq!(old(&[("2027", "", 0), ("2028", "", 0)]).newest().unwrap(), Some("2028"));
         let shared = old(&[("2027", "c", 50), ("2028", "d", 6), ("2029", "c", 51)]);
-        assert!(shared.newest(None).unwrap_err().ends_with("\"cluster\": c, d"));
-        assert_eq!(shared.newest(Some("d")), Ok(Some("2028")));
+        assert!(matches!(shared.newest(), Err(RestoreError::Ambiguous(why)) if why.ends_with("\"cluster\": c, d")));
+        assert_eq!(shared.newest_of("d"), Some("2028"));
     }
 }

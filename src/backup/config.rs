@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::error::Cause;
 use super::history;
 use super::target::Target;
 use rqlite_base::go;
@@ -42,6 +43,19 @@ const SUB: [&str; 11] = [
     "region",
     "secret_access_key",
 ];
+
+/// What rqlite's error messages call the two files.
+pub(crate) const BACKUP_FILE: &str = "auto-backup file";
+pub(crate) const RESTORE_FILE: &str = "auto-restore file";
+
+/// Why a configuration file can't be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("failed to read {file}: {source}")]
+    Unreadable { file: String, source: Cause },
+    #[error("failed to parse {file}: {source}")]
+    Invalid { file: String, source: Cause },
+}
 
 /// Settings of automatic backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,35 +151,35 @@ struct Folder {
 }
 
 /// Reads the configuration file of `-auto-backup` at `path`.
-pub fn backup(world: &World, path: &Path) -> Result<Backup, String> {
-    let text = read(world, path).map_err(|why| format!("failed to read auto-backup file: {why}"))?;
-    parse_backup(&text).map_err(|why| format!("failed to parse auto-backup file: {why}"))
+pub fn backup(world: &World, path: &Path) -> Result<Backup, Error> {
+    read(world, path, BACKUP_FILE, parse_backup)
 }
 
-/// Does the same for a file that was read already, and contains `bytes`.
-pub fn backup_in(world: &World, path: &Path, bytes: &[u8]) -> Result<Backup, String> {
+/// Parses the configuration file of `-auto-backup` at `path`, which contains `bytes`.
+pub fn backup_in(world: &World, path: &Path, bytes: &[u8]) -> Result<Backup, Cause> {
     parse_backup(&expand(world, path, bytes))
 }
 
 /// Reads the configuration file of `-auto-restore` at `path`.
-pub fn restore(world: &World, path: &Path) -> Result<Restore, String> {
-    let text = read(world, path).map_err(|why| format!("failed to read auto-restore file: {why}"))?;
-    parse_restore(&text).map_err(|why| format!("failed to parse auto-restore file: {why}"))
+pub fn restore(world: &World, path: &Path) -> Result<Restore, Error> {
+    read(world, path, RESTORE_FILE, parse_restore)
 }
 
-/// Reads where the backups are. The file at `path` is one for `-auto-backup` or for `-auto-restore`.
-pub fn place_of(world: &World, path: &Path) -> Result<Place, String> {
-    Ok(recovery_of(world, path)?.place)
+/// Reads the settings for a recovery from either kind of configuration file.
+pub fn recovery_of(world: &World, path: &Path) -> Result<Restore, Error> {
+    read(world, path, &path.display().to_string(), parse_restore)
 }
 
-/// Reads how a cluster would be recovered from the same file.
-pub fn recovery_of(world: &World, path: &Path) -> Result<Restore, String> {
-    let text = read(world, path).map_err(|why| format!("failed to read {}: {why}", path.display()))?;
-    parse_restore(&text).map_err(|why| format!("failed to parse {}: {why}", path.display()))
+/// Reads and parses the file at `path`. Errors call it `file`.
+fn read<T>(world: &World, path: &Path, file: &str, parse: fn(&str) -> Result<T, Cause>) -> Result<T, Error> {
+    let bytes = reload::content(&*world.disk, path);
+    let bytes = bytes.map_err(|error| Error::Unreadable { file: file.into(), source: error.into() })?;
+    parse(&expand(world, path, &bytes)).map_err(invalid(file))
 }
 
-fn read(world: &World, path: &Path) -> Result<String, String> {
-    Ok(expand(world, path, &reload::content(&*world.disk, path)?))
+/// Returns a function that turns an error about the settings in `file` into an [`Error`].
+pub(crate) fn invalid<E: Into<Cause>>(file: &str) -> impl Fn(E) -> Error {
+    move |error| Error::Invalid { file: file.into(), source: error.into() }
 }
 
 /// Returns the text of the file at `path`, with environment variables replaced by their values.
@@ -179,7 +193,7 @@ fn expand(world: &World, path: &Path, bytes: &[u8]) -> String {
     })
 }
 
-fn parse_backup(text: &str) -> Result<Backup, String> {
+fn parse_backup(text: &str) -> Result<Backup, Cause> {
     let file: File = parse(text)?;
     check_version(file.version)?;
     if file.encrypt_to.is_empty() != file.decrypt_with.as_os_str().is_empty() {
@@ -203,7 +217,7 @@ fn parse_backup(text: &str) -> Result<Backup, String> {
     })
 }
 
-fn parse_restore(text: &str) -> Result<Restore, String> {
+fn parse_restore(text: &str) -> Result<Restore, Cause> {
     let file: File = parse(text)?;
     check_version(file.version)?;
     let at = if file.at.is_empty() { Target::Latest } else { file.at.parse().map_err(|why| format!("at: {why}"))? };
@@ -224,18 +238,18 @@ fn parse_restore(text: &str) -> Result<Restore, String> {
     })
 }
 
-fn check_version(version: i64) -> Result<(), String> {
+fn check_version(version: i64) -> Result<(), Cause> {
     if version > 1 { Err("invalid version".into()) } else { Ok(()) }
 }
 
-fn place(kind: &str, sub: Value) -> Result<Place, String> {
-    let missing = |name: &str| format!("{name} is missing");
+fn place(kind: &str, sub: Value) -> Result<Place, Cause> {
+    let missing = |name: &str| format!("{name} is missing").into();
     let sub = if sub.is_null() { Value::Object(Map::new()) } else { sub };
     match kind {
         "s3" => {
             let mut settings: s3::Settings = decode_ignoring(sub, &SUB)?;
             if !settings.endpoint.is_empty() {
-                settings.endpoint = with_scheme(settings.endpoint.reveal()).map_err(|error| error.to_string())?.into();
+                settings.endpoint = with_scheme(settings.endpoint.reveal())?.into();
             }
             settings.path = settings.path.trim_start_matches('/').into();
             if settings.bucket.is_empty() || settings.path.is_empty() {
@@ -256,12 +270,13 @@ fn place(kind: &str, sub: Value) -> Result<Place, String> {
         "file" => {
             let Folder { dir, name } = decode_ignoring(sub, &SUB)?;
             if !Path::new(&dir).is_absolute() {
-                return Err(format!("directory path must be absolute: {dir}"));
+                return Err(format!("directory path must be absolute: {dir}").into());
             }
             if name.is_empty() || name.contains(['/', '\\']) || name == "." || name == ".." {
                 return Err(format!(
                     "invalid file parameter: {name} (must be a simple filename without path separators)"
-                ));
+                )
+                .into());
             }
             Ok(Place::Folder { directory: dir.into(), name })
         }
@@ -269,7 +284,7 @@ fn place(kind: &str, sub: Value) -> Result<Place, String> {
     }
 }
 
-fn encrypted(place: Place, encrypt_to: Vec<String>, decrypt_with: PathBuf) -> Result<Place, String> {
+fn encrypted(place: Place, encrypt_to: Vec<String>, decrypt_with: PathBuf) -> Result<Place, Cause> {
     if decrypt_with.as_os_str().is_empty() {
         return Ok(place);
     }
@@ -279,7 +294,7 @@ fn encrypted(place: Place, encrypt_to: Vec<String>, decrypt_with: PathBuf) -> Re
     Ok(Place::Encrypted(Box::new(place), Keys { encrypt_to, decrypt_with }))
 }
 
-fn history(value: Value) -> Result<Option<history::Settings>, String> {
+fn history(value: Value) -> Result<Option<history::Settings>, Cause> {
     if value.is_null() {
         return Ok(None);
     }
@@ -289,7 +304,7 @@ fn history(value: Value) -> Result<Option<history::Settings>, String> {
     let keep = match &keep {
         Value::Null => None,
         Value::String(text) => Some(time(text).ok_or_else(invalid)?),
-        _ => return Err(invalid()),
+        _ => return Err(invalid().into()),
     };
     Ok(Some(history::Settings { every, keep }))
 }
@@ -302,13 +317,13 @@ fn time(text: &str) -> Option<Duration> {
 }
 
 /// Parses `keep`: the number of backups to keep, or how long to keep them, as `30d` or as a Go duration.
-fn keep(value: &Value, timestamp: bool) -> Result<Keep, String> {
+fn keep(value: &Value, timestamp: bool) -> Result<Keep, Cause> {
     let invalid = || format!("invalid keep {value}: use a number of backups, or a time such as \"30d\"");
     let keep = match value {
         Value::Null => return Ok(Keep::All),
         Value::Number(number) => Keep::Newest(number.as_u64().filter(|count| *count > 0).ok_or_else(invalid)?),
         Value::String(text) => Keep::For(time(text).ok_or_else(invalid)?),
-        _ => return Err(invalid()),
+        _ => return Err(invalid().into()),
     };
     if timestamp { Ok(keep) } else { Err("keep needs timestamp: without it there is only one backup".into()) }
 }
@@ -376,8 +391,15 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: &str) {
-            assert_eq!(parse_backup(text), Err(want.to_string()), "{text}");
+            assert_eq!(parse_backup(text).unwrap_err().to_string(), want, "{text}");
         }
+    }
+
+    #[test]
+    fn a_missing_file_differs_from_an_invalid_one() {
+        let (world, file) = (rqlite_os::world(), tempfile::NamedTempFile::new().unwrap());
+        assert!(matches!(backup(&world, file.path()), Err(Error::Invalid { .. })));
+        assert!(matches!(backup(&world, &file.path().with_extension("missing")), Err(Error::Unreadable { .. })));
     }
 
     #[test]
@@ -394,10 +416,13 @@ mod tests {
         let of_backups = parse_restore(&format!(r#"{{"type":"s3","interval":"5m","vacuum":true,{S3}}}"#));
         assert!(of_backups.is_ok(), "one file can serve for both");
         let unknown = parse_restore(&format!(r#"{{"type":"s3","time_out":"5s",{S3}}}"#));
-        assert_eq!(unknown, Err(r#"unknown field "time_out"; did you mean "timeout"?"#.into()));
+        assert_eq!(unknown.unwrap_err().to_string(), r#"unknown field "time_out"; did you mean "timeout"?"#);
         let both = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","latest":true,{S3}}}"#));
-        assert_eq!(both, Err("at and latest exclude each other".into()));
+        assert_eq!(both.unwrap_err().to_string(), "at and latest exclude each other");
         let wrong = parse_restore(&format!(r#"{{"type":"s3","at":"noon",{S3}}}"#));
-        assert_eq!(wrong, Err("at: noon is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
+        assert_eq!(
+            wrong.unwrap_err().to_string(),
+            "at: noon is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX"
+        );
     }
 }

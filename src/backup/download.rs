@@ -1,5 +1,6 @@
 //! Downloads an automatic backup for somebody who wants to look into it.
 
+use std::io;
 use std::time::Duration;
 
 use super::copies::Backups;
@@ -24,24 +25,23 @@ impl Backups {
     /// the client. Only the leader knows the newest backup.
     pub async fn download(&self, wanted: &str) -> Result<Result<Downloaded, String>, fetch::Error> {
         // This cluster has another place than its settings say if it began as a copy of another one.
-        let places = [self.place.name().to_string(), self.shown().name.clone()];
-        let name = match wanted {
-            LATEST => {
-                self.standing().newest.first().cloned().ok_or("this leader knows of no automatic backup yet".into())
-            }
-            _ if places.iter().any(|place| !place.is_empty() && (wanted == place || has_time(place, wanted))) => {
-                Ok(wanted.into())
-            }
-            _ => Err(format!("backup must be {LATEST}, or the name of a backup in {}", self.place)),
-        };
-        let name = match name {
-            Ok(name) => name,
-            Err(why) => return Ok(Err(why)),
+        let prefixes = [self.place.name().to_string(), self.shown().name.clone()];
+        let is_ours = |prefix: &String| !prefix.is_empty() && (wanted == prefix || has_time(prefix, wanted));
+        let name = if wanted == LATEST {
+            let Some(newest) = self.standing().newest.first().cloned() else {
+                return Ok(Err("this leader knows of no automatic backup yet".into()));
+            };
+            newest
+        } else if prefixes.iter().any(is_ours) {
+            wanted.into()
+        } else {
+            return Ok(Err(format!("backup must be {LATEST}, or the name of a backup in {}", self.place)));
         };
         let bucket = self.bucket()?;
         let Some(found) = bucket.look(&name).await? else { return Ok(Err(format!("there is no backup {name}"))) };
         let size = identity::seal(&found.labels).map_or(0, |seal| seal.size);
-        let path = self.store.room_for(size).ok_or_else(|| fetch::Error::Disk("insufficient disk space".into()))?;
+        let full = || io::Error::new(io::ErrorKind::StorageFull, "insufficient disk space");
+        let path = self.store.room_for(size).ok_or_else(full)?;
         let file = TemporaryFile::new(self.world.disk.clone(), path);
         let labels = fetch::fetch(&self.world, &*bucket, &name, Some(file.path()), &mut 0).await?;
         let description = format!("{name}, {}", identity::describe(&self.place, &labels));

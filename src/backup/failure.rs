@@ -11,17 +11,19 @@ use rqlite_store::backup::State;
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("cannot look at the old backup: {0}")]
-    Look(Error),
-    #[error("{0}")]
+    Look(#[source] Error),
+    #[error(transparent)]
     Store(#[from] Error),
-    #[error("{0}")]
+    #[error(transparent)]
     Read(#[from] fetch::Error),
-    #[error("{0}")]
+    #[error(transparent)]
     Node(#[from] store::Error),
-    #[error("{0}")]
+    #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("{0}")]
-    Backup(String),
+    #[error("leadership lost during the backup")]
+    LeadershipLost,
+    #[error("cannot read the backup back: {0}")]
+    Verification(#[source] Box<Self>),
     /// Trying again doesn't help: an operator has to act.
     #[error("{0}")]
     Refused(String),

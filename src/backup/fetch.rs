@@ -24,14 +24,14 @@ const LOOK: u64 = 1 << 20;
 /// Why a backup can't be read. The texts are for operators.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{0}")]
+    #[error(transparent)]
     Store(objects::Error),
     /// The object isn't what was uploaded.
     #[error("{0}")]
     Damaged(String),
     /// This node's disk is full or has failed.
-    #[error("{0}")]
-    Disk(String),
+    #[error(transparent)]
+    Disk(Arc<io::Error>),
 }
 
 impl Error {
@@ -62,6 +62,12 @@ impl From<objects::Error> for Error {
     }
 }
 
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self::Disk(Arc::new(error))
+    }
+}
+
 /// Downloads the object `name` and writes it, unpacked, to `target`. Without a target its content is only checked. Adds
 /// the number of bytes that came from the store to `received`. Returns the labels of what was read.
 pub(crate) async fn fetch(
@@ -81,13 +87,13 @@ pub(crate) async fn fetch(
         *unpacker = Some(Unpacker::Unknown(Vec::new(), Output::open(disk, path, most)?));
         Ok::<_, io::Error>(())
     });
-    opened.await.map_err(|error| Error::Disk(error.to_string()))?;
+    opened.await?;
     // Errors of the first three kinds come from the gzip decoder, all others from the disk.
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
             Error::Damaged(format!("{name} is damaged: {error}"))
         }
-        _ => Error::Disk(error.to_string()),
+        _ => error.into(),
     };
     while let Some(bytes) = content.next().await {
         let bytes = bytes.map_err(unread)?;

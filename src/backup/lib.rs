@@ -14,6 +14,7 @@ pub mod backups;
 pub mod config;
 mod copies;
 mod download;
+mod error;
 mod failure;
 mod fetch;
 pub mod history;
@@ -38,7 +39,9 @@ use std::path::Path;
 use tokio::sync::watch;
 
 use rqlite_base::world::World;
-use rqlite_net::objects::Http;
+use rqlite_net::objects::{self, Http};
+
+pub use error::{Cause, RestoreError};
 
 /// The configuration files of `-auto-backup` and `-auto-restore`, read and checked before the node does anything else.
 pub struct Auto {
@@ -53,9 +56,11 @@ pub struct Auto {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to start auto-backups: {0}")]
-    Backup(String),
+    Backup(#[source] config::Error),
+    #[error("failed to start auto-backups: {0}")]
+    Client(#[source] objects::Error),
     #[error("failed to download auto-restore file: {0}")]
-    Restore(String),
+    Restore(#[source] config::Error),
 }
 
 impl Auto {
@@ -67,14 +72,12 @@ impl Auto {
         }
         let backup = backup.map(|path| config::backup(world, path)).transpose().map_err(Error::Backup)?;
         let restore = restore.map(|path| config::restore(world, path)).transpose().map_err(Error::Restore)?;
-        let http = Http::new(world).map_err(|error| Error::Backup(error.to_string()))?;
+        let http = Http::new(world).map_err(Error::Client)?;
         if let Some(backup) = &backup {
-            let prepared = backup.place.prepare(&http);
-            prepared.map_err(|error| Error::Backup(format!("failed to parse auto-backup file: {error}")))?;
+            backup.place.prepare(&http).map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
         }
         if let Some(restore) = &restore {
-            let opened = restore.place.open(&http);
-            opened.map_err(|error| Error::Restore(format!("failed to parse auto-restore file: {error}")))?;
+            restore.place.open(&http).map_err(config::invalid(config::RESTORE_FILE)).map_err(Error::Restore)?;
         }
         Ok(Some(Self { http, backup, restore, recovered: watch::Sender::new(None) }))
     }

@@ -16,15 +16,16 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::error::Cause;
 use super::history::archiver::{Archiver, has_begun};
 use super::history::ranges::{Range, ranges};
 use super::history::restore::{Moment, Restored, restore};
 use rqlite_base::world::{World, spawn};
 use rqlite_net::objects::Place;
 use rqlite_storage::db::temporary::TemporaryDirectory;
+use rqlite_store::Store;
 use rqlite_store::past::{self, PastDatabase};
 use rqlite_store::writes::End;
-use rqlite_store::{self as store, Store};
 
 /// Number of copies at the same time.
 const COPIES_MAX: usize = 3;
@@ -49,7 +50,11 @@ pub enum Error {
     #[error("{0}")]
     Unknown(String),
     #[error("cannot restore this moment: {0}")]
-    Failed(String),
+    Failed(#[source] Arc<dyn std::error::Error + Send + Sync>),
+}
+
+fn failed(error: impl Into<Cause>) -> Error {
+    Error::Failed(error.into().into())
 }
 
 /// The copies of one node.
@@ -86,7 +91,7 @@ impl Moments {
         let mut state = self.state(archiver, moment)?;
         let done = timeout(patience, state.wait_for(|state| matches!(state, State::Done(_)))).await;
         if done.is_ok_and(|state| state.is_err()) {
-            return Err(Error::Failed("the node is stopping".into()));
+            return Err(failed("the node is stopping"));
         }
         let known = state.borrow().clone();
         match known {
@@ -192,7 +197,6 @@ struct Source {
 
 impl Source {
     async fn copy(&self, moment: &Moment, state: &watch::Sender<State>) -> Result<PastDatabase, Error> {
-        let failed = |error: store::Error| Error::Failed(error.to_string());
         self.store.admit_copy().map_err(failed)?;
         let End { line, .. } = self.store.applied_end();
         let index = match moment {
@@ -212,7 +216,7 @@ impl Source {
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
         let tell = &mut |line: &str| drop(state.send_replace(State::Preparing(line.into())));
         let restored = restore(&self.world, &self.place, &moment, directory.path(), &mut 0, tell).await;
-        let Restored { path, line, index, time } = restored.map_err(Error::Failed)?;
+        let Restored { path, line, index, time } = restored.map_err(failed)?;
         self.store.open_copy(directory, &path, past::Moment { line, index, time: Some(time) }).map_err(failed)
     }
 
@@ -223,12 +227,11 @@ impl Source {
         // The last writes may not be in the archive yet. A time is only known there once something was written after it.
         if let Some(index) = index {
             let Some(index) = self.store.wait_until_archived(index, ARCHIVED).await else {
-                return Err(Error::Failed("the history doesn't have the last writes yet".into()));
+                return Err(failed("the history doesn't have the last writes yet"));
             };
             candidates.insert(0, Moment::Entry { line: line.into(), index });
         }
-        let (_, ranges, _) =
-            ranges(&self.world, &self.place).await.map_err(|error| Error::Failed(error.to_string()))?;
+        let (_, ranges, _) = ranges(&self.world, &self.place).await.map_err(failed)?;
         let own = own(&ranges, line);
         for candidate in &candidates {
             if let Some(range) = own.iter().find(|range| range.has(candidate)) {

@@ -7,6 +7,7 @@ use futures::TryStreamExt;
 
 use super::config;
 use super::examine::{conditions, judge};
+use super::history::restore::Tell;
 use super::publish::probe_name;
 use rqlite_base::world::World;
 use rqlite_base::world::net::BoxFuture;
@@ -31,9 +32,25 @@ const NO_SWEEP: &str =
     "the parts of an upload that a crash interrupts stay in the store, unless a lifecycle rule removes them";
 const NO_RANGES: &str = "downloads use one connection, and begin anew if it breaks";
 
+/// Why backups can't be made.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error(transparent)]
+    Config(#[from] config::Error),
+    #[error(transparent)]
+    Open(#[from] Error),
+    #[error(
+        "write: {source}: cannot write {probe}. Check the keys. An account that may write only {backup} can make backups, but \
+         can't be tested"
+    )]
+    MayNotWrite { source: Error, probe: String, backup: String },
+    #[error("{0}: {1}")]
+    Step(&'static str, #[source] Error),
+}
+
 /// Does everything that backups need with a test object beside them. Reports each step to `tell`, and returns whether
 /// backups can be made.
-pub fn run<'a>(world: &'a World, path: &'a Path, tell: &'a mut (dyn FnMut(&str) + Send)) -> BoxFuture<'a, bool> {
+pub fn run<'a>(world: &'a World, path: &'a Path, tell: Tell<'a>) -> BoxFuture<'a, bool> {
     Box::pin(async {
         let done = steps(world, path, tell).await;
         if let Err(why) = &done {
@@ -43,38 +60,36 @@ pub fn run<'a>(world: &'a World, path: &'a Path, tell: &'a mut (dyn FnMut(&str) 
     })
 }
 
-async fn steps(world: &World, path: &Path, tell: &mut (dyn FnMut(&str) + Send)) -> Result<(), String> {
+async fn steps(world: &World, path: &Path, tell: Tell<'_>) -> Result<(), ProbeError> {
     let settings = config::backup(world, path)?;
     let place = &settings.place;
     tell(&format!("ok      {} is valid: {place}", path.display()));
-    let http = Http::new(world).map_err(|error| error.to_string())?;
-    place.prepare(&http).map_err(|error| error.to_string())?;
-    let mut bucket = place.open(&http).map_err(|error| error.to_string())?;
+    let http = Http::new(world)?;
+    place.prepare(&http)?;
+    let mut bucket = place.open(&http)?;
     let probe = probe_name(place);
     let labels = Labels::from([("rqlite-probe".into(), "1".into())]);
 
     let mut written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
     if written.is_err() && http.wants_checksums() {
         // Backups have them too, once the store has asked for them.
-        bucket = place.open(&http).map_err(|error| error.to_string())?;
+        bucket = place.open(&http)?;
         written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
     }
     written.map_err(|error| match error {
-        Error::Forbidden(why) => format!(
-            "write: {why}: cannot write {probe}. Check the keys. An account that may write only {} can make backups, but can't \
-             be tested",
-            place.name()
-        ),
-        error => format!("write: {error}"),
+        Error::Forbidden(_) => {
+            ProbeError::MayNotWrite { source: error, probe: probe.clone(), backup: place.name().into() }
+        }
+        _ => ProbeError::Step("write", error),
     })?;
     tell("ok      write");
     let may_read = report(tell, "read", read(&*bucket, &probe, &labels).await, NO_READ)?;
     if may_read {
-        let unencrypted = place.unencrypted().open(&http).map_err(|error| error.to_string())?;
+        let unencrypted = place.unencrypted().open(&http)?;
         match read_range(&*unencrypted, &probe).await {
             Ok(true) => tell("ok      read a range"),
             Ok(false) => {}
-            Err(Error::Damaged(why)) => return Err(format!("read a range: {why}")),
+            Err(error @ Error::Damaged(_)) => return Err(ProbeError::Step("read a range", error)),
             Err(error) => tell(&format!("note    read a range: {error}: {NO_RANGES}")),
         }
     }
@@ -104,16 +119,11 @@ async fn steps(world: &World, path: &Path, tell: &mut (dyn FnMut(&str) + Send)) 
 }
 
 /// Reports a step. A missing right is a note, with what is lost `without` it. Returns whether the step has succeeded.
-fn report(
-    tell: &mut (dyn FnMut(&str) + Send),
-    what: &str,
-    result: Result<(), Error>,
-    without: &str,
-) -> Result<bool, String> {
+fn report(tell: Tell<'_>, what: &'static str, result: Result<(), Error>, without: &str) -> Result<bool, ProbeError> {
     match &result {
         Ok(()) => tell(&format!("ok      {what}")),
         Err(Error::Forbidden(why)) => tell(&format!("note    {what}: {why}: {without}")),
-        Err(error) => return Err(format!("{what}: {error}")),
+        Err(error) => return Err(ProbeError::Step(what, error.clone())),
     }
     Ok(result.is_ok())
 }

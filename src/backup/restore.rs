@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::config;
+use super::error::RestoreError;
 use super::recovery::{self, Recovered};
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
@@ -31,6 +32,17 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Begins the message if there is no database to begin with. The text is rqlite's.
 pub const DOWNLOAD_FAILED: &str = "failed to download auto-restore file: ";
 
+/// Why the cluster can't start from its backup. The texts begin like rqlite's.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{DOWNLOAD_FAILED}{0}")]
+    Download(#[source] RestoreError),
+    #[error("failed to preload auto-restore data: {from} is not a valid SQLite file: {why}")]
+    InvalidData { from: String, why: String },
+    #[error("failed to auto-restore from {from}: {source}")]
+    Load { from: String, source: store::Error },
+}
+
 /// Everything that an automatic restore needs.
 pub struct Restore {
     pub world: World,
@@ -46,7 +58,7 @@ pub struct Restore {
 impl Restore {
     /// Returns when the cluster has started, with the backup or without it. An error means that the restore has failed
     /// and the settings forbid this node to go on without the backup.
-    pub fn run(&self) -> BoxFuture<'_, Result<(), String>> {
+    pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let place = &self.settings.place;
             let mut asked = None;
@@ -71,7 +83,7 @@ impl Restore {
                     Ok(recovered) => recovered,
                     // Another node leads now, and restores the backup.
                     Err(_) if !self.store.is_leader() => continue,
-                    Err(why) => return self.fail(&format!("{DOWNLOAD_FAILED}{why}")),
+                    Err(error) => return self.fail(Error::Download(error)),
                 };
                 recovered.doubts.iter().for_each(|doubt| tracing::warn!("auto-restore: {doubt}"));
                 let origin = recovered.origin.as_ref().map(ToString::to_string);
@@ -94,11 +106,9 @@ impl Restore {
                         sleep(LOOK).await;
                     }
                     Err(store::Error::InvalidData(why)) => {
-                        return self.fail(&format!(
-                            "failed to preload auto-restore data: {place} is not a valid SQLite file: {why}"
-                        ));
+                        return self.fail(Error::InvalidData { from: place.to_string(), why });
                     }
-                    Err(error) => return self.fail(&format!("failed to auto-restore from {place}: {error}")),
+                    Err(source) => return self.fail(Error::Load { from: place.to_string(), source }),
                 }
             }
         })
@@ -120,18 +130,18 @@ impl Restore {
         }
     }
 
-    fn fail(&self, why: &str) -> Result<(), String> {
+    fn fail(&self, error: Error) -> Result<(), Error> {
         self.metrics.store.num_auto_restores_failed.increment();
         if !self.settings.continue_on_failure {
-            return Err(why.into());
+            return Err(error);
         }
-        tracing::error!("{why}; the cluster starts with an empty database, because continue_on_failure is set");
+        tracing::error!("{error}; the cluster starts with an empty database, because continue_on_failure is set");
         self.store.begin_empty();
         Ok(())
     }
 
     /// Recovers the state that the settings ask for. If that fails, `continue_on_failure` prefers an older state to an empty database.
-    async fn recover(&self) -> Result<(TemporaryFile, Recovered), String> {
+    async fn recover(&self) -> Result<(TemporaryFile, Recovered), RestoreError> {
         tracing::info!("auto-restore requested, initiating download");
         let why = match self.download(&self.settings).await {
             Err(why) if self.store.is_leader() => why,
@@ -152,7 +162,7 @@ impl Restore {
 
     /// Downloads and unpacks the backup. Tries again until, for the time that the settings allow, no attempt has
     /// received more bytes than all earlier ones.
-    async fn download(&self, settings: &config::Restore) -> Result<(TemporaryFile, Recovered), String> {
+    async fn download(&self, settings: &config::Restore) -> Result<(TemporaryFile, Recovered), RestoreError> {
         let (started, mut pause) = (Instant::now(), PAUSE);
         let (mut advanced, mut furthest) = (started, 0);
         loop {
@@ -186,11 +196,11 @@ impl Restore {
         settings: &config::Restore,
         file: &TemporaryFile,
         received: &mut u64,
-    ) -> Result<Recovered, String> {
+    ) -> Result<Recovered, RestoreError> {
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
         let tell = &mut |line: &str| tracing::info!("auto-restore: {line}");
         let recovered = recovery::recover(&self.world, &self.http, settings, directory.path(), received, tell).await?;
-        self.world.disk.rename(&recovered.path, file.path()).map_err(|error| error.to_string())?;
+        self.world.disk.rename(&recovered.path, file.path())?;
         Ok(Recovered { path: file.path().into(), ..recovered })
     }
 }

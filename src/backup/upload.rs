@@ -171,7 +171,7 @@ impl<'a> Upload<'a> {
         let Some((state, origin)) = backups.store.state(QUORUM_TIMEOUT).await? else { return Ok(None) };
         let (name, whose) = match is_timed {
             true => {
-                let newest = memory.catalogue.newest(Some(&state.cluster_id)).map_err(Failure::Refused)?;
+                let newest = memory.catalogue.newest_of(&state.cluster_id);
                 let there = newest.and_then(|name| memory.catalogue.state(name)).cloned();
                 (newest.unwrap_or_default().into(), there.map(Owner::Ours))
             }
@@ -258,7 +258,7 @@ fn content(backup: Backup) -> impl Stream<Item = Result<Bytes, Failure>> + Send 
         match backup.next().await? {
             Some(piece) => Ok(Some((Bytes::from(piece), backup))),
             None if backup.is_current(QUORUM_TIMEOUT).await => Ok(None),
-            None => Err(Failure::Backup("leadership lost during the backup".into())),
+            None => Err(Failure::LeadershipLost),
         }
     })
 }

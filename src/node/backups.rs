@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::auto::Cause;
 use crate::auto::backups::Backups;
 use crate::auto::config::{self, Backup};
 use crate::metrics::Metrics;
@@ -19,15 +20,17 @@ pub type Settings = (Http, Backup);
 /// Reads the configuration file at `path` again whenever it changes. `now` was read from it a moment ago.
 pub fn follow(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
     let (inside, file) = (world.clone(), path.to_path_buf());
-    let parse = move |contents: &[Vec<u8>]| {
-        let backup = config::backup_in(&inside, &file, &contents[0])?;
-        let http = Http::new(&inside).map_err(|error| error.to_string())?;
-        backup.place.prepare(&http).map_err(|error| error.to_string())?;
-        Ok((http, backup))
-    };
+    let parse = move |contents: &[Vec<u8>]| parse(&inside, &file, &contents[0]).map_err(|error| error.to_string());
     let settings = Reloaded::parsed(&*world.disk, vec![path.into()], now, parse);
     spawn(settings.clone().watch(world.clone()));
     settings
+}
+
+fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> {
+    let backup = config::backup_in(world, path, content)?;
+    let http = Http::new(world)?;
+    backup.place.prepare(&http)?;
+    Ok((http, backup))
 }
 
 /// Makes backups forever. `running` is what /status shows, and `begins_with` the backup that the node began with.

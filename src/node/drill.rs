@@ -12,7 +12,6 @@ pub mod report;
 
 mod enclosed;
 
-use std::fmt::Display;
 use std::io;
 use std::path::Path;
 use std::pin::pin;
@@ -31,7 +30,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::auto::recovery::{self, Recovered, Source, Target};
 use crate::auto::restore::DOWNLOAD_FAILED;
-use crate::auto::{Auto, config};
+use crate::auto::{Auto, Cause, config};
 use crate::config::{Outcome, parse};
 use crate::db::check::{CheckError, check};
 use crate::db::database::Paths;
@@ -65,7 +64,8 @@ async fn drill(world: &World, path: &Path, directory: &Path, tell: &mut (dyn FnM
     let at = world.clock.unix_now();
     let settings = match config::recovery_of(world, path) {
         Ok(settings) => settings,
-        Err(why) => {
+        Err(error) => {
+            let why = error.to_string();
             let check = Check::failed("settings", why.clone());
             tell(&check);
             return Report { place: path.display().to_string(), at, recovery: Err(why), checks: vec![check] };
@@ -104,30 +104,30 @@ struct Drill<'a> {
 impl Drill<'_> {
     /// Whether there has to be a log archive. A file for restores doesn't say it, but the store may have one.
     async fn expects_archive(&self) -> bool {
-        let has_archive = async { recovery::has_archive(&Http::new(self.world).map_err(text)?, &self.settings).await };
+        let has_archive = async { recovery::has_archive(&Http::new(self.world)?, &self.settings).await };
         self.settings.has_history || has_archive.await.unwrap_or(false)
     }
 
-    /// Starts a node with the state `at`, and checks its database.
+    /// Starts a node with the state `at`, and checks its database. The error is a text for the report.
     async fn recover(&self, at: Target) -> Result<(Recovered, Recovery), String> {
         let directory = self.directory.join("node");
         let recovered = self.recover_in(&directory, at).await;
         // The next node must be a new one.
         match remove_all(&*self.world.disk, &directory) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(text(error)),
-            _ => recovered.map_err(|why| why.rsplit(DOWNLOAD_FAILED).next().unwrap_or_default().into()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
+            _ => recovered.map_err(|error| error.to_string().rsplit(DOWNLOAD_FAILED).next().unwrap_or_default().into()),
         }
     }
 
-    async fn recover_in(&self, directory: &Path, at: Target) -> Result<(Recovered, Recovery), String> {
+    async fn recover_in(&self, directory: &Path, at: Target) -> Result<(Recovered, Recovery), Cause> {
         let world = World { net: Arc::new(Enclosed::new(self.world.net.clone())), ..self.world.clone() };
         let arguments = ["-http-addr", HTTP, "-raft-addr", RAFT, &directory.to_string_lossy()].map(String::from);
         let Outcome::Run(config) = parse(&arguments, Path::new("/")) else {
-            return Err(format!("a node can't use the directory {}", directory.display()));
+            return Err(format!("a node can't use the directory {}", directory.display()).into());
         };
         let restore = config::Restore { at, ..self.settings.clone() };
         let (recovered, told) = watch::channel(None);
-        let auto = Auto { http: Http::new(&world).map_err(text)?, backup: None, restore: Some(restore), recovered };
+        let auto = Auto { http: Http::new(&world)?, backup: None, restore: Some(restore), recovered };
         let (stop, stopped) = watch::channel(false);
         let began = Instant::now();
         let mut node = pin!(super::live(world.clone(), *config, Some(auto), stopped, Box::new(|_| ())));
@@ -138,12 +138,12 @@ impl Drill<'_> {
         };
         tokio::select! {
             biased;
-            ended = &mut node => return Err(ended.err().map_or("the node has stopped".into(), text)),
+            ended = &mut node => return Err(ended.err().map_or("the node has stopped".into(), Cause::from)),
             () = ready => {}
         }
         let took = began.elapsed();
         stop.send_replace(true);
-        node.await.map_err(text)?;
+        node.await?;
         let recovered = told.borrow().clone().ok_or("the node has begun without a backup")?;
         let bytes = inspect(&world, directory).await?;
         let recovery = Recovery { state: recovered.state.clone(), until: recovered.until, took, bytes };
@@ -162,22 +162,17 @@ async fn is_ready(net: &dyn Net) -> io::Result<bool> {
 }
 
 /// Checks the database that a node has left in its data directory, and returns its size.
-async fn inspect(world: &World, directory: &Path) -> Result<u64, String> {
+async fn inspect(world: &World, directory: &Path) -> Result<u64, Cause> {
     let paths = Paths::new(directory);
-    let names = world.disk.list(&paths.directory()).map_err(text)?;
+    let names = world.disk.list(&paths.directory())?;
     let generations = names.iter().filter_map(|name| name.strip_suffix(".sqlite")?.parse().ok());
     let file = paths.main(generations.max().ok_or("the node has left no database")?);
     let (lane, disk) = (Lane::start(&*world.lanes, "check", ()), world.disk.clone());
-    let inspected = lane.call(move |()| {
-        check(&*disk, &file)?;
-        disk.stat(&file).map_err(|error| CheckError::Unreadable(error.to_string()))
-    });
-    match inspected.await {
-        Ok(stat) => Ok(stat.size),
-        Err(CheckError::Invalid(why) | CheckError::Unreadable(why)) => Err(format!("the recovered database: {why}")),
+    let size = disk.stat(&file)?.size;
+    match lane.call(move |()| check(&*disk, &file)).await {
+        Ok(_) => Ok(size),
+        Err(CheckError::Invalid(why) | CheckError::Unreadable(why)) => {
+            Err(format!("the recovered database: {why}").into())
+        }
     }
-}
-
-fn text(error: impl Display) -> String {
-    error.to_string()
 }

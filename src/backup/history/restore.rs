@@ -1,7 +1,6 @@
 //! Restores the database as it was at one moment, without any node: downloads the last base before it, and applies the
 //! entries that follow.
 
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +14,7 @@ use super::moment::CLOCKS;
 pub use super::moment::Moment;
 use super::prefetch::Prefetch;
 use super::ranges::{self, Range, Unreadable, ranges, ranges_of};
+use crate::error::RestoreError;
 use crate::fetch::{Error, fetch};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
@@ -33,7 +33,7 @@ const AT_ONCE: usize = 16;
 pub type Tell<'a> = &'a mut (dyn FnMut(&str) + Send);
 
 /// Finds the line that has the moment. If other lines are `unreadable`, they may have the same time.
-fn choose<'a>(ranges: &'a [Range], unreadable: &[Unreadable], moment: &Moment) -> Result<&'a Range, String> {
+fn choose<'a>(ranges: &'a [Range], unreadable: &[Unreadable], moment: &Moment) -> Result<&'a Range, RestoreError> {
     let describe = |ranges: &[&Range]| ranges.iter().map(|range| range.moments()).collect::<Vec<_>>().join("\n");
     let all = describe(&ranges.iter().collect::<Vec<_>>());
     let why = unreadable.iter().map(|line| format!("\n{}", line.why)).collect::<String>();
@@ -43,18 +43,20 @@ fn choose<'a>(ranges: &'a [Range], unreadable: &[Unreadable], moment: &Moment) -
     if !unreadable.is_empty() {
         let unreadable = unreadable.join("\n");
         return Err(match &*all {
-            "" => unreadable,
-            _ => format!("{unreadable}\nIt may have this time too; choose a line, as in LINE/TIME:\n{all}"),
+            "" => RestoreError::NotFound(unreadable),
+            _ => RestoreError::Ambiguous(format!(
+                "{unreadable}\nIt may have this time too; choose a line, as in LINE/TIME:\n{all}"
+            )),
         });
     }
     match &ranges::meant(ranges, moment)[..] {
         [range] => Ok(range),
-        [] if all.is_empty() => Err(format!("there is no history that can be read{why}")),
-        [] => Err(format!("the history doesn't have this moment. It has:\n{all}{why}")),
-        found => Err(format!(
+        [] if all.is_empty() => Err(RestoreError::NotFound(format!("there is no history that can be read{why}"))),
+        [] => Err(RestoreError::NotFound(format!("the history doesn't have this moment. It has:\n{all}{why}"))),
+        found => Err(RestoreError::Ambiguous(format!(
             "this moment may be about several lines; choose one, as in LINE/TIME or LINE/INDEX:\n{}",
             describe(found)
-        )),
+        ))),
     }
 }
 
@@ -77,8 +79,8 @@ pub async fn restore(
     directory: &Path,
     received: &mut u64,
     tell: Tell<'_>,
-) -> Result<Restored, String> {
-    let bucket = place.open(&Http::new(world).map_err(text)?).map_err(text)?.into();
+) -> Result<Restored, RestoreError> {
+    let bucket = place.open(&Http::new(world)?)?.into();
     restore_from(world, &bucket, place, moment, directory, received, tell).await
 }
 
@@ -91,15 +93,15 @@ pub(crate) async fn restore_from(
     directory: &Path,
     received: &mut u64,
     tell: Tell<'_>,
-) -> Result<Restored, String> {
-    let mut lines = lines::lines(&**bucket, &lines::root(place)).await.map_err(text)?;
+) -> Result<Restored, RestoreError> {
+    let mut lines = lines::lines(&**bucket, &lines::root(place)).await?;
     // If the moment names its line, the objects of the others don't matter.
     if let Moment::Entry { line: name, .. } | Moment::Time { line: Some(name), .. } = moment
         && lines.iter().any(|line| line.name == *name)
     {
         lines.retain(|line| line.name == *name);
     }
-    let (ranges, unreadable) = ranges_of(&**bucket, lines).await.map_err(text)?;
+    let (ranges, unreadable) = ranges_of(&**bucket, lines).await?;
     let Range { line, last, .. } = choose(&ranges, &unreadable, moment)?;
     Replaying { world, bucket, directory, received, tell }.run(line, &line.bases, *last, moment).await
 }
@@ -113,7 +115,7 @@ pub(crate) async fn replay(
     directory: &Path,
     received: &mut u64,
     tell: Tell<'_>,
-) -> Result<Restored, String> {
+) -> Result<Restored, RestoreError> {
     let moment = Moment::Entry { line: line.name.clone(), index };
     Replaying { world, bucket, directory, received, tell }.run(line, &line.bases, (index, Duration::MAX), &moment).await
 }
@@ -125,9 +127,9 @@ pub fn prove<'a>(
     place: &'a Place,
     directory: &'a Path,
     tell: Tell<'a>,
-) -> BoxFuture<'a, Result<(), String>> {
+) -> BoxFuture<'a, Result<(), RestoreError>> {
     Box::pin(async move {
-        let (bucket, ranges, unreadable) = ranges(world, place).await.map_err(text)?;
+        let (bucket, ranges, unreadable) = ranges(world, place).await?;
         let bucket: Arc<dyn Bucket> = bucket.into();
         let mut failed: Vec<String> = unreadable.into_iter().map(|line| line.why).collect();
         for Range { line, .. } in &ranges {
@@ -142,13 +144,13 @@ pub fn prove<'a>(
             }
             let directory = directory.join(name);
             let proving = async {
-                let base = lines::describe(&*bucket, &before.1.name).await.map_err(text)?;
-                if let Some(why) = replay::difference(world, &base).unwrap_or_else(Some) {
+                let base = lines::describe(&*bucket, &before.1.name).await?;
+                if let Some(why) = replay::difference(world, &base).unwrap_or_else(|error| Some(error.to_string())) {
                     tell(&format!("line {name} is left out, because its replay may differ: {why}"));
                     return Ok(());
                 }
                 // What follows the last change may not be archived yet.
-                let end = lines::describe(&*bucket, &newest.name).await.map_err(text)?.changed;
+                let end = lines::describe(&*bucket, &newest.name).await?.changed;
                 let moment = Moment::Entry { line: name.clone(), index: end };
                 let mut received = 0;
                 let replaying = Replaying {
@@ -161,22 +163,23 @@ pub fn prove<'a>(
                 let end = (end, Duration::MAX);
                 let replayed = replaying.run(line, std::slice::from_ref(before), end, &moment).await?;
                 let copy = directory.join("newest.sqlite");
-                fetch(world, &*bucket, &newest.name, Some(&copy), &mut received).await.map_err(text)?;
-                if !replay::are_equal(world, [replayed.path, copy]).await.map_err(text)? {
-                    return Err(format!("the replay up to entry {index} differs from {}", newest.name));
+                fetch(world, &*bucket, &newest.name, Some(&copy), &mut received).await?;
+                if !replay::are_equal(world, [replayed.path, copy]).await? {
+                    return Err(RestoreError::damaged(format!(
+                        "the replay up to entry {index} differs from {}",
+                        newest.name
+                    )));
                 }
-                note_proof(&*bucket, &lines::proof_name(&line.directory, *index), &before.1.name)
-                    .await
-                    .map_err(text)?;
+                note_proof(&*bucket, &lines::proof_name(&line.directory, *index), &before.1.name).await?;
                 tell(&format!("line {name} is proved up to entry {index}"));
                 Ok(())
             };
-            let proved: Result<(), String> = proving.await;
+            let proved: Result<(), RestoreError> = proving.await;
             failed.extend(proved.err().map(|why| format!("line {name} can't be proved: {why}")));
             // What can't be removed now goes with the whole directory.
             let _ = remove_all(&*world.disk, &directory);
         }
-        if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
+        if failed.is_empty() { Ok(()) } else { Err(RestoreError::Unproved(failed)) }
     })
 }
 
@@ -201,7 +204,7 @@ impl Replaying<'_> {
         bases: &'a [Numbered],
         end: Duration,
         moment: &Moment,
-    ) -> Result<(Vec<&'a str>, Duration), String> {
+    ) -> Result<(Vec<&'a str>, Duration), RestoreError> {
         let time = match moment {
             Moment::Time { time, .. } => *time,
             Moment::Entry { index, .. } => {
@@ -216,7 +219,7 @@ impl Replaying<'_> {
                 match base {
                     Ok(base) => found.push((base, &*object.name)),
                     Err(error) if error.is_of_object() => failure = Some(unread(error)),
-                    Err(error) => return Err(text(error)),
+                    Err(error) => return Err(error.into()),
                 }
             }
         }
@@ -229,13 +232,18 @@ impl Replaying<'_> {
 
     /// Downloads the newest of the bases with these `names`. Passes over those that are damaged, cold, or just removed by the leader: the
     /// one before them and more entries have the same result. Also returns why the newest one was passed over, if it was.
-    async fn fetch_base(&mut self, line: &Line, names: &[&str]) -> Result<(Base, PathBuf, Option<String>), String> {
+    async fn fetch_base(
+        &mut self,
+        line: &Line,
+        names: &[&str],
+    ) -> Result<(Base, PathBuf, Option<RestoreError>), RestoreError> {
         let mut failure = None;
         for name in names.iter().rev() {
             let file = self.directory.join("base.sqlite");
             let error = match lines::describe(&**self.bucket, name).await {
                 Ok(base) => {
-                    if let Some(difference) = replay::difference(self.world, &base)? {
+                    let difference = replay::difference(self.world, &base);
+                    if let Some(difference) = difference.map_err(|error| RestoreError::Incompatible(error.into()))? {
                         (self.tell)(&difference);
                     }
                     (self.tell)(&format!("restoring from {name}"));
@@ -249,17 +257,18 @@ impl Replaying<'_> {
                 Err(error) => error,
             };
             if !error.is_of_object() {
-                return Err(text(error));
+                return Err(error.into());
             }
             (self.tell)(&error.to_string());
             failure.get_or_insert(unread(error));
             // It may not exist. Otherwise the next download fails, and says why.
             let _ = self.world.disk.remove(&file);
         }
-        Err(failure.unwrap_or_else(|| match line.bases.is_empty() {
-            true => lines::no_base(&line.directory),
-            false => "the line has no database before this moment".into(),
-        }))
+        Err(match failure {
+            Some(failure) => failure,
+            None if line.bases.is_empty() => RestoreError::damaged(lines::no_base(&line.directory)),
+            None => RestoreError::NotFound("the timeline has no base backup before this recovery point".into()),
+        })
     }
 
     /// Applies the entries of `line` that follow the last one of `bases` before `moment`, up to there. The last entry of the
@@ -270,19 +279,18 @@ impl Replaying<'_> {
         bases: &[Numbered],
         end: (u64, Duration),
         moment: &Moment,
-    ) -> Result<Restored, String> {
-        self.world.disk.create_dir(self.directory).map_err(text)?;
+    ) -> Result<Restored, RestoreError> {
+        self.world.disk.create_dir(self.directory)?;
         let (names, later) = self.bases_before(bases, end.1, moment).await?;
         let (base, file, passed_over) = self.fetch_base(line, &names).await?;
-        let replay = Replay::begin(self.world, self.directory, file, &base).await.map_err(text)?;
+        let replay = Replay::begin(self.world, self.directory, file, &base).await?;
         let mut state = Replayed { replay, line, moment, later, last: (base.index, base.time), next: None };
-        if let Err(why) = self.apply_log(&mut state, end.0).await {
-            return Err(
-                passed_over.map_or(why.clone(), |first| format!("{first}; and from an older base backup: {why}"))
-            );
-        }
+        self.apply_log(&mut state, end.0).await.map_err(|error| match passed_over {
+            Some(first) => RestoreError::context(format!("{first}; and from an older base backup"), error),
+            None => error,
+        })?;
         let Replayed { replay, last: (index, time), next, .. } = state;
-        let path = replay.finish().await.map_err(text)?;
+        let path = replay.finish().await?;
         (self.tell)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
         if let Some((index, time)) = next {
             (self.tell)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
@@ -291,13 +299,13 @@ impl Replaying<'_> {
     }
 
     /// Applies entries until the moment is reached, or the entry at `end`.
-    async fn apply_log(&mut self, state: &mut Replayed<'_>, end: u64) -> Result<(), String> {
+    async fn apply_log(&mut self, state: &mut Replayed<'_>, end: u64) -> Result<(), RestoreError> {
         let Replayed { line, moment, last: (base, _), .. } = *state;
         if base >= end {
             return Ok(());
         }
         let mut listing = line.packs(&**self.bucket, base + 1);
-        let first = lines::pack_at(&mut listing, base + 1).await.map_err(text)?;
+        let first = lines::pack_at(&mut listing, base + 1).await?;
         // The entry after the moment is read too, to tell its time.
         let upto = if let Moment::Entry { index, .. } = moment { end.min(index + 1) } else { end };
         let listing = listing.try_take_while(move |(first, _)| ready(Ok(*first <= upto)));
@@ -310,12 +318,17 @@ impl Replaying<'_> {
                 Moment::Entry { index, .. } => *index == state.last.0,
                 Moment::Time { time, .. } => *time == state.last.1,
             };
-            let mut pack = match packs.next().await.map_err(text)? {
+            let mut pack = match packs.next().await? {
                 Some(((first, _), Ok(pack))) if first <= expected => pack,
                 Some((_, Err(error))) if has_all && error.is_of_object() => break,
                 Some(((first, _), Err(error))) if first <= expected => return Err(unread(error)),
                 _ if has_all => break,
-                _ => return Err(format!("the history is damaged: {}", lines::missing(&line.directory, expected))),
+                _ => {
+                    return Err(RestoreError::damaged(format!(
+                        "the history is damaged: {}",
+                        lines::missing(&line.directory, expected)
+                    )));
+                }
             };
             let before = state.last;
             // The whole pack is read, because its checksum comes last.
@@ -324,7 +337,7 @@ impl Replaying<'_> {
                     Ok(Some(entry)) => entry,
                     Ok(None) => break,
                     Err(error) if has_all && state.last == before && error.is_of_object() => return Ok(()),
-                    Err(error) => return Err(text(error)),
+                    Err(error) => return Err(error.into()),
                 };
                 expected = entry.index + 1;
                 *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
@@ -351,20 +364,24 @@ struct Replayed<'a> {
 
 impl Replayed<'_> {
     /// Applies an entry, unless it is in the base or after the moment. Returns whether it did.
-    async fn take(&mut self, entry: Archived) -> Result<bool, String> {
+    async fn take(&mut self, entry: Archived) -> Result<bool, RestoreError> {
         if entry.index <= self.last.0 || self.next.is_some() {
             return Ok(false);
         }
         if entry.index != self.last.0 + 1 {
-            return Err(format!("the history is damaged: log entry {} is missing", self.last.0 + 1));
+            return Err(RestoreError::damaged(format!(
+                "the history is damaged: log entry {} is missing",
+                self.last.0 + 1
+            )));
         }
         let time = entry.time().unwrap_or(self.last.1);
         if !is_after(&entry, time, self.moment) {
             self.last = (entry.index, time);
-            return self.replay.apply(entry).await.map(|()| true).map_err(text);
+            self.replay.apply(entry).await?;
+            return Ok(true);
         }
         if matches!(self.moment, Moment::Time { .. }) && time.saturating_sub(self.later) > CLOCKS {
-            return Err(format!(
+            return Err(RestoreError::Ambiguous(format!(
                 "the clock of a leader was wrong: log entry {} is of {}, and later ones are of {}. So a time isn't enough here; \
                  choose an entry, from {}/{} on",
                 entry.index,
@@ -372,7 +389,7 @@ impl Replayed<'_> {
                 rfc3339(Some(self.later)),
                 self.line.name,
                 self.last.0
-            ));
+            )));
         }
         self.next = Some((entry.index, time));
         Ok(false)
@@ -395,17 +412,11 @@ fn before<T>(bases: &mut Vec<(Base, T)>, (end, now): (Duration, Duration), time:
     later
 }
 
-fn text(error: impl Display) -> String {
-    error.to_string()
-}
-
 /// Says why an object that was listed can't be read.
-fn unread(error: Error) -> String {
+fn unread(error: Error) -> RestoreError {
     match error {
-        Error::Store(objects::Error::Missing(why)) => {
-            format!("this moment has just been removed from the history, perhaps because of `keep`: {why}")
-        }
-        error => text(error),
+        Error::Store(missing @ objects::Error::Missing(_)) => RestoreError::Removed(missing),
+        error => error.into(),
     }
 }
 
@@ -419,6 +430,14 @@ fn is_after(entry: &Archived, time: Duration, moment: &Moment) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_say_whether_another_request_may_succeed() {
+        let wanted = Moment::Entry { line: "a".into(), index: 7 };
+        assert!(matches!(choose(&[], &[], &wanted), Err(RestoreError::NotFound(_))));
+        assert!(matches!(unread(Error::Store(objects::Error::Missing("x".into()))), RestoreError::Removed(_)));
+        assert!(matches!(unread(Error::Damaged("x".into())), RestoreError::Read(Error::Damaged(_))));
+    }
 
     /// A clock that was wrong never lets a restore begin with what came later.
     #[test]

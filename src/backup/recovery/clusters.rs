@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 
-use super::text;
 use super::timeline::{self, Timeline};
 use crate::fetch::Error;
 use crate::history::lines::{self, Line};
@@ -44,7 +43,7 @@ impl Other {
         name: &str,
         archives: &Archives,
         owner: Option<&str>,
-    ) -> Result<Vec<Self>, String> {
+    ) -> Result<Vec<Self>, Error> {
         let mut found = Vec::new();
         for (id, lines) in archives.iter().filter(|(id, _)| Some(id.as_str()) != owner) {
             found.push(Self {
@@ -85,15 +84,15 @@ pub(crate) struct Heartbeat {
 
 impl Heartbeat {
     /// Reads the heartbeat beside the backups of `name`, without listing objects.
-    pub(crate) async fn look(bucket: &dyn Bucket, name: &str) -> Result<Self, String> {
+    pub(crate) async fn look(bucket: &dyn Bucket, name: &str) -> Result<Self, Error> {
         let mut labels = match bucket.look(&sign_of(name)).await {
             Err(objects::Error::Forbidden(_)) => return Ok(Self::default()),
-            found => found.map_err(text)?.map(|found| found.labels).unwrap_or_default(),
+            found => found?.map(|found| found.labels).unwrap_or_default(),
         };
         Ok(Self { time: identity::time(&labels), cluster: labels.remove(CLUSTER), line: labels.remove(LINE) })
     }
 
-    pub(crate) async fn read(bucket: &dyn Bucket, name: &str) -> Result<Self, String> {
+    pub(crate) async fn read(bucket: &dyn Bucket, name: &str) -> Result<Self, Error> {
         let mut heartbeat = Self::look(bucket, name).await?;
         // Older versions note no time.
         if heartbeat.cluster.is_some() && heartbeat.time.is_none() {
@@ -103,9 +102,9 @@ impl Heartbeat {
     }
 
     /// Returns when the heartbeat was written, by the store's clock, if there is one.
-    async fn written(bucket: &dyn Bucket, name: &str) -> Result<Option<Duration>, String> {
+    async fn written(bucket: &dyn Bucket, name: &str) -> Result<Option<Duration>, Error> {
         let sign = sign_of(name);
-        let listed: Vec<_> = bucket.below(split(&sign).0, "").try_collect().await.map_err(text)?;
+        let listed: Vec<_> = bucket.below(split(&sign).0, "").try_collect().await?;
         Ok(listed.into_iter().find(|object| object.name == sign).map(|object| object.written))
     }
 

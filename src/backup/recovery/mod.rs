@@ -21,6 +21,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::config::Restore;
+use super::error::RestoreError;
 use super::fetch::fetch;
 use super::history::restorable::Restorable;
 use super::history::restore::{self, Moment, Restored, Tell};
@@ -57,9 +58,9 @@ pub fn recover<'a>(
     directory: &'a Path,
     received: &'a mut u64,
     tell: Tell<'a>,
-) -> BoxFuture<'a, Result<Recovered, String>> {
+) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
     Box::pin(async move {
-        let bucket: Arc<dyn Bucket> = settings.place.open(http).map_err(text)?.into();
+        let bucket: Arc<dyn Bucket> = settings.place.open(http)?.into();
         let mut recovery = Recovery { world, bucket: &bucket, settings, directory, received, tell };
         let only = match &settings.at {
             Target::Moment(moment) => return recovery.moment(moment).await,
@@ -72,13 +73,14 @@ pub fn recover<'a>(
         let newest = Newest::find(&*bucket, settings, &mut *recovery.tell).await?;
         let Newest { backup, timeline, .. } = &newest;
         let recovered = match (only.unwrap_or(newest.source), timeline) {
-            (Source::Archive, None) => return Err("there is none".into()),
+            (Source::Archive, None) => return Err(RestoreError::NotFound("there is none".into())),
             (Source::Archive, Some(timeline)) => recovery.archive(timeline).await?,
             (Source::Backup, _) => match (recovery.backup(backup.as_ref()).await, timeline) {
                 (Err(why), Some(timeline)) if newest.are_equal => {
                     (recovery.tell)(&format!("{why}; the log archive has the same state"));
-                    remove_all(&*world.disk, directory).map_err(text)?;
-                    recovery.archive(timeline).await.map_err(|also| format!("{why}; {also}"))?
+                    remove_all(&*world.disk, directory)?;
+                    let context = format!("{why}; and from the log archive");
+                    recovery.archive(timeline).await.map_err(|error| RestoreError::context(context, error))?
                 }
                 (recovered, _) => recovered?,
             },
@@ -92,8 +94,8 @@ pub fn recover<'a>(
 }
 
 /// Whether the store has a log archive that a recovery would consider.
-pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, String> {
-    let bucket = settings.place.open(http).map_err(text)?;
+pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
+    let bucket = settings.place.open(http)?;
     Ok(Newest::find(&*bucket, settings, &mut |_| ()).await?.timeline.is_some())
 }
 
@@ -142,12 +144,12 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
 }
 
 /// Adds to the reason for a failure what the operator can do.
-pub fn advise(why: String, alternatives: &[Alternative]) -> String {
+pub fn advise(error: RestoreError, alternatives: &[Alternative]) -> RestoreError {
     if alternatives.is_empty() {
-        return why;
+        return error;
     }
-    let listed: String = alternatives.iter().map(|alternative| format!("\n  {alternative}")).collect();
-    format!("{why}\nIf that can't be mended, choose an older state, in the configuration file or with -at:{listed}")
+    let alternatives = alternatives.iter().map(Alternative::to_string).collect();
+    RestoreError::WithAlternatives { source: Box::new(error), alternatives }
 }
 
 struct Recovery<'a> {
@@ -160,24 +162,25 @@ struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    async fn backup(&mut self, backup: Option<&WholeBackup>) -> Result<Recovered, String> {
+    async fn backup(&mut self, backup: Option<&WholeBackup>) -> Result<Recovered, RestoreError> {
         let Restore { place, latest, cluster, .. } = self.settings;
+        let missing = |which: &str| Err(RestoreError::NotFound(format!("there is no {place} {which}")));
         let name = match backup {
             Some(backup) => &backup.name,
-            None if !cluster.is_empty() => return Err(format!("there is no {place} of cluster {cluster}")),
-            None if *latest => return Err(format!("there is no {place} with a time in its name")),
+            None if !cluster.is_empty() => return missing(&format!("of cluster {cluster}")),
+            None if *latest => return missing("with a time in its name"),
             // The store's own error follows.
             None => place.name(),
         };
         if let Some(labels) = backup.and_then(|backup| backup.labels.as_ref()) {
             (self.tell)(&format!("{name} is {}", identity::describe(place, labels)));
         }
-        self.world.disk.create_dir(self.directory).map_err(text)?;
+        self.world.disk.create_dir(self.directory)?;
         let path = self.directory.join("backup.sqlite");
         let fetched = fetch(self.world, &**self.bucket, name, Some(&path), self.received).await;
         let labels = fetched.map_err(|error| match backup {
-            Some(_) => error.to_string(),
-            None => format!("there is no {place}: {error}"),
+            Some(_) => error.into(),
+            None => RestoreError::context(format!("there is no {place}"), error),
         })?;
         let state = format!("{name}, {}", identity::describe(place, &labels));
         let until = identity::time(&labels);
@@ -185,14 +188,14 @@ impl Recovery<'_> {
     }
 
     /// Recovers the end of a timeline.
-    async fn archive(&mut self, timeline: &Timeline) -> Result<Recovered, String> {
+    async fn archive(&mut self, timeline: &Timeline) -> Result<Recovered, RestoreError> {
         let (line, index) = (&timeline.line, timeline.last.clone()?.index);
         (self.tell)(&format!("the log archive of cluster {} reaches to {}/{index}", timeline.cluster, line.name));
         let restored = restore::replay(self.world, self.bucket, line, index, self.directory, self.received, self.tell);
         restored.await.map(from_archive)
     }
 
-    async fn moment(&mut self, moment: &Moment) -> Result<Recovered, String> {
+    async fn moment(&mut self, moment: &Moment) -> Result<Recovered, RestoreError> {
         let place = &self.settings.place;
         restore::restore_from(self.world, self.bucket, place, moment, self.directory, self.received, self.tell)
             .await
@@ -203,8 +206,4 @@ impl Recovery<'_> {
 fn from_archive(Restored { path, line, index, time }: Restored) -> Recovered {
     let state = format!("the state of line {line} after log entry {index}");
     Recovered { path, source: Source::Archive, state, until: Some(time), origin: None, doubts: Vec::new() }
-}
-
-fn text(error: impl fmt::Display) -> String {
-    error.to_string()
 }

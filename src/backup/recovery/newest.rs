@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use super::clusters::{Archives, Heartbeat, Other, archives, first_base};
-use super::text;
 use super::timeline::{self, Timeline};
 use super::whole::{self, WholeBackup};
 use crate::config::Restore;
+use crate::error::RestoreError;
 use crate::fetch::Error;
 use crate::history::lines;
 use crate::history::restore::Tell;
@@ -32,7 +32,7 @@ pub(crate) struct Newest {
 }
 
 impl Newest {
-    pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore, tell: Tell<'_>) -> Result<Self, String> {
+    pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore, tell: Tell<'_>) -> Result<Self, RestoreError> {
         let backup = whole::find(bucket, settings).await?;
         let maker = backup.as_ref().and_then(WholeBackup::state).map(|state| state.cluster_id);
         let is_foreign = maker.is_none() && backup.as_ref().is_some_and(|backup| backup.labels.is_some());
@@ -52,13 +52,13 @@ impl Newest {
             Ok(archives) if archives.is_empty() => return Ok(newest),
             Ok(archives) => archives,
             Err(error) => {
-                let why = format!("cannot look for a log archive in {root}: {error}");
                 // Whole backups need neither the right to list objects, nor a store that can list them.
                 let is_optional = is_foreign || matches!(error, Error::Store(objects::Error::Forbidden(_)));
+                let error = RestoreError::context(format!("cannot look for a log archive in {root}"), error);
                 if !is_optional || settings.has_history || Heartbeat::look(bucket, name).await?.line.is_some() {
-                    return Err(why);
+                    return Err(error);
                 }
-                tell(&why);
+                tell(&error.to_string());
                 return Ok(newest);
             }
         };
@@ -78,7 +78,8 @@ impl Newest {
             let advice = format!("to recover from the log archive, set \"cluster\": \"{cluster}\"");
             let labels = newest.backup.as_ref().and_then(|backup| backup.labels.as_ref());
             if !labels.is_some_and(|labels| labels.contains_key(settings.place.index_label())) {
-                return Err(format!("{name} has lost its metadata, or somebody has replaced it; {advice}"));
+                let why = format!("{name} has lost its metadata, or somebody has replaced it; {advice}");
+                return Err(RestoreError::Ambiguous(why));
             }
             newest.doubts.push(format!("rqlite has replaced {name}, so the log archive isn't used; {advice}"));
         }
@@ -113,7 +114,7 @@ impl Newest {
         archives: &Archives,
         cluster: &str,
         heartbeat: &Heartbeat,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         let lines = archives.get(cluster).map_or(&[][..], Vec::as_slice);
         self.timeline = timeline::newest(bucket, cluster, lines, heartbeat.line.as_deref()).await?;
         let Some(timeline) = &self.timeline else { return Ok(()) };
@@ -147,7 +148,7 @@ impl Newest {
         cluster: &str,
         others: &mut Vec<Other>,
         heartbeat: &Heartbeat,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, RestoreError> {
         // A cluster that began while the first one still lived is a copy for tests.
         let succeeds = |other: &mut Other| {
             let base = other.first_base.as_ref().ok().filter(|_| !other.has_moved);
@@ -184,7 +185,7 @@ impl Newest {
         alive: Duration,
         other: &Other,
         fork: Option<&(String, u64)>,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, RestoreError> {
         let (id, ended) = (&other.id, other.ended());
         if let Some((fork, timeline)) = fork.zip(other.newest.as_ref()) {
             // The predecessor was only down, and has outlived what was recovered from it.
@@ -200,12 +201,12 @@ impl Newest {
             }
             Ok(_) => return Err(unclear(cluster, [other])),
             Err(error) if ended > alive => {
-                return Err(format!(
+                return Err(RestoreError::Ambiguous(format!(
                     "cluster {id} has later writes than cluster {cluster}, but {error}. To recover without them, set \"cluster\": \
                      \"{cluster}\""
-                ));
+                )));
             }
-            Err(error) if is_written_later && !error.is_of_object() => return Err(text(error)),
+            Err(error) if is_written_later && !error.is_of_object() => return Err(error.clone().into()),
             Err(error) if is_written_later && ended.is_zero() => {
                 return Ok(Some(format!(
                     "cluster {id} may have later writes, but its log archive can't be read: {error}"
@@ -230,10 +231,10 @@ fn choose(other: &Other) -> String {
     format!("to recover that one, set \"cluster\": \"{}\"", other.id)
 }
 
-fn unclear<'a>(cluster: &str, others: impl IntoIterator<Item = &'a Other>) -> String {
+fn unclear<'a>(cluster: &str, others: impl IntoIterator<Item = &'a Other>) -> RestoreError {
     let others = others.into_iter().map(|other| other.id.as_str()).collect::<Vec<_>>().join(", ");
-    format!(
+    RestoreError::Ambiguous(format!(
         "several clusters may have the newest state: {cluster} and, later, {others}. Choose one with \"cluster\" in the configuration \
          file; -history shows what each has"
-    )
+    ))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::text;
+use crate::error::RestoreError;
 use crate::fetch::Error;
 use crate::history::lines::{self, Last, Line, Numbered, Pack};
 use rqlite_base::go::time::rfc3339;
@@ -19,7 +19,7 @@ pub(crate) struct Timeline {
     /// When its last object was written, by the store's clock.
     pub written: Duration,
     /// Its last entry, or why that can't be read.
-    pub last: Result<Last, String>,
+    pub last: Result<Last, Error>,
     /// The state of its last base backup, if no segment follows that.
     pub state: Option<State>,
     last_pack: Option<Numbered>,
@@ -32,10 +32,10 @@ pub(crate) async fn newest(
     cluster: &str,
     lines: &[Line],
     announced: Option<&str>,
-) -> Result<Option<Timeline>, String> {
+) -> Result<Option<Timeline>, RestoreError> {
     let mut all = Vec::new();
     for line in lines {
-        all.extend(Timeline::list(bucket, cluster, line).await.map_err(text)?);
+        all.extend(Timeline::list(bucket, cluster, line).await?);
     }
     let Some(top) = all.iter().max_by_key(|timeline| timeline.highest) else { return Ok(None) };
     let (first, written) = (top.first().unwrap_or(top.highest), top.written);
@@ -43,7 +43,7 @@ pub(crate) async fn newest(
     // Indexes go back only if a node runs from an old disk. What such a node wrote is newer by the store's clock.
     all.retain(|timeline| timeline.highest >= first || timeline.written > written || is_announced(timeline));
     for timeline in &mut all {
-        timeline.last = timeline.read_end(bucket).await.map_err(text);
+        timeline.last = timeline.read_end(bucket).await;
     }
     if all.len() > 1 {
         let mut beginnings = Vec::new();
@@ -65,9 +65,9 @@ pub(crate) async fn newest(
     }
     if all.len() > 1 {
         let ends: String = all.iter().map(|timeline| format!("\n  {}", timeline.describe())).collect();
-        return Err(format!(
+        return Err(RestoreError::Ambiguous(format!(
             "cluster {cluster} has several timelines that may be the newest; choose one with \"at\":{ends}"
-        ));
+        )));
     }
     Ok(all.pop())
 }
@@ -79,7 +79,7 @@ impl Timeline {
         let newest = || line.bases.last().into_iter().chain(&last_pack);
         let Some(highest) = newest().map(|(index, _)| *index).max() else { return Ok(None) };
         let written = newest().map(|(_, object)| object.written).max().unwrap_or_default();
-        let last = Err("its end wasn't read".into());
+        let last = Ok(Last { term: 0, index: highest, time: Duration::ZERO });
         Ok(Some(Self { cluster: cluster.into(), line: line.clone(), highest, written, last, state: None, last_pack }))
     }
 

@@ -1,8 +1,8 @@
 //! Finds the newest whole backup.
 
-use super::text;
 use crate::catalogue::Catalogue;
 use crate::config::Restore;
+use crate::error::RestoreError;
 use crate::identity;
 use rqlite_net::objects::{Bucket, Error, Labels, Place};
 use rqlite_store::backup::State;
@@ -28,7 +28,7 @@ impl WholeBackup {
 }
 
 /// Looks for the backup that the settings name, and for the newest one of those with a time in their names.
-pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Option<WholeBackup>, String> {
+pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Option<WholeBackup>, RestoreError> {
     let Restore { latest, timestamp, .. } = settings;
     if !latest
         && !timestamp
@@ -41,7 +41,10 @@ pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Opti
     if !latest && *timestamp && matches!(timed, Ok(None)) { named(bucket, settings).await } else { timed }
 }
 
-async fn named(bucket: &dyn Bucket, Restore { place, cluster, .. }: &Restore) -> Result<Option<WholeBackup>, String> {
+async fn named(
+    bucket: &dyn Bucket,
+    Restore { place, cluster, .. }: &Restore,
+) -> Result<Option<WholeBackup>, RestoreError> {
     let backup = look(bucket, place.name()).await?;
     let is_wanted = |backup: &WholeBackup| {
         cluster.is_empty()
@@ -56,10 +59,13 @@ async fn named(bucket: &dyn Bucket, Restore { place, cluster, .. }: &Restore) ->
     }
 }
 
-async fn timed(bucket: &dyn Bucket, Restore { place, cluster, .. }: &Restore) -> Result<Option<WholeBackup>, String> {
+async fn timed(
+    bucket: &dyn Bucket,
+    Restore { place, cluster, .. }: &Restore,
+) -> Result<Option<WholeBackup>, RestoreError> {
     let mut catalogue = Catalogue::default();
-    let unreadable = catalogue.complete_readable(bucket, place.name()).await.map_err(text)?;
-    let newest = catalogue.newest(Some(cluster.as_str()).filter(|cluster| !cluster.is_empty()))?;
+    let unreadable = catalogue.complete_readable(bucket, place.name()).await?;
+    let newest = if cluster.is_empty() { catalogue.newest()? } else { catalogue.newest_of(cluster) };
     // If the account may not look at a backup, only its name tells whether it is older.
     if let Some(name) = unreadable.filter(|name| Some(name.as_str()) > newest) {
         return Ok(Some(WholeBackup { name, labels: None }));
@@ -68,10 +74,10 @@ async fn timed(bucket: &dyn Bucket, Restore { place, cluster, .. }: &Restore) ->
     look(bucket, newest).await
 }
 
-async fn look(bucket: &dyn Bucket, name: &str) -> Result<Option<WholeBackup>, String> {
+async fn look(bucket: &dyn Bucket, name: &str) -> Result<Option<WholeBackup>, RestoreError> {
     match bucket.look(name).await {
         Ok(found) => Ok(found.map(|found| WholeBackup { name: name.into(), labels: Some(found.labels) })),
         Err(Error::Forbidden(_)) => Ok(Some(WholeBackup { name: name.into(), labels: None })),
-        Err(error) => Err(text(error)),
+        Err(error) => Err(error.into()),
     }
 }

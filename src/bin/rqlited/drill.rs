@@ -6,7 +6,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use rqlite::escape;
 use rqlite::node::drill;
 use rqlite::node::drill::report::{Check, Report};
 
@@ -17,12 +16,12 @@ const READABLE: u32 = 0o644;
 
 pub fn run(config: &Path, reports: &[PathBuf], extensions: &[PathBuf]) -> ExitCode {
     moments::run(async |world| {
-        let directory = tempfile::tempdir().map_err(moments::text)?;
+        let directory = tempfile::tempdir()?;
         moments::begin(world, extensions, directory.path())?;
-        let tell = &mut |check: &Check| println!("{}", escape::screen(&check.to_string()));
-        let drilling = async { Ok(drill::run(world, config, directory.path(), tell).await) };
+        let tell = &mut |check: &Check| moments::print(&check.to_string());
+        let drilling = drill::run(world, config, directory.path(), tell);
         let report = moments::work_in(&directory, drilling).await?;
-        println!("{}", escape::screen(&report.summary()));
+        moments::print(&report.summary());
         for file in reports {
             write(&report, file).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
         }

@@ -137,8 +137,8 @@ fn serve(config: Config, arguments: Vec<OsString>, lines: &Lines) -> End {
 fn test_backup(path: &Path) -> ExitCode {
     let runtime = os::runtime();
     let world = os::world();
-    let mut tell = |line: &str| println!("{}", escape::screen(line));
-    let probing = probe::run(&world, path, &mut tell);
+    let print = &mut moments::print;
+    let probing = probe::run(&world, path, print);
     match runtime {
         Ok(runtime) if runtime.block_on(runtime::scope(world.entropy.next_u64(), probing)) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,

@@ -1,6 +1,5 @@
 //! `-history` and `-restore-from`: show which moments of a database can be restored, and restore one to a file.
 
-use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -9,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future;
-use rqlite::auto::config;
 use rqlite::auto::history::restorable::Restorable;
 use rqlite::auto::history::{lines, restore};
 use rqlite::auto::recovery::{self, Source};
+use rqlite::auto::{Cause, config};
 use rqlite::db::check::{CheckError, check};
 use rqlite::db::engine;
 use rqlite::objects::{Bucket, Http, Place};
@@ -27,27 +26,27 @@ const TRIES: usize = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs `work`, and prints why it failed if it did.
-pub fn run(work: impl AsyncFnOnce(&World) -> Result<(), String>) -> ExitCode {
+pub fn run(work: impl AsyncFnOnce(&World) -> Result<(), Cause>) -> ExitCode {
     os::keep_files_private();
     let world = os::world();
     let done = os::runtime()
-        .map_err(text)
+        .map_err(Cause::from)
         .and_then(|runtime| runtime.block_on(runtime::scope(world.entropy.next_u64(), work(&world))));
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("{}", escape::screen(&why));
+        Err(error) => {
+            eprintln!("{}", escape::screen(&error.to_string()));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Does `work` in `directory`. If a signal ends it, removes the directory.
-pub async fn work_in<T>(directory: &TempDir, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+pub async fn work_in<T>(directory: &TempDir, work: impl Future<Output = T>) -> Result<T, Cause> {
     tokio::select! {
         biased;
         () = interrupted() => {}
-        done = work => return done,
+        done = work => return Ok(done),
     }
     // Some threads may still write there for a moment.
     for _ in 0..TRIES {
@@ -69,43 +68,41 @@ async fn interrupted() {
     }
 }
 
-pub fn text(error: impl Display) -> String {
-    error.to_string()
+/// Prints a text that may contain names from the store.
+pub fn print(text: &str) {
+    println!("{}", escape::screen(text));
 }
 
 /// Prepares SQLite. `directory` is for its temporary files and the extensions.
-pub fn begin(world: &World, paths: &[PathBuf], directory: &Path) -> Result<(), String> {
+pub fn begin(world: &World, paths: &[PathBuf], directory: &Path) -> Result<(), Cause> {
     engine::initialize(directory);
     if paths.is_empty() {
         return Ok(());
     }
-    extensions::load(world, paths, &directory.join("extensions"), directory)
+    Ok(extensions::load(world, paths, &directory.join("extensions"), directory)?)
 }
 
 pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
-        let place = config::place_of(world, path)?;
-        let proved = match prove {
-            true => {
-                let directory = tempfile::tempdir().map_err(text)?;
-                begin(world, extensions, directory.path())?;
-                let tell = &mut |line: &str| println!("{}", escape::screen(line));
-                work_in(&directory, restore::prove(world, &place, directory.path(), tell)).await
-            }
-            false => Ok(()),
-        };
+        let place = config::recovery_of(world, path)?.place;
+        let mut proved = Ok(Ok(()));
+        if prove {
+            let directory = tempfile::tempdir()?;
+            begin(world, extensions, directory.path())?;
+            proved = work_in(&directory, restore::prove(world, &place, directory.path(), &mut print)).await;
+        }
         show_restorable(world, &place).await?;
-        proved
+        Ok(proved??)
     })
 }
 
 /// Prints the recovery points that can be restored, the oldest first.
-async fn show_restorable(world: &World, place: &Place) -> Result<(), String> {
-    let bucket: Arc<dyn Bucket> = place.open(&Http::new(world).map_err(text)?).map_err(text)?.into();
-    let lines = lines::lines(&*bucket, &lines::root(place)).await.map_err(text)?;
+async fn show_restorable(world: &World, place: &Place) -> Result<(), Cause> {
+    let bucket: Arc<dyn Bucket> = place.open(&Http::new(world)?)?.into();
+    let lines = lines::lines(&*bucket, &lines::root(place)).await?;
     let mut found = Vec::new();
     for line in &lines {
-        let restorable = Restorable::find(world, &bucket, line).await.map_err(text)?;
+        let restorable = Restorable::find(world, &bucket, line).await?;
         for why in &restorable.unreadable {
             eprintln!("{}", escape::screen(&format!("line {} can't be read: {why}", line.name)));
         }
@@ -113,7 +110,7 @@ async fn show_restorable(world: &World, place: &Place) -> Result<(), String> {
     }
     found.sort_by_key(|(began, _)| *began);
     for (_, Restorable { stretches, content, is_read, .. }) in &found {
-        stretches.iter().for_each(|stretch| println!("{}", escape::screen(&stretch.to_string())));
+        stretches.iter().for_each(|stretch| print(&stretch.to_string()));
         println!("  {}", escape::screen(content));
         if !is_read {
             println!(
@@ -132,31 +129,30 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
     run(async |world| {
         let at = at.parse()?;
         if file.exists() {
-            return Err(format!("{} exists already", file.display()));
+            return Err(format!("{} exists already", file.display()).into());
         }
         let settings = config::Restore { at, ..config::recovery_of(world, path)? };
-        let http = Http::new(world).map_err(text)?;
+        let http = Http::new(world)?;
         // On the same disk, so that the result can be renamed.
         let directory = file.parent().ok_or("a file has a directory")?;
-        let directory = tempfile::Builder::new().prefix(".restore-").tempdir_in(directory).map_err(text)?;
+        let directory = tempfile::Builder::new().prefix(".restore-").tempdir_in(directory)?;
         begin(world, extensions, directory.path())?;
-        let tell = &mut |line: &str| println!("{}", escape::screen(line));
         let recovering = async {
-            match recovery::recover(world, &http, &settings, &directory.path().join("db"), &mut 0, tell).await {
+            match recovery::recover(world, &http, &settings, &directory.path().join("db"), &mut 0, &mut print).await {
                 Err(why) => Err(recovery::advise(why, &recovery::alternatives(world, &http, &settings).await)),
                 recovered => recovered,
             }
         };
-        let recovered = work_in(&directory, recovering).await?;
+        let recovered = work_in(&directory, recovering).await??;
         // Any file may have the name of a whole backup.
         if recovered.source == Source::Backup
             && let Err(CheckError::Invalid(why) | CheckError::Unreadable(why)) = check(&*world.disk, &recovered.path)
         {
-            return Err(format!("{} is not a valid SQLite file: {why}", settings.place));
+            return Err(format!("{} is not a valid SQLite file: {why}", settings.place).into());
         }
         recovered.doubts.iter().for_each(|doubt| eprintln!("warning: {}", escape::screen(doubt)));
-        File::open(&recovered.path).and_then(|database| database.sync_all()).map_err(text)?;
-        std::fs::rename(recovered.path, file).map_err(text)?;
+        File::open(&recovered.path).and_then(|database| database.sync_all())?;
+        std::fs::rename(recovered.path, file)?;
         println!("{} is the database", file.display());
         Ok(())
     })

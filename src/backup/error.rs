@@ -1,0 +1,66 @@
+//! Why a database can't be restored from a store.
+
+use std::io;
+
+use super::fetch;
+use rqlite_net::objects;
+use rqlite_store as store;
+
+/// An error of any type, where callers only display it.
+pub type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why a restore or a recovery has failed. The texts are for operators.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The object store or the disk has failed, or an object is damaged.
+    #[error(transparent)]
+    Read(#[from] fetch::Error),
+    /// Log entries could not be applied to a base backup.
+    #[error(transparent)]
+    Replay(#[from] store::Error),
+    /// This program can't replay the timeline, for example because its SQLite differs.
+    #[error(transparent)]
+    Incompatible(Cause),
+    /// The store doesn't have the state that was asked for.
+    #[error("{0}")]
+    NotFound(String),
+    /// An object was listed, but is gone now.
+    #[error("this recovery point has just been removed from the log archive, perhaps because of `keep`: {0}")]
+    Removed(#[source] objects::Error),
+    /// Several states fit the request, so the operator has to choose one.
+    #[error("{0}")]
+    Ambiguous(String),
+    /// The timelines that could not be proved, each with its reason.
+    #[error("{}", .0.join("\n"))]
+    Unproved(Vec<String>),
+    #[error("{context}: {source}")]
+    Context { context: String, source: Box<Self> },
+    /// The newest state can't be recovered, but the store has older ones.
+    #[error(
+        "{source}\nIf that can't be repaired, choose an older state, in the configuration file or with -at:\n  {}",
+        alternatives.join("\n  ")
+    )]
+    WithAlternatives { source: Box<Self>, alternatives: Vec<String> },
+}
+
+impl RestoreError {
+    pub(crate) fn context(context: String, source: impl Into<Self>) -> Self {
+        Self::Context { context, source: Box::new(source.into()) }
+    }
+
+    pub(crate) fn damaged(why: String) -> Self {
+        fetch::Error::Damaged(why).into()
+    }
+}
+
+impl From<objects::Error> for RestoreError {
+    fn from(error: objects::Error) -> Self {
+        Self::Read(error.into())
+    }
+}
+
+impl From<io::Error> for RestoreError {
+    fn from(error: io::Error) -> Self {
+        Self::Read(error.into())
+    }
+}
