@@ -5,17 +5,27 @@
 //! then contains an entry for each piece of the file, so all nodes read it in the same state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::members::Member;
+use super::level::FormatVersion;
+use super::members::{Member, Members};
+use super::proposer::Proposer;
+use super::role::Leadership;
 use super::{Error, Store};
+use rqlite_base::go::time::rfc3339;
 use rqlite_base::level;
+use rqlite_base::world::World;
+use rqlite_raft::Raft;
 use rqlite_raft::attestation::{Attestation, Digest, Findings, LEVEL, Mark};
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
-use rqlite_storage::command::{Distrust, Inspect, Kind, Limits};
+use rqlite_raft::observed::Observed;
+use rqlite_storage::command::{Distrust, Inspect, Kind};
 
 /// How often the leader compares the nodes.
 const LOOK: Duration = Duration::from_secs(1);
@@ -70,68 +80,23 @@ fn judge(answers: &[Answer]) -> Verdict {
 
 /// Compares the nodes whenever this one leads. Never returns.
 pub async fn watch(store: Store) {
-    tokio::join!(compare_always(&store), inspect_regularly(&store));
+    let attester = store.attester();
+    tokio::join!(attester.compare_always(), attester.inspect_regularly());
 }
 
-async fn compare_always(store: &Store) {
-    let mut asked_at = Instant::now();
-    loop {
-        sleep(LOOK).await;
-        if !store.is_leader() || store.is_waiting() {
-            continue;
-        }
-        let attestation = store.attestation();
-        let verdict = attestation.wanted().map(|ours| judge(&store.answers(ours)));
-        if let Some(verdict) = &verdict
-            && let Err(error) = store.conclude(verdict).await
-        {
-            tracing::debug!(%error, "the nodes with wrong data can't be told yet");
-        }
-        if !matches!(verdict, Some(Verdict::Open)) || asked_at.elapsed() > PATIENCE {
-            asked_at = Instant::now();
-            let last = attestation.last().map_or(0, |last| last.index);
-            attestation.update(|findings| findings.wanted = last);
-        }
-    }
+/// Compares the nodes' data, and keeps the findings.
+pub struct Attester {
+    pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) format_version: Arc<FormatVersion>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
-/// Inspects the whole database at the interval of `-attest-int`, and when the cluster has another SQLite.
-async fn inspect_regularly(store: &Store) {
-    let interval = store.options.maintenance.attest;
-    // When this process began to lead, and the cluster's SQLite then.
-    let mut began = None;
-    while !interval.is_zero() {
-        sleep(LOOK).await;
-        if !store.is_leader() || store.attestation().last().is_none() || store.members().len() < 2 {
-            began = None;
-            continue;
-        }
-        let engine = store.observed.lock().engine.clone();
-        let (since, known) = began.get_or_insert_with(|| (Instant::now(), engine.clone()));
-        let age = match store.attestation().findings().inspected_ms {
-            // A cluster that has just started has other work first.
-            0 => since.elapsed() * 10,
-            last => store.world.clock.unix_now().saturating_sub(Duration::from_millis(last)),
-        };
-        if age < interval && *known == engine {
-            continue;
-        }
-        *known = engine;
-        match store.inspect().await {
-            Ok(last) => {
-                while store.is_leader() && !store.note_inspection(last) {
-                    sleep(LOOK).await;
-                }
-            }
-            Err(error) => {
-                tracing::debug!(%error, "the content of the nodes could not be compared; trying again");
-                sleep(PATIENCE).await;
-            }
-        }
-    }
-}
-
-impl Store {
+impl Attester {
     fn attestation(&self) -> &Attestation {
         &self.raft.network.attestation
     }
@@ -151,7 +116,7 @@ impl Store {
         let attested = async {
             let last = self.inspect().await?;
             while !self.note_inspection(last) && self.attestation().findings().different.is_empty() {
-                if !self.is_leader() {
+                if !self.leadership.is_leader() {
                     return Err(Error::LeadershipLost);
                 }
                 sleep(LOOK / 4).await;
@@ -165,7 +130,7 @@ impl Store {
     /// Adds the content of the whole database to the digests. Returns the index of the last entry for that.
     async fn inspect(&self) -> Result<u64, Error> {
         // An older version would stop at such an entry.
-        if !self.has_level(LEVEL).await? {
+        if !self.format_version.has_level(LEVEL).await? {
             let release = level::release(LEVEL);
             return Err(Error::Raft(format!(
                 "nodes can be compared only once all of them run rqlited {release} or later"
@@ -175,7 +140,7 @@ impl Store {
         while let Some(first) = next {
             let began = Instant::now();
             let inspect = Kind::Inspect(Inspect { first, bytes: PIECE });
-            let Proposed { index, response } = self.propose(inspect, Limits::default()).await?;
+            let Proposed { index, response } = self.proposer.propose(inspect).await?;
             let Response::Inspected(then) = response else { return Err(Error::LeadershipLost) };
             (next, last) = (then, index);
             sleep(began.elapsed() * GIVE_WAY).await;
@@ -195,7 +160,7 @@ impl Store {
 
     /// The digests of all members after the entry of `ours`, which is this node's.
     fn answers(&self, ours: Mark) -> Vec<Answer> {
-        let others = self.members().into_iter().filter(|member| member.id != self.options.node_id);
+        let others = self.members.others();
         let other = |Member { id, is_voter, .. }| {
             let report = self.raft.network.reports.of(&id);
             let mark = report.and_then(|report| report.digest).filter(|mark| mark.index == ours.index);
@@ -230,12 +195,91 @@ impl Store {
                     "the data of node {nodes} differs from that of most voters, at or before log entry {wanted}: it takes over \
                      the database of another node"
                 );
-                let instances = different.iter().filter_map(|id| Some(self.introduction(id)?.instance)).collect();
-                self.propose(Kind::Distrust(Distrust { instances }), Limits::default()).await?;
+                let instances =
+                    different.iter().filter_map(|id| Some(self.members.introduction(id)?.instance)).collect();
+                self.proposer.propose(Kind::Distrust(Distrust { instances })).await?;
             }
             _ => {}
         }
         Ok(())
+    }
+
+    async fn compare_always(&self) {
+        let mut asked_at = Instant::now();
+        loop {
+            sleep(LOOK).await;
+            if !self.leadership.is_leader() {
+                self.leadership.wait_for_leadership().await;
+                continue;
+            }
+            if self.observed.lock().is_waiting {
+                continue;
+            }
+            let attestation = self.attestation();
+            let verdict = attestation.wanted().map(|ours| judge(&self.answers(ours)));
+            if let Some(verdict) = &verdict
+                && let Err(error) = self.conclude(verdict).await
+            {
+                tracing::debug!(%error, "the nodes with wrong data can't be told yet");
+            }
+            if !matches!(verdict, Some(Verdict::Open)) || asked_at.elapsed() > PATIENCE {
+                asked_at = Instant::now();
+                let last = attestation.last().map_or(0, |last| last.index);
+                attestation.update(|findings| findings.wanted = last);
+            }
+        }
+    }
+
+    /// Inspects the whole database at the interval of `-attest-int`, and when the cluster has another SQLite.
+    async fn inspect_regularly(&self) {
+        let interval = self.options.maintenance.attest;
+        // When this process began to lead, and the cluster's SQLite then.
+        let mut began = None;
+        while !interval.is_zero() {
+            sleep(LOOK).await;
+            if !self.leadership.is_leader() || self.attestation().last().is_none() || self.members.list().len() < 2 {
+                began = None;
+                self.leadership.wait_for_leadership().await;
+                continue;
+            }
+            let engine = self.observed.lock().engine.clone();
+            let (since, known) = began.get_or_insert_with(|| (Instant::now(), engine.clone()));
+            let age = match self.attestation().findings().inspected_ms {
+                // A cluster that has just started has other work first.
+                0 => since.elapsed() * 10,
+                last => self.world.clock.unix_now().saturating_sub(Duration::from_millis(last)),
+            };
+            if age < interval && *known == engine {
+                continue;
+            }
+            *known = engine;
+            match self.inspect().await {
+                Ok(last) => {
+                    while self.leadership.is_leader() && !self.note_inspection(last) {
+                        sleep(LOOK).await;
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "the content of the nodes could not be compared; trying again");
+                    sleep(PATIENCE).await;
+                }
+            }
+        }
+    }
+
+    /// Shows up to which entry the nodes are known to have the same data.
+    pub fn attestation_status(&self) -> Value {
+        let (findings, last) = self.attested();
+        let time = |ms: u64| rfc3339((ms > 0).then(|| Duration::from_millis(ms)));
+        json!({
+            "index": last.map_or(0, |last| last.index),
+            "digest": last.map_or_else(String::new, |last| last.to_string()),
+            "equal_index": findings.equal_index,
+            "equal_at": time(findings.equal_ms),
+            "inspected_index": findings.inspected_index,
+            "inspected_at": time(findings.inspected_ms),
+            "different": findings.different,
+        })
     }
 }
 

@@ -12,13 +12,20 @@ use futures::{Stream, TryStreamExt};
 use tokio::time::Instant;
 
 use self::gzip::Gzip;
-use super::checkpoint::BlockingReaders;
-use super::{Error, Store, checkpoint};
-use rqlite_base::world::Lane;
+use super::checkpoint::{BlockingReaders, Checkpointer};
+use super::consistency::Consistency;
+use super::fatal::Fatal;
+use super::free_space::FreeSpace;
+use super::role::Leadership;
+use super::temporaries::Temporaries;
+use super::{Error, Store};
+use rqlite_base::world::{Lane, World};
 use rqlite_raft::applied::Applied;
-use rqlite_raft::machine::{Checkpoint, Leased};
+use rqlite_raft::machine::{Checkpoint, Leased, Machine};
 use rqlite_storage::db::backup::{BackupDigest, Format, Piece, Producer, Spool};
-use rqlite_storage::db::lease::{Lease, RunningBackup};
+use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::lease::{Lease, Leases, RunningBackup};
+use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::temporary::is_temporary;
 
 /// How long to wait before looking again whether a load or a long read has ended.
@@ -32,12 +39,13 @@ const LOOK: Duration = Duration::from_secs(10);
 
 /// Ends backups whose clients have stopped reading, when disk space is short. Never returns.
 pub async fn watch(store: Store) {
+    let Backups { world, paths, machine, .. } = &**store.backups();
     loop {
         tokio::time::sleep(LOOK).await;
-        let leases = store.machine.call(|machine| machine.leases().clone()).await;
+        let leases = machine.call(|machine| machine.leases().clone()).await;
         if !leases.is_empty() {
-            let (disk, directory) = (store.world.disk.clone(), store.paths.temporary());
-            let lane = Lane::background(&*store.world.lanes, "spool", ());
+            let (disk, directory) = (world.disk.clone(), paths.temporary());
+            let lane = Lane::background(&*world.lanes, "spool", ());
             lane.call(move |_| leases.make_room(&disk, &directory)).await;
         }
     }
@@ -79,14 +87,30 @@ pub struct Backup {
     pub size: Option<u64>,
     lane: Lane<Producer>,
     gzip: Option<Gzip>,
-    store: Store,
+    world: World,
+    consistency: Arc<Consistency>,
     /// The term in which this node confirmed that it leads; `None` if the backup doesn't need a leader.
     term: Option<u64>,
     is_done: bool,
     running: RunningBackup,
 }
 
-impl Store {
+/// Starts backups, and ends them when the node stops.
+pub struct Backups {
+    pub(crate) world: World,
+    pub(crate) paths: Paths,
+    pub(crate) machine: Lane<Machine>,
+    pub(crate) readers: Readers,
+    pub(crate) leases: Leases,
+    pub(crate) fatal: Fatal,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) temporaries: Arc<Temporaries>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) checkpointer: Arc<Checkpointer>,
+}
+
+impl Backups {
     /// Starts a backup of the database. It contains every write that was acknowledged before the call, unless the
     /// client asks for this node's own state.
     ///
@@ -96,17 +120,17 @@ impl Store {
         Ok(self.backup_with_state(options).await?.0)
     }
 
-    /// Like [`Store::backup`], and also returns the replicated state that belongs to the database.
-    pub(super) async fn backup_with_state(&self, options: Options) -> Result<(Backup, Applied), Error> {
+    /// Like [`Backups::backup`], and also returns the replicated state that belongs to the database.
+    pub(crate) async fn backup_with_state(&self, options: Options) -> Result<(Backup, Applied), Error> {
         let deadline = Instant::now() + options.timeout;
         let term = if options.noleader {
-            if !self.is_ready() {
+            if !self.consistency.is_ready() {
                 return Err(Error::NotReady);
             }
             None
         } else {
-            self.read_index(options.timeout).await?;
-            Some(self.term())
+            self.consistency.read_index(options.timeout).await?;
+            Some(self.leadership.term())
         };
         let (Leased { lease, index }, applied, running) = self.lease(deadline).await?;
         let producer = self.producer(lease, options.format).await?;
@@ -118,8 +142,8 @@ impl Store {
     /// nothing was ever written.
     pub async fn sealed_backup(&self, options: Options) -> Result<Option<Sealed>, Error> {
         let deadline = Instant::now() + options.timeout;
-        self.read_index(options.timeout).await?;
-        let term = Some(self.term());
+        self.consistency.read_index(options.timeout).await?;
+        let term = Some(self.leadership.term());
         let (Leased { lease, index }, applied, running) = self.lease(deadline).await?;
         let Some(state) = state(&applied) else { return Ok(None) };
         let producer = self.producer(lease, options.format).await?;
@@ -131,7 +155,7 @@ impl Store {
     /// Receives a backup of another node into a temporary file, so that its size is known before it is passed on.
     pub async fn spool_backup(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
         let running = self.leases.begin_backup();
-        let (disk, path) = (self.world.disk.clone(), self.temporary("backup"));
+        let (disk, path) = (self.world.disk.clone(), self.temporaries.path("backup"));
         let lane = Lane::background(&*self.world.lanes, "backup", ());
         let mut spool = lane.call(move |()| Spool::create(&disk, path)).await?;
         let mut pieces = std::pin::pin!(pieces);
@@ -145,14 +169,14 @@ impl Store {
     /// Returns the state of the leader's database, and the SHA-256 of the file that was loaded last. Returns `None` if
     /// nothing was ever written.
     pub async fn state(&self, timeout: Duration) -> Result<Option<(State, String)>, Error> {
-        self.read_index(timeout).await?;
+        self.consistency.read_index(timeout).await?;
         let applied = self.machine.call(|machine| machine.applied().clone()).await;
         Ok(state(&applied).map(|state| (state, applied.loaded_sha256)))
     }
 
     /// Ends the backups that still run, because the node stops. Otherwise its last checkpoint would have to copy the whole database for
     /// them first.
-    pub(super) async fn end_backups(&self) {
+    pub(crate) async fn end_backups(&self) {
         self.leases.close();
         let lane = Lane::start(&*self.world.lanes, "spool", ());
         // Nobody waits for this, because a long statement may still run on the writer's lane.
@@ -168,7 +192,7 @@ impl Store {
 
     /// Removes the copies of backups that could not end, when the node stops. If the last entries aren't in a checkpoint, the next start
     /// mustn't take them for those that have ended the process.
-    pub(super) async fn remove_copies(&self, is_clean: bool) {
+    pub(crate) async fn remove_copies(&self, is_clean: bool) {
         let (disk, paths) = (self.world.disk.clone(), self.paths.clone());
         let remove = move |(): &mut ()| {
             let directory = paths.temporary();
@@ -187,36 +211,32 @@ impl Store {
 
     /// Returns a path for a copy of `size` bytes, if the disk has room for it.
     pub fn room_for(&self, size: u64) -> Option<PathBuf> {
-        self.free_space.admit(size.saturating_mul(2)).is_ok().then(|| self.temporary("backup"))
+        self.free_space.admit(size.saturating_mul(2)).is_ok().then(|| self.temporaries.path("backup"))
     }
 
     async fn producer(&self, lease: Arc<Lease>, format: Format) -> Result<Producer, Error> {
-        let (disk, copy) = (self.world.disk.clone(), self.temporary("backup"));
+        let (disk, copy) = (self.world.disk.clone(), self.temporaries.path("backup"));
         let opener = Lane::background(&*self.world.lanes, "backup", ());
         opener.call(move |_| Producer::start(lease, &format, &disk, copy)).await.map_err(failed)
-    }
-
-    fn gzip(&self) -> Gzip {
-        Gzip::new(self.world.lanes.clone(), self.world.lanes.cores())
     }
 
     /// Takes a lease on the main file, and returns it with the replicated state that the file holds.
     ///
     /// If a quorum has confirmed before that this node leads, the file has everything that was acknowledged until then. So the
     /// backup stays valid if another node leads later, and goes on.
-    pub(super) async fn lease(&self, deadline: Instant) -> Result<(Leased, Applied, RunningBackup), Error> {
+    pub(crate) async fn lease(&self, deadline: Instant) -> Result<(Leased, Applied, RunningBackup), Error> {
         let running = self.leases.begin_backup();
         let (mut readers, mut checkpoints) = (BlockingReaders::default(), 0);
         loop {
             running.may_go_on().map_err(|error| Error::Stopped(error.to_string()))?;
             let leased =
                 self.machine.call(move |machine| (machine.lease_soon(checkpoints), machine.applied().clone())).await;
-            let refused = match leased.0.map_err(|fault| self.stop(fault))? {
+            let refused = match leased.0.map_err(|fault| self.fatal.stop(fault))? {
                 Some(Ok(lease)) => return Ok((lease, leased.1, running)),
                 Some(Err(refused)) => refused,
                 None => {
                     checkpoints += 1;
-                    match checkpoint::attempt(self, &mut readers).await.map_err(|fault| self.stop(fault))? {
+                    match self.checkpointer.attempt(&mut readers).await.map_err(|fault| self.fatal.stop(fault))? {
                         Checkpoint::Clean(_) => continue,
                         refused => refused,
                     }
@@ -228,10 +248,10 @@ impl Store {
                 continue;
             }
             if refused == Checkpoint::Leased {
-                checkpoint::spool_leases(self).await;
+                self.checkpointer.spool_leases().await;
                 continue;
             }
-            if refused == Checkpoint::Busy && readers.make_way(self).await {
+            if refused == Checkpoint::Busy && readers.make_way(&self.readers).await {
                 continue;
             }
             if Instant::now() >= deadline {
@@ -243,17 +263,17 @@ impl Store {
             tokio::time::sleep(RETRY).await;
         }
     }
-
-    fn term(&self) -> u64 {
-        self.raft.state().term()
-    }
 }
 
 /// Returns `None` if nothing was ever written, or if the cluster has no id yet.
-pub(super) fn state(applied: &Applied) -> Option<State> {
+pub(crate) fn state(applied: &Applied) -> Option<State> {
     let changed = applied.last_change.as_ref().filter(|_| !applied.cluster_id.is_empty())?;
     let changed = (changed.leader_id.term, changed.index);
     Some(State { cluster_id: applied.cluster_id.clone(), incarnation: applied.incarnation.clone(), changed })
+}
+
+fn gzip(world: &World) -> Gzip {
+    Gzip::new(world.lanes.clone(), world.lanes.cores())
 }
 
 fn failed(error: io::Error) -> Error {
@@ -261,13 +281,14 @@ fn failed(error: io::Error) -> Error {
 }
 
 impl Backup {
-    fn new(store: &Store, producer: Producer, compress: bool, running: RunningBackup) -> Self {
+    fn new(backups: &Backups, producer: Producer, compress: bool, running: RunningBackup) -> Self {
         Self {
             index: 0,
             size: producer.size().filter(|_| !compress),
-            lane: Lane::background(&*store.world.lanes, "backup", producer),
-            gzip: compress.then(|| store.gzip()),
-            store: store.clone(),
+            lane: Lane::background(&*backups.world.lanes, "backup", producer),
+            gzip: compress.then(|| gzip(&backups.world)),
+            world: backups.world.clone(),
+            consistency: backups.consistency.clone(),
             term: None,
             is_done: false,
             running,
@@ -286,7 +307,7 @@ impl Backup {
             size += bytes.len() as u64;
         }
         self.lane.call(Producer::rewind).await.map_err(failed)?;
-        self.gzip = self.gzip.take().map(|_| self.store.gzip());
+        self.gzip = self.gzip.take().map(|_| gzip(&self.world));
         self.is_done = false;
         self.size = Some(size);
         Ok(())
@@ -295,7 +316,8 @@ impl Backup {
     /// Whether this node has led without interruption since the backup began, so that no other node has acknowledged a
     /// write.
     pub async fn is_current(&self, timeout: Duration) -> bool {
-        self.store.read_index(timeout).await.is_ok() && self.term.is_none_or(|term| self.store.term() == term)
+        self.consistency.read_index(timeout).await.is_ok()
+            && self.term.is_none_or(|term| self.consistency.leadership.term() == term)
     }
 
     /// Returns the next bytes; `None` at the end. After an error, the bytes sent so far are not a valid backup.

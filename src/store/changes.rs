@@ -1,12 +1,31 @@
 //! The recorded changes of rows, for [`rqlite_cluster::cdc`]: when they are recorded, and which of them are delivered.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use super::{Error, Store};
+use parking_lot::Mutex;
+
+use super::Error;
+use super::members::Members;
+use super::proposer::Proposer;
+use rqlite_base::world::Lane;
+use rqlite_raft::machine::Machine;
+use rqlite_raft::observed::Observed;
 use rqlite_storage::changes::Reader;
-use rqlite_storage::command::{Kind, Limits, Settings};
+use rqlite_storage::command::{Kind, Settings};
+use rqlite_storage::db::database::Paths;
 
-impl Store {
+/// The changes of rows that change data capture delivers.
+pub struct RecordedChanges {
+    pub(crate) paths: Paths,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) machine: Lane<Machine>,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) proposer: Arc<Proposer>,
+}
+
+impl RecordedChanges {
     /// Returns a reader of the recorded changes, and the number of those that are delivered. `None`: none are recorded.
     pub async fn changes(&self) -> Option<(Reader, u64)> {
         self.machine.call(|machine| Some((machine.changes()?, machine.applied().delivered))).await
@@ -14,12 +33,12 @@ impl Store {
 
     /// Tells all nodes that the changes before the one with this number are delivered.
     pub async fn set_delivered(&self, number: u64) -> Result<(), Error> {
-        if self.is_waiting() {
+        if self.observed.lock().is_waiting {
             // It would pass over the entry.
             return Err(Error::LeaderNotFound);
         }
         let settings = Settings { delivered: Some(number), ..Settings::default() };
-        self.propose(Kind::Settings(settings), Limits::default()).await.map(drop)
+        self.proposer.propose(Kind::Settings(settings)).await.map(drop)
     }
 
     /// Returns how many changes the cluster has recorded so far, and how many of them are delivered.
@@ -37,11 +56,11 @@ impl Store {
     ///
     /// They are if this leader delivers them. If it doesn't, they are no longer recorded as soon as no voter would
     /// deliver them.
-    pub(super) fn should_capture(&self, captures: bool) -> Option<bool> {
-        let others = self.members().into_iter().filter(|member| member.is_voter && member.id != self.options.node_id);
-        let peers = self.client.peers();
+    pub(crate) fn should_capture(&self, captures: bool) -> Option<bool> {
+        let others = self.members.others().filter(|member| member.is_voter);
         let wanted = self.options.delivers_changes
-            || (captures && !others.map(|member| peers.get(&member.id)).all(|peer| peer.is_some_and(|peer| !peer.cdc)));
+            || (captures
+                && !others.map(|member| self.members.hello(&member.id)).all(|peer| peer.is_some_and(|peer| !peer.cdc)));
         (wanted != captures).then_some(wanted)
     }
 }

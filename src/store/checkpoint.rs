@@ -7,18 +7,26 @@
 //! Most of the copying happens beside the writer (`raft/machine/steps`). What /status and /debug/vars say about the duration
 //! of a checkpoint is only the longest time for which writes stop.
 
-use std::sync::atomic::Ordering;
+mod purge;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::fatal::Fatal;
+use super::free_space::FreeSpace;
 use super::{Error, Store};
-use rqlite_base::world::Lane;
-use rqlite_raft as raft;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{Lane, World, spawn};
 use rqlite_raft::machine::{Checkpoint, Progress, Room, Step};
-use rqlite_storage::db::database::Fault;
-use rqlite_storage::db::readers::Closed;
+use rqlite_raft::observed::Observed;
+use rqlite_raft::{self as raft, Raft};
+use rqlite_storage::db::database::{Fault, Paths};
+use rqlite_storage::db::readers::{Closed, Readers};
 
 /// SQLite's default page size. It converts frames of the WAL to bytes.
 const PAGE_SIZE: u64 = 4096;
@@ -82,79 +90,19 @@ pub enum Purge {
 /// Makes a checkpoint whenever one is due. Returns only after a fault.
 pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let interval = store.options.checkpoint.interval;
+        let checkpointer = store.checkpointer();
         loop {
-            let jitter = store.world.entropy.next_u64() % (interval.as_millis() as u64).max(1);
-            let asked =
-                timeout(interval + Duration::from_millis(jitter), store.raft.checkpoint_due.notified()).await.is_ok();
-            if let Err(fault) = store.machine.call(|machine| machine.trim_changes()).await {
-                store.stop(fault);
+            if let Err(fault) = checkpointer.run_when_due().await {
+                checkpointer.fatal.stop(fault);
                 return;
-            }
-            match if asked { Ok(true) } else { is_due(&store).await } {
-                Ok(true) => match waits_for_leases(&store).await {
-                    Ok(true) => tokio::time::sleep(LEASED).await,
-                    Ok(false) => run(&store, Purge::Window).await,
-                    Err(fault) => {
-                        store.stop(fault);
-                        return;
-                    }
-                },
-                Ok(false) => {}
-                Err(fault) => {
-                    store.stop(fault);
-                    return;
-                }
             }
         }
     })
 }
 
-/// Whether a periodic checkpoint had better wait until backups have read the main file. It would have to copy the rest of the
-/// file first, and for a large database that takes more time and space than a WAL that grows for a while.
-async fn waits_for_leases(store: &Store) -> Result<bool, Fault> {
-    let leases = store.machine.call(|machine| machine.leases().clone()).await;
-    if !leases.any_reads_main_file() {
-        return Ok(false);
-    }
-    let unread = Lane::start(&*store.world.lanes, "spool", ()).call(move |_| leases.unread()).await;
-    let wal = store.world.disk.stat(&store.paths.wal(store.readers.generation())).map_or(0, |stat| stat.size);
-    if unread < UNREAD_MANY || wal >= WAL_MAX.min(unread / 4) {
-        return Ok(false);
-    }
-    // Without enough disk space, entries aren't applied before the checkpoint.
-    Ok(store.machine.call(|machine| machine.make_room()).await? != Room::None)
-}
-
-/// Makes a checkpoint, in the background if there is much to copy, then purges the log.
-pub async fn run(store: &Store, purge: Purge) {
-    let mut readers = BlockingReaders::default();
-    for _ in 0..ATTEMPTS {
-        match attempt(store, &mut readers).await {
-            Ok(Checkpoint::Clean(Some(index))) => {
-                store.metrics.store.num_snapshots.increment();
-                store.metrics.store.num_snapshots_incremental.increment();
-                return purge_log(store, index, purge).await;
-            }
-            Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen) => return,
-            Ok(Checkpoint::Leased) => spool_leases(store).await,
-            Ok(Checkpoint::Busy) if readers.make_way(store).await => {}
-            Ok(Checkpoint::Busy) => break,
-            Ok(Checkpoint::Running) => tokio::time::sleep(RETRY).await,
-            Err(fault) => {
-                store.stop(fault);
-                return;
-            }
-        }
-    }
-    tracing::warn!(
-        "the checkpoint is postponed, because a long read, a backup or another checkpoint is in its way; trying again soon"
-    );
-}
-
 /// Progress in getting rid of the readers that keep a checkpoint from completing, because they read an older state.
 #[derive(Default)]
-pub(super) enum BlockingReaders {
+pub(crate) enum BlockingReaders {
     #[default]
     Unknown,
     /// The readers have had time to end by themselves.
@@ -165,7 +113,7 @@ pub(super) enum BlockingReaders {
 
 impl BlockingReaders {
     /// The first call waits for a while. The next one makes the readers leave, and returns false if they don't.
-    pub(super) async fn make_way(&mut self, store: &Store) -> bool {
+    pub(crate) async fn make_way(&mut self, readers: &Readers) -> bool {
         match self {
             Self::Unknown => {
                 tokio::time::sleep(GRACE).await;
@@ -173,7 +121,7 @@ impl BlockingReaders {
                 true
             }
             Self::Waited => {
-                let gate = store.readers.close(GATE_MAX).await;
+                let gate = readers.close(GATE_MAX).await;
                 let are_gone = gate.is_some();
                 *self = gate.map_or(Self::Unknown, |gate| Self::Gone { _gate: gate });
                 are_gone
@@ -193,136 +141,223 @@ impl BlockingReaders {
     }
 }
 
-/// Copies what backups have not read yet, so that no lease reads the main file any more.
-pub(crate) async fn spool_leases(store: &Store) {
-    let leases = store.machine.call(|machine| machine.leases().clone()).await;
-    let (disk, directory) = (store.world.disk.clone(), store.paths.temporary());
-    let lane = Lane::start(&*store.world.lanes, "spool", ());
-    lane.call(move |_| leases.spool(&disk, &directory)).await;
+/// Makes checkpoints, and purges the log after them.
+pub struct Checkpointer {
+    pub(crate) world: World,
+    pub(crate) paths: Paths,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) raft: Raft,
+    pub(crate) readers: Readers,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) fatal: Fatal,
+    pub(crate) free_space: Arc<FreeSpace>,
+    /// How long writes stopped during the last checkpoint, in microseconds.
+    pub(crate) last_pause_us: AtomicU64,
 }
 
-impl Store {
-    /// Stops the node because of `fault`. Returns the error for the caller.
-    pub(super) fn stop(&self, fault: Fault) -> Error {
-        super::note_fatal(&self.fatal, fault.0.clone());
-        Error::Stopped(fault.0)
+impl Checkpointer {
+    /// Makes a checkpoint, in the background if there is much to copy, then purges the log.
+    pub async fn run(&self, purge: Purge) {
+        let mut readers = BlockingReaders::default();
+        for _ in 0..ATTEMPTS {
+            match self.attempt(&mut readers).await {
+                Ok(Checkpoint::Clean(Some(index))) => {
+                    self.metrics.store.num_snapshots.increment();
+                    self.metrics.store.num_snapshots_incremental.increment();
+                    return self.purge_log(index, purge).await;
+                }
+                Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen) => return,
+                Ok(Checkpoint::Leased) => self.spool_leases().await,
+                Ok(Checkpoint::Busy) if readers.make_way(&self.readers).await => {}
+                Ok(Checkpoint::Busy) => break,
+                Ok(Checkpoint::Running) => tokio::time::sleep(RETRY).await,
+                Err(fault) => {
+                    self.fatal.stop(fault);
+                    return;
+                }
+            }
+        }
+        tracing::warn!(
+            "the checkpoint is postponed, because a long read, a backup or another checkpoint is in its way; trying again soon"
+        );
     }
-}
 
-async fn is_due(store: &Store) -> Result<bool, Fault> {
-    let options = &store.options.checkpoint;
-    let (frames, applied, clean) = store
-        .machine
-        .call(|machine| {
-            let index = |applied: &rqlite_raft::applied::Applied| applied.last_applied.map_or(0, |id| id.index);
-            Ok((machine.wal_frames()?, index(machine.applied()), index(machine.clean())))
-        })
-        .await?;
-    let wal_is_due = options.wal_bytes > 0 && frames * PAGE_SIZE >= options.wal_bytes;
-    Ok(wal_is_due || applied - clean >= options.entries || store.keeps_too_much())
-}
+    /// Waits for one interval, or until the writer asks for a checkpoint. Then makes one if it is due.
+    async fn run_when_due(&self) -> Result<(), Fault> {
+        let interval = self.options.checkpoint.interval;
+        let jitter = self.world.entropy.next_u64() % (interval.as_millis() as u64).max(1);
+        let asked =
+            timeout(interval + Duration::from_millis(jitter), self.raft.checkpoint_due.notified()).await.is_ok();
+        self.raft.machine.call(|machine| machine.trim_changes()).await?;
+        if !asked && !self.is_due().await? {
+            return Ok(());
+        }
+        if self.waits_for_leases().await? {
+            tokio::time::sleep(LEASED).await;
+        } else {
+            self.run(Purge::Window).await;
+        }
+        Ok(())
+    }
 
-/// Tries to make a checkpoint, step by step.
-pub(super) async fn attempt(store: &Store, readers: &mut BlockingReaders) -> Result<Checkpoint, Fault> {
-    let inject = |name| u32::from(store.world.chaos.should_inject(name));
-    let rounds_min = inject("checkpoint in the background") * (1 + inject("checkpoint in the background, twice"));
-    let mut progress = Progress::new(rounds_min);
-    let mut pause = Duration::ZERO;
-    let outcome = loop {
-        let step = store.machine.call(move |machine| {
+    async fn is_due(&self) -> Result<bool, Fault> {
+        let options = &self.options.checkpoint;
+        let (frames, applied, clean) = self
+            .raft
+            .machine
+            .call(|machine| {
+                let index = |applied: &rqlite_raft::applied::Applied| applied.last_applied.map_or(0, |id| id.index);
+                Ok((machine.wal_frames()?, index(machine.applied()), index(machine.clean())))
+            })
+            .await?;
+        let wal_is_due = options.wal_bytes > 0 && frames * PAGE_SIZE >= options.wal_bytes;
+        Ok(wal_is_due || applied - clean >= options.entries || self.keeps_too_much())
+    }
+
+    /// Whether a periodic checkpoint had better wait until backups have read the main file. It would have to copy the rest of the
+    /// file first, and for a large database that takes more time and space than a WAL that grows for a while.
+    async fn waits_for_leases(&self) -> Result<bool, Fault> {
+        let leases = self.raft.machine.call(|machine| machine.leases().clone()).await;
+        if !leases.any_reads_main_file() {
+            return Ok(false);
+        }
+        let unread = Lane::start(&*self.world.lanes, "spool", ()).call(move |_| leases.unread()).await;
+        let wal = self.world.disk.stat(&self.paths.wal(self.readers.generation())).map_or(0, |stat| stat.size);
+        if unread < UNREAD_MANY || wal >= WAL_MAX.min(unread / 4) {
+            return Ok(false);
+        }
+        // Without enough disk space, entries aren't applied before the checkpoint.
+        Ok(self.raft.machine.call(|machine| machine.make_room()).await? != Room::None)
+    }
+
+    /// Copies what backups have not read yet, so that no lease reads the main file any more.
+    pub(crate) async fn spool_leases(&self) {
+        let leases = self.raft.machine.call(|machine| machine.leases().clone()).await;
+        let (disk, directory) = (self.world.disk.clone(), self.paths.temporary());
+        let lane = Lane::start(&*self.world.lanes, "spool", ());
+        lane.call(move |_| leases.spool(&disk, &directory)).await;
+    }
+
+    /// Tries to make a checkpoint, step by step.
+    pub(crate) async fn attempt(&self, readers: &mut BlockingReaders) -> Result<Checkpoint, Fault> {
+        let inject = |name| u32::from(self.world.chaos.should_inject(name));
+        let rounds_min = inject("checkpoint in the background") * (1 + inject("checkpoint in the background, twice"));
+        let mut progress = Progress::new(rounds_min);
+        let mut pause = Duration::ZERO;
+        let outcome = loop {
+            let step = self.raft.machine.call(move |machine| {
+                let began = Instant::now();
+                let step = machine.continue_checkpoint(&mut progress);
+                (step, progress, began.elapsed())
+            });
+            let (step, after, took) = step.await;
+            (progress, pause) = (after, pause.max(took));
+            match step? {
+                Step::Done(outcome) => break outcome,
+                Step::Sync(wal) => {
+                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ());
+                    let synced = copier.call(move |()| wal.sync()).await;
+                    synced.map_err(|error| Fault(format!("checkpoint: {error}")))?;
+                }
+                Step::Copy(background) => {
+                    readers.let_in();
+                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ());
+                    let copying = copier.call(move |()| {
+                        let copied = background.copy();
+                        (background, copied)
+                    });
+                    let (background, copied) = copying.await;
+                    copied?;
+                    progress.copied = Some(background);
+                }
+            }
+        };
+        self.paused(pause);
+        if progress.leaves_long_wal && matches!(outcome, Checkpoint::Clean(_)) {
+            self.shorten_wal().await?;
+        }
+        Ok(outcome)
+    }
+
+    /// Gives back the space of the WAL after a checkpoint, bit by bit.
+    async fn shorten_wal(&self) -> Result<(), Fault> {
+        for _ in 0..CUTS {
+            while self.raft.machine.call(|machine| machine.shorten_wal()).await? {
+                tokio::time::sleep(BREATH).await;
+            }
+            if self.raft.machine.call(|machine| machine.empty_short_wal()).await? {
+                break;
+            }
+            // Somebody may read an older state. The next checkpoint begins the WAL again if nobody does.
+            let _gate = self.readers.close(GATE_MAX).await;
+            self.raft.machine.call(|machine| machine.begin_wal_again()).await?;
+        }
+        Ok(())
+    }
+
+    fn paused(&self, pause: Duration) {
+        self.last_pause_us.store(pause.as_micros() as u64, Ordering::Relaxed);
+        self.metrics.times.checkpoint_pause.took(pause);
+        self.metrics.db.checkpoints.increment();
+        self.metrics.db.checkpoint_duration_ms.set(pause.as_millis() as i64);
+    }
+
+    async fn purge_log(&self, index: u64, purge: Purge) {
+        if let Err(error) = self.raft.register_checkpoint(index, NOTED).await {
+            tracing::debug!(%error, "Raft has not registered the checkpoint in time, so the log may not be purged");
+        }
+        // As in rqlite, the window is 1.25 times the number of entries after which a checkpoint is due.
+        let window = match purge {
+            Purge::All => 0,
+            Purge::Keep(entries) => entries,
+            Purge::Window => self.options.checkpoint.entries + self.options.checkpoint.entries / 4,
+        };
+        let need = self.need(index, window);
+        let upto = need.purge();
+        if need.is_past_a_follower(upto) {
+            self.world.chaos.reached("log purged past a follower");
+        }
+        if upto > 0
+            && let Err(error) = self.purge_in_steps(upto).await
+        {
+            tracing::debug!(%error, "the log was not purged, because raft is stopping");
+        }
+    }
+
+    async fn purge_in_steps(&self, upto: u64) -> Result<(), raft::consensus::Error> {
+        loop {
+            let step = self.raft.log.purge_step(upto);
+            self.raft.purge(step).await?;
+            let has_gone = || self.raft.log.stats().first.is_none_or(|first| first > step);
             let began = Instant::now();
-            let step = machine.continue_checkpoint(&mut progress);
-            (step, progress, began.elapsed())
-        });
-        let (step, after, took) = step.await;
-        (progress, pause) = (after, pause.max(took));
-        match step? {
-            Step::Done(outcome) => break outcome,
-            Step::Sync(wal) => {
-                let copier = Lane::start(&*store.world.lanes, "checkpoint", ());
-                let synced = copier.call(move |()| wal.sync()).await;
-                synced.map_err(|error| Fault(format!("checkpoint: {error}")))?;
+            while step < upto && !has_gone() && began.elapsed() < PURGED {
+                tokio::time::sleep(BREATH).await;
             }
-            Step::Copy(background) => {
-                readers.let_in();
-                let copier = Lane::start(&*store.world.lanes, "checkpoint", ());
-                let copying = copier.call(move |()| {
-                    let copied = background.copy();
-                    (background, copied)
-                });
-                let (background, copied) = copying.await;
-                copied?;
-                progress.copied = Some(background);
+            if step == upto || !has_gone() {
+                // Raft may still be sending these entries to a follower. Then it purges them later.
+                return if step == upto { Ok(()) } else { self.raft.purge(upto).await };
             }
-        }
-    };
-    paused(store, pause);
-    if progress.leaves_long_wal && matches!(outcome, Checkpoint::Clean(_)) {
-        shorten_wal(store).await?;
-    }
-    Ok(outcome)
-}
-
-/// Gives back the space of the WAL after a checkpoint, bit by bit.
-async fn shorten_wal(store: &Store) -> Result<(), Fault> {
-    for _ in 0..CUTS {
-        while store.machine.call(|machine| machine.shorten_wal()).await? {
+            // The files are removed when this returns. An error stops the node by itself.
+            let _ = self.raft.log.sync().await;
             tokio::time::sleep(BREATH).await;
         }
-        if store.machine.call(|machine| machine.empty_short_wal()).await? {
-            break;
-        }
-        // Somebody may read an older state. The next checkpoint begins the WAL again if nobody does.
-        let _gate = store.readers.close(GATE_MAX).await;
-        store.machine.call(|machine| machine.begin_wal_again()).await?;
     }
-    Ok(())
-}
 
-fn paused(store: &Store, pause: Duration) {
-    store.last_pause_us.store(pause.as_micros() as u64, Ordering::Relaxed);
-    store.metrics.times.checkpoint_pause.took(pause);
-    store.metrics.db.checkpoints.increment();
-    store.metrics.db.checkpoint_duration_ms.set(pause.as_millis() as i64);
-}
-
-async fn purge_log(store: &Store, index: u64, purge: Purge) {
-    if let Err(error) = store.raft.register_checkpoint(index, NOTED).await {
-        tracing::debug!(%error, "Raft has not registered the checkpoint in time, so the log may not be purged");
-    }
-    // As in rqlite, the window is 1.25 times the number of entries after which a checkpoint is due.
-    let window = match purge {
-        Purge::All => 0,
-        Purge::Keep(entries) => entries,
-        Purge::Window => store.options.checkpoint.entries + store.options.checkpoint.entries / 4,
-    };
-    let need = store.need(index, window);
-    let upto = need.purge();
-    if need.is_past_a_follower(upto) {
-        store.world.chaos.reached("log purged past a follower");
-    }
-    if upto > 0
-        && let Err(error) = purge_in_steps(store, upto).await
-    {
-        tracing::debug!(%error, "the log was not purged, because raft is stopping");
-    }
-}
-
-async fn purge_in_steps(store: &Store, upto: u64) -> Result<(), raft::consensus::Error> {
-    loop {
-        let step = store.raft.log.purge_step(upto);
-        store.raft.purge(step).await?;
-        let has_gone = || store.raft.log.stats().first.is_none_or(|first| first > step);
-        let began = Instant::now();
-        while step < upto && !has_gone() && began.elapsed() < PURGED {
-            tokio::time::sleep(BREATH).await;
+    /// Makes the checkpoint that a client asks for with `/snapshot`, and purges the log. `kept` is the number of entries to keep; `None`
+    /// keeps as many as after other checkpoints. Returns false if there was nothing new.
+    pub async fn snapshot(self: &Arc<Self>, kept: Option<u64>) -> Result<bool, Error> {
+        let states =
+            || self.raft.machine.call(|machine| (machine.applied().last_applied, machine.clean().last_applied));
+        let (wanted, clean) = states().await;
+        if clean == wanted {
+            return Ok(false);
         }
-        if step == upto || !has_gone() {
-            // Raft may still be sending these entries to a follower. Then it purges them later.
-            return if step == upto { Ok(()) } else { store.raft.purge(upto).await };
-        }
-        // The files are removed when this returns. An error stops the node by itself.
-        let _ = store.raft.log.sync().await;
-        tokio::time::sleep(BREATH).await;
+        let checkpointer = self.clone();
+        // The checkpoint runs to its end, even if the client disconnects.
+        let run = spawn(async move { checkpointer.run(kept.map_or(Purge::Window, Purge::Keep)).await });
+        run.await.map_err(|_| Error::Stopped("the node is stopping".into()))?;
+        let (_, clean) = states().await;
+        if clean >= wanted { Ok(true) } else { Err(Error::TooBusy) }
     }
 }

@@ -1,50 +1,62 @@
 //! What reads wait for, so that no client sees an older state than it may.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::role::ReadLease;
+use parking_lot::Mutex;
+
+use super::Error;
+use super::free_space::FreeSpace;
+use super::proposer::Proposer;
+use super::role::Leadership;
 use super::shared_answer::SharedAnswer;
-use super::{Error, Store};
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::World;
+use rqlite_raft::Raft;
+use rqlite_raft::observed::Observed;
 use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
-use rqlite_storage::command::{Barrier, Kind, Limits};
+use rqlite_storage::command::{Barrier, Kind};
 
-/// How long [`Store::confirmed_index`] waits for a quorum.
+/// How long [`Consistency::confirmed_index`] waits for a quorum.
 const CONFIRMATION: Duration = Duration::from_secs(1);
 
-/// What a node knows about the state that its reads may show.
-pub(super) struct Consistency {
-    /// The last entry that was committed before this start. Reads are refused until it is applied again, so that
-    /// clients never see an older state than before the restart (`docs/design/hazards.md#h22`).
-    pub(super) ready_at: Option<LogId>,
-    /// See [`super::Options::awaits_backup`].
-    awaits_backup: AtomicBool,
-    pub(super) lease: ReadLease,
-    /// Confirms that this node leads, once for all reads that wait at the same time.
-    confirmation: SharedAnswer<Result<(), Unconfirmed>>,
-    /// Writes a no-op entry to the log, one for all strong reads that wait at the same time.
-    barrier: SharedAnswer<Result<u64, Unconfirmed>>,
-    /// Term of the last strong read; 0 if there was none.
-    pub(super) strong_read_term: AtomicU64,
+/// How long a read whose lease has run out waits for a quorum.
+const UPHOLD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Consistency level of a read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Level {
+    /// This node's own state, however old it is.
+    None,
+    /// The leader's state. The leader relies on its lease and asks nobody.
+    #[default]
+    Weak,
+    /// Everything that was acknowledged before the request. A quorum confirms the leader.
+    Linearizable,
+    /// Everything that was acknowledged before the request. An entry in the log ensures this.
+    Strong,
+    /// `Weak` on voters, `None` on non-voters.
+    Auto,
 }
 
-impl Consistency {
-    pub(super) fn new(ready_at: Option<LogId>, awaits_backup: bool) -> Self {
-        Self {
-            ready_at,
-            awaits_backup: awaits_backup.into(),
-            lease: ReadLease::default(),
-            confirmation: SharedAnswer::default(),
-            barrier: SharedAnswer::default(),
-            strong_read_term: AtomicU64::default(),
-        }
-    }
+/// Why a node may answer a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grounds {
+    /// The client asked for this node's own state.
+    Own,
+    /// The node leads in this term, and its read lease was valid when the read began.
+    Lease(u64),
+    /// A quorum has confirmed that the node leads.
+    Quorum,
+    /// A strong read first writes an empty entry to the log. The node has applied it, at this index.
+    Entry(u64),
 }
 
 /// Why leadership could not be confirmed.
 #[derive(Clone)]
-enum Unconfirmed {
+pub(crate) enum Unconfirmed {
     NotLeader,
     QuorumLost,
     Stopped(String),
@@ -72,28 +84,50 @@ impl From<Unconfirmed> for Error {
     }
 }
 
-impl Store {
+/// Decides when this node may answer a read.
+pub struct Consistency {
+    pub(crate) world: World,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) proposer: Arc<Proposer>,
+    /// The last entry that was committed before this start. Reads are refused until it is applied again, so that
+    /// clients never see an older state than before the restart (`docs/design/hazards.md#h22`).
+    pub(crate) ready_at: Option<LogId>,
+    /// See [`super::Options::awaits_backup`].
+    pub(crate) awaits_backup: AtomicBool,
+    /// Confirms that this node leads, once for all reads that wait at the same time.
+    pub(crate) confirmation: SharedAnswer<Result<(), Unconfirmed>>,
+    /// Writes a no-op entry to the log, one for all strong reads that wait at the same time.
+    pub(crate) barrier: SharedAnswer<Result<u64, Unconfirmed>>,
+    /// Term of the last strong read; 0 if there was none.
+    pub(crate) strong_read_term: AtomicU64,
+}
+
+impl Consistency {
     /// Whether reads may be answered: everything that was committed before the last restart is applied again
     /// (`docs/design/hazards.md#h22`), and the backup that the cluster starts from is loaded.
     pub fn is_ready(&self) -> bool {
-        let is_applied = self.raft.state().applied() >= self.consistency.ready_at;
-        is_applied && !self.awaits_backup() && !self.is_waiting()
+        let is_applied = self.raft.state().applied() >= self.ready_at;
+        is_applied && !self.awaits_backup() && !self.observed.lock().is_waiting
     }
 
     /// Whether this node leads a cluster that still waits for the backup that it starts from.
     pub fn awaits_backup(&self) -> bool {
-        self.consistency.awaits_backup.load(Ordering::Relaxed) && !self.was_written() && self.is_leader()
+        self.awaits_backup.load(Ordering::Relaxed) && !self.was_written() && self.leadership.is_leader()
     }
 
     /// Lets the cluster start with an empty database instead of a backup.
     pub fn begin_empty(&self) {
-        self.consistency.awaits_backup.store(false, Ordering::Relaxed);
+        self.awaits_backup.store(false, Ordering::Relaxed);
     }
 
     /// Confirms that this node leads, and that everything is applied here that was acknowledged before the call. This doesn't
     /// wait for a long statement that is still running.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), Error> {
-        let confirmation = self.consistency.confirmation.wait(|| self.clone().confirm());
+        let confirmation = self.confirmation.wait(|| confirm(self.leadership.clone()));
         let confirmed = tokio::time::timeout(timeout, confirmation).await;
         self.metrics.store.num_verify_leader.increment();
         let confirmed = confirmed.unwrap_or(Err(Unconfirmed::NotLeader));
@@ -102,16 +136,7 @@ impl Store {
             Error::from(why)
         })?;
         // For Raft, the entries that this node had to pass over are applied.
-        if self.is_waiting() { Err(Error::LeaderNotFound) } else { Ok(()) }
-    }
-
-    async fn confirm(self) -> Result<(), Unconfirmed> {
-        // A leader acknowledges what it has applied. So only what earlier leaders have acknowledged can be missing, and only until
-        // this one is prepared.
-        let has_everything = |term| self.consistency.lease.was_granted(term);
-        let confirmed = self.raft.confirm_leadership(has_everything);
-        let confirmed = self.while_leader_is_known(Duration::ZERO, confirmed).await?;
-        Ok(confirmed.map_err(Error::from)?)
+        if self.observed.lock().is_waiting { Err(Error::LeaderNotFound) } else { Ok(()) }
     }
 
     /// Returns the index up to which a node must have applied the log to have everything that was acknowledged before the call. On a
@@ -120,15 +145,15 @@ impl Store {
         // Raft learns only after the client that an entry is applied.
         let applied = self.observed.lock().last_command;
         let state = self.raft.state();
-        let is_prepared = state.role() == Role::Leader && self.consistency.lease.was_granted(state.term());
+        let is_prepared = state.role() == Role::Leader && self.leadership.lease.was_granted(state.term());
         let last = if is_prepared { applied.max(state.applied()) } else { state.local_committed() };
         last.map_or(0, |id| id.index)
     }
 
-    /// Returns [`Store::acknowledged_index`], if this node is sure to lead. One that was just elected, or was replaced without knowing it,
+    /// Returns [`Consistency::acknowledged_index`], if this node is sure to lead. One that was just elected, or was replaced without knowing it,
     /// may not know of the last writes.
     pub async fn confirmed_index(&self) -> Result<u64, Error> {
-        if !self.has_read_lease() {
+        if !self.leadership.has_read_lease() {
             self.read_index(CONFIRMATION).await?;
         }
         Ok(self.acknowledged_index())
@@ -136,12 +161,82 @@ impl Store {
 
     /// Writes a no-op entry, and returns its index once it is applied. Everything acknowledged before the call is
     /// applied then, too. Calls that come before the entry is written share it.
-    pub(super) async fn barrier(&self) -> Result<u64, Error> {
-        let store = self.clone();
+    async fn barrier(&self) -> Result<u64, Error> {
+        let proposer = self.proposer.clone();
         let write = || async move {
-            let proposed = store.propose(Kind::Barrier(Barrier {}), Limits::default()).await?;
+            let proposed = proposer.propose(Kind::Barrier(Barrier {})).await?;
             Ok(proposed.index)
         };
-        Ok(self.consistency.barrier.wait(write).await?)
+        Ok(self.barrier.wait(write).await?)
     }
+
+    /// Waits until this node may answer at `level`, and returns why it may.
+    pub(crate) async fn reach(&self, level: Level, timeout: Duration) -> Result<Grounds, Error> {
+        if !self.is_ready() {
+            // After a start this takes only a moment, as soon as the cluster has a leader.
+            let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
+        }
+        if !self.is_ready() {
+            return Err(Error::NotReady);
+        }
+        match level {
+            Level::None => Ok(Grounds::Own),
+            // Raft has stopped, so it can confirm nothing. A valid lease then means that this node is the only voter.
+            _ if self.free_space.is_used_up() => {
+                self.leadership.read_lease_term().map(Grounds::Lease).ok_or(Error::LeaderNotFound)
+            }
+            Level::Auto if !self.leadership.is_voter() => Ok(Grounds::Own),
+            Level::Weak | Level::Auto => match self.leadership.read_lease_term() {
+                Some(term) => Ok(Grounds::Lease(term)),
+                // A leader that was just elected, or that is handing over leadership, has no valid read lease. It asks
+                // the others.
+                None => self.read_index(timeout).await.map(|()| Grounds::Quorum),
+            },
+            Level::Linearizable => self.read_index(timeout).await.map(|()| Grounds::Quorum),
+            Level::Strong => {
+                let index = self.barrier().await?;
+                self.strong_read_term.store(self.raft.state().term(), Ordering::Relaxed);
+                Ok(Grounds::Entry(index))
+            }
+        }
+    }
+
+    /// Checks that the rows read so far may be sent. The process may have stood still between checking its lease and
+    /// reading. If the lease has run out meanwhile, a quorum has to confirm that this node still leads in the same
+    /// term.
+    pub(crate) async fn confirm_lease(&self, grounds: Grounds) -> Result<(), Error> {
+        let Grounds::Lease(term) = grounds else { return Ok(()) };
+        if self.leadership.read_lease_term() == Some(term) {
+            return Ok(());
+        }
+        self.world.chaos.reached("reads: the lease had run out");
+        self.read_index(UPHOLD_TIMEOUT).await?;
+        // In a new term, another node may have led in between.
+        if self.raft.state().term() == term { Ok(()) } else { Err(Error::LeaderNotFound) }
+    }
+
+    /// Whether anything was ever written to the database.
+    pub fn was_written(&self) -> bool {
+        self.observed.lock().last_change.is_some()
+    }
+
+    /// Waits until everything up to `index` is applied here. Returns false if that takes longer than `timeout`.
+    pub async fn catch_up(&self, index: u64, timeout: Duration) -> bool {
+        self.raft.wait_applied(Some(index), timeout).await.is_ok()
+    }
+
+    /// Returns the index of the last entry that this node knows to be committed.
+    pub fn commit_index(&self) -> u64 {
+        self.raft.state().local_committed().map_or(0, |id| id.index)
+    }
+}
+
+/// Lets a quorum confirm that this node leads.
+async fn confirm(leadership: Arc<Leadership>) -> Result<(), Unconfirmed> {
+    // A leader acknowledges what it has applied. So only what earlier leaders have acknowledged can be missing, and only until
+    // this one is prepared.
+    let has_everything = |term| leadership.lease.was_granted(term);
+    let confirmed = leadership.raft.confirm_leadership(has_everything);
+    let confirmed = leadership.while_leader_is_known(Duration::ZERO, confirmed).await?;
+    Ok(confirmed.map_err(Error::from)?)
 }

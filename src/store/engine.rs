@@ -9,16 +9,25 @@
 //! more. Then the leader applies it with the new one, and the others take over its database.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::members::Member;
+use super::checkpoint::{Checkpointer, Purge};
+use super::history::Archive;
+use super::members::{Member, Members};
+use super::proposer::Proposer;
 use super::replay::extensions;
-use super::{Error, Store, checkpoint};
+use super::role::Leadership;
+use super::{Error, Store};
 use rqlite_base::level::LEVEL;
-use rqlite_storage::command::{Kind, Limits, Recompute, Settings};
+use rqlite_base::world::World;
+use rqlite_raft::Raft;
+use rqlite_raft::observed::Observed;
+use rqlite_storage::command::{Kind, Recompute, Settings};
 
 /// How often a leader looks at the versions of the others.
 const LOOK: Duration = Duration::from_millis(250);
@@ -37,9 +46,6 @@ const UNHEARD: Duration = Duration::from_secs(30);
 
 /// How long it waits for members that have another SQLite, and may send their database.
 const HELP: Duration = Duration::from_secs(300);
-
-/// How long a write waits until this leader is prepared.
-const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Another node, as far as this leader knows.
 #[derive(Clone, Debug)]
@@ -107,180 +113,175 @@ fn decide(ours: &str, agreed: &str, stuck: Option<Duration>, voters: &[Other], r
 
 /// Watches over the cluster's SQLite. Never returns.
 pub fn watch(store: Store) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let (mut stuck_since, mut has_told) = (None, false);
-        loop {
-            let is_leader = store.is_leader();
-            sleep(if is_leader { LOOK } else { FOLLOWER_LOOK }).await;
-            if store.is_waiting() && store.machine.call(|machine| machine.missing()).await.is_some() {
-                // This node was chosen to apply what nobody else can.
-                let _ = store.raft.catch_up().await;
-            }
-            stuck_since = stuck_since.filter(|_| is_leader && store.is_waiting());
-            if is_leader && store.is_waiting() {
-                stuck_since.get_or_insert_with(Instant::now);
-            }
-            let stuck = stuck_since.map(|since| since.elapsed());
-            has_told &= stuck.is_some();
-            let looked = if is_leader { lead(&store, stuck, &mut has_told).await } else { follow(&store).await };
-            if let Err(error) = looked {
-                tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
-            }
-        }
-    })
+    Box::pin(async move { store.sqlite_upgrade().watch().await })
 }
 
-/// Requires another SQLite if most voters have it, hands over leadership if another voter can lead and this one can't, and
-/// gives others the database that they lack. `has_told`: whether the log says that only the operator can help.
-async fn lead(store: &Store, stuck: Option<Duration>, has_told: &mut bool) -> Result<(), Error> {
-    let (agreed, _) = agreed(store);
-    if agreed.is_empty() {
-        // A new leader proposes it with the other settings.
-        return Ok(());
-    }
-    let (voters, replicas) = others(store);
-    match decide(store.identity().engine(), &agreed, stuck, &voters, &replicas) {
-        // A load that is on its way could not be completed.
-        Some(Step::Require(_)) if store.machine.call(|machine| machine.open_load()).await.is_some() => return Ok(()),
-        Some(Step::Require(engine)) => {
-            tracing::info!("the cluster now requires this version of SQLite: {engine}");
-            let settings = Settings { engine: Some(engine), ..Settings::default() };
-            store.propose(Kind::Settings(settings), Limits::default()).await?;
-            store.world.chaos.reached("engines: changed");
-            store.archive_wanted.notify_one();
-            return Ok(());
-        }
-        Some(Step::HandOver(to)) => {
-            tracing::info!("handing leadership to node {to}, which has the SQLite that the cluster requires");
-            if let Err(error) = store.step_down(Some(&to), TIMEOUT).await {
-                tracing::warn!("node {to} did not take over leadership: {error}");
-            }
-            return Ok(());
-        }
-        // Writes that need the functions of an extension would fail without it, although clients were told that they succeeded.
-        Some(Step::Recompute) if has_other_extensions(store) => {
-            if !std::mem::replace(has_told, true) {
-                tracing::error!(
-                    "no node can apply the log, because it was written with other SQLite extensions; start all nodes with the \
-                     -extensions-path that they had before, and change it once /readyz?sync answers 200"
-                );
-            }
-            return Ok(());
-        }
-        Some(Step::Recompute) => {
-            let (engine, instance) = (store.identity().engine().into(), store.options.node.instance.clone());
-            let recompute = Recompute { engine, instance, level: LEVEL };
-            store.propose(Kind::Recompute(recompute), Limits::default()).await?;
-            return Ok(());
-        }
-        None => {}
-    }
-    let needs = |node: &Other| node.is_waiting == Some(true) && node.engine.as_ref() == Some(&agreed);
-    let nodes = voters.into_iter().chain(replicas).filter(needs);
-    share(store, nodes.map(|node| node.id).collect()).await
+/// Moves the cluster to the SQLite that most voters have.
+pub struct SqliteUpgrade {
+    pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) checkpointer: Arc<Checkpointer>,
+    pub(crate) archive: Arc<Archive>,
 }
 
-/// Returns the SQLite that the log requires at its end, and whether this node has passed over entries.
-fn agreed(store: &Store) -> (String, bool) {
-    let observed = store.observed.lock();
-    (observed.required.clone(), observed.is_waiting)
-}
-
-/// Whether the next entries that this node has to apply belong to other extensions than it has.
-fn has_other_extensions(store: &Store) -> bool {
-    let observed = store.observed.lock();
-    extensions(&observed.engine) != extensions(store.identity().engine())
-}
-
-/// Returns the other voters, and then the nodes without a vote.
-fn others(store: &Store) -> (Vec<Other>, Vec<Other>) {
-    let others = store.members().into_iter().filter(|member| member.id != store.options.node_id);
-    let (voters, replicas): (Vec<Member>, Vec<Member>) = others.partition(|member| member.is_voter);
-    let chosen = store.observed.lock().chosen.clone();
-    let other = |member: Member| {
-        let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
-        let engine = store.client.peers().get(&member.id).map(|hello| hello.engine);
-        let is_waiting = store.raft.network.reports.of(&member.id).map(|report| report.is_waiting);
-        Other { id: member.id, engine, is_waiting, is_chosen }
-    };
-    (voters.into_iter().map(other).collect(), replicas.into_iter().map(other).collect())
-}
-
-/// Gives others the database as of the change, if only nodes with the old SQLite have it, and none of them leads.
-async fn follow(store: &Store) -> Result<(), Error> {
-    let (agreed, _) = agreed(store);
-    if agreed.is_empty() || agreed == store.identity().engine() {
-        return Ok(());
-    }
-    let has_it = |id: &str| store.client.peers().get(id).is_some_and(|hello| hello.engine == agreed);
-    share(store, store.members().into_iter().map(|member| member.id).filter(|id| has_it(id)).collect()).await
-}
-
-/// Sends this node's database to the first of `nodes` that needs it and can take it.
-async fn share(store: &Store, nodes: Vec<String>) -> Result<(), Error> {
-    if nodes.is_empty() {
-        return Ok(());
-    }
-    // The last checkpoint may be older than the change.
-    checkpoint::run(store, checkpoint::Purge::Window).await;
-    let mut last = Ok(());
-    for node in nodes {
-        last = store.raft.share_database(&node).await;
-        if last.is_ok() {
-            break;
-        }
-    }
-    Ok(last?)
-}
-
-impl Store {
-    /// Whether writes may follow: the cluster requires this leader's SQLite, and records changes if this node is to deliver
-    /// them. A leader that has only just been elected needs a moment for that, so this waits for it: in a new cluster the
-    /// first writes would otherwise not obey `-fk`, and their changes would be missing.
-    pub(super) async fn is_prepared(&self) -> bool {
-        let began = Instant::now();
-        loop {
-            let captures = self.observed.lock().captures;
-            if self.is_able() && (captures || !self.options.delivers_changes) {
-                return true;
-            }
-            if began.elapsed() > PATIENCE || !self.is_leader() {
-                return false;
-            }
-            sleep(Duration::from_millis(1)).await;
-        }
-    }
-
+impl SqliteUpgrade {
     /// Waits until the whole log is applied, if other nodes have another SQLite. The next start may be with theirs, which
     /// can't apply what is in the log now.
-    pub(super) async fn finish_log(&self) {
-        let (ours, peers) = (self.identity().engine(), self.client.peers());
-        if self.members().iter().any(|member| peers.get(&member.id).is_some_and(|hello| hello.engine != ours)) {
+    pub(crate) async fn finish_log(&self) {
+        let ours = self.members.identity().engine();
+        if self
+            .members
+            .list()
+            .iter()
+            .any(|member| self.members.hello(&member.id).is_some_and(|hello| hello.engine != ours))
+        {
             let last = self.raft.log.last().map(|last| last.index);
             let _ = self.raft.wait_applied(last, LAST_ENTRIES).await;
         }
     }
 
-    /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has passed over nothing.
-    pub fn is_able(&self) -> bool {
-        let observed = self.observed.lock();
-        observed.engine == self.identity().engine() && !observed.is_waiting
-    }
-
     /// Whether this node leads, but can't answer for nodes with another SQLite, or soon no longer can.
     pub fn is_outvoted(&self) -> bool {
-        let (ours, (agreed, is_waiting), (voters, replicas)) = (self.identity().engine(), agreed(self), others(self));
+        let (ours, (agreed, is_waiting), (voters, replicas)) =
+            (self.members.identity().engine(), self.agreed(), self.others());
         let stuck = is_waiting.then_some(Duration::ZERO);
         let required = match decide(ours, &agreed, stuck, &voters, &replicas) {
             Some(Step::Require(engine)) => engine,
             _ => agreed,
         };
-        self.is_leader() && (is_waiting || required != ours)
+        self.leadership.is_leader() && (is_waiting || required != ours)
     }
 
-    /// Whether this node has passed over entries, and waits for the database of another node.
-    pub fn is_waiting(&self) -> bool {
-        self.observed.lock().is_waiting
+    async fn watch(&self) {
+        let (mut stuck_since, mut has_told) = (None, false);
+        loop {
+            let is_leader = self.leadership.is_leader();
+            sleep(if is_leader { LOOK } else { FOLLOWER_LOOK }).await;
+            if self.observed.lock().is_waiting && self.raft.machine.call(|machine| machine.missing()).await.is_some() {
+                // This node was chosen to apply what nobody else can.
+                let _ = self.raft.catch_up().await;
+            }
+            stuck_since = stuck_since.filter(|_| is_leader && self.observed.lock().is_waiting);
+            if is_leader && self.observed.lock().is_waiting {
+                stuck_since.get_or_insert_with(Instant::now);
+            }
+            let stuck = stuck_since.map(|since| since.elapsed());
+            has_told &= stuck.is_some();
+            let looked = if is_leader { self.lead(stuck, &mut has_told).await } else { self.follow().await };
+            if let Err(error) = looked {
+                tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
+            }
+        }
+    }
+
+    /// Requires another SQLite if most voters have it, hands over leadership if another voter can lead and this one can't, and
+    /// gives others the database that they lack. `has_told`: whether the log says that only the operator can help.
+    async fn lead(&self, stuck: Option<Duration>, has_told: &mut bool) -> Result<(), Error> {
+        let (agreed, _) = self.agreed();
+        if agreed.is_empty() {
+            // A new leader proposes it with the other settings.
+            return Ok(());
+        }
+        let (voters, replicas) = self.others();
+        match decide(self.members.identity().engine(), &agreed, stuck, &voters, &replicas) {
+            // A load that is on its way could not be completed.
+            Some(Step::Require(_)) if self.raft.machine.call(|machine| machine.open_load()).await.is_some() => {
+                return Ok(());
+            }
+            Some(Step::Require(engine)) => {
+                tracing::info!("the cluster now requires this version of SQLite: {engine}");
+                let settings = Settings { engine: Some(engine), ..Settings::default() };
+                self.proposer.propose(Kind::Settings(settings)).await?;
+                self.world.chaos.reached("engines: changed");
+                self.archive.wake();
+                return Ok(());
+            }
+            Some(Step::HandOver(to)) => {
+                tracing::info!("handing leadership to node {to}, which has the SQLite that the cluster requires");
+                if let Err(error) = self.members.step_down(Some(&to), TIMEOUT).await {
+                    tracing::warn!("node {to} did not take over leadership: {error}");
+                }
+                return Ok(());
+            }
+            // Writes that need the functions of an extension would fail without it, although clients were told that they succeeded.
+            Some(Step::Recompute) if self.has_other_extensions() => {
+                if !std::mem::replace(has_told, true) {
+                    tracing::error!(
+                        "no node can apply the log, because it was written with other SQLite extensions; start all nodes with the \
+                         -extensions-path that they had before, and change it once /readyz?sync answers 200"
+                    );
+                }
+                return Ok(());
+            }
+            Some(Step::Recompute) => {
+                let (engine, instance) = (self.members.identity().engine().into(), self.options.node.instance.clone());
+                let recompute = Recompute { engine, instance, level: LEVEL };
+                self.proposer.propose(Kind::Recompute(recompute)).await?;
+                return Ok(());
+            }
+            None => {}
+        }
+        let needs = |node: &Other| node.is_waiting == Some(true) && node.engine.as_ref() == Some(&agreed);
+        let nodes = voters.into_iter().chain(replicas).filter(needs);
+        self.share(nodes.map(|node| node.id).collect()).await
+    }
+
+    /// Returns the SQLite that the log requires at its end, and whether this node has passed over entries.
+    fn agreed(&self) -> (String, bool) {
+        let observed = self.observed.lock();
+        (observed.required.clone(), observed.is_waiting)
+    }
+
+    /// Whether the next entries that this node has to apply belong to other extensions than it has.
+    fn has_other_extensions(&self) -> bool {
+        let observed = self.observed.lock();
+        extensions(&observed.engine) != extensions(self.members.identity().engine())
+    }
+
+    /// Returns the other voters, and then the nodes without a vote.
+    fn others(&self) -> (Vec<Other>, Vec<Other>) {
+        let others = self.members.others();
+        let (voters, replicas): (Vec<Member>, Vec<Member>) = others.partition(|member| member.is_voter);
+        let chosen = self.observed.lock().chosen.clone();
+        let other = |member: Member| {
+            let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
+            let engine = self.members.hello(&member.id).map(|hello| hello.engine);
+            let is_waiting = self.raft.network.reports.of(&member.id).map(|report| report.is_waiting);
+            Other { id: member.id, engine, is_waiting, is_chosen }
+        };
+        (voters.into_iter().map(other).collect(), replicas.into_iter().map(other).collect())
+    }
+
+    /// Gives others the database as of the change, if only nodes with the old SQLite have it, and none of them leads.
+    async fn follow(&self) -> Result<(), Error> {
+        let (agreed, _) = self.agreed();
+        if agreed.is_empty() || agreed == self.members.identity().engine() {
+            return Ok(());
+        }
+        let has_it = |id: &str| self.members.hello(id).is_some_and(|hello| hello.engine == agreed);
+        self.share(self.members.list().into_iter().map(|member| member.id).filter(|id| has_it(id)).collect()).await
+    }
+
+    /// Sends this node's database to the first of `nodes` that needs it and can take it.
+    async fn share(&self, nodes: Vec<String>) -> Result<(), Error> {
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        // The last checkpoint may be older than the change.
+        self.checkpointer.run(Purge::Window).await;
+        let mut last = Ok(());
+        for node in nodes {
+            last = self.raft.share_database(&node).await;
+            if last.is_ok() {
+                break;
+            }
+        }
+        Ok(last?)
     }
 }
 

@@ -2,21 +2,24 @@
 
 mod vacuum;
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use regex_lite::Regex;
 
-pub use self::vacuum::Vacuums;
-use super::free_space::Allowance;
+use self::vacuum::Vacuums;
+use super::consistency::Consistency;
+use super::free_space::FreeSpace;
+use super::level::FormatVersion;
+use super::proposer::Proposer;
 use super::{Error, Store};
-use rqlite_raft::machine::Response;
-use rqlite_storage::command::{Execute, Kind, Limits, Statements};
-use rqlite_storage::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{Lane, World};
+use rqlite_raft::machine::{Machine, Response};
+use rqlite_raft::observed::Observed;
+use rqlite_storage::command::{Author, Execute, Kind, Statements};
 use rqlite_storage::db::execute::Executed;
-
-/// For a request larger than this many bytes, the free space is checked separately.
-const LARGE: usize = 1 << 20;
 
 impl Store {
     /// Runs the statements of a request on every node. Returns their results and the index of their entry.
@@ -25,17 +28,33 @@ impl Store {
     ///         the outcome is unknown.
     pub async fn execute(&self, request: Execute, db_timeout: Option<Duration>) -> Result<(Executed, u64), Error> {
         check_pragmas(&request.statements)?;
-        self.run(request, Kind::Execute, db_timeout).await
+        self.parts.executor.run(self.author.as_ref(), request, Kind::Execute, db_timeout).await
     }
+}
 
+/// Runs the statements of clients through the log.
+pub(crate) struct Executor {
+    pub(crate) world: World,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) machine: Lane<Machine>,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) format_version: Arc<FormatVersion>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) vacuums: Vacuums,
+}
+
+impl Executor {
     /// Writes a request to the log, as one entry of this `kind`.
-    pub(super) async fn run(
-        &self,
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        author: Option<&Author>,
         request: Execute,
         kind: fn(Execute) -> Kind,
         db_timeout: Option<Duration>,
     ) -> Result<(Executed, u64), Error> {
-        if self.awaits_backup() {
+        if self.consistency.awaits_backup() {
             return Err(Error::NotReady);
         }
         if self.free_space.is_used_up() {
@@ -43,37 +62,17 @@ impl Store {
         }
         if vacuum::is_vacuum(&request)
             && self.vacuums_in_parts()
-            && let Some(vacuumed) = self.vacuum(db_timeout).await?
+            && let Some(vacuumed) = self.vacuum(author.cloned(), db_timeout).await?
         {
             return Ok(vacuumed);
         }
-        self.enqueue().await?;
-        let limits = self.limits(request.statements.size(), db_timeout)?;
-        let proposed = self.propose(kind(request), limits).await?;
+        self.proposer.enqueue().await?;
+        let limits = self.proposer.limits(request.statements.size(), db_timeout)?;
+        let proposed = self.proposer.propose_for(author, None, kind(request), limits).await?;
         match proposed.response {
             Response::Executed(executed) => Ok((executed, proposed.index)),
             other => unreachable!("a request answers with results, not with {other:?}"),
         }
-    }
-}
-
-impl Store {
-    /// Returns the limits of an entry whose statements have `size` bytes.
-    pub(super) fn limits(&self, size: usize, db_timeout: Option<Duration>) -> Result<Limits, Error> {
-        let request_steps = db_timeout.map_or(0, |timeout| (timeout.as_millis() as u64).max(1) * STEPS_PER_MS);
-        let Allowance { max_bytes, growth_bytes } = self.allowance()?;
-        if size > LARGE {
-            self.free_space.admit(size as u64).map_err(|_| Error::DiskLow)?;
-        }
-        let statement_bytes = self.statement_bytes();
-        Ok(Limits { request_steps, statement_steps: STATEMENT_STEPS, max_bytes, growth_bytes, statement_bytes })
-    }
-
-    /// Returns how much disk space an entry may take.
-    pub(super) fn allowance(&self) -> Result<Allowance, Error> {
-        let voters = self.members().into_iter().filter(|member| member.is_voter);
-        let rooms = voters.filter_map(|voter| self.raft.network.reports.of(&voter.id)).map(|report| report.room);
-        self.free_space.allowance(rooms.filter(|room| *room > 0))
     }
 }
 
@@ -86,7 +85,7 @@ pub fn check_pragmas(statements: &Statements) -> Result<(), Error> {
 ///
 /// Quirk:  the patterns are rqlite's, which a comment or another spelling gets past. So this doesn't ask `sql::classify`.
 /// Source: rqlite `db/db_common.go` `BreakingPragmas`; `docs/reference/http.md`.
-pub(super) fn check_pragma(sql: &str) -> Result<(), Error> {
+pub(crate) fn check_pragma(sql: &str) -> Result<(), Error> {
     static PATTERNS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
         [
             r"(?i)^\s*PRAGMA\s+(\w+\.)?journal_mode\s*=",

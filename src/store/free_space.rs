@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Error, Store};
+use super::Error;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::{FREE_MIN, shortage};
 use rqlite_raft::observed::Observed;
@@ -26,7 +26,7 @@ const STEP: u64 = 4 << 20;
 const GROWTH_MIN: u64 = 24 << 20;
 
 /// Measures the free space of the disk now and then.
-pub(crate) struct FreeSpace {
+pub struct FreeSpace {
     world: World,
     paths: Paths,
     observed: Arc<Mutex<Observed>>,
@@ -77,7 +77,7 @@ impl FreeSpace {
     }
 
     /// Returns how many bytes are free now.
-    pub(crate) fn bytes(&self) -> std::io::Result<u64> {
+    pub fn bytes(&self) -> std::io::Result<u64> {
         self.world.disk.free_space(&self.paths.directory())
     }
 
@@ -152,24 +152,20 @@ impl FreeSpace {
         }
         Ok((wal, used))
     }
-}
 
-impl Store {
     /// Returns why the disk takes no more data; `None` if it does.
     pub fn disk_shortage(&self) -> Option<std::io::Error> {
         shortage(&*self.world.disk, &self.paths.directory(), &self.paths.temporary())
     }
 
-    /// Stops Raft, because this node can't write. The node still answers reads of its own data, and of the cluster's data if
-    /// there are no other voters.
-    pub async fn only_read(&self) {
-        self.free_space.give_up();
-        // Mostly Raft has stopped already, because of the same error.
-        let _ = self.raft.shutdown().await;
-        self.machine.call(|machine| machine.read_on()).await;
-        self.world.chaos.reached("disks: full, and reads go on");
-        // The entry that was being applied isn't the reason, so the next start needn't name it.
-        let _ = self.world.disk.remove(&self.paths.attempt());
+    /// Fails if the disk has no room for a copy of the database, and for the work to make it.
+    pub fn admit_copy(&self) -> Result<(), Error> {
+        self.admit(2 * self.used().unwrap_or(0))
+    }
+
+    /// Whether the disk is so full that no copy should stay there.
+    pub fn is_short_of_space(&self) -> bool {
+        self.admit(0).is_err()
     }
 }
 

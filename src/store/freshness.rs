@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::Store;
+use super::consistency::Consistency;
 
 /// How old the state may be for a client: its parameters `freshness` and `freshness_strict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +39,11 @@ impl Age {
     }
 }
 
-impl Store {
+impl Consistency {
     /// Whether this node's own state is older than the client allows. With a valid read lease it never is. A leader
     /// that hands over leadership has none, because another node may lead already and have accepted writes.
     pub fn is_stale(&self, freshness: Freshness) -> bool {
-        if freshness.most.is_zero() || self.has_read_lease() {
+        if freshness.most.is_zero() || self.leadership.has_read_lease() {
             return false;
         }
         let is_behind = {
@@ -52,7 +52,7 @@ impl Store {
         };
         let observed = self.observed.lock().clone();
         let (proposed_at, applied_at) = (observed.proposed_at, observed.applied_at);
-        Age { silent: self.last_contact(), is_behind, proposed_at, applied_at }.is_stale(freshness)
+        Age { silent: self.leadership.last_contact(), is_behind, proposed_at, applied_at }.is_stale(freshness)
     }
 }
 

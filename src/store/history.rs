@@ -7,21 +7,32 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
+use parking_lot::Mutex;
 use prost::Message;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::backup::{self, Backup, Options, State};
-use super::{Error, Store};
+use super::Error;
+use super::backup::{self, Backup, Backups, Options, State};
+use super::consistency::Consistency;
+use super::proposer::Proposer;
+use super::role::Leadership;
 use rqlite_base::version;
+use rqlite_raft::Raft;
 use rqlite_raft::applied::Applied;
-pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
 use rqlite_raft::convert::log_id;
+use rqlite_raft::observed::Observed;
 use rqlite_raft::types::proto;
-use rqlite_storage::command::{Kind, Limits, Settings};
+use rqlite_storage::command::{Kind, Settings};
 use rqlite_storage::db::backup::Format;
+
+pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
 
 /// How often to check whether the archive is complete.
 const LOOK: Duration = Duration::from_millis(20);
+
+/// How often to check whether the archive has an entry.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Pause before the end of the archive is proposed again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -64,7 +75,7 @@ pub struct Base {
     pub previous: (String, u64),
     /// The latest time of an entry since the last base before this one. If a clock was wrong, the entries behind it are earlier.
     pub latest: Duration,
-    pub(super) applied: Applied,
+    pub(crate) applied: Applied,
 }
 
 impl Base {
@@ -105,7 +116,7 @@ impl Base {
         self.engine_since == progress.engine_since && self.applied.skipped == progress.skipped
     }
 
-    pub(super) fn new(applied: Applied, version: String) -> Result<Self, String> {
+    pub(crate) fn new(applied: Applied, version: String) -> Result<Self, String> {
         let last = applied.last_applied.ok_or("nothing was applied yet")?;
         Ok(Self {
             term: last.leader_id.term,
@@ -123,11 +134,24 @@ impl Base {
     }
 }
 
-impl Store {
+/// The store's side of the log archive: what the archiver reads, and how far it has got.
+pub struct Archive {
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) backups: Arc<Backups>,
+    /// Notified while somebody waits for the archive.
+    pub(crate) archive_wanted: Notify,
+}
+
+impl Archive {
     /// Returns what there is to archive. Fails if this node doesn't lead.
     pub async fn archive_progress(&self, timeout: Duration) -> Result<Progress, Error> {
-        self.read_index(timeout).await?;
-        let applied = self.machine.call(|machine| machine.applied().clone()).await;
+        self.consistency.read_index(timeout).await?;
+        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
         Ok(Progress {
             line: applied.line,
             archived: applied.archived,
@@ -145,7 +169,7 @@ impl Store {
         from: u64,
         upto: u64,
     ) -> impl Stream<Item = io::Result<Archived>> + Send + Unpin + use<> {
-        let applied = self.machine.call(|machine| machine.applied().clone()).await;
+        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
         let discarded = applied.void.filter(|void| void.index >= from);
         let error =
             discarded.map(|void| Err(io::Error::other(format!("/boot has discarded entries up to {}", void.index))));
@@ -168,7 +192,7 @@ impl Store {
 
     /// Waits until the archive has everything that was written before the call, if there is one. After the timeout, it lacks
     /// the end of this history.
-    pub(super) async fn wait_for_archive(&self, timeout: Duration) {
+    pub(crate) async fn wait_for_archive(&self, timeout: Duration) {
         let observed = || self.observed.lock();
         let (wanted, began) = (observed().last_change.map_or(0, |id| id.index), Instant::now());
         let archived = || {
@@ -202,7 +226,7 @@ impl Store {
     /// changed; if it is empty, nobody writes an archive any more. Returns the index of the entry that says so.
     pub async fn set_archived(&self, line: Option<String>, archived: u64) -> Result<u64, Error> {
         let settings = Settings { line, archived: Some(archived), ..Settings::default() };
-        Ok(self.propose(Kind::Settings(settings), Limits::default()).await?.index)
+        Ok(self.proposer.propose(Kind::Settings(settings)).await?.index)
     }
 
     /// Notes whether this node's settings ask for an archive, after they have changed. If nobody writes it any more, the cluster must
@@ -210,9 +234,9 @@ impl Store {
     pub async fn set_archives(&self, archives: bool) {
         self.options.archives.store(archives, Ordering::Relaxed);
         let has_line = || !self.observed.lock().line.is_empty();
-        while !archives && self.is_leader() && has_line() {
+        while !archives && self.leadership.is_leader() && has_line() {
             let settings = Settings { line: Some(String::new()), ..Settings::default() };
-            match self.propose(Kind::Settings(settings), Limits::default()).await {
+            match self.proposer.propose(Kind::Settings(settings)).await {
                 Ok(_) => tracing::info!(
                     "the history ends here: the configuration file of -auto-backup asks for none any more"
                 ),
@@ -224,9 +248,36 @@ impl Store {
     /// Starts to read the leader's whole database for the archive. The caller adds what only the archive knows.
     pub async fn base(&self, timeout: Duration) -> Result<(Base, Backup), Error> {
         let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
-        let (backup, applied) = self.backup_with_state(options).await?;
+        let (backup, applied) = self.backups.backup_with_state(options).await?;
         let version = format!("{} (commit {})", version::RELEASE, version::COMMIT);
         let base = Base::new(applied, version).map_err(Error::Backup)?;
         Ok((base, backup))
+    }
+
+    /// Waits until the archive has everything that has changed the database up to the entry at `index`. Returns the last entry that
+    /// it then needs for this state, or `None` if that takes longer than `timeout`.
+    pub async fn wait_until_archived(&self, index: u64, timeout: Duration) -> Option<u64> {
+        let began = Instant::now();
+        loop {
+            let (changed, archived) = {
+                let observed = self.observed.lock();
+                (observed.last_change.map_or(0, |id| id.index), observed.archived)
+            };
+            let wanted = index.min(changed);
+            if archived >= wanted {
+                return Some(wanted);
+            }
+            if began.elapsed() >= timeout {
+                return None;
+            }
+            // Only a leader uploads. Another node has to wait for it.
+            self.archive_wanted.notify_one();
+            sleep(CATCH_UP_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Makes the archiver upload now instead of after its interval.
+    pub(crate) fn wake(&self) {
+        self.archive_wanted.notify_one();
     }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use super::parts::Parts;
 use super::{Error, Store, draw_id};
-use rqlite_storage::command::{Capture, Kind, Limits, LoadAbort, Settings};
+use rqlite_storage::command::{Capture, Kind, LoadAbort, Settings};
 
 /// Timeout of each step in [`prepare_to_lead`]. After a timeout, all steps are tried again.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,16 +22,16 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Prepares this node to lead in each term in which it is elected, and aborts abandoned loads while it leads. Returns
 /// when Raft stops.
 pub async fn watch(store: Store) {
-    tokio::join!(tell(&store), lead(&store));
+    tokio::join!(tell(&store.parts), lead(&store.parts));
 }
 
 /// Tells the simulation in which terms this node leads. This doesn't wait for anything, as the preparations do.
-async fn tell(store: &Store) {
-    let (mut changes, mut told) = (store.raft.changes(), None);
+async fn tell(parts: &Parts) {
+    let (mut changes, mut told) = (parts.raft.changes(), None);
     loop {
         let led = changes.led_term();
         if let Some(term) = led.filter(|_| led != told) {
-            store.world.chaos.leads(term);
+            parts.world.chaos.leads(term);
         }
         told = led;
         if !changes.next().await {
@@ -39,18 +40,18 @@ async fn tell(store: &Store) {
     }
 }
 
-async fn lead(store: &Store) {
-    let mut changes = store.raft.changes();
+async fn lead(parts: &Parts) {
+    let mut changes = parts.raft.changes();
     let mut prepared = None;
     loop {
         let led = changes.led_term();
         if let Some(term) = led
             && prepared != led
         {
-            match prepare_to_lead(store, term).await {
+            match prepare_to_lead(parts, term).await {
                 Ok(()) => {
                     prepared = led;
-                    store.metrics.store.leader_changes_observed.increment();
+                    parts.metrics.store.leader_changes_observed.increment();
                 }
                 Err(error) => {
                     tracing::debug!(%error, "this node was elected, but can't lead yet");
@@ -59,44 +60,45 @@ async fn lead(store: &Store) {
                 }
             }
         }
-        if led.is_some()
-            && let Err(error) = abort_abandoned_load(store).await
-        {
-            tracing::debug!(%error, "could not abort a load that nobody sends any more");
-        }
-        if led.is_some()
-            && let Err(error) = stop_capturing(store).await
-        {
-            tracing::debug!(%error, "could not stop the recording of changes");
-        }
-        if timeout(LOOK, changes.next()).await == Ok(false) {
+        let is_running = if led.is_some() {
+            if let Err(error) = abort_abandoned_load(parts).await {
+                tracing::debug!(%error, "could not abort a load that nobody sends any more");
+            }
+            if let Err(error) = stop_capturing(parts).await {
+                tracing::debug!(%error, "could not stop the recording of changes");
+            }
+            timeout(LOOK, changes.next()).await.unwrap_or(true)
+        } else {
+            changes.next().await
+        };
+        if !is_running {
             return;
         }
     }
 }
 
-async fn prepare_to_lead(store: &Store, term: u64) -> Result<(), Error> {
+async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     // Compare the settings with the state at the start of this term. That state includes the whole log, since a new
     // leader also commits entries that were not committed before.
-    store.read_index(TIMEOUT).await?;
-    store.raft.wait_applied(store.raft.log.last().map(|id| id.index), TIMEOUT).await?;
-    if store.is_waiting() {
+    parts.consistency.read_index(TIMEOUT).await?;
+    parts.raft.wait_applied(parts.raft.log.last().map(|id| id.index), TIMEOUT).await?;
+    if parts.observed.lock().is_waiting {
         // It can neither read nor write; `engine` hands leadership over.
         return Err(Error::LeaderNotFound);
     }
-    store.consistency.lease.grant(term);
-    let applied = store.machine.call(|machine| machine.applied().clone()).await;
-    tracing::info!("this node (ID={}) is now Leader", store.options.node_id);
-    let (mut settings, _no_joins) = store.next_settings();
+    parts.leadership.lease.grant(term);
+    let applied = parts.machine.call(|machine| machine.applied().clone()).await;
+    tracing::info!("this node (ID={}) is now Leader", parts.options.node_id);
+    let (mut settings, _no_joins) = parts.settings.next_settings();
     if applied.cluster_id.is_empty() {
-        settings.cluster_id = Some(draw_id(&store.world));
+        settings.cluster_id = Some(draw_id(&parts.world));
     }
     if applied.engine.is_empty() {
-        let engine = store.identity().engine().to_string();
+        let engine = parts.members.identity().engine().to_string();
         tracing::info!("the cluster now requires this version of SQLite: {engine}");
         settings.engine = Some(engine);
     }
-    if !applied.line.is_empty() && !store.options.archives.load(Ordering::Relaxed) {
+    if !applied.line.is_empty() && !parts.options.archives.load(Ordering::Relaxed) {
         tracing::warn!(
             "the history ends here: the configuration file of -auto-backup on this node doesn't ask for one"
         );
@@ -109,12 +111,12 @@ async fn prepare_to_lead(store: &Store, term: u64) -> Result<(), Error> {
         );
     }
     if settings != Settings::default() {
-        store.propose(Kind::Settings(settings), Limits::default()).await?;
+        parts.proposer.propose(Kind::Settings(settings)).await?;
     }
     // If the cluster has changed its SQLite, moments can be restored again only from the next base on.
-    store.archive_wanted.notify_one();
-    if let Some(on) = store.should_capture(applied.captures) {
-        let index = store.propose(Kind::Capture(Capture { on }), Limits::default()).await?.index;
+    parts.archive.wake();
+    if let Some(on) = parts.recorded_changes.should_capture(applied.captures) {
+        let index = parts.proposer.propose(Kind::Capture(Capture { on })).await?.index;
         tracing::info!(
             "changes of rows are {} recorded from log entry {index} on",
             if on { "now" } else { "no longer" }
@@ -126,25 +128,25 @@ async fn prepare_to_lead(store: &Store, term: u64) -> Result<(), Error> {
 /// Aborts the open load, unless this process is sending it. The loads of earlier leaders are all applied here by now.
 /// The term doesn't tell who began a load, and the load may also be this node's own: it could not abort the load
 /// without a quorum, or it gave up before the load's first entry was committed.
-async fn abort_abandoned_load(store: &Store) -> Result<(), Error> {
-    if let Some(load_id) = store.machine.call(|machine| machine.foreign_load()).await {
+async fn abort_abandoned_load(parts: &Parts) -> Result<(), Error> {
+    if let Some(load_id) = parts.machine.call(|machine| machine.foreign_load()).await {
         let reason = "nobody sends it any more".into();
-        store.propose(Kind::LoadAbort(LoadAbort { load_id, reason }), Limits::default()).await?;
+        parts.proposer.propose(Kind::LoadAbort(LoadAbort { load_id, reason })).await?;
     }
     Ok(())
 }
 
 /// Changes are no longer recorded if no voter would deliver them.
-async fn stop_capturing(store: &Store) -> Result<(), Error> {
-    let captures = store.observed.lock().captures;
-    if store.should_capture(captures) == Some(false) {
-        let (recorded, delivered) = store.recorded_and_delivered();
+async fn stop_capturing(parts: &Parts) -> Result<(), Error> {
+    let captures = parts.observed.lock().captures;
+    if parts.recorded_changes.should_capture(captures) == Some(false) {
+        let (recorded, delivered) = parts.recorded_changes.recorded_and_delivered();
         tracing::warn!(
             "changes of rows are no longer recorded, because no voter has -cdc-config; {} that were not delivered yet are \
              removed",
             recorded - delivered
         );
-        store.propose(Kind::Capture(Capture { on: false }), Limits::default()).await?;
+        parts.proposer.propose(Kind::Capture(Capture { on: false })).await?;
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ const VACUUM_SPACE: f64 = 2.5;
 
 /// Runs both commands at their intervals.
 pub async fn watch(store: Store) {
-    let Options { optimize, vacuum, .. } = store.options.maintenance.clone();
+    let Options { optimize, vacuum, .. } = store.parts.options.maintenance.clone();
     tokio::join!(every(&store, optimize, "PRAGMA optimize"), every(&store, vacuum, "VACUUM"));
 }
 
@@ -34,7 +34,7 @@ async fn every(store: &Store, interval: Duration, sql: &'static str) {
         if !store.is_leader() {
             continue;
         }
-        let counters = &store.metrics.store;
+        let counters = &store.parts.metrics.store;
         let (done, failed) = match sql {
             "VACUUM" => (&counters.num_auto_vacuums, &counters.num_auto_vacuums_failed),
             _ => (&counters.num_auto_optimizes, &counters.num_auto_optimizes_failed),
@@ -50,9 +50,9 @@ async fn every(store: &Store, interval: Duration, sql: &'static str) {
 }
 
 async fn propose(store: &Store, sql: &str) -> Result<(), Error> {
-    if sql == "VACUUM" && !store.vacuums_in_parts() {
-        let need = (store.free_space.used().unwrap_or(0) as f64 * VACUUM_SPACE) as u64;
-        let free = store.free_space.bytes().unwrap_or(0);
+    if sql == "VACUUM" && !store.parts.executor.vacuums_in_parts() {
+        let need = (store.free_space().used().unwrap_or(0) as f64 * VACUUM_SPACE) as u64;
+        let free = store.free_space().bytes().unwrap_or(0);
         if free < need {
             return Err(Error::DiskSpace { need, free });
         }

@@ -14,15 +14,20 @@ pub mod promote;
 
 mod change;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::Store;
-use rqlite_base::world::spawn;
-use rqlite_raft::consensus;
+use super::role::Leadership;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{World, spawn};
+use rqlite_peer::{Hello, Identity, Peers};
+use rqlite_raft::observed::Observed;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::{Node, NodeId};
+use rqlite_raft::{Raft, consensus};
 
 /// Interval at which a wait checks its condition.
 const LOOK: Duration = Duration::from_millis(50);
@@ -91,11 +96,25 @@ pub struct Lag {
     pub silent: Option<Duration>,
 }
 
-impl Store {
+/// Lists and changes the members of the cluster.
+pub struct Members {
+    pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) raft: Raft,
+    pub(crate) client: rqlite_peer::Client,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    /// Held while a node joins, and during a boot until the discarded log is purged: a new member must never be sent
+    /// that log (`docs/design/hazards.md#h12`).
+    pub(crate) join_lock: tokio::sync::Mutex<()>,
+}
+
+impl Members {
     /// Returns the members, sorted by id.
-    pub fn members(&self) -> Vec<Member> {
+    pub fn list(&self) -> Vec<Member> {
         let state = self.raft.state();
-        let leader = self.leader_id(&state);
+        let leader = self.leadership.leader_id(&state);
         let member = |(id, node): (&NodeId, &Node)| Member {
             id: id.to_string(),
             node: node.clone(),
@@ -119,7 +138,7 @@ impl Store {
     /// Returns the leader. Returns `None` if this node leads without a quorum, or if it hasn't heard from its leader
     /// for a while.
     pub fn leader(&self) -> Option<Member> {
-        let mut leader = self.members().into_iter().find(|member| member.is_leader)?;
+        let mut leader = self.list().into_iter().find(|member| member.is_leader)?;
         if leader.id == self.options.node_id {
             // The address may have changed since this node joined.
             leader.node.raft_addr.clone_from(&self.options.node.raft_addr);
@@ -141,11 +160,6 @@ impl Store {
                 return other;
             }
         }
-    }
-
-    /// Returns the maximum number of entries that are sent to a follower at once.
-    pub fn append_entries_max(&self) -> u64 {
-        self.raft.append_entries_max()
     }
 
     /// Returns the id of this node.
@@ -175,7 +189,50 @@ impl Store {
     }
 
     fn has_vote(&self, id: &NodeId) -> bool {
-        self.members().iter().any(|member| member.is_voter && member.id == id.as_str())
+        self.list().iter().any(|member| member.is_voter && member.id == id.as_str())
+    }
+
+    /// Returns the URL of a member's API, as the member last told it. If it has told nothing yet, the address is the
+    /// one with which it joined, and the scheme is the one of this node.
+    pub fn api_url(&self, member: &Member) -> String {
+        let told = self.client.peers().get(&member.id).map(|hello| (hello.https, hello.http_addr));
+        let (https, address) = told.unwrap_or_else(|| (self.options.https, member.node.http_addr.clone()));
+        format!("{}://{address}", if https { "https" } else { "http" })
+    }
+
+    /// Returns how this node introduces itself to others.
+    pub fn identity(&self) -> &Identity {
+        self.client.identity()
+    }
+
+    /// Returns what the node `id` says about itself. It may be this node. `None` if it was never heard.
+    pub(crate) fn introduction(&self, id: &str) -> Option<Hello> {
+        if id == self.options.node_id { Some(self.identity().hello()) } else { self.client.peers().get(id) }
+    }
+
+    /// Returns the client for calls to other nodes, and what those nodes last said about themselves.
+    pub fn peers(&self) -> (&rqlite_peer::Client, &Peers) {
+        (&self.client, self.client.peers())
+    }
+
+    /// Resolves `address` to socket addresses.
+    pub async fn resolve(&self, address: &str) -> std::io::Result<Vec<std::net::SocketAddr>> {
+        self.world.net.resolve(address).await
+    }
+
+    /// Returns the maximum number of entries that are sent to a follower at once.
+    pub fn append_entries_max(&self) -> u64 {
+        self.raft.append_entries_max()
+    }
+
+    /// Returns the members other than this node.
+    pub(crate) fn others(&self) -> impl Iterator<Item = Member> {
+        self.list().into_iter().filter(|member| member.id != self.options.node_id)
+    }
+
+    /// Returns what the node `id` last said about itself. `None` if it was never heard.
+    pub(crate) fn hello(&self, id: &str) -> Option<Hello> {
+        self.client.peers().get(id)
     }
 }
 

@@ -4,7 +4,6 @@
 //! statement at the same point. If a node ran out of memory instead, it would end, and again at each start. The cluster remembers
 //! the smallest amount, because the voter that has it may be away.
 
-use super::Store;
 use rqlite_storage::db::read_memory::Limits;
 
 /// The most that a statement may hold in large values. Older versions know no other limit.
@@ -24,7 +23,7 @@ const READER: u64 = 4 << 20;
 const NODE: u64 = 150 << 20;
 
 /// The first level of format that has this limit.
-const LEVEL: u32 = 2;
+pub(crate) const LEVEL: u32 = 2;
 
 /// Returns how many bytes a statement may hold in large values on a node with this much `memory`. What SQLite and the server make
 /// of these values takes as much again, and the node needs the rest for reads and for itself.
@@ -44,7 +43,7 @@ pub fn for_reads(memory: u64) -> Limits {
 
 /// Returns the smallest amount among the `voters`. `None` stands for one that hasn't said what it has. That one may be the
 /// smallest, so what the cluster has `agreed` on doesn't rise then. 0: it has agreed on nothing yet.
-fn smallest(agreed: u64, voters: &[Option<u64>]) -> u64 {
+pub(crate) fn smallest(agreed: u64, voters: &[Option<u64>]) -> u64 {
     let known = voters.iter().flatten().copied().min().unwrap_or(MOST);
     let is_complete = voters.iter().all(Option::is_some);
     if agreed == 0 || is_complete { known } else { known.min(agreed) }
@@ -53,22 +52,6 @@ fn smallest(agreed: u64, voters: &[Option<u64>]) -> u64 {
 /// Returns how many reads may run at the same time.
 pub fn readers(limits: Limits) -> usize {
     usize::try_from(limits.together / READER).unwrap_or(usize::MAX)
-}
-
-impl Store {
-    /// Returns how much memory each statement of a new entry may hold; 0: the limit of older versions, which know no other.
-    pub(super) fn statement_bytes(&self) -> u64 {
-        self.observed.lock().statement_bytes
-    }
-
-    /// Returns what a cluster of this `level` should agree on, if it hasn't yet.
-    pub(super) fn next_statement_bytes(&self, level: u32) -> Option<u64> {
-        let voters = self.members().into_iter().filter(|member| member.is_voter);
-        let bytes: Vec<_> = voters.map(|voter| self.introduction(&voter.id)?.statement_bytes).collect();
-        let agreed = self.statement_bytes();
-        let smallest = smallest(agreed, &bytes);
-        (level >= LEVEL && smallest != agreed).then_some(smallest)
-    }
 }
 
 #[cfg(test)]

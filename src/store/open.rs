@@ -4,12 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use tokio::sync::watch;
 
-use super::consistency::Consistency;
-use super::free_space::FreeSpace;
+use super::fatal::Fatal;
 use super::members::hand_over::votes_alone;
-use super::{Error, Options, Parts, Store, draw_id, memory, on_fatal, recovery, suspect};
+use super::parts::{Opened, Parts};
+use super::{Error, Options, Store, draw_id, memory, recovery, suspect};
 use rqlite_base::level;
 use rqlite_base::version::RQLITE_VERSION;
 use rqlite_base::world::{Lane, World};
@@ -31,8 +30,8 @@ impl Store {
         Box::pin(async move {
             let paths = Paths::new(&options.data_dir);
             engine::initialize(&paths.temporary());
-            let (fatal, _) = watch::channel(None::<String>);
-            let on_fatal = on_fatal(&fatal);
+            let fatal = Fatal::default();
+            let on_fatal = fatal.callback();
             // Reading the whole log and the database blocks, so it runs on a lane.
             let lane = Lane::start(&*world.lanes, "open", ());
             let data = read(&lane, world, &options, on_fatal.clone()).await?;
@@ -63,28 +62,8 @@ impl Store {
             // A sole voter commits an entry as soon as the entry is in its log. So clients may have seen more than the
             // saved commit index covers, and the whole log must be applied again.
             let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
-            let parts = Parts {
-                world: world.clone(),
-                free_space: Arc::new(FreeSpace::new(world, &paths, observed.clone())),
-                paths,
-                metrics: options.metrics.clone(),
-                consistency: Arc::new(Consistency::new(ready_at, options.awaits_backup)),
-                options: Arc::new(options),
-                machine: raft.machine.clone(),
-                raft,
-                client,
-                readers,
-                leases,
-                outcomes,
-                vacuums: Arc::default(),
-                archive_wanted: Arc::default(),
-                observed,
-                last_pause_us: Arc::default(),
-                history: Arc::default(),
-                is_retired: Arc::default(),
-                fatal,
-            };
-            Ok(Self { parts: Arc::new(parts), author: None })
+            let opened = Opened { raft, client, readers, leases, observed, outcomes, fatal, ready_at };
+            Ok(Self { parts: Arc::new(Parts::new(world, options, opened)), author: None })
         })
     }
 }

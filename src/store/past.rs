@@ -1,5 +1,6 @@
 //! The database as it was: which state a time means, and copies of such states that are read apart from the database.
 
+mod open;
 mod recent;
 pub mod step;
 
@@ -7,12 +8,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+use super::Error;
+use super::backup::Backups;
+use super::consistency::{Consistency, Grounds};
 use super::execute::check_pragmas;
-use super::query::{Grounds, Query, Reads};
-use super::{Error, Store};
+use super::fatal::Fatal;
+use super::free_space::FreeSpace;
+use super::history::Archive;
+use super::query::{Query, Reads};
+use super::temporaries::Temporaries;
+use super::upload::Uploads;
+use super::writes::AppliedLog;
 use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{Lane, World};
+use rqlite_raft::machine::Machine;
 use rqlite_storage::db::database::Paths;
 use rqlite_storage::db::query::QueryOptions;
 use rqlite_storage::db::read_memory::Limits;
@@ -22,9 +33,6 @@ use rqlite_storage::db::temporary::TemporaryDirectory;
 /// Number of reads of a copy at the same time, and the part of the memory for reads that they may hold.
 const READERS: usize = 4;
 const MEMORY_PART: u64 = 8;
-
-/// How often to check whether the archive has an entry.
-const LOOK: Duration = Duration::from_millis(50);
 
 /// Takes the place of a line in the moment of a copy that comes from a file.
 pub const FILE: &str = "file";
@@ -56,53 +64,23 @@ impl Moment {
     }
 }
 
-impl Store {
-    /// Fails if the disk has no room for a copy of the database, and for the work to make it.
-    pub fn admit_copy(&self) -> Result<(), Error> {
-        self.free_space.admit(2 * self.free_space.used().unwrap_or(0))
-    }
+/// Opens read-only copies of the database.
+pub struct TimeTravel {
+    pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) machine: Lane<Machine>,
+    pub(crate) fatal: Fatal,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) temporaries: Arc<Temporaries>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) archive: Arc<Archive>,
+    pub(crate) log: Arc<AppliedLog>,
+    pub(crate) uploads: Arc<Uploads>,
+}
 
-    /// Whether the disk is so full that no copy should stay there.
-    pub fn is_short_of_space(&self) -> bool {
-        self.free_space.admit(0).is_err()
-    }
-
-    /// Returns the last entry that was proposed at `time` or before, as time since 1970. `None`: the log doesn't reach back to then.
-    pub async fn entry_at(&self, time: Duration) -> Result<Option<u64>, Error> {
-        let mut end = self.applied_end().next;
-        loop {
-            let entries = self.entries_before(end).await?;
-            let Some(first) = entries.first() else { return Ok(None) };
-            end = first.index;
-            let is_found = |proposed: Duration| proposed <= time;
-            if let Some(found) = entries.iter().rev().find(|entry| entry.time().is_some_and(is_found)) {
-                return Ok(Some(found.index));
-            }
-        }
-    }
-
-    /// Waits until the archive has everything that has changed the database up to the entry at `index`. Returns the last entry that
-    /// it then needs for this state, or `None` if that takes longer than `timeout`.
-    pub async fn wait_until_archived(&self, index: u64, timeout: Duration) -> Option<u64> {
-        let began = Instant::now();
-        loop {
-            let (changed, archived) = {
-                let observed = self.observed.lock();
-                (observed.last_change.map_or(0, |id| id.index), observed.archived)
-            };
-            let wanted = index.min(changed);
-            if archived >= wanted {
-                return Some(wanted);
-            }
-            if began.elapsed() >= timeout {
-                return None;
-            }
-            // Only a leader uploads. Another node has to wait for it.
-            self.archive_wanted.notify_one();
-            sleep(LOOK).await;
-        }
-    }
-
+impl TimeTravel {
     /// Opens the database at `file`, which is in `directory`. Nobody else uses it.
     pub fn open_copy(&self, directory: TemporaryDirectory, file: &Path, moment: Moment) -> Result<PastDatabase, Error> {
         let paths = Paths::new(directory.path());

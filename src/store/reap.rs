@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Store;
+use super::parts::Parts;
+use rqlite_raft::Raft;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::NodeId;
 
@@ -27,8 +29,9 @@ const REMOVAL: Duration = Duration::from_secs(5);
 
 /// Removes dead nodes while this node leads. Returns at once if no limit is set.
 pub async fn watch(store: Store) {
-    let options = store.options.reap.clone();
-    if options == Options::default() {
+    let Parts { options, raft, metrics, .. } = &*store.parts;
+    let options = &options.reap;
+    if *options == Options::default() {
         return;
     }
     let mut leading = None;
@@ -36,16 +39,17 @@ pub async fn watch(store: Store) {
         tokio::time::sleep(LOOK).await;
         if !store.is_leader() {
             leading = None;
+            store.wait_for_leadership().await;
             continue;
         }
-        for (node, kind) in store.dead(&options, &mut leading) {
-            match store.remove(node.as_str(), REMOVAL).await {
+        for (node, kind) in dead(raft, options, &mut leading) {
+            match store.members().remove(node.as_str(), REMOVAL).await {
                 Ok(()) => {
                     tracing::info!("successfully reaped {kind} node {node}: it was unreachable for too long");
-                    store.metrics.store.nodes_reaped_ok.increment();
+                    metrics.store.nodes_reaped_ok.increment();
                 }
                 Err(error) => {
-                    store.metrics.store.nodes_reaped_failed.increment();
+                    metrics.store.nodes_reaped_failed.increment();
                     tracing::warn!("failed to reap {kind} node {node}: {error}");
                 }
             }
@@ -53,19 +57,17 @@ pub async fn watch(store: Store) {
     }
 }
 
-impl Store {
-    /// Returns the members that have been silent for too long. `leading` is the term in which this node was last seen to
-    /// lead, and since when.
-    fn dead(&self, options: &Options, leading: &mut Option<(u64, Instant)>) -> Vec<(NodeId, &'static str)> {
-        let state = self.raft.state();
-        // Answers are only known for the present term, which may have begun since the last look.
-        leading.take_if(|(term, _)| *term != state.term());
-        let led = leading.get_or_insert((state.term(), Instant::now())).1.elapsed();
-        let dead = state.followers().filter_map(|Follower { id, is_voter, answered, .. }| {
-            let (limit, kind) = if is_voter { (options.voters, "voting") } else { (options.others, "non-voting") };
-            let silent = answered.map_or(led, |ago| ago.min(led));
-            (!limit.is_zero() && silent > limit).then(|| (id.clone(), kind))
-        });
-        dead.collect()
-    }
+/// Returns the members that have been silent for too long. `leading` is the term in which this node was last seen to
+/// lead, and since when.
+fn dead(raft: &Raft, options: &Options, leading: &mut Option<(u64, Instant)>) -> Vec<(NodeId, &'static str)> {
+    let state = raft.state();
+    // Answers are only known for the present term, which may have begun since the last look.
+    leading.take_if(|(term, _)| *term != state.term());
+    let led = leading.get_or_insert((state.term(), Instant::now())).1.elapsed();
+    let dead = state.followers().filter_map(|Follower { id, is_voter, answered, .. }| {
+        let (limit, kind) = if is_voter { (options.voters, "voting") } else { (options.others, "non-voting") };
+        let silent = answered.map_or(led, |ago| ago.min(led));
+        (!limit.is_zero() && silent > limit).then(|| (id.clone(), kind))
+    });
+    dead.collect()
 }

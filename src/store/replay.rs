@@ -127,7 +127,7 @@ impl Replay {
 }
 
 /// Returns the checksum of the extensions that the fingerprint `engine` names; `None` if it names none.
-pub(super) fn extensions(engine: &str) -> Option<&str> {
+pub(crate) fn extensions(engine: &str) -> Option<&str> {
     engine.split_once(EXTENSIONS).map(|(_, sum)| sum)
 }
 

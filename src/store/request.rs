@@ -27,7 +27,7 @@ impl Store {
     /// leader's schema may be newer.
     pub async fn classify(&self, statements: Statements) -> Result<Classified, Error> {
         check_pragmas(&statements)?;
-        let (statements, classes) = self.readers.classify(statements).await.ok_or(Error::TooBusy)?;
+        let (statements, classes) = self.parts.readers.classify(statements).await.ok_or(Error::TooBusy)?;
         let reads_only = classes?.iter().all(|class| matches!(class, Ok(Class::Read)));
         Ok(Classified { statements, reads_only })
     }
@@ -43,13 +43,14 @@ impl Store {
             return Ok(Requested::Reads(self.query(Query { level, ..query }).await?));
         }
         let request = Execute { statements: query.statements, transaction: query.transaction };
-        let (executed, index) = self.run(request, Kind::Request, query.db_timeout).await?;
+        let (executed, index) =
+            self.parts.executor.run(self.author.as_ref(), request, Kind::Request, query.db_timeout).await?;
         Ok(Requested::Logged(executed, index))
     }
 
     /// Returns SQLite's error for each statement that can't be prepared with the current schema. Nothing is run.
     pub async fn analyze(&self, statements: Statements) -> Result<(Statements, Vec<Option<String>>), Error> {
-        let (statements, classes) = self.readers.classify(statements).await.ok_or(Error::TooBusy)?;
+        let (statements, classes) = self.parts.readers.classify(statements).await.ok_or(Error::TooBusy)?;
         let errors = classes?.into_iter().map(|class| class.err().map(|error| error.message)).collect();
         Ok((statements, errors))
     }

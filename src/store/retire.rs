@@ -1,18 +1,19 @@
 //! Stops Raft when this node is removed from its cluster (`-raft-remove-shutdown`). The process goes on, and still
 //! answers reads of its own data.
 
-use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Store;
+use super::parts::Parts;
 
 /// How long to wait for the last entries.
 const LAST_ENTRIES: Duration = Duration::from_secs(10);
 
 /// Waits until this node is removed, then stops Raft.
 pub async fn watch(store: Store) {
-    let mut changes = store.raft.changes();
+    let Parts { raft, is_retired, .. } = &*store.parts;
+    let mut changes = raft.changes();
     let (mut was_member, mut removes_itself) = (false, false);
     loop {
         let ([is_member, is_surely_member], leads) = (changes.is_member(), changes.led_term().is_some());
@@ -29,22 +30,11 @@ pub async fn watch(store: Store) {
         }
     }
     // Whoever removed this node through it gets the answer once the entry is applied.
-    let last = store.raft.state().local_committed().map(|last| last.index);
-    let _ = store.raft.wait_applied(last, LAST_ENTRIES).await;
+    let last = raft.state().local_committed().map(|last| last.index);
+    let _ = raft.wait_applied(last, LAST_ENTRIES).await;
     tracing::warn!("this node was removed from its cluster, so its Raft stops, as -raft-remove-shutdown says");
-    store.is_retired.store(true, Ordering::Relaxed);
-    if let Err(error) = store.raft.shutdown().await {
+    is_retired.store(true, Ordering::Relaxed);
+    if let Err(error) = raft.shutdown().await {
         tracing::warn!("Raft did not stop cleanly: {error}");
-    }
-}
-
-impl Store {
-    /// Waits until Raft has stopped, unless that was wanted. Returns the reason.
-    pub(super) async fn raft_stopped(&self) -> String {
-        let why = self.raft.stopped().await;
-        if self.is_retired.load(Ordering::Relaxed) {
-            return pending().await;
-        }
-        why
     }
 }

@@ -4,13 +4,15 @@
 //! leader only while a quorum has answered it within its lease, and a follower's leader only while the follower hears
 //! from it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Store;
-use super::members::Member;
+use super::Error;
+use super::free_space::FreeSpace;
+use rqlite_raft::Raft;
 use rqlite_raft::state::{Role, State};
 use rqlite_raft::types::NodeId;
 
@@ -18,13 +20,13 @@ use rqlite_raft::types::NodeId;
 /// changes with each write.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The same after Raft has stopped. The only voter may still begin to lead then; see [`Store::leads`].
+/// The same after Raft has stopped. The only voter may still begin to lead then; see [`Leadership::leads`].
 const STOPPED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What else the read lease depends on, beside the time: whether this node has caught up in the term that it leads, and
 /// whether it has begun to hand over leadership.
 #[derive(Default)]
-pub(super) struct ReadLease {
+pub(crate) struct ReadLease {
     /// The last term that began with everything applied here that was acknowledged before.
     granted_in: AtomicU64,
     /// The last term in which this node has begun to hand over leadership. From then on the lease proves nothing in that term,
@@ -65,7 +67,7 @@ impl ReadLease {
 }
 
 /// Guard that [`ReadLease::suspend`] returns.
-pub(super) struct SuspendedLease<'a>(&'a ReadLease);
+pub(crate) struct SuspendedLease<'a>(&'a ReadLease);
 
 impl Drop for SuspendedLease<'_> {
     fn drop(&mut self) {
@@ -73,7 +75,15 @@ impl Drop for SuspendedLease<'_> {
     }
 }
 
-impl Store {
+/// This node's role, and who leads as far as it knows.
+pub struct Leadership {
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) raft: Raft,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) lease: ReadLease,
+}
+
+impl Leadership {
     /// Returns the current role of this node. A leader without a quorum counts as a candidate.
     pub(crate) fn role(&self) -> Role {
         let state = self.raft.state();
@@ -84,12 +94,17 @@ impl Store {
         }
     }
 
+    /// Returns the current term.
+    pub(crate) fn term(&self) -> u64 {
+        self.raft.state().term()
+    }
+
     /// Whether this node leads, and a quorum has answered it within its lease.
     pub fn is_leader(&self) -> bool {
         self.role() == Role::Leader
     }
 
-    /// Waits until [`Store::is_leader`] is true. On a follower, only an election or a change of members wakes the task.
+    /// Waits until [`Leadership::is_leader`] is true. On a follower, only an election or a change of members wakes the task.
     pub async fn wait_for_leadership(&self) {
         let mut changes = self.raft.changes();
         while !self.is_leader() {
@@ -126,7 +141,7 @@ impl Store {
         }
     }
 
-    /// Returns how long [`Store::leader_id`] is expected to stay as it is, unless Raft announces a change.
+    /// Returns how long [`Leadership::leader_id`] is expected to stay as it is, unless Raft announces a change.
     fn leader_valid_for(&self) -> Duration {
         let state = self.raft.state();
         let left = match state.leader() {
@@ -146,18 +161,18 @@ impl Store {
         self.read_lease_term().is_some()
     }
 
-    /// Returns the term in which this node leads with a valid read lease; see [`Store::has_read_lease`].
-    pub(super) fn read_lease_term(&self) -> Option<u64> {
+    /// Returns the term in which this node leads with a valid read lease; see [`Leadership::has_read_lease`].
+    pub(crate) fn read_lease_term(&self) -> Option<u64> {
         // The term and the role must come from the same state.
         let state = self.raft.state();
         let (term, leads) = (state.term(), self.leads(&state));
         // A leader that was removed hands over by itself, and nobody suspends its lease.
         let leads = leads && state.is_voter(&self.options.node_id);
-        (leads && self.consistency.lease.is_valid(term)).then_some(term)
+        (leads && self.lease.is_valid(term)).then_some(term)
     }
 
-    /// Returns the id of the leader; see [`Store::leader`].
-    pub(super) fn leader_id<'a>(&self, state: &'a State<'_>) -> Option<&'a NodeId> {
+    /// Returns the id of the leader; see [`crate::members::Members::leader`].
+    pub(crate) fn leader_id<'a>(&self, state: &'a State<'_>) -> Option<&'a NodeId> {
         let leader = state.leader()?;
         let is_there = match leader.as_str() == self.options.node_id {
             true => self.leads(state),
@@ -165,14 +180,6 @@ impl Store {
             false => self.last_contact().is_some_and(|age| age < self.options.timing.heartbeat_timeout),
         };
         is_there.then_some(leader)
-    }
-
-    /// Returns the URL of a member's API, as the member last told it. If it has told nothing yet, the address is the
-    /// one with which it joined, and the scheme is the one of this node.
-    pub fn api_url(&self, member: &Member) -> String {
-        let told = self.client.peers().get(&member.id).map(|hello| (hello.https, hello.http_addr));
-        let (https, address) = told.unwrap_or_else(|| (self.options.https, member.node.http_addr.clone()));
-        format!("{}://{address}", if https { "https" } else { "http" })
     }
 
     /// Returns how long ago this node last heard from its leader; `None` if it never has.
@@ -203,6 +210,32 @@ impl Store {
     /// Returns the shortest lease of all voters, because that voter may elect another leader soonest.
     fn lease_timeout(&self, state: &State<'_>) -> Duration {
         self.raft.network.leases.shortest(state.voters(), self.options.timing.leader_lease_timeout)
+    }
+
+    /// Waits for `work`, which needs a quorum, but gives up when this node has known of no leader for longer than `patience`. That
+    /// includes this node itself once it has lost its quorum. After an error the outcome of `work` is unknown.
+    ///
+    /// Errors: [`Error::QuorumLost`].
+    pub(crate) async fn while_leader_is_known<T>(
+        &self,
+        patience: Duration,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Error> {
+        let (mut work, mut known) = (std::pin::pin!(work), Instant::now());
+        loop {
+            match tokio::time::timeout(self.options.timing.leader_lease_timeout / 4, work.as_mut()).await {
+                Ok(done) => return Ok(done),
+                Err(_) if self.has_leader() => known = Instant::now(),
+                Err(_) if known.elapsed() > patience => return Err(Error::QuorumLost),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Whether this node knows of a leader that is still a member.
+    fn has_leader(&self) -> bool {
+        let state = self.raft.state();
+        self.leader_id(&state).is_some_and(|leader| state.membership().get_node(leader).is_some())
     }
 }
 

@@ -5,15 +5,21 @@
 //! A node that differs says so. Of the other flags that change what clients see, `-raft-leader-lease-timeout` is compared too.
 //! `-extensions-path` is a part of the engine's fingerprint, and nodes that differ in `-skip-entry` refuse each other.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 use tokio::time::sleep;
 
-use super::{Error, Store};
-use rqlite_base::go;
-use rqlite_base::level;
-use rqlite_storage::command::{Kind, Limits, Settings};
+use super::level::FormatVersion;
+use super::members::Members;
+use super::proposer::Proposer;
+use super::role::Leadership;
+use super::{Error, Store, memory};
+use rqlite_base::{go, level};
+use rqlite_raft::observed::Observed;
+use rqlite_storage::command::{Kind, Settings};
 
 /// How often a node compares itself with the others.
 const LOOK: Duration = Duration::from_secs(1);
@@ -31,17 +37,18 @@ fn decide(agreed: Option<bool>, ours: bool, others: &[Option<bool>]) -> bool {
 /// Logs how this node's flags differ from those of the cluster. On the leader, also changes what the cluster has agreed on.
 /// Never returns.
 pub async fn watch(store: Store) {
+    let settings = &store.parts.settings;
     let mut told = Vec::new();
     loop {
         sleep(LOOK).await;
-        if let Err(error) = agree(&store).await {
+        if let Err(error) = settings.agree().await {
             tracing::debug!(%error, "the cluster's settings can't be changed yet");
         }
         // Without a leader, this node may not know yet what the cluster has agreed on.
         if store.leader().is_none() || !store.is_ready() {
             continue;
         }
-        let differences = store.differences();
+        let differences = settings.differences();
         for difference in differences.iter().filter(|difference| !told.contains(*difference)) {
             tracing::warn!("{difference}");
         }
@@ -49,56 +56,36 @@ pub async fn watch(store: Store) {
     }
 }
 
-async fn agree(store: &Store) -> Result<(), Error> {
-    // A node that passes over entries doesn't see what they change, and would change it again and again. The first settings of
-    // a cluster come from `leader`.
-    if !store.is_leader() || store.is_waiting() || store.agreed_foreign_keys().is_none() {
-        return Ok(());
-    }
-    let (settings, _no_joins) = store.next_settings();
-    if settings == Settings::default() {
-        return Ok(());
-    }
-    let Settings { level, foreign_keys_default, .. } = settings.clone();
-    store.propose(Kind::Settings(settings), Limits::default()).await?;
-    if let Some(level) = level {
-        tracing::info!(
-            "all members know level {level} of format now: the cluster accepts no version of rqlited before {} any more",
-            level::release(level)
-        );
-    }
-    match foreign_keys_default {
-        Some(true) => {
-            tracing::warn!("the cluster now enforces foreign keys, because most voters were started with -fk")
-        }
-        Some(false) => {
-            tracing::warn!("the cluster no longer enforces foreign keys, because most voters were started without -fk");
-        }
-        None => {}
-    }
-    Ok(())
+/// Compares the members' flags and versions with what the cluster has agreed on.
+pub(crate) struct ClusterSettings {
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) format_version: Arc<FormatVersion>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
-impl Store {
+impl ClusterSettings {
     /// Returns the settings that the leader should propose; what needn't change is absent. While the guard exists, no node
     /// joins: it might not know the next level.
-    pub(super) fn next_settings(&self) -> (Settings, Option<MutexGuard<'_, ()>>) {
-        let no_joins = self.history.try_lock().ok();
-        let level = no_joins.as_ref().and_then(|_| self.next_level());
+    pub(crate) fn next_settings(&self) -> (Settings, Option<MutexGuard<'_, ()>>) {
+        let no_joins = self.members.join_lock.try_lock().ok();
+        let level = no_joins.as_ref().and_then(|_| self.format_version.next_level());
         let agreed = self.agreed_foreign_keys();
         let foreign_keys = self.decide_foreign_keys(agreed);
         let settings = Settings {
             level,
             foreign_keys_default: (foreign_keys != agreed.unwrap_or(false)).then_some(foreign_keys),
-            statement_bytes: self.next_statement_bytes(level.unwrap_or(self.level())),
+            statement_bytes: self.next_statement_bytes(level.unwrap_or(self.format_version.level())),
             ..Settings::default()
         };
         (settings, no_joins)
     }
 
     fn decide_foreign_keys(&self, agreed: Option<bool>) -> bool {
-        let voters = self.members().into_iter().filter(|member| member.is_voter && member.id != self.options.node_id);
-        let others: Vec<_> = voters.map(|voter| self.client.peers().get(&voter.id)?.foreign_keys).collect();
+        let voters = self.members.others().filter(|member| member.is_voter);
+        let others: Vec<_> = voters.map(|voter| self.members.hello(&voter.id)?.foreign_keys).collect();
         decide(agreed, self.options.foreign_keys, &others)
     }
 
@@ -123,8 +110,8 @@ impl Store {
     }
 
     fn lease_difference(&self) -> Option<String> {
-        let leader = self.leader().filter(|leader| leader.id != self.options.node_id)?.id;
-        let theirs = Duration::from_millis(self.client.peers().get(&leader)?.lease_ms?);
+        let leader = self.members.leader().filter(|leader| leader.id != self.options.node_id)?.id;
+        let theirs = Duration::from_millis(self.members.hello(&leader)?.lease_ms?);
         let ours = self.options.timing.leader_lease_timeout;
         let [shown, other] = [ours, theirs].map(|lease| go::Duration::from_std(lease).to_string());
         (ours != theirs).then(|| {
@@ -133,6 +120,47 @@ impl Store {
                  counts, so start all nodes with the same"
             )
         })
+    }
+
+    async fn agree(&self) -> Result<(), Error> {
+        // A node that passes over entries doesn't see what they change, and would change it again and again. The first settings of
+        // a cluster come from `leader`.
+        if !self.leadership.is_leader() || self.observed.lock().is_waiting || self.agreed_foreign_keys().is_none() {
+            return Ok(());
+        }
+        let (settings, _no_joins) = self.next_settings();
+        if settings == Settings::default() {
+            return Ok(());
+        }
+        let Settings { level, foreign_keys_default, .. } = settings.clone();
+        self.proposer.propose(Kind::Settings(settings)).await?;
+        if let Some(level) = level {
+            tracing::info!(
+                "all members know level {level} of format now: the cluster accepts no version of rqlited before {} any more",
+                level::release(level)
+            );
+        }
+        match foreign_keys_default {
+            Some(true) => {
+                tracing::warn!("the cluster now enforces foreign keys, because most voters were started with -fk")
+            }
+            Some(false) => {
+                tracing::warn!(
+                    "the cluster no longer enforces foreign keys, because most voters were started without -fk"
+                );
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Returns what a cluster of this `level` should agree on, if it hasn't yet.
+    fn next_statement_bytes(&self, level: u32) -> Option<u64> {
+        let voters = self.members.list().into_iter().filter(|member| member.is_voter);
+        let bytes: Vec<_> = voters.map(|voter| self.members.introduction(&voter.id)?.statement_bytes).collect();
+        let agreed = self.proposer.statement_bytes();
+        let smallest = memory::smallest(agreed, &bytes);
+        (level >= memory::LEVEL && smallest != agreed).then_some(smallest)
     }
 }
 

@@ -11,14 +11,14 @@ use serde_json::{Map, Value, json};
 
 use super::Store;
 use super::members::{Lag, Member};
+use super::parts::Parts;
 use rqlite_base::go;
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{Disk, Lane};
 use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
-use rqlite_storage::db::extensions;
-use rqlite_storage::db::{engine, fingerprint};
+use rqlite_storage::db::{engine, extensions, fingerprint};
 
 /// Quirk: tools compare these values with rqlite's, so they are the same as there. In fact our connections never wait
 /// for a lock, and never checkpoint by themselves.
@@ -27,86 +27,70 @@ const PRAGMAS: [(&str, &str); 3] = [("busy_timeout", "5000"), ("journal_mode", "
 impl Store {
     /// Returns the object under `store` in /status, without the parts that come from the command line.
     pub fn status(&self) -> BoxFuture<'_, Value> {
-        Box::pin(async move {
-            let observed = self.observed.lock().clone();
-            let members = self.members();
-            let leader = members.iter().find(|member| member.is_leader);
-            let dir = self.options.data_dir.clone();
-            let dir_size = self.size_of(&dir).await;
-            json!({
-                "open": {},
-                "node_id": self.options.node_id,
-                "addr": self.options.node.raft_addr,
-                "ready": self.is_ready() && !self.is_recovering() && leader.is_some(),
-                "leader": {
-                    "addr": leader.map_or("", |leader| &leader.node.raft_addr),
-                    "node_id": leader.map_or("", |leader| &leader.id),
-                },
-                "nodes": members.iter().map(node).collect::<Vec<_>>(),
-                "followers": self.lags().into_iter().map(follower).collect::<Map<_, _>>(),
-                "cluster_id": observed.cluster_id,
-                "level": self.level(),
-                "differences": self.differences(),
-                "attestation": self.attestation_status(),
-                "dir": dir.display().to_string(),
-                "dir_size": dir_size,
-                "dir_size_friendly": friendly(dir_size),
-                "db_applied_index": index(observed.last_change),
-                "db_conf": {"fk_constraints": observed.foreign_keys},
-                "fsm_index": index(observed.last_command),
-                "fsm_term": term(observed.last_command),
-                "fsm_update_time": rfc3339(observed.applied_at),
-                "leader_appended_at_time": rfc3339(observed.proposed_at),
-                "strong_read_term": self.consistency.strong_read_term.load(Ordering::Relaxed),
-                "no_freelist_sync": false,
-                "observer": {"dropped": 0, "observed": self.metrics.store.leader_changes_observed.get()},
-                "cdc": {"enabled": observed.captures, "registered": self.options.delivers_changes},
-                "snapshot_cas": {"owner": null},
-                "snapshot_store": self.snapshots(),
-                "raft": self.raft_status(&members),
-                "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.engine).await,
-                "checkpoints": {
-                    "done": self.metrics.db.checkpoints.get(),
-                    "last_pause_us": self.last_pause_us.load(Ordering::Relaxed),
-                },
-            })
-        })
-    }
-
-    /// Shows up to which entry the nodes are known to have the same data.
-    pub fn attestation_status(&self) -> Value {
-        let (findings, last) = self.attested();
-        let time = |ms: u64| rfc3339((ms > 0).then(|| std::time::Duration::from_millis(ms)));
-        json!({
-            "index": last.map_or(0, |last| last.index),
-            "digest": last.map_or_else(String::new, |last| last.to_string()),
-            "equal_index": findings.equal_index,
-            "equal_at": time(findings.equal_ms),
-            "inspected_index": findings.inspected_index,
-            "inspected_at": time(findings.inspected_ms),
-            "different": findings.different,
-        })
-    }
-
-    /// Returns how many bytes are free on the disk.
-    pub fn free_space(&self) -> std::io::Result<u64> {
-        self.free_space.bytes()
+        Box::pin(self.parts.status())
     }
 
     /// Size of the database, in bytes.
     pub async fn db_size(&self) -> u64 {
-        self.readers.pool().await.db_size()
+        self.parts.readers.pool().await.db_size()
     }
 
     /// Whether the database can be read.
     pub async fn can_read(&self) -> bool {
-        !self.readers.pool().await.pages.is_empty()
+        !self.parts.readers.pool().await.pages.is_empty()
+    }
+}
+
+impl Parts {
+    async fn status(&self) -> Value {
+        let observed = self.observed.lock().clone();
+        let members = self.members.list();
+        let leader = members.iter().find(|member| member.is_leader);
+        let dir = self.options.data_dir.clone();
+        let dir_size = self.size_of(&dir).await;
+        json!({
+            "open": {},
+            "node_id": self.options.node_id,
+            "addr": self.options.node.raft_addr,
+            "ready": self.consistency.is_ready() && !self.members.is_recovering() && leader.is_some(),
+            "leader": {
+                "addr": leader.map_or("", |leader| &leader.node.raft_addr),
+                "node_id": leader.map_or("", |leader| &leader.id),
+            },
+            "nodes": members.iter().map(node).collect::<Vec<_>>(),
+            "followers": self.members.lags().into_iter().map(follower).collect::<Map<_, _>>(),
+            "cluster_id": observed.cluster_id,
+            "level": self.format_version.level(),
+            "differences": self.settings.differences(),
+            "attestation": self.attester.attestation_status(),
+            "dir": dir.display().to_string(),
+            "dir_size": dir_size,
+            "dir_size_friendly": friendly(dir_size),
+            "db_applied_index": index(observed.last_change),
+            "db_conf": {"fk_constraints": observed.foreign_keys},
+            "fsm_index": index(observed.last_command),
+            "fsm_term": term(observed.last_command),
+            "fsm_update_time": rfc3339(observed.applied_at),
+            "leader_appended_at_time": rfc3339(observed.proposed_at),
+            "strong_read_term": self.consistency.strong_read_term.load(Ordering::Relaxed),
+            "no_freelist_sync": false,
+            "observer": {"dropped": 0, "observed": self.metrics.store.leader_changes_observed.get()},
+            "cdc": {"enabled": observed.captures, "registered": self.options.delivers_changes},
+            "snapshot_cas": {"owner": null},
+            "snapshot_store": self.snapshots(),
+            "raft": self.raft_status(&members),
+            "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.engine).await,
+            "checkpoints": {
+                "done": self.metrics.db.checkpoints.get(),
+                "last_pause_us": self.checkpointer.last_pause_us.load(Ordering::Relaxed),
+            },
+        })
     }
 
     fn raft_status(&self, members: &[Member]) -> Value {
-        let (role, log) = (self.role(), &self.raft.log);
+        let (role, log) = (self.leadership.role(), &self.raft.log);
         let stats = log.stats();
-        let last_contact = match (role, self.last_contact()) {
+        let last_contact = match (role, self.leadership.last_contact()) {
             (Role::Leader, _) => json!(0),
             (_, None) => json!("never"),
             (_, Some(ago)) => json!(go::Duration::from_std(ago).to_string()),

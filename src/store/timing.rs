@@ -11,9 +11,10 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::{Error, Store};
+use super::Store;
+use super::parts::Parts;
 
 /// Raft's timeouts; see the module documentation. All nodes of a cluster should have the same.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,9 +37,17 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers about
 /// a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
 pub async fn call_followers(store: Store) {
+    let Parts { options, raft, .. } = &*store.parts;
+    let mut changes = raft.changes();
     loop {
-        sleep(store.options.timing.commit_timeout).await;
-        if store.raft.is_leader() && store.raft.send_heartbeats().await.is_err() {
+        // A leader without a quorum needs the heartbeats most, so this goes by Raft's role.
+        while changes.led_term().is_none() {
+            if !changes.next().await {
+                return;
+            }
+        }
+        sleep(options.timing.commit_timeout).await;
+        if raft.is_leader() && raft.send_heartbeats().await.is_err() {
             return;
         }
     }
@@ -48,36 +57,18 @@ pub async fn call_followers(store: Store) {
 /// no new election begins before the election timeout is over, or somebody leads. Without this, Raft would begin the next
 /// election after a part of the heartbeat timeout. Never returns.
 pub async fn pace_elections(store: Store) {
-    store.raft.begin_elections().await;
+    let Parts { options, raft, leadership, .. } = &*store.parts;
+    raft.begin_elections().await;
     loop {
-        store.raft.network.candidacy.notified().await;
+        raft.network.candidacy.notified().await;
         let candidacy = async {
-            let (began, election) = (Instant::now(), store.options.timing.election_timeout);
+            let (began, election) = (Instant::now(), options.timing.election_timeout);
             let longest = election + election.mul_f64(store.random() as f64 / u64::MAX as f64 / 4.0);
-            let has_leader = || store.last_contact().is_some_and(|age| age < began.elapsed());
+            let has_leader = || leadership.last_contact().is_some_and(|age| age < began.elapsed());
             while began.elapsed() < longest && !has_leader() {
                 sleep(LOOK).await;
             }
         };
-        store.raft.without_elections(candidacy).await;
-    }
-}
-
-impl Store {
-    /// Waits until the log has room for another write. It always has, unless the disk is far behind.
-    ///
-    /// Errors: [`Error::EnqueueTimeout`]; the write was not done.
-    pub(super) async fn enqueue(&self) -> Result<(), Error> {
-        if self.raft.log.accepts_writes() {
-            return Ok(());
-        }
-        self.world.chaos.reached("writes: waited for the log");
-        let place = async {
-            while !self.raft.log.accepts_writes() {
-                sleep(LOOK).await;
-            }
-        };
-        let longest = Some(self.options.timing.apply_timeout).filter(|longest| !longest.is_zero());
-        timeout(longest.unwrap_or(Duration::MAX), place).await.map_err(|_| Error::EnqueueTimeout)
+        raft.without_elections(candidacy).await;
     }
 }

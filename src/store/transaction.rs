@@ -1,22 +1,31 @@
 //! Transactions that clients run step by step on the leader, and commit as one log entry (`docs/design/transactions.md`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
+use super::consistency::{Consistency, Level};
 use super::execute::check_pragma;
-use super::query::Level;
-use super::writes::Outcome;
-use super::{Error, Store};
+use super::free_space::FreeSpace;
+use super::level::FormatVersion;
+use super::proposer::Proposer;
+use super::role::Leadership;
+use super::writes::{AppliedLog, Outcome};
+use super::{Error, foreign_keys};
+use rqlite_base::world::World;
 use rqlite_raft::machine::Response;
 use rqlite_raft::machine::transaction::LEVEL;
+use rqlite_raft::observed::Observed;
 use rqlite_storage::command::writes::Write;
 use rqlite_storage::command::{self, Author, Kind, Limits, Parameter, Statement};
 use rqlite_storage::db::SqlError;
 use rqlite_storage::db::budget::STATEMENT_STEPS;
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::outcome::UNORDERED;
+use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::session::{Answer, Description, Lost, Session, Start};
 
 /// How long a new transaction may wait until this node may answer.
@@ -27,7 +36,7 @@ const ORDER_LEVEL: u32 = 4;
 
 /// A running transaction. Dropping it ends it.
 pub struct Transaction {
-    store: Store,
+    transactions: Arc<Transactions>,
     session: Session,
     mark: u64,
     /// It can only be committed in the term in which it began. A later leader may have told its client that it never will be.
@@ -69,40 +78,56 @@ fn mark(seed: &[u8]) -> u64 {
     u64::from_be_bytes(*Sha256::digest(seed).first_chunk().expect("a checksum has 32 bytes"))
 }
 
-impl Store {
+/// Begins and commits interactive transactions.
+pub struct Transactions {
+    pub(crate) world: World,
+    pub(crate) readers: Readers,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) format_version: Arc<FormatVersion>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) log: Arc<AppliedLog>,
+}
+
+impl Transactions {
     /// Begins a transaction. It sees everything that was acknowledged before. Only the leader can do this.
     ///
     /// Errors: [`Error::TransactionsNotReady`]; those of [`Store::query`].
-    pub async fn begin(&self) -> Result<Transaction, Error> {
-        if !self.has_level(LEVEL).await? {
+    pub async fn begin(self: &Arc<Self>) -> Result<Transaction, Error> {
+        if !self.format_version.has_level(LEVEL).await? {
             return Err(Error::TransactionsNotReady);
         }
-        let grounds = self.reach(Level::Weak, TIMEOUT).await?;
-        let term = self.raft.state().term();
+        let grounds = self.consistency.reach(Level::Weak, TIMEOUT).await?;
+        let term = self.leadership.term();
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
         let time_ms = self.world.clock.unix_now().as_millis() as u64;
-        let limits =
-            Limits { statement_steps: STATEMENT_STEPS, statement_bytes: self.statement_bytes(), ..Limits::default() };
+        let limits = Limits {
+            statement_steps: STATEMENT_STEPS,
+            statement_bytes: self.proposer.statement_bytes(),
+            ..Limits::default()
+        };
         let session = self.readers.begin(Start { time_ms, seed, limits }, || self.last_change()).await?;
-        self.confirm_lease(grounds).await?;
-        Ok(Transaction { store: self.clone(), session, mark: mark(&seed), term })
+        self.consistency.confirm_lease(grounds).await?;
+        Ok(Transaction { transactions: self.clone(), session, mark: mark(&seed), term })
     }
 
     /// Finds out what has become of a transaction that isn't open on this node. Only the leader can do this.
     pub async fn fate(&self, name: Name) -> Result<Fate, Error> {
         // After this, everything that was proposed before is applied here, or never will be. A linearizable read wouldn't wait for an
         // entry of this very leader whose client was told that its outcome is unknown.
-        self.reach(Level::Strong, TIMEOUT).await?;
-        let mut end = self.applied_end().next;
+        self.consistency.reach(Level::Strong, TIMEOUT).await?;
+        let mut end = self.log.applied_end().next;
         while end > name.from {
-            let entries = self.entries_before(end).await?;
+            let entries = self.log.entries_before(end).await?;
             let Some(first) = entries.first() else { return Ok(Fate::Unknown) };
             end = first.index;
             let seed = |command| Write::of(command).and_then(|write| write.seed());
             let is_it = |command| seed(command).is_some_and(|seed| mark(seed) == name.mark);
             if let Some(found) = entries.iter().find(|entry| entry.command.as_deref().is_some_and(is_it)) {
-                return Ok(match self.outcome(found.index) {
+                return Ok(match self.log.outcome(found.index) {
                     Outcome::Rows { .. } => Fate::Committed,
                     Outcome::Failed => Fate::Undone,
                     Outcome::Unknown => Fate::Unknown,
@@ -117,37 +142,66 @@ impl Store {
     fn last_change(&self) -> u64 {
         self.observed.lock().last_change.map_or(0, |id| id.index)
     }
+
+    /// Writes a transaction that began in `term` to the log, and returns its index.
+    async fn commit(&self, author: &Author, mut transaction: command::Transaction, term: u64) -> Result<u64, Error> {
+        if self.free_space.is_used_up() {
+            return Err(Error::DiskLow);
+        }
+        if self.format_version.level() < ORDER_LEVEL {
+            // An older node would take the longer digests for a conflict, and differ from the others.
+            transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));
+        }
+        self.proposer.enqueue().await?;
+        let limits = self.proposer.limits(transaction.encoded_len(), None)?;
+        let proposed =
+            self.proposer.propose_for(Some(author), Some(term), Kind::Transaction(transaction), limits).await;
+        let proposed = proposed.map_err(|error| match error {
+            Error::LeaderNotFound if self.leadership.term() != term => {
+                Error::TransactionLost("there was an election since it began, so run it again".into())
+            }
+            // The entry may be in the log.
+            Error::Stopped(_) | Error::Raft(_) => Error::LeadershipLost,
+            refusal => refusal,
+        })?;
+        match proposed.response {
+            Response::Conflict => Err(Error::Conflict),
+            Response::Executed(Executed { error: Some(message), .. }) => Err(SqlError::of_text(message).into()),
+            Response::Executed(_) => Ok(proposed.index),
+            other => unreachable!("a transaction is committed or not, but the answer was {other:?}"),
+        }
+    }
 }
 
 impl Transaction {
     /// Names the transaction before its next statement.
     pub fn name(&self) -> Name {
-        Name { mark: self.mark, from: self.store.applied_end().next }
+        Name { mark: self.mark, from: self.transactions.log.applied_end().next }
     }
 
     /// Runs a statement. After an error, the transaction is over, and nothing of it has happened.
     pub async fn run(&self, sql: String, parameters: Vec<Parameter>) -> Result<Answer, Error> {
         check_pragma(&sql)?;
         let statement = Statement { sql, parameters: Vec::new() };
-        self.store.check_foreign_keys(&[statement.clone()].into(), true)?;
+        foreign_keys::check(&self.transactions.observed, &[statement.clone()].into(), true)?;
         let sql = statement.sql;
-        Ok(self.session.run(sql, parameters, || self.store.last_change()).await?)
+        Ok(self.session.run(sql, parameters, || self.transactions.last_change()).await?)
     }
 
     /// Describes a statement without running it.
     pub async fn describe(&self, sql: String) -> Result<Description, Error> {
-        Ok(self.session.describe(sql, || self.store.last_change()).await??)
+        Ok(self.session.describe(sql, || self.transactions.last_change()).await??)
     }
 
     /// Commits the transaction. Returns the index of its entry; `None` if it has only read.
     ///
     /// Errors: [`Error::Conflict`], and those of [`Store::execute`].
     pub async fn commit(self: Box<Self>, author: Author) -> Result<Option<u64>, Failed> {
-        match self.session.finish(|| self.store.last_change()).await.map_err(Error::from)? {
+        match self.session.finish(|| self.transactions.last_change()).await.map_err(Error::from)? {
             Err(error) => Err(Failed { error: error.into(), open: Some(self) }),
             Ok(None) => Ok(None),
             Ok(Some(transaction)) => {
-                self.store.on_behalf_of(author).commit(transaction, self.term).await.map(Some).map_err(Failed::from)
+                self.transactions.commit(&author, transaction, self.term).await.map(Some).map_err(Failed::from)
             }
         }
     }
@@ -163,36 +217,6 @@ pub struct Failed {
 impl From<Error> for Failed {
     fn from(error: Error) -> Self {
         Self { error, open: None }
-    }
-}
-
-impl Store {
-    /// Writes a transaction that began in `term` to the log, and returns its index.
-    async fn commit(&self, mut transaction: command::Transaction, term: u64) -> Result<u64, Error> {
-        if self.free_space.is_used_up() {
-            return Err(Error::DiskLow);
-        }
-        if self.level() < ORDER_LEVEL {
-            // An older node would take the longer digests for a conflict, and differ from the others.
-            transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));
-        }
-        self.enqueue().await?;
-        let limits = self.limits(transaction.encoded_len(), None)?;
-        let proposed = self.propose_in(Some(term), Kind::Transaction(transaction), limits).await;
-        let proposed = proposed.map_err(|error| match error {
-            Error::LeaderNotFound if self.raft.state().term() != term => {
-                Error::TransactionLost("there was an election since it began, so run it again".into())
-            }
-            // The entry may be in the log.
-            Error::Stopped(_) | Error::Raft(_) => Error::LeadershipLost,
-            refusal => refusal,
-        })?;
-        match proposed.response {
-            Response::Conflict => Err(Error::Conflict),
-            Response::Executed(Executed { error: Some(message), .. }) => Err(SqlError::of_text(message).into()),
-            Response::Executed(_) => Ok(proposed.index),
-            other => unreachable!("a transaction is committed or not, but the answer was {other:?}"),
-        }
     }
 }
 

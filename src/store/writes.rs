@@ -1,9 +1,17 @@
 //! What was written, for people who want to see it: the node's log from its end to its beginning.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Error, Store};
+use parking_lot::Mutex;
+
+use super::Error;
+use super::members::Members;
+use rqlite_raft::Raft;
 use rqlite_raft::archive::Archived;
+use rqlite_raft::observed::Observed;
+use rqlite_raft::outcomes::Outcomes;
+
 pub use rqlite_raft::outcomes::Outcome;
 
 /// Bytes of the log that are read at once. A command that is larger than this is cut off.
@@ -20,7 +28,15 @@ pub struct End {
     pub time: Option<Duration>,
 }
 
-impl Store {
+/// Reads the entries that this node has applied.
+pub struct AppliedLog {
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) outcomes: Arc<Mutex<Outcomes>>,
+    pub(crate) members: Arc<Members>,
+}
+
+impl AppliedLog {
     /// Returns the end of what this node has applied. Never waits for the writer.
     pub fn applied_end(&self) -> End {
         let observed = self.observed.lock();
@@ -32,7 +48,7 @@ impl Store {
     /// None means that the log begins there. The caller makes sure that they are applied.
     pub async fn entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
         let mut entries = self.raft.log.before(end, PIECE).await.map_err(|error| Error::Raft(error.to_string()))?;
-        let skipped = self.identity().hello().skipped;
+        let skipped = self.members.identity().hello().skipped;
         for entry in entries.iter_mut().filter(|entry| skipped.contains(&entry.index)) {
             entry.command = None;
         }
@@ -42,5 +58,19 @@ impl Store {
     /// Returns what the entry at `index` has done here, as long as this process knows it.
     pub fn outcome(&self, index: u64) -> Outcome {
         self.outcomes.lock().get(index)
+    }
+
+    /// Returns the last entry that was proposed at `time` or before, as time since 1970. `None`: the log doesn't reach back to then.
+    pub async fn entry_at(&self, time: Duration) -> Result<Option<u64>, Error> {
+        let mut end = self.applied_end().next;
+        loop {
+            let entries = self.entries_before(end).await?;
+            let Some(first) = entries.first() else { return Ok(None) };
+            end = first.index;
+            let is_found = |proposed: Duration| proposed <= time;
+            if let Some(found) = entries.iter().rev().find(|entry| entry.time().is_some_and(is_found)) {
+                return Ok(Some(found.index));
+            }
+        }
     }
 }

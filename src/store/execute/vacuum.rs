@@ -3,16 +3,20 @@
 //!
 //! Only a request that contains nothing else runs like this. In a small database, a VACUUM takes less time as a whole.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Error, Proposed, Store};
+use super::Executor;
+use crate::Error;
 use rqlite_base::sql::{Class, classify, statements};
+use rqlite_base::world::spawn;
+use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
-use rqlite_storage::command::{Execute, Kind, Limits, Vacuum};
+use rqlite_storage::command::{Author, Execute, Kind, Limits, Vacuum};
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::value::StatementResult;
 
@@ -38,27 +42,31 @@ pub(super) fn is_vacuum(request: &Execute) -> bool {
     classify(sql) == Class::Vacuum && statements(sql).count() == 1
 }
 
-impl Store {
+impl Executor {
     /// Whether a VACUUM is divided into parts now.
     pub(crate) fn vacuums_in_parts(&self) -> bool {
         let is_large = self.free_space.used().is_ok_and(|bytes| bytes >= SMALL);
-        self.level() >= LEVEL && (is_large || self.world.chaos.should_inject("VACUUM in parts"))
+        self.format_version.level() >= LEVEL && (is_large || self.world.chaos.should_inject("VACUUM in parts"))
     }
 
     /// Runs a VACUUM to its end, even if the client disconnects. `None`: only SQLite itself can vacuum this database.
-    pub(super) async fn vacuum(&self, limit: Option<Duration>) -> Result<Option<(Executed, u64)>, Error> {
-        let store = self.clone();
+    pub(super) async fn vacuum(
+        self: &Arc<Self>,
+        author: Option<Author>,
+        limit: Option<Duration>,
+    ) -> Result<Option<(Executed, u64)>, Error> {
+        let executor = self.clone();
         let task = async move {
-            let vacuum = store.vacuums.wait(|| store.vacuum_to_the_end());
+            let vacuum = executor.vacuums.wait(|| executor.vacuum_to_the_end(author.as_ref()));
             match limit {
-                Some(limit) => timeout(limit, vacuum).await.unwrap_or_else(|_| Ok(Some(store.timed_out()))),
+                Some(limit) => timeout(limit, vacuum).await.unwrap_or_else(|_| Ok(Some(executor.timed_out()))),
                 None => vacuum.await,
             }
         };
-        rqlite_base::world::spawn(task).await.map_err(|_| Error::LeadershipLost)?
+        spawn(task).await.map_err(|_| Error::LeadershipLost)?
     }
 
-    async fn vacuum_to_the_end(&self) -> Result<Option<(Executed, u64)>, Error> {
+    async fn vacuum_to_the_end(&self, author: Option<&Author>) -> Result<Option<(Executed, u64)>, Error> {
         let (began, mut last) = (Instant::now(), 0);
         let bytes = if self.world.chaos.should_inject("VACUUM in tiny parts") { 1 } else { PART };
         for round in 0..ROUNDS {
@@ -67,13 +75,14 @@ impl Store {
                 let began_part = Instant::now();
                 // What a part writes must not come from the reserve. It may have to put the whole list of free pages in order, which
                 // takes less than a hundredth of the database.
-                let room = self.allowance()?.growth_bytes;
+                let room = self.proposer.allowance()?.growth_bytes;
                 if room > 0 && room < self.free_space.used().unwrap_or(0) / 100 {
                     return Err(Error::DiskLow);
                 }
-                self.enqueue().await?;
+                self.proposer.enqueue().await?;
                 let part = Kind::Vacuum(Vacuum { from, bytes, packs });
-                let Proposed { index, response } = self.propose(part, Limits::default()).await?;
+                let Proposed { index, response } =
+                    self.proposer.propose_for(author, None, part, Limits::default()).await?;
                 let Response::Vacuumed(vacuumed) = response else { return Err(Error::LeadershipLost) };
                 let Some(vacuumed) = vacuumed else { return Ok(None) };
                 let is_alone = index == last + 1;
@@ -115,7 +124,7 @@ impl Store {
 /// Lets one VACUUM run at a time. Those who wait for it share the next one, so a client that repeats its request again and again
 /// doesn't start as many.
 #[derive(Default)]
-pub struct Vacuums<T = (Executed, u64)> {
+pub(crate) struct Vacuums<T = (Executed, u64)> {
     /// Number of those that have begun.
     begun: AtomicU64,
     /// Held while one runs. Contains the result of the last one, if it has come to its end.

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Error, LOOK};
-use crate::Store;
+use super::{Error, LOOK, Members};
 use rqlite_raft::types::{Membership, Node, NodeId};
 
 /// What has to be changed in the current membership.
@@ -18,7 +17,7 @@ pub(super) enum Change {
     UpdateNode(NodeId, Node),
 }
 
-impl Store {
+impl Members {
     /// Changes the membership as `decide` says. If somebody else changes it meanwhile, `decide` is asked again.
     pub(super) async fn change(
         &self,

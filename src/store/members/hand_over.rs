@@ -1,22 +1,22 @@
 //! Decides who leads: hands leadership over, and lets a node without other voters elect itself.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Error, LOOK, run_to_completion};
-use crate::Store;
+use super::{Error, LOOK, Members, run_to_completion};
 use rqlite_raft::types::{Membership, NodeId};
 
-impl Store {
+impl Members {
     /// Hands leadership to the node `to`, or to the voter that has most of the log. Returns once another node leads.
-    pub async fn step_down(&self, to: Option<&str>, timeout: Duration) -> Result<(), Error> {
-        let members = self.members();
+    pub async fn step_down(self: &Arc<Self>, to: Option<&str>, timeout: Duration) -> Result<(), Error> {
+        let members = self.list();
         let member = match to {
             Some(to) => Some(members.iter().find(|member| member.id == to).ok_or(Error::NodeNotFound)?),
             None => None,
         };
-        if !self.is_leader() {
+        if !self.leadership.is_leader() {
             return Err(Error::NotLeader);
         }
         let ours = &self.options.node_id;
@@ -29,16 +29,16 @@ impl Store {
             Some(member) => NodeId::from(member.id.as_str()),
             None => self.closest_voter().ok_or(Error::NoPeer)?,
         };
-        let store = self.clone();
+        let this = self.clone();
         // The leader accepts no writes from now on until it is clear who leads. So this runs to its end, even if the
         // client disconnects.
-        run_to_completion(async move { store.hand_over(to, timeout).await }).await
+        run_to_completion(async move { this.hand_over(to, timeout).await }).await
     }
 
     async fn hand_over(&self, to: NodeId, timeout: Duration) -> Result<(), Error> {
         let deadline = Instant::now() + timeout;
-        let _suspended = self.consistency.lease.suspend();
-        self.consistency.lease.end(self.raft.hand_over(to).await?);
+        let _suspended = self.leadership.lease.suspend();
+        self.leadership.lease.end(self.raft.hand_over(to).await?);
         // If nobody has taken over within these two timeouts, nobody will.
         let timing = &self.options.timing;
         let patience = Instant::now() + timing.heartbeat_timeout + timing.election_timeout;

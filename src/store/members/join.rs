@@ -5,13 +5,13 @@
 //! ([`super::promote`]).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::change::{add, is_other, remove};
-use super::{Error, LOOK, Member, run_to_completion};
-use crate::Store;
+use super::{Error, LOOK, Member, Members, run_to_completion};
 use rqlite_base::level;
 use rqlite_raft::types::{Node, NodeId};
 
@@ -42,7 +42,7 @@ pub enum Joined {
     New,
 }
 
-impl Store {
+impl Members {
     /// Forms a cluster of `members`, which all get a vote. Several of them may do this at once with the same members:
     /// they all form the same cluster. Does nothing if this node has already been part of a cluster.
     pub async fn bootstrap(&self, members: BTreeMap<String, Node>) -> Result<(), Error> {
@@ -59,15 +59,15 @@ impl Store {
     /// Makes `joiner` a member. Returns once it is one, and has its vote if it joins as a voter.
     ///
     /// Source: `docs/reference/server.md`, on the node that receives a join request.
-    pub async fn join(&self, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
-        let (store, joiner) = (self.clone(), joiner.clone());
-        run_to_completion(async move { store.admit(&joiner, timeout).await }).await
+    pub async fn join(self: &Arc<Self>, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
+        let (members, joiner) = (self.clone(), joiner.clone());
+        run_to_completion(async move { members.admit(&joiner, timeout).await }).await
     }
 
     async fn admit(&self, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
         let deadline = Instant::now() + timeout;
         let id = NodeId::from(joiner.id.as_str());
-        let members = self.members();
+        let members = self.list();
         // A member may have been restarted with another version (`engine`).
         let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
         let ours = self.observed.lock().engine.clone();
@@ -75,9 +75,10 @@ impl Store {
             return Err(Error::OtherEngine { ours, theirs: joiner.engine.clone() });
         }
         // The level may have risen since the node connected.
-        let known = self.client.peers().get(&joiner.id).map_or(level::FIRST, |hello| level::named(hello.level));
-        if known < self.level() {
-            return Err(Error::TooOld(level::release(self.level())));
+        let known = self.hello(&joiner.id).map_or(level::FIRST, |hello| level::named(hello.level));
+        let required = level::named(self.observed.lock().level);
+        if known < required {
+            return Err(Error::TooOld(level::release(required)));
         }
         if members.iter().any(|member| member.id != joiner.id && member.node.raft_addr == joiner.raft_addr) {
             return Err(Error::DuplicateAddress(joiner.raft_addr.clone()));
@@ -110,14 +111,14 @@ impl Store {
             wants_vote: joiner.voter,
             instance: joiner.instance.clone(),
         };
-        let history = timeout_at(deadline, self.history.lock()).await.map_err(|_| Error::Timeout)?;
+        let history = timeout_at(deadline, self.join_lock.lock()).await.map_err(|_| Error::Timeout)?;
         self.wait_for_purge(deadline).await?;
         self.change(deadline, |membership| add(membership, &id, &node)).await?;
         drop(history);
         if joined == Joined::Already {
             // Maybe nothing was written, and then nobody has confirmed that this node still leads. Another leader may have
             // removed the joining node, which would then wait forever.
-            let confirmed = self.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
+            let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
             let confirmed = timeout_at(deadline, confirmed).await.map_err(|_| Error::Timeout)?;
             if !matches!(confirmed, Ok(Ok(_))) {
                 self.world.chaos.reached("members: a replaced leader was asked");
@@ -129,11 +130,11 @@ impl Store {
         }
         // A member without a vote stays one, whatever it asks for now.
         let is_done = |member: &Member| member.id == joiner.id && (member.is_voter || !member.node.wants_vote);
-        while joiner.voter && joined != Joined::Already && !self.members().iter().any(is_done) {
+        while joiner.voter && joined != Joined::Already && !self.list().iter().any(is_done) {
             if Instant::now() >= deadline {
                 return Err(Error::Timeout);
             }
-            // `Store::is_leader` would be wrong here. If the joining node is the second voter, this leader has no
+            // `Leadership::is_leader` would be wrong here. If the joining node is the second voter, this leader has no
             // quorum until the new voter answers.
             if !self.raft.is_leader() {
                 return Err(Error::NotLeader);
@@ -152,14 +153,16 @@ impl Store {
     }
 
     /// Removes the node `id` from the cluster. Does nothing if the node isn't a member.
-    pub async fn remove(&self, id: &str, timeout: Duration) -> Result<(), Error> {
-        let (store, id) = (self.clone(), NodeId::from(id));
-        run_to_completion(async move { store.expel(&id, timeout).await }).await
+    pub async fn remove(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<(), Error> {
+        let (members, id) = (self.clone(), NodeId::from(id));
+        run_to_completion(async move { members.expel(&id, timeout).await }).await
     }
 
     async fn expel(&self, id: &NodeId, timeout: Duration) -> Result<(), Error> {
-        let (deadline, leads) =
-            (Instant::now() + timeout, id.as_str() == self.options.node_id && self.is_leader() && self.has_vote(id));
+        let (deadline, leads) = (
+            Instant::now() + timeout,
+            id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id),
+        );
         let members = self.raft.membership().await?;
         // If somebody else has removed the node just now, that may still be lost.
         while members.membership().get_node(id).is_none() && self.raft.state().cluster_committed() < *members.log_id() {
@@ -182,7 +185,7 @@ impl Store {
     /// Waits until the log that a boot discarded is purged, because a new member must never be sent it
     /// (`docs/design/hazards.md#h12`).
     async fn wait_for_purge(&self, deadline: Instant) -> Result<(), Error> {
-        let void = self.machine.call(|machine| machine.applied().void).await;
+        let void = self.raft.machine.call(|machine| machine.applied().void).await;
         while self.raft.state().purged() < void {
             if Instant::now() >= deadline {
                 return Err(Error::Timeout);

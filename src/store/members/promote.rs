@@ -1,12 +1,13 @@
 //! Completes on the leader what a join or a recovery has begun, and keeps the addresses of the members up to date.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, is_other, promoted, update};
-use super::{Error, LOOK, Member};
+use super::{Error, LOOK, Member, Members};
 use crate::Store;
 use rqlite_raft::types::{Node, NodeId};
 
@@ -24,18 +25,24 @@ const PROMOTION: Duration = Duration::from_secs(10);
 /// returns.
 pub fn promote(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        let members = store.members();
         let mut outdated: Option<((NodeId, Node), Instant)> = None;
         loop {
             sleep(LOOK).await;
-            if let Some(Err(error)) = store.settle().await {
+            if !store.is_leader() {
+                outdated = None;
+                store.wait_for_leadership().await;
+                continue;
+            }
+            if let Some(Err(error)) = members.settle().await {
                 tracing::debug!(%error, "the recovery is not over yet");
             }
-            let found = store.next_outdated();
+            let found = members.next_outdated();
             if found != outdated.as_ref().map(|(found, _)| found.clone()) {
                 outdated = found.map(|found| (found, Instant::now()));
             } else if let Some(((id, node), _)) = outdated.take_if(|(_, since)| since.elapsed() >= UPDATE_AFTER) {
                 let updated =
-                    store.change(Instant::now() + PROMOTION, |membership| update(membership, &id, &node)).await;
+                    members.change(Instant::now() + PROMOTION, |membership| update(membership, &id, &node)).await;
                 match updated {
                     Ok(()) => tracing::info!("node {id} is now at {}", node.raft_addr),
                     Err(error) => {
@@ -43,8 +50,8 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
                     }
                 }
             }
-            let Some(id) = store.next_voter() else { continue };
-            let promoted = store.change(Instant::now() + PROMOTION, |membership| Ok(promoted(membership, &id))).await;
+            let Some(id) = members.next_voter() else { continue };
+            let promoted = members.change(Instant::now() + PROMOTION, |membership| Ok(promoted(membership, &id))).await;
             match promoted {
                 Ok(()) => tracing::info!("node {id} has caught up and is now a voter"),
                 Err(error) => tracing::debug!(%id, %error, "a node that has joined could not get its vote yet"),
@@ -53,11 +60,11 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
     })
 }
 
-impl Store {
+impl Members {
     /// Ends a recovery if this node leads one. In a recovery, members without a vote also take part in the first
     /// election, because they may have the most complete log. If such a member was elected, it hands over leadership.
-    async fn settle(&self) -> Option<Result<(), Error>> {
-        if !self.is_leader() {
+    async fn settle(self: &Arc<Self>) -> Option<Result<(), Error>> {
+        if !self.leadership.is_leader() {
             return None;
         }
         let last = {
@@ -82,10 +89,10 @@ impl Store {
     /// version or a recovery has left out its data directory. Such a directory counts only if the member has acknowledged
     /// entries of this leader, so that it is certainly its own.
     fn next_outdated(&self) -> Option<(NodeId, Node)> {
-        if !self.is_leader() {
+        if !self.leadership.is_leader() {
             return None;
         }
-        self.members().into_iter().find_map(|Member { id, node: known, .. }| {
+        self.list().into_iter().find_map(|Member { id, node: known, .. }| {
             let id = NodeId::from(id.as_str());
             let (raft_addr, http_addr, instance) = match id.as_str() == self.options.node_id {
                 true => {
@@ -93,7 +100,7 @@ impl Store {
                     (raft_addr, http_addr, instance)
                 }
                 false => {
-                    let hello = self.client.peers().get(id.as_str())?;
+                    let hello = self.hello(id.as_str())?;
                     (hello.raft_addr, hello.http_addr, hello.instance)
                 }
             };
@@ -111,7 +118,7 @@ impl Store {
 
     /// Returns a member that is to get its vote and has caught up.
     fn next_voter(&self) -> Option<NodeId> {
-        if !self.is_leader() {
+        if !self.leadership.is_leader() {
             return None;
         }
         let state = self.raft.state();

@@ -6,40 +6,39 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::time::timeout;
 
-use super::{Moment, PastDatabase};
+use super::{Moment, PastDatabase, TimeTravel};
+use crate::Error;
 use crate::history::Base;
 use crate::replay::Replay;
-use crate::{Error, Store};
 use rqlite_base::world::Lane;
-use rqlite_storage::db::temporary::TemporaryDirectory;
 
 /// How long to wait for the writer's lane, which a long statement may hold.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-impl Store {
+impl TimeTravel {
     /// Returns the database as it was after the entry at `index`, which belongs to `line`. `None`: that is before the last checkpoint, or
     /// this node can't have it now.
     pub async fn restore_recent(&self, line: &str, index: u64) -> Result<Option<PastDatabase>, Error> {
-        if !self.is_ready() || index >= self.applied_end().next {
+        if !self.consistency.is_ready() || index >= self.log.applied_end().next {
             return Ok(None);
         }
         let Ok(leased) = timeout(PATIENCE, self.machine.call(|machine| machine.lease_clean())).await else {
             return Ok(None);
         };
-        let Some((lease, applied)) = leased.map_err(|fault| self.stop(fault))? else { return Ok(None) };
+        let Some((lease, applied)) = leased.map_err(|fault| self.fatal.stop(fault))? else { return Ok(None) };
         let Some(base) = Base::new(applied, String::new()).ok().filter(|base| base.index <= index) else {
             return Ok(None);
         };
 
         let failed = |error: io::Error| Error::Backup(error.to_string());
-        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.temporary("restore"));
+        let directory = self.temporaries.directory();
         let (disk, file) = (self.world.disk.clone(), directory.path().join("base.sqlite"));
         disk.create_dir(directory.path()).map_err(failed)?;
         let lane = Lane::background(&*self.world.lanes, "backup", ());
         let file = lane.call(move |()| lease.copy_to(&*disk, &file).map(|()| file)).await.map_err(failed)?;
 
         let mut replay = Replay::begin(&self.world, directory.path(), file, &base).await?;
-        let (mut entries, mut time) = (self.archived(base.index + 1, index).await, base.time);
+        let (mut entries, mut time) = (self.archive.archived(base.index + 1, index).await, base.time);
         for next in base.index + 1..=index {
             let entry = entries.next().await.transpose().map_err(failed)?.filter(|entry| entry.index == next);
             let entry = entry.ok_or_else(|| Error::Backup(format!("log entry {next} isn't there any more")))?;

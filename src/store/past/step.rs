@@ -8,13 +8,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::PastDatabase;
-use crate::load::intake::{Failure, Intake};
-use crate::load::{Received, measure};
-use crate::{Error, Store};
-use rqlite_base::world::{Disk, Lane, Open};
+use crate::Error;
+use crate::backup::Backups;
+use crate::consistency::Consistency;
+use crate::execute::Executor;
+use crate::load::Loads;
+use crate::temporaries::Temporaries;
+use crate::upload::convert::{Failure, Intake};
+use crate::upload::{Received, Uploads, measure};
+use rqlite_base::world::{Disk, Lane, Open, World, spawn};
 use rqlite_import::Error as Unfit;
-use rqlite_raft::machine::Leased;
-use rqlite_storage::command::{Execute, Statements};
+use rqlite_raft::machine::{Leased, Machine};
+use rqlite_storage::command::{Execute, Kind, Statements};
 use rqlite_storage::db::difference::writes::{Plan, Purpose, Script};
 use rqlite_storage::db::difference::{self, Comparison, Counts, Difference, States, Stop};
 use rqlite_storage::db::execute::Executed;
@@ -50,11 +55,23 @@ enum Written {
     Failed(Failure),
 }
 
-impl Store {
+/// Compares the database with copies of it and reverts it to them, for one client.
+pub struct Undo {
+    pub(crate) world: World,
+    pub(crate) machine: Lane<Machine>,
+    pub(crate) temporaries: Arc<Temporaries>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) loads: Loads,
+}
+
+impl Undo {
     /// Returns what a restore would do now. The inner error is for the client. `permit` is held until the work has ended. Only the leader
     /// can do this.
     pub async fn compare(
-        &self,
+        self,
         step: &Step,
         permit: impl Send + 'static,
     ) -> Result<Result<Difference, difference::Error>, Error> {
@@ -65,14 +82,14 @@ impl Store {
     /// Takes a step back, with one entry. If its statements have more than `most` bytes, they are loaded as a text. The inner error is
     /// for the client: nothing was changed. `permit` is held until the work has ended, even if the client gives up before.
     pub async fn take_back(
-        &self,
+        self,
         step: &Step,
         most: usize,
         permit: impl Send + Sync + 'static,
     ) -> Result<Result<Restored, difference::Error>, Error> {
         let (tables, permit) = (step.tables.clone(), Arc::new(permit));
         let foreign_keys = self.machine.call(|machine| machine.applied().foreign_keys).await;
-        let intake = self.intake(1);
+        let intake = self.uploads.intake(1);
         let plan = move |comparison: &Comparison| write(comparison.plan(&tables, foreign_keys)?, most, intake);
         let (outcome, index) = match self.look(step, permit.clone(), plan).await? {
             Ok(Written::Entry(statements, purpose)) if statements.is_empty() => {
@@ -80,20 +97,21 @@ impl Store {
                 return Ok(tables.map(|tables| Restored { index: None, tables }));
             }
             Ok(Written::Entry(statements, purpose)) => {
-                let (executed, index) = self.execute(Execute { statements, transaction: true }, None).await?;
+                let request = Execute { statements, transaction: true };
+                let (executed, index) =
+                    self.executor.run(self.loads.author.as_ref(), request, Kind::Execute, None).await?;
                 (purpose.outcome(&executed), index)
             }
             Ok(Written::Text(file, received, purpose)) => {
-                let store = self.clone();
                 let loading = async move {
                     let _permit = permit;
-                    store.replicate(file, received, None).await
+                    self.loads.replicate(file, received, None).await
                 };
-                let loaded = rqlite_base::world::spawn(loading).await;
+                let loaded = spawn(loading).await;
                 let (executed, index) = loaded.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??;
                 (purpose.outcome_of_text(&executed.unwrap_or_default()), index)
             }
-            Ok(Written::Failed(failure)) => return Err(self.refused(failure)),
+            Ok(Written::Failed(failure)) => return Err(self.uploads.refused(failure)),
             Err(error) => return Ok(Err(error)),
         };
         Ok(outcome.map(|tables| Restored { index: Some(index), tables }))
@@ -101,24 +119,23 @@ impl Store {
 
     /// Replaces the whole database with a copy, and returns the index of the entry that does it. `permit` is held until that is done, even
     /// if the client gives up before.
-    pub async fn replace_with(&self, copy: Arc<PastDatabase>, permit: impl Send + 'static) -> Result<u64, Error> {
-        let store = self.clone();
+    pub async fn replace_with(self, copy: Arc<PastDatabase>, permit: impl Send + 'static) -> Result<u64, Error> {
         let replacing = async move {
             let _permit = permit;
-            let (disk, path) = (store.world.disk.clone(), store.temporary("upload"));
+            let (disk, path) = (self.world.disk.clone(), self.temporaries.path("upload"));
             // The load takes its file away, and others may still read the copy.
             let file = TemporaryFile::new(disk.clone(), path.clone());
-            let lane = Lane::background(&*store.world.lanes, "load", ());
+            let lane = Lane::background(&*self.world.lanes, "load", ());
             let copied = lane.call(move |()| {
                 duplicate(&*disk, &copy.file, &path)?;
                 measure(&*disk, &path)
             });
             let mut received =
                 copied.await.map_err(|error| Error::Raft(format!("copying the file to load: {error}")))?;
-            store.check_received(file.path(), &mut received, ()).await?;
-            store.replicate(file, received, None).await.map(|(_, index)| index)
+            self.uploads.check_received(file.path(), &mut received, ()).await?;
+            self.loads.replicate(file, received, None).await.map(|(_, index)| index)
         };
-        rqlite_base::world::spawn(replacing).await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
+        spawn(replacing).await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
     }
 
     /// Runs `work` with both states of a step and the state now.
@@ -128,8 +145,8 @@ impl Store {
         permit: impl Send + 'static,
         work: impl FnOnce(&Comparison) -> Result<T, difference::Error> + Send + 'static,
     ) -> Result<Result<T, difference::Error>, Error> {
-        self.read_index(TIMEOUT).await?;
-        let (Leased { lease, .. }, _, running) = self.lease(Instant::now() + TIMEOUT).await?;
+        self.consistency.read_index(TIMEOUT).await?;
+        let (Leased { lease, .. }, _, running) = self.backups.lease(Instant::now() + TIMEOUT).await?;
         let (step, vfs, stop) = (step.clone(), self.world.disk.sqlite_vfs().to_string(), Stop::default());
         let handle = stop.handle();
         let lane = Lane::background(&*self.world.lanes, "compare", ());

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use encoding_rs::UTF_8;
 use sha2::{Digest, Sha256};
 
-use super::{Received, Receiver, SPACE_CHECK_BYTES};
+use super::{Received, Receiver, SPACE_CHECK_BYTES, Uploads};
+use crate::Error;
 use crate::execute::check_pragma;
 use crate::free_space::FreeSpace;
-use crate::{Error, Store};
 use rqlite_base::world::{Disk, File, Lane, Open};
 use rqlite_import::dump::{self, Content, Options};
 use rqlite_import::encoding::{self, Found, Utf8};
@@ -28,17 +28,17 @@ const HEAD: usize = 256;
 /// How often a file may be compressed, such as a zip archive with a .gz file.
 pub(super) const LAYERS_MAX: usize = 2;
 
-impl Store {
+impl Uploads {
     /// Unpacks and converts the uploaded `file`. `encoding` is what the client says about a text. `permit` is held until
     /// the work has ended, even if the caller gives up before that.
-    pub(super) async fn take_in(
+    pub(crate) async fn take_in(
         &self,
         file: TemporaryFile,
         received: Received,
         encoding: Option<String>,
         permit: impl Send + 'static,
     ) -> Result<(TemporaryFile, Received), Error> {
-        let length_max = match self.statement_bytes() {
+        let length_max = match self.proposer.statement_bytes() {
             0 => dump::LENGTH_MAX,
             // A node needs twice as much memory to run it (`db/load_text.rs`).
             bytes => dump::LENGTH_MAX.min(bytes as usize / 2),
@@ -56,11 +56,12 @@ impl Store {
     }
 
     /// Refuses a SQL text whose values would change in this database, because it has another encoding.
-    pub(super) async fn check_encoding(&self, text: &Received) -> Result<(), Error> {
+    pub(crate) async fn check_encoding(&self, text: &Received) -> Result<(), Error> {
         if !text.depends_on_encoding {
             return Ok(());
         }
-        let here = self.machine.call(|machine| machine.text_encoding()).await.map_err(|fault| self.stop(fault))?;
+        let here =
+            self.machine.call(|machine| machine.text_encoding()).await.map_err(|fault| self.fatal.stop(fault))?;
         if here == text.text_encoding {
             return Ok(());
         }
@@ -75,7 +76,7 @@ impl Store {
 
     /// Returns what it takes to convert a file, with names for that many new ones.
     pub(crate) fn intake(&self, files: usize) -> Intake {
-        let paths = (0..files).map(|_| self.temporary("upload")).collect();
+        let paths = (0..files).map(|_| self.temporaries.path("upload")).collect();
         Intake { disk: self.world.disk.clone(), space: self.free_space.clone(), paths }
     }
 

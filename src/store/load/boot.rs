@@ -12,9 +12,11 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::load::{BodyKind, HEADER, body_kind, refusal};
-use super::{Error, Proposed, Store, draw_id};
-use rqlite_base::world::Lane;
+use super::{Loads, refusal};
+use crate::upload::{BodyKind, HEADER, body_kind};
+use crate::{Error, draw_id};
+use rqlite_base::world::{Lane, spawn};
+use rqlite_raft::consensus::Proposed;
 use rqlite_raft::load::Spool;
 use rqlite_raft::machine::{Refusal, Response};
 use rqlite_storage::command::{Boot, Kind, Limits, LoadContent};
@@ -27,14 +29,14 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a boot waits until the archive has everything that was written before it.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Store {
+impl Loads {
     /// Replaces the database with the file in `body`. `announced` is the length of the body, if known. `permit` is held
     /// until the work has ended, even if the client disconnects before that. Returns the warnings of the check.
     ///
     /// Errors: [`Error::TooShort`], [`Error::NotSqlite`], [`Error::NotLeader`], [`Error::NotSingleNode`],
     ///         [`Error::InvalidData`], in this order; nothing was changed.
     pub async fn boot<S, E>(
-        &self,
+        self,
         mut body: S,
         announced: Option<u64>,
         permit: OwnedSemaphorePermit,
@@ -53,30 +55,29 @@ impl Store {
         if body_kind(&head) == BodyKind::Text {
             return Err(Error::NotSqlite);
         }
-        if !self.is_leader() {
+        if !self.leadership.is_leader() {
             return Err(Error::NotLeader);
         }
         // This is checked again when the entry is applied. Checking it here saves a useless upload.
-        if self.is_alone().await != Ok(true) {
+        if self.members.is_alone().await != Ok(true) {
             return Err(Error::NotSingleNode);
         }
         if body_kind(&head) == BodyKind::Gzip {
             return Err(Error::InvalidData("gzip-compressed, decompress it first".into()));
         }
-        let path = self.temporary("boot");
-        let file = TemporaryFile::new(self.world.disk.clone(), path.clone());
+        let file = self.temporaries.file("boot");
+        let path = file.path().to_path_buf();
         let body = stream::iter([Ok(Bytes::from(head))]).chain(body);
-        let received = self.receive(body, announced, path.clone()).await?.expect("the body has a header");
+        let received = self.uploads.receive(body, announced, path.clone()).await?.expect("the body has a header");
         assert_eq!(received.content, LoadContent::Database, "other content was refused above");
         let sha256 = received.sha256;
         let permit = Arc::new(permit);
-        let warnings = self.check_and_rebuild(&path, permit.clone()).await?.warnings;
+        let warnings = self.uploads.check_and_rebuild(&path, permit.clone()).await?.warnings;
 
-        let store = self.clone();
         // From here on the boot runs to its end, even if the client disconnects.
-        let task = rqlite_base::world::spawn(async move {
+        let task = spawn(async move {
             let _permit = permit;
-            store.swap(file, sha256).await.map(|()| warnings)
+            self.swap(file, sha256).await.map(|()| warnings)
         });
         task.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
     }
@@ -87,10 +88,10 @@ impl Store {
         let prepared = lane.call(move |_| check::prepare(&*disk, &path)).await;
         prepared.map_err(|error| Error::Raft(format!("preparing the new database: {error}")))?;
 
-        self.wait_for_archive(ARCHIVE_TIMEOUT).await;
+        self.archive.wait_for_archive(ARCHIVE_TIMEOUT).await;
         let spool = self.world.entropy.next_u64();
-        self.machine.call(move |machine| machine.add_spool(Spool { id: spool, file })).await;
-        let _history = self.history.lock().await;
+        self.raft.machine.call(move |machine| machine.add_spool(Spool { id: spool, file })).await;
+        let _history = self.members.join_lock.lock().await;
         let boot = Kind::Boot(Boot { spool, incarnation: draw_id(&self.world), sha256 });
         let index = match self.propose(boot, Limits::default()).await {
             Ok(Proposed { index, response: Response::Done }) => index,
@@ -102,7 +103,7 @@ impl Store {
             }
             Ok(Proposed { response, .. }) => return Err(Error::LoadUnknown(refusal(&response))),
             Err(error) => {
-                self.machine.call(move |machine| machine.forget_spool(spool)).await;
+                self.raft.machine.call(move |machine| machine.forget_spool(spool)).await;
                 return Err(error);
             }
         };

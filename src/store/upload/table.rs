@@ -1,6 +1,6 @@
 //! Reads the table in an uploaded file for the console, which needs no reader of its own because of that.
 //!
-//! Nothing is written to the log here. To be imported, the table becomes SQL text, which [`Store::load`] takes like any other.
+//! Nothing is written to the log here. To be imported, the table becomes SQL text, which [`crate::load::Loads::load`] takes like any other.
 
 use std::io::{self, Read, Seek};
 
@@ -8,14 +8,13 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use serde_json::Value;
 
-use super::intake::{Failure, Intake, LAYERS_MAX, Reading};
-use super::{CHUNK, Received};
-use crate::{Error, Store};
+use super::convert::{Failure, Intake, LAYERS_MAX, Reading};
+use super::{CHUNK, Received, Uploads};
+use crate::Error;
 use rqlite_base::panics::contain;
 use rqlite_base::world::{File, Lane};
-use rqlite_import::Error as Unfit;
-use rqlite_import::packing;
 use rqlite_import::table::{Limits, Options, Table};
+use rqlite_import::{Error as Unfit, packing};
 use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Number of rows in a preview.
@@ -66,7 +65,7 @@ pub struct SqlText {
     pub length: u64,
 }
 
-impl Store {
+impl Uploads {
     /// Reads the table in `body`. The inner error is about the file. `announced` is the length of the body, if known. The work takes
     /// about `memory` bytes at most. `permit` is held until it has ended, even if the client disconnects before that.
     pub async fn read_table<S, E>(
@@ -81,8 +80,8 @@ impl Store {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
-        let path = self.temporary("upload");
-        let file = TemporaryFile::new(self.world.disk.clone(), path.clone());
+        let file = self.temporaries.file("upload");
+        let path = file.path().to_path_buf();
         let Some(received) = self.receive(body, announced, path).await? else {
             return Ok(Err(Unfit::Unusable("the file is empty".into())));
         };

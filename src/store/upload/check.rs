@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Received, measure};
-use crate::{Error, Store};
+use super::{Received, Uploads, measure};
+use crate::Error;
 use rqlite_base::world::Lane;
 use rqlite_storage::db::check::{self, CheckError, Findings};
 
@@ -18,14 +18,14 @@ pub(crate) struct Checked {
     was_changed: bool,
 }
 
-impl Store {
+impl Uploads {
     /// Checks whether the temporary file at `path` can become the database, and changes it as a load would. `permit` is held until the
     /// work has ended, even if the caller gives up before that.
     pub async fn check(&self, path: &Path, permit: impl Send + 'static) -> Result<(), Error> {
         self.check_and_rebuild(path, Arc::new(Mutex::new(permit))).await.map(drop)
     }
 
-    /// Does the same as [`Store::check`] for a file that goes through the log, and returns the warnings. `received` keeps its SHA-256
+    /// Does the same as [`Uploads::check`] for a file that goes through the log, and returns the warnings. `received` keeps its SHA-256
     /// even if the file changes: that is how a cluster recognizes the backup that it was loaded from.
     pub(crate) async fn check_received(
         &self,
@@ -68,7 +68,7 @@ impl Store {
     }
 
     /// Returns the length and the checksums of a file.
-    pub(super) async fn measure(&self, path: &Path) -> Result<Received, Error> {
+    pub(crate) async fn measure(&self, path: &Path) -> Result<Received, Error> {
         let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
         let measured = Lane::background(&*self.world.lanes, "load", ()).call(move |()| measure(&*disk, &path)).await;
         measured.map_err(|error| Error::Raft(format!("reading the file to load: {error}")))

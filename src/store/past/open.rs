@@ -8,13 +8,13 @@ use futures::Stream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::past::{FILE, Moment, PastDatabase};
-use crate::{Error, Store};
-use rqlite_base::world::Lane;
+use super::{FILE, Moment, PastDatabase, TimeTravel};
+use crate::Error;
+use rqlite_base::world::{Lane, spawn};
 use rqlite_raft::machine::Leased;
 use rqlite_storage::command::LoadContent;
 use rqlite_storage::db::check;
-use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
+use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_storage::db::value::StatementResult;
 
 /// How long a copy of the database may wait for a quorum, and for an open load to end.
@@ -23,11 +23,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Files have random numbers below this one, which people may have to type.
 const NUMBERS: u64 = 1_000_000_000;
 
-impl Store {
+impl TimeTravel {
     /// Opens the file in `body`. SQL text stands for the database that it makes of an empty one. The arguments are those of
-    /// [`Store::load_encoded`].
+    /// [`crate::load::Loads::load_encoded`].
     pub async fn open_upload<S, E>(
-        &self,
+        self: &Arc<Self>,
         body: S,
         announced: Option<u64>,
         encoding: Option<String>,
@@ -36,20 +36,20 @@ impl Store {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
-        let (permit, file) = (Arc::new(permit), TemporaryFile::new(self.world.disk.clone(), self.temporary("upload")));
-        let received = self.receive(body, announced, file.path().into()).await?;
+        let (permit, file) = (Arc::new(permit), self.temporaries.file("upload"));
+        let received = self.uploads.receive(body, announced, file.path().into()).await?;
         let received = received.ok_or_else(|| Error::InvalidData("the file is empty".into()))?;
-        let (file, received) = self.take_in(file, received, encoding, permit.clone()).await?;
+        let (file, received) = self.uploads.take_in(file, received, encoding, permit.clone()).await?;
         if received.content == LoadContent::Database {
             return self.open_file(file, None, permit).await;
         }
-        let store = self.clone();
+        let time_travel = self.clone();
         // Nothing can interrupt the text, so the permit is held even if the client disconnects.
-        let building = rqlite_base::world::spawn(async move {
-            let (built, _, executed) = store.build(file.path(), &received).await?;
+        let building = spawn(async move {
+            let (built, _, executed) = time_travel.uploads.build(file.path(), &received).await?;
             match executed.results.into_iter().next() {
                 Some(StatementResult::Error(why)) => Err(Error::InvalidData(why)),
-                _ => store.open_file(built, None, permit).await,
+                _ => time_travel.open_file(built, None, permit).await,
             }
         });
         building.await.map_err(|_| Error::Stopped("the node is stopping".into()))?
@@ -57,13 +57,13 @@ impl Store {
 
     /// Opens a copy of the database as it is now. Only the leader can do this.
     pub async fn open_present(&self) -> Result<PastDatabase, Error> {
-        self.admit_copy()?;
+        self.free_space.admit_copy()?;
         let time = self.world.clock.unix_now();
         let deadline = Instant::now() + TIMEOUT;
-        self.read_index(TIMEOUT).await?;
-        let (Leased { lease, .. }, _, _running) = self.lease(deadline).await?;
+        self.consistency.read_index(TIMEOUT).await?;
+        let (Leased { lease, .. }, _, _running) = self.backups.lease(deadline).await?;
         let disk = self.world.disk.clone();
-        let file = TemporaryFile::new(disk.clone(), self.temporary("backup"));
+        let file = self.temporaries.file("backup");
         let copy = move |(): &mut ()| lease.copy_to(&*disk, file.path()).map(|()| file);
         let copied = Lane::background(&*self.world.lanes, "backup", ()).call(copy).await;
         self.keep_file(copied.map_err(|error| Error::Backup(error.to_string()))?, Some(time))
@@ -77,7 +77,7 @@ impl Store {
         time: Option<Duration>,
         permit: impl Clone + Send + 'static,
     ) -> Result<(PastDatabase, Vec<String>), Error> {
-        let warnings = self.check_and_rebuild(file.path(), permit.clone()).await?.warnings;
+        let warnings = self.uploads.check_and_rebuild(file.path(), permit.clone()).await?.warnings;
         let disk = self.world.disk.clone();
         let prepare = move |(): &mut ()| {
             let _permit = permit;
@@ -88,7 +88,11 @@ impl Store {
     }
 
     fn keep_file(&self, file: TemporaryFile, time: Option<Duration>) -> Result<PastDatabase, Error> {
-        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.temporary("restore"));
-        self.open_copy(directory, file.path(), Moment { line: FILE.into(), index: self.random() % NUMBERS, time })
+        let directory = self.temporaries.directory();
+        self.open_copy(
+            directory,
+            file.path(),
+            Moment { line: FILE.into(), index: self.world.entropy.next_u64() % NUMBERS, time },
+        )
     }
 }

@@ -1,12 +1,13 @@
 //! Asks the other voters whether a load can be committed. A majority must be able to take the load, and none of the
 //! voters that answer may refuse it.
 
-use super::{Error, Node, Store};
+use super::Loads;
+use crate::{Error, Node};
 use rqlite_raft::stage;
 use rqlite_raft::target::Target;
 use rqlite_raft::types::NodeId;
 
-impl Store {
+impl Loads {
     /// Asks the other voters whether they can take the load `load_id`, whose last chunk is at `index`. This node can
     /// take it.
     ///
@@ -14,13 +15,13 @@ impl Store {
     pub(super) async fn staged_elsewhere(&self, load_id: u64, index: u64) -> Result<(), Error> {
         let others: Vec<(Target, String)> = {
             let state = self.raft.state();
-            let is_other = |id: &NodeId| id.as_str() != self.options.node_id && state.is_voter(id.as_str());
+            let is_other = |id: &NodeId| id.as_str() != self.members.id() && state.is_voter(id.as_str());
             let others = state.membership().nodes().filter(|(id, _)| is_other(id));
             let target = |id: &NodeId, node: &Node| Target { id: id.clone(), instance: node.instance.clone() };
             others.map(|(id, node)| (target(id, node), node.raft_addr.clone())).collect()
         };
         let voters = others.len() + 1;
-        let staged = stage::ask(&self.client, others, load_id, index).await;
+        let staged = stage::ask(&self.members.client, others, load_id, index).await;
         match staged.refusal {
             Some(refusal) => Err(Error::Raft(refusal)),
             None if (staged.ready + 1) * 2 <= voters => Err(Error::LeaderNotFound),

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::Store;
+use super::Checkpointer;
 use rqlite_raft::log::{GROWTH, SEGMENT_BYTES};
 use rqlite_raft::state::Follower;
 
@@ -80,7 +80,7 @@ impl Need {
     }
 }
 
-impl Store {
+impl Checkpointer {
     /// Whether the log that is kept for the archive has to be purged, although nothing new was written. On a full disk, nothing
     /// can be written before that.
     pub(super) fn keeps_too_much(&self) -> bool {

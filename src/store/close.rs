@@ -1,0 +1,73 @@
+//! Stops the store: on request, after a fault, or only for writes because the disk is full.
+
+use std::future::pending;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::Store;
+use super::checkpoint::Purge;
+
+/// How long a leader that stops waits until the archive has its last writes.
+const LAST_UPLOAD: Duration = Duration::from_secs(3);
+
+/// How long closing the store may take, and how much of it the last checkpoint has at least.
+const CLOSE: Duration = Duration::from_secs(8);
+const LAST_CHECKPOINT: Duration = Duration::from_secs(1);
+
+impl Store {
+    /// Waits until this node can't go on, and returns the reason.
+    pub async fn failed(&self) -> String {
+        let raft_stopped = async {
+            let why = self.parts.raft.stopped().await;
+            if self.parts.is_retired.load(Ordering::Relaxed) { pending().await } else { why }
+        };
+        tokio::select! {
+            biased;
+            why = self.parts.fatal.wait() => why,
+            why = raft_stopped => why,
+        }
+    }
+
+    /// Does the same as [`Store::close_by`], within some seconds.
+    pub async fn close(&self) {
+        self.close_by(Instant::now() + CLOSE).await;
+    }
+
+    /// Ends the work that still runs, makes a last checkpoint, so that the next start has nothing to replay, and shuts Raft down. What
+    /// isn't done at `deadline` is given up.
+    pub async fn close_by(&self, deadline: Instant) {
+        let archive = async {
+            if self.parts.leadership.is_leader() {
+                self.parts.archive.wait_for_archive(LAST_UPLOAD).await;
+            }
+            self.parts.sqlite_upgrade.finish_log().await;
+        };
+        // The archive may be waiting for a part of the log. A copy of the whole database would take too long.
+        let _ = timeout_at(deadline, async { tokio::join!(archive, self.parts.backups.end_backups()) }).await;
+        let checkpoint = self.parts.checkpointer.run(Purge::Window);
+        let is_clean = timeout_at(deadline.max(Instant::now() + LAST_CHECKPOINT), checkpoint).await.is_ok();
+        if !is_clean {
+            tracing::info!("stopping without a last checkpoint, which would take long; the next start makes up for it");
+        }
+        self.parts.backups.remove_copies(is_clean).await;
+        if let Err(error) = self.parts.raft.shutdown().await {
+            tracing::warn!(
+                "Raft did not stop cleanly; the node ends anyway, and no acknowledged write is lost: {error}"
+            );
+        }
+    }
+
+    /// Stops Raft, because this node can't write. The node still answers reads of its own data, and of the cluster's data if
+    /// there are no other voters.
+    pub async fn only_read(&self) {
+        self.parts.free_space.give_up();
+        // Mostly Raft has stopped already, because of the same error.
+        let _ = self.parts.raft.shutdown().await;
+        self.parts.machine.call(|machine| machine.read_on()).await;
+        self.parts.world.chaos.reached("disks: full, and reads go on");
+        // The entry that was being applied isn't the reason, so the next start needn't name it.
+        let _ = self.parts.world.disk.remove(&self.parts.paths.attempt());
+    }
+}

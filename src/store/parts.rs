@@ -1,0 +1,313 @@
+//! Builds the parts of the store, and hands them out. Each part holds only parts that are built before it, and none holds the
+//! [`Store`].
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use parking_lot::Mutex;
+
+use super::attest::Attester;
+use super::backup::Backups;
+use super::changes::RecordedChanges;
+use super::checkpoint::Checkpointer;
+use super::consistency::Consistency;
+use super::engine::SqliteUpgrade;
+use super::execute::Executor;
+use super::fatal::Fatal;
+use super::free_space::FreeSpace;
+use super::history::Archive;
+use super::level::FormatVersion;
+use super::load::Loads;
+use super::members::Members;
+use super::past::TimeTravel;
+use super::past::step::Undo;
+use super::proposer::Proposer;
+use super::role::{Leadership, ReadLease};
+use super::settings::ClusterSettings;
+use super::temporaries::Temporaries;
+use super::transaction::Transactions;
+use super::upload::Uploads;
+use super::writes::AppliedLog;
+use super::{Options, Store};
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{Lane, World};
+use rqlite_raft::Raft;
+use rqlite_raft::machine::Machine;
+use rqlite_raft::observed::Observed;
+use rqlite_raft::outcomes::Outcomes;
+use rqlite_raft::types::LogId;
+use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::lease::Leases;
+use rqlite_storage::db::readers::Readers;
+
+/// What [`Store::open`] has read and started.
+pub(crate) struct Opened {
+    pub raft: Raft,
+    pub client: rqlite_peer::Client,
+    pub readers: Readers,
+    pub leases: Leases,
+    pub observed: Arc<Mutex<Observed>>,
+    pub outcomes: Arc<Mutex<Outcomes>>,
+    pub fatal: Fatal,
+    /// See [`Consistency::ready_at`].
+    pub ready_at: Option<LogId>,
+}
+
+/// What all clones of a [`Store`] share.
+pub(crate) struct Parts {
+    pub world: World,
+    pub paths: Paths,
+    pub options: Arc<Options>,
+    pub metrics: Arc<Metrics>,
+    pub raft: Raft,
+    pub machine: Lane<Machine>,
+    pub readers: Readers,
+    pub observed: Arc<Mutex<Observed>>,
+    pub fatal: Fatal,
+    pub free_space: Arc<FreeSpace>,
+    pub temporaries: Arc<Temporaries>,
+    pub leadership: Arc<Leadership>,
+    pub members: Arc<Members>,
+    pub format_version: Arc<FormatVersion>,
+    pub proposer: Arc<Proposer>,
+    pub consistency: Arc<Consistency>,
+    pub executor: Arc<Executor>,
+    pub checkpointer: Arc<Checkpointer>,
+    pub backups: Arc<Backups>,
+    pub archive: Arc<Archive>,
+    pub log: Arc<AppliedLog>,
+    pub uploads: Arc<Uploads>,
+    pub time_travel: Arc<TimeTravel>,
+    pub transactions: Arc<Transactions>,
+    pub recorded_changes: Arc<RecordedChanges>,
+    pub settings: Arc<ClusterSettings>,
+    pub sqlite_upgrade: Arc<SqliteUpgrade>,
+    pub attester: Arc<Attester>,
+    /// Whether Raft was stopped because this node was removed from its cluster.
+    pub is_retired: AtomicBool,
+}
+
+/// Builds a part from clones of the variables that its fields are named after. Fields of its own follow a semicolon.
+macro_rules! part {
+    ($part:ident { $($shared:ident),* $(; $($own:ident: $value:expr),*)? }) => {
+        Arc::new($part { $($shared: $shared.clone(),)* $($($own: $value,)*)? })
+    };
+}
+
+impl Parts {
+    pub(crate) fn new(world: &World, options: Options, opened: Opened) -> Self {
+        let Opened { raft, client, readers, leases, observed, outcomes, fatal, ready_at } = opened;
+        let paths = Paths::new(&options.data_dir);
+        let options = Arc::new(options);
+        let metrics = options.metrics.clone();
+        let machine = raft.machine.clone();
+        let free_space = Arc::new(FreeSpace::new(world, &paths, observed.clone()));
+        let temporaries = part!(Temporaries { world, paths });
+        let leadership = part!(Leadership { options, raft, free_space; lease: ReadLease::default() });
+        let members = part!(Members {
+            world, options, metrics, raft, client, observed, leadership;
+            join_lock: Default::default()
+        });
+        let format_version = part!(FormatVersion { observed, members });
+        let proposer = part!(Proposer { world, options, metrics, raft, observed, free_space, leadership, members });
+        let consistency = part!(Consistency {
+            world, metrics, raft, observed, free_space, leadership, proposer;
+            ready_at: ready_at,
+            awaits_backup: options.awaits_backup.into(),
+            confirmation: Default::default(),
+            barrier: Default::default(),
+            strong_read_term: 0.into()
+        });
+        let executor = part!(Executor {
+            world, metrics, machine, observed, free_space, format_version, proposer, consistency;
+            vacuums: Default::default()
+        });
+        let checkpointer = part!(Checkpointer {
+            world, paths, options, metrics, raft, readers, observed, fatal, free_space;
+            last_pause_us: 0.into()
+        });
+        let backups = part!(Backups {
+            world,
+            paths,
+            machine,
+            readers,
+            leases,
+            fatal,
+            free_space,
+            temporaries,
+            leadership,
+            consistency,
+            checkpointer
+        });
+        let archive = part!(Archive {
+            options, raft, observed, leadership, proposer, consistency, backups;
+            archive_wanted: Default::default()
+        });
+        let log = part!(AppliedLog { raft, observed, outcomes, members });
+        let uploads = part!(Uploads { world, machine, observed, fatal, free_space, temporaries, proposer });
+        let time_travel = part!(TimeTravel {
+            world,
+            options,
+            metrics,
+            machine,
+            fatal,
+            free_space,
+            temporaries,
+            consistency,
+            backups,
+            archive,
+            log,
+            uploads
+        });
+        let transactions = part!(Transactions {
+            world,
+            readers,
+            observed,
+            free_space,
+            leadership,
+            format_version,
+            proposer,
+            consistency,
+            log
+        });
+        let recorded_changes = part!(RecordedChanges { paths, options, machine, observed, members, proposer });
+        let settings = part!(ClusterSettings { options, observed, leadership, members, format_version, proposer });
+        let sqlite_upgrade = part!(SqliteUpgrade {
+            world,
+            options,
+            raft,
+            observed,
+            leadership,
+            members,
+            proposer,
+            checkpointer,
+            archive
+        });
+        let attester =
+            part!(Attester { world, options, raft, observed, leadership, members, format_version, proposer });
+        Self {
+            world: world.clone(),
+            paths,
+            options,
+            metrics,
+            raft,
+            machine,
+            readers,
+            observed,
+            fatal,
+            free_space,
+            temporaries,
+            leadership,
+            members,
+            format_version,
+            proposer,
+            consistency,
+            executor,
+            checkpointer,
+            backups,
+            archive,
+            log,
+            uploads,
+            time_travel,
+            transactions,
+            recorded_changes,
+            settings,
+            sqlite_upgrade,
+            attester,
+            is_retired: AtomicBool::new(false),
+        }
+    }
+}
+
+/// The parts that other crates use. Each type says what it does.
+impl Store {
+    pub fn leadership(&self) -> &Arc<Leadership> {
+        &self.parts.leadership
+    }
+
+    pub fn members(&self) -> &Arc<Members> {
+        &self.parts.members
+    }
+
+    pub fn consistency(&self) -> &Arc<Consistency> {
+        &self.parts.consistency
+    }
+
+    pub fn free_space(&self) -> &Arc<FreeSpace> {
+        &self.parts.free_space
+    }
+
+    pub fn checkpointer(&self) -> &Arc<Checkpointer> {
+        &self.parts.checkpointer
+    }
+
+    pub fn backups(&self) -> &Arc<Backups> {
+        &self.parts.backups
+    }
+
+    pub fn archive(&self) -> &Arc<Archive> {
+        &self.parts.archive
+    }
+
+    pub fn log(&self) -> &Arc<AppliedLog> {
+        &self.parts.log
+    }
+
+    pub fn uploads(&self) -> &Arc<Uploads> {
+        &self.parts.uploads
+    }
+
+    pub fn time_travel(&self) -> &Arc<TimeTravel> {
+        &self.parts.time_travel
+    }
+
+    pub fn transactions(&self) -> &Arc<Transactions> {
+        &self.parts.transactions
+    }
+
+    pub fn recorded_changes(&self) -> &Arc<RecordedChanges> {
+        &self.parts.recorded_changes
+    }
+
+    pub fn sqlite_upgrade(&self) -> &Arc<SqliteUpgrade> {
+        &self.parts.sqlite_upgrade
+    }
+
+    pub fn attester(&self) -> &Arc<Attester> {
+        &self.parts.attester
+    }
+
+    /// Returns what loads files in the name of this store's client. Its methods take it by value.
+    pub fn loads(&self) -> Loads {
+        let parts = &self.parts;
+        Loads {
+            world: parts.world.clone(),
+            raft: parts.raft.clone(),
+            readers: parts.readers.clone(),
+            fatal: parts.fatal.clone(),
+            temporaries: parts.temporaries.clone(),
+            leadership: parts.leadership.clone(),
+            members: parts.members.clone(),
+            proposer: parts.proposer.clone(),
+            checkpointer: parts.checkpointer.clone(),
+            archive: parts.archive.clone(),
+            uploads: parts.uploads.clone(),
+            author: self.author.clone(),
+        }
+    }
+
+    /// Returns what undoes writes in the name of this store's client. Its methods take it by value.
+    pub fn undo(&self) -> Undo {
+        let parts = &self.parts;
+        Undo {
+            world: parts.world.clone(),
+            machine: parts.machine.clone(),
+            temporaries: parts.temporaries.clone(),
+            consistency: parts.consistency.clone(),
+            executor: parts.executor.clone(),
+            backups: parts.backups.clone(),
+            uploads: parts.uploads.clone(),
+            loads: self.loads(),
+        }
+    }
+}

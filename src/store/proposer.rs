@@ -1,0 +1,162 @@
+//! Writes entries to the log. Each gets the time, a random seed and its limits here, so that all nodes compute the same from it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::Either;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Error;
+use super::free_space::{Allowance, FreeSpace};
+use super::members::Members;
+use super::role::Leadership;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::World;
+use rqlite_raft::Raft;
+use rqlite_raft::consensus::Proposed;
+use rqlite_raft::observed::Observed;
+use rqlite_raft::types::Payload;
+use rqlite_storage::command::{Author, Command, Kind, Limits};
+use rqlite_storage::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
+
+/// How long a write waits until this leader is prepared.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// For a request larger than this many bytes, the free space is checked separately.
+const LARGE: usize = 1 << 20;
+
+/// How often a write checks whether the log accepts it.
+const LOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Makes log entries of commands, and proposes them.
+pub(crate) struct Proposer {
+    pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) members: Arc<Members>,
+}
+
+impl Proposer {
+    /// Writes a command of this node to the log, and waits until it is applied here.
+    pub(crate) fn propose(&self, kind: Kind) -> impl Future<Output = Result<Proposed, Error>> {
+        self.propose_for(None, None, kind, Limits::default())
+    }
+
+    /// Does the same for a client. With a `term`, nothing is written unless this node still leads in it.
+    pub(crate) async fn propose_for(
+        &self,
+        author: Option<&Author>,
+        term: Option<u64>,
+        kind: Kind,
+        limits: Limits,
+    ) -> Result<Proposed, Error> {
+        // These are a part of what makes this node ready to lead.
+        let is_preparation =
+            matches!(kind, Kind::Settings(_) | Kind::Capture(_) | Kind::LoadAbort(_) | Kind::Recompute(_));
+        if !is_preparation && !self.is_prepared().await {
+            return Err(Error::LeaderNotFound);
+        }
+        let command = Command { limits: Some(limits), ..self.command(author, kind) };
+        self.metrics.store.num_uncompressed_commands.increment();
+        let payload = Payload::from(&command);
+        // The command may be large, and the payload holds the same data.
+        drop(command);
+        // On a busy machine, the leader can lose its quorum for a moment. Nobody else is elected before the heartbeat timeout.
+        let patience = self.options.timing.heartbeat_timeout;
+        let proposing = match term {
+            None => Either::Left(self.raft.propose(payload)),
+            Some(term) => Either::Right(self.raft.propose_in(term, payload)),
+        };
+        match self.leadership.while_leader_is_known(patience, proposing).await {
+            Ok(proposed) => Ok(proposed?),
+            Err(_) => {
+                // The entry is in the log and may still be committed. So the error must not be "leader not found":
+                // clients take that for a write that did not happen, and send it again.
+                self.world.chaos.reached("writes: pending when the lease expired");
+                Err(Error::LeadershipLost)
+            }
+        }
+    }
+
+    /// Returns a command with the current time, and with a seed that makes it unique.
+    pub(crate) fn command(&self, author: Option<&Author>, kind: Kind) -> Command {
+        let mut seed = [0; 16];
+        self.world.entropy.fill(&mut seed);
+        let time_ms = self.world.clock.unix_now().as_millis() as u64;
+        Command { time_ms, seed: seed.to_vec().into(), limits: None, author: author.cloned(), kind: Some(kind) }
+    }
+
+    /// Whether writes may follow: the cluster requires this leader's SQLite, and records changes if this node is to deliver
+    /// them. A leader that has only just been elected needs a moment for that, so this waits for it: in a new cluster the
+    /// first writes would otherwise not obey `-fk`, and their changes would be missing.
+    async fn is_prepared(&self) -> bool {
+        let began = Instant::now();
+        loop {
+            let captures = self.observed.lock().captures;
+            if self.is_able() && (captures || !self.options.delivers_changes) {
+                return true;
+            }
+            if began.elapsed() > PATIENCE || !self.leadership.is_leader() {
+                return false;
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has passed over nothing.
+    pub(crate) fn is_able(&self) -> bool {
+        let observed = self.observed.lock();
+        observed.engine == self.members.identity().engine() && !observed.is_waiting
+    }
+
+    /// Waits until the log has room for another write. It always has, unless the disk is far behind.
+    ///
+    /// Errors: [`Error::EnqueueTimeout`]; the write was not done.
+    pub(crate) async fn enqueue(&self) -> Result<(), Error> {
+        if self.raft.log.accepts_writes() {
+            return Ok(());
+        }
+        self.world.chaos.reached("writes: waited for the log");
+        let place = async {
+            while !self.raft.log.accepts_writes() {
+                sleep(LOG_POLL_INTERVAL).await;
+            }
+        };
+        let longest = Some(self.options.timing.apply_timeout).filter(|longest| !longest.is_zero());
+        timeout(longest.unwrap_or(Duration::MAX), place).await.map_err(|_| Error::EnqueueTimeout)
+    }
+
+    /// Returns the limits of an entry whose statements have `size` bytes.
+    pub(crate) fn limits(&self, size: usize, db_timeout: Option<Duration>) -> Result<Limits, Error> {
+        let request_steps = db_timeout.map_or(0, |timeout| (timeout.as_millis() as u64).max(1) * STEPS_PER_MS);
+        let Allowance { max_bytes, growth_bytes } = self.allowance()?;
+        if size > LARGE {
+            self.free_space.admit(size as u64).map_err(|_| Error::DiskLow)?;
+        }
+        let statement_bytes = self.statement_bytes();
+        Ok(Limits { request_steps, statement_steps: STATEMENT_STEPS, max_bytes, growth_bytes, statement_bytes })
+    }
+
+    /// Returns the limits of a load, which may take any time.
+    pub(crate) fn load_limits(&self) -> Limits {
+        let Allowance { max_bytes, growth_bytes } = self.allowance().unwrap_or_default();
+        Limits { max_bytes, growth_bytes, statement_bytes: self.statement_bytes(), ..Limits::default() }
+    }
+
+    /// Returns how much disk space an entry may take.
+    pub(crate) fn allowance(&self) -> Result<Allowance, Error> {
+        let voters = self.members.list().into_iter().filter(|member| member.is_voter);
+        let rooms = voters.filter_map(|voter| self.raft.network.reports.of(&voter.id)).map(|report| report.room);
+        self.free_space.allowance(rooms.filter(|room| *room > 0))
+    }
+
+    /// Returns how much memory each statement of a new entry may hold; 0: the limit of older versions, which know no other.
+    pub(crate) fn statement_bytes(&self) -> u64 {
+        self.observed.lock().statement_bytes
+    }
+}

@@ -1,0 +1,30 @@
+//! Names temporary files and directories in `tmp/`. Each `kind` is one of the names in `db/temporary.rs`.
+
+use std::path::PathBuf;
+
+use rqlite_base::world::World;
+use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
+
+/// Hands out paths in `tmp/`.
+pub(crate) struct Temporaries {
+    pub(crate) world: World,
+    pub(crate) paths: Paths,
+}
+
+impl Temporaries {
+    /// Returns a new path.
+    pub(crate) fn path(&self, kind: &str) -> PathBuf {
+        self.paths.temporary().join(format!("{kind}-{:016x}", self.world.entropy.next_u64()))
+    }
+
+    /// Returns a new path whose file is removed when the result is dropped.
+    pub(crate) fn file(&self, kind: &str) -> TemporaryFile {
+        TemporaryFile::new(self.world.disk.clone(), self.path(kind))
+    }
+
+    /// Does the same for the directory in which a copy of the database is restored.
+    pub(crate) fn directory(&self) -> TemporaryDirectory {
+        TemporaryDirectory::new(self.world.disk.clone(), self.path("restore"))
+    }
+}
