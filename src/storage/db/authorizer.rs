@@ -544,7 +544,7 @@ mod tests {
     /// before that version is used.
     #[test]
     fn every_function_of_this_sqlite_is_classified() {
-        crate::db::engine::initialize(&std::env::temp_dir());
+        crate::db::testing::initialize();
         let connection = Connection::open_in_memory().unwrap();
         let mut statement = connection.prepare("SELECT DISTINCT name FROM pragma_function_list").unwrap();
         let names = statement.query_map([], |row| row.get::<_, String>(0)).unwrap();

@@ -153,7 +153,7 @@ impl Producer {
                 let mut bytes = Vec::with_capacity(PIECE);
                 let advanced = dump.advance(&mut bytes, PIECE);
                 // SQLite only knows that a page can't be read.
-                let progress = advanced.map_err(|error| lease.lost().unwrap_or_else(|| sql(error)))?;
+                let progress = advanced.map_err(|error| lease.lost().unwrap_or_else(|| io::Error::other(error)))?;
                 Ok(Piece { bytes, is_last: progress == Progress::Finished })
             }
         }
@@ -187,8 +187,8 @@ impl Spool {
 }
 
 fn dump(lease: &Arc<Lease>, tables: &[String]) -> io::Result<Box<Dump>> {
-    let connection = leased_file::open(lease).map_err(sql)?;
-    Ok(Box::new(Dump::new(connection, tables).map_err(sql)?))
+    let connection = leased_file::open(lease).map_err(io::Error::other)?;
+    Ok(Box::new(Dump::new(connection, tables).map_err(io::Error::other)?))
 }
 
 /// Copies the leased file to `path`, and vacuums the copy. Once it is copied, the lease doesn't keep checkpoints waiting.
@@ -206,9 +206,9 @@ fn vacuumed(lease: &Lease, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Sp
 
 /// Vacuums a database that isn't in use. Afterwards it isn't in WAL mode any more.
 fn vacuum(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let connection = Connection::open(path, disk.sqlite_vfs(), Role::Internal).map_err(sql)?;
+    let connection = Connection::open(path, disk.sqlite_vfs(), Role::Internal).map_err(io::Error::other)?;
     leave_wal_mode(&connection)?;
-    connection.raw.execute_batch("VACUUM").map_err(|error| sql(error.into()))
+    connection.raw.execute_batch("VACUUM").map_err(|error| io::Error::other(SqlError::from(error)))
 }
 
 /// Switches the copy to a rollback journal. Otherwise VACUUM would write to a WAL, which isn't part of the backup. If
@@ -220,12 +220,8 @@ fn leave_wal_mode(connection: &Connection) -> io::Result<()> {
         let modes = statement.query_map([], |row| row.get::<_, String>(0))?;
         modes.collect()
     };
-    match left().map_err(|error| sql(error.into()))?.as_str() {
+    match left().map_err(|error| io::Error::other(SqlError::from(error)))?.as_str() {
         "delete" => Ok(()),
         mode => Err(io::Error::other(format!("the copy can't leave WAL mode: its journal mode is {mode}"))),
     }
-}
-
-fn sql(error: SqlError) -> io::Error {
-    io::Error::other(error.message)
 }

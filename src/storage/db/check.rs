@@ -31,12 +31,38 @@ use rqlite_base::world::{Disk, File};
 pub const MAGIC: &[u8; 13] = b"SQLite format";
 
 /// Why a file was refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckError {
     /// The file can't be loaded. The text is one line for the client.
+    #[error("{0}")]
     Invalid(String),
     /// This node could not read the file, which says nothing about the file's content.
+    #[error("{0}")]
     Unreadable(String),
+}
+
+/// What is wrong with the content of a database. It is displayed in one line.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Defect {
+    /// A statement of the check failed.
+    #[error("{}", one_line(&.0.message))]
+    Sql(#[from] SqlError),
+    /// The check found damage, or data that this SQLite can't use.
+    #[error("{0}")]
+    Found(String),
+}
+
+impl From<rusqlite::Error> for Defect {
+    fn from(error: rusqlite::Error) -> Self {
+        Self::Sql(error.into())
+    }
+}
+
+impl From<Defect> for SqlError {
+    fn from(defect: Defect) -> Self {
+        let code = if let Defect::Sql(error) = &defect { error.code } else { ffi::SQLITE_CORRUPT };
+        Self::new(code, defect.to_string())
+    }
 }
 
 /// What a check has found in a file that isn't damaged.
@@ -114,8 +140,7 @@ impl Findings {
 /// and synced.
 pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), SqlError> {
     let connection = Connection::open(path, disk.sqlite_vfs(), Role::Writer)?;
-    let schema = connection.raw.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
-    schema.map_err(SqlError::from)?;
+    connection.raw.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
     let frames = super::frames::checkpoint(&connection, ffi::SQLITE_CHECKPOINT_TRUNCATE).map_err(failed)?;
     assert!(frames.all_checkpointed(), "a WAL would be removed before all its frames were copied");
     let synced = main_file::MainFile::of(&connection).sync();
@@ -130,8 +155,8 @@ pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), SqlError> {
 }
 
 /// Runs `PRAGMA quick_check` on a database that isn't open.
-pub(super) fn quick_check(path: &Path, vfs: &str) -> Result<(), String> {
-    let connection = Connection::open(path, vfs, Role::Internal).map_err(|error| error.to_string())?;
+pub(super) fn quick_check(path: &Path, vfs: &str) -> Result<(), Defect> {
+    let connection = Connection::open(path, vfs, Role::Internal)?;
     structure::check(&connection.raw).map(drop)
 }
 
@@ -140,7 +165,7 @@ fn unreadable(error: impl ToString) -> CheckError {
 }
 
 fn failed(error: impl ToString) -> SqlError {
-    SqlError { code: rusqlite::ffi::SQLITE_IOERR, message: error.to_string() }
+    SqlError::new(ffi::SQLITE_IOERR, error.to_string())
 }
 
 /// Checks the header and the size of the file. SQLite would notice errors there only late, or would repair them
@@ -176,29 +201,26 @@ fn check_header(file: &dyn File) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// Runs `work`, whose error says what is wrong with the file. If a page can't be read, SQLite also reports the file as damaged.
-fn watch_faults<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, CheckError> {
+/// Runs `work`, and distinguishes a defect from a failed read, which SQLite also reports as damage.
+fn watch_faults<T>(work: impl FnOnce() -> Result<T, Defect>) -> Result<T, CheckError> {
     fault::clear();
     let result = work();
     match fault::take() {
         Some(fault) => Err(CheckError::Unreadable(fault)),
-        None => result.map_err(CheckError::Invalid),
+        None => result.map_err(|defect| CheckError::Invalid(defect.to_string())),
     }
 }
 
-fn open_hostile(path: &Path, vfs: &str) -> Result<Raw, String> {
-    let open = || {
-        // A file in WAL mode needs a WAL index even for reads, so the file is opened as writable. Nothing writes to it.
-        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let connection = Raw::open_with_flags_and_vfs(path, flags, vfs)?;
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
-        connection.execute_batch("PRAGMA query_only=ON")?;
-        text_functions::install(&connection)?;
-        Ok(connection)
-    };
-    open().map_err(|error: SqlError| one_line(&error.message))
+fn open_hostile(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
+    // A file in WAL mode needs a WAL index even for reads, so the file is opened as writable. Nothing writes to it.
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Raw::open_with_flags_and_vfs(path, flags, vfs)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
+    connection.execute_batch("PRAGMA query_only=ON")?;
+    text_functions::install(&connection)?;
+    Ok(connection)
 }
 
 /// Whether an expression of the schema has failed, as opposed to reading the file.
@@ -207,7 +229,7 @@ fn is_of_expression(error: &rusqlite::Error) -> bool {
 }
 
 fn describe(error: rusqlite::Error) -> String {
-    one_line(&SqlError::from(error).message)
+    Defect::from(error).to_string()
 }
 
 /// Returns a name for a message.
@@ -225,12 +247,12 @@ mod tests {
     use rusqlite::functions::FunctionFlags;
 
     use super::*;
-    use crate::db::engine;
+    use crate::db::testing;
     use rqlite_os as os;
 
     #[test]
     fn rows_outside_a_full_text_index_are_no_damage() {
-        engine::initialize(&std::env::temp_dir());
+        testing::initialize();
         let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
         let path = directory.path().join("a.sqlite");
         let sql = "CREATE TABLE t(a); CREATE VIRTUAL TABLE f USING fts4(a, content='t'); INSERT INTO t VALUES('hello')";
@@ -243,7 +265,7 @@ mod tests {
     /// A load accepts such a file, so a start after a crash must do so too.
     #[test]
     fn a_start_tolerates_the_constraints_that_a_load_does() {
-        engine::initialize(&std::env::temp_dir());
+        testing::initialize();
         let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
         for (name, constraint, is_accepted) in [("computed", "round(a, 2) > 2.67", true), ("plain", "a > 3", false)] {
             let path = directory.path().join(name);
@@ -257,7 +279,7 @@ mod tests {
     /// Applications register functions of their own, and the `sqlite3` shell has REGEXP.
     #[test]
     fn a_schema_may_use_functions_that_are_missing_here() {
-        engine::initialize(&std::env::temp_dir());
+        testing::initialize();
         let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
         for (number, sql) in [
             "CREATE TABLE t(a TEXT CHECK(a REGEXP '@'))",

@@ -111,10 +111,8 @@ impl Connection {
             set("synchronous=OFF")?;
             let mode = set("journal_mode=wal")?;
             if mode.as_deref() != Some("wal") {
-                return Err(SqlError {
-                    code: ffi::SQLITE_ERROR,
-                    message: format!("cannot switch the database to WAL mode: its journal mode is {mode:?}"),
-                });
+                let message = format!("cannot switch the database to WAL mode: its journal mode is {mode:?}");
+                return Err(SqlError::generic(message));
             }
             // With this, the files of two nodes are equal to the byte, except for the change counters.
             set("secure_delete=ON")?;

@@ -339,7 +339,7 @@ fn make_recoverable(disk: &dyn Disk, paths: &Paths, state: &State) -> Result<(),
         return match (quick_check(&main, disk.sqlite_vfs()), fault::take()) {
             (Ok(()), _) => Ok(()),
             (Err(_), Some(recorded)) => Err(OpenError::Fault { path: main, fault: Fault(recorded) }),
-            (Err(why), None) => damaged(&main, why),
+            (Err(defect), None) => damaged(&main, defect.to_string()),
         };
     }
     let wal = wal.expect("a file with a length exists");

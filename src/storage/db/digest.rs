@@ -247,7 +247,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::db::engine;
+    use crate::db::testing;
 
     const BASE: &str = "CREATE TABLE t(a, b, UNIQUE(a, b)); INSERT INTO t VALUES (1, 'one'), (2, 'two'), (NULL, x'00');
                         CREATE TABLE w(k TEXT PRIMARY KEY COLLATE NOCASE, v) WITHOUT ROWID;
@@ -256,7 +256,7 @@ mod tests {
                         CREATE VIRTUAL TABLE f USING fts5(x); INSERT INTO f VALUES ('some words');";
 
     fn after(texts: &[&str]) -> [u8; 32] {
-        engine::initialize(&std::env::temp_dir());
+        testing::initialize();
         let connection = Connection::open_in_memory().unwrap();
         texts.iter().for_each(|text| connection.execute_batch(text).unwrap_or_else(|error| panic!("{text}: {error}")));
         digest(&connection).unwrap()
@@ -357,7 +357,7 @@ mod tests {
 
     /// Makes a file with the word `needle` in a table and in its index. `change` damages it. Returns its digest.
     fn changed(change: impl FnOnce(&mut [u8])) -> Result<[u8; 32], SqlError> {
-        engine::initialize(&std::env::temp_dir());
+        testing::initialize();
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let texts = "CREATE TABLE t(xyz); CREATE INDEX i ON t(xyz); INSERT INTO t VALUES ('a'), ('needle'), ('z')";

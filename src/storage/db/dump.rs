@@ -15,8 +15,6 @@ mod selection;
 
 use std::collections::VecDeque;
 
-use rusqlite::ffi;
-
 use self::counters::Counters;
 use self::literal::write_text;
 pub use self::literal::write_value;
@@ -154,9 +152,4 @@ fn plan_tables(
         }
     }
     Ok(())
-}
-
-/// Returns the error for a dump that wouldn't restore what the client asked for.
-fn refusal(message: String) -> SqlError {
-    SqlError { code: ffi::SQLITE_ERROR, message }
 }

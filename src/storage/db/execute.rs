@@ -33,7 +33,7 @@ const VALUE_BYTES: usize = size_of::<Value>();
 pub struct Executed {
     pub results: Vec<StatementResult>,
     /// An error that concerns the whole request.
-    pub error: Option<String>,
+    pub error: Option<SqlError>,
     /// Whether a statement ran that can change the database.
     pub changed: bool,
     /// Size of the returned rows in bytes. They count even if nobody wanted them, and they were not built.
@@ -102,8 +102,8 @@ struct Run<'a> {
     /// When the previous text ended and this one began. The clock is read only once per text, because reading it takes
     /// as long as a step of a small statement.
     began: Instant,
-    /// SQLite's extended code for the last error.
-    code: i32,
+    /// Whether the last statement that failed while it ran has violated a constraint.
+    violated_constraint: bool,
 }
 
 impl<'a> Run<'a> {
@@ -120,7 +120,7 @@ impl<'a> Run<'a> {
             is_last: false,
             is_only: false,
             began: Instant::now(),
-            code: ffi::SQLITE_OK,
+            violated_constraint: false,
         }
     }
 
@@ -138,9 +138,9 @@ impl<'a> Run<'a> {
                 Ok(result) => self.executed.results.push(result),
                 // By itself, the statement would undo nothing else, and might even succeed.
                 Err(Failure::Result(_)) if self.writer.is_sharing() => return Err(Failure::Undo),
-                Err(Failure::Result(text)) => {
-                    let error = if self.is_read { StatementResult::ReadError } else { StatementResult::Error };
-                    self.executed.results.push(error(text));
+                Err(Failure::Result(error)) => {
+                    let result = if self.is_read { StatementResult::ReadError } else { StatementResult::Error };
+                    self.executed.results.push(result(error));
                     if is_transaction {
                         return Ok(self.writer.roll_back()?);
                     }
@@ -162,10 +162,10 @@ impl<'a> Run<'a> {
     /// Commits the request's transaction.
     fn commit(&mut self) -> Result<(), Failure> {
         match self.writer.commit() {
-            Err(Failure::Result(text)) => {
+            Err(Failure::Result(error)) => {
                 // If the client's statements contained a COMMIT, what ran before it stays in the database.
                 self.executed.results.clear();
-                self.executed.error = Some(text);
+                self.executed.error = Some(error);
                 Ok(())
             }
             committed => committed,
@@ -220,7 +220,7 @@ impl<'a> Run<'a> {
         let is_unchecked = !self.is_read && parameters.is_empty() && self.options.limits.request_steps == 0;
         if left < wanted && !is_unchecked {
             let got = if self.is_read { left } else { parameters.len() };
-            return Err(Failure::Result(format!("not enough args to execute query: want {wanted} got {got}")));
+            return Err(Failure::Result(too_few_arguments(wanted, got)));
         }
         check_names(parameters).map_err(Failure::Result)?;
         statement.bind(parameters, start)?;
@@ -246,7 +246,7 @@ impl<'a> Run<'a> {
             self.writer.connection.statements.clear();
         }
         let result = result.map_err(|error| {
-            self.code = error.code;
+            self.violated_constraint = error.primary() == ffi::SQLITE_CONSTRAINT;
             self.failure(error)
         })?;
         self.writer.check_sharing()?;
@@ -371,7 +371,8 @@ impl<'a> Run<'a> {
     }
 
     fn timeout(&self) -> Failure {
-        Failure::Result(if self.is_read { "query timeout" } else { "execute timeout" }.into())
+        let message = if self.is_read { "query timeout" } else { "execute timeout" };
+        Failure::Result(SqlError::new(ffi::SQLITE_INTERRUPT, message))
     }
 
     fn failure(&self, error: SqlError) -> Failure {
@@ -383,7 +384,8 @@ impl<'a> Run<'a> {
             full @ Failure::Result(_) if growth::is_over() => full,
             Failure::Result(_) if is_expired && (is_interrupt || is_out_of_memory) => self.timeout(),
             Failure::Result(_) if is_interrupt => {
-                Failure::Result(format!("the request returns more than {ROWS_BYTES_MAX} bytes of rows"))
+                let message = format!("the request returns more than {ROWS_BYTES_MAX} bytes of rows");
+                Failure::Result(SqlError::new(ffi::SQLITE_INTERRUPT, message))
             }
             failure => failure,
         }
@@ -421,11 +423,41 @@ fn collect(
 /// Fails if the name of a parameter doesn't begin with a letter, for example because it has a prefix such as `:`.
 ///
 /// Source: Go's `database/sql` `validateNamedValueName`; `docs/reference/http.md`.
-pub(super) fn check_names(parameters: &[Parameter]) -> Result<(), String> {
+pub(super) fn check_names(parameters: &[Parameter]) -> Result<(), SqlError> {
     for parameter in parameters.iter().filter(|parameter| !parameter.name.is_empty()) {
         if !parameter.name.starts_with(char::is_alphabetic) {
-            return Err(format!("name {:?} does not begin with a letter", parameter.name));
+            return Err(SqlError::generic(format!("name {:?} does not begin with a letter", parameter.name)));
         }
     }
     Ok(())
+}
+
+/// Returns rqlite's error for a statement that has more parameters than values.
+pub(super) fn too_few_arguments(wanted: usize, got: usize) -> SqlError {
+    SqlError::generic(format!("not enough args to execute query: want {wanted} got {got}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::testing::{execute, writer};
+
+    #[test]
+    fn errors_keep_their_codes() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut writer = writer(&directory.path().join("db"));
+        let schema = "CREATE TABLE t(n INT UNIQUE) STRICT; INSERT INTO t VALUES (1);
+            CREATE TRIGGER g BEFORE INSERT ON t WHEN new.n = 0 BEGIN SELECT RAISE(ABORT, 'sold out'); END";
+        writer.internal(schema).unwrap();
+        for (sql, want) in [
+            ("INSERT INTO t VALUES (0)", ffi::SQLITE_CONSTRAINT_TRIGGER),
+            ("INSERT INTO t VALUES (1)", ffi::SQLITE_CONSTRAINT_UNIQUE),
+            ("INSERT INTO t VALUES ('text')", ffi::SQLITE_CONSTRAINT_DATATYPE),
+            ("SELECT * FROM \"constraint failed\"", ffi::SQLITE_ERROR),
+            ("ATTACH '' AS other", ffi::SQLITE_AUTH),
+        ] {
+            let results = execute(&mut writer, &[sql], false).unwrap().results;
+            assert!(matches!(&results[..], [StatementResult::Error(error)] if error.code == want), "{results:?}");
+        }
+    }
 }

@@ -53,7 +53,7 @@ impl Fault {
 /// Why a statement failed.
 pub(super) enum Failure {
     /// An error that is the same on every node.
-    Result(String),
+    Result(SqlError),
     Fault(Fault),
     /// The open transaction must be undone, and what was in it must run again in another way: see [`super::shared`].
     Undo,
@@ -75,8 +75,8 @@ impl From<SqlError> for Failure {
             // table blocks itself, which happens on every node.
             ffi::SQLITE_BUSY | ffi::SQLITE_READONLY | ffi::SQLITE_PROTOCOL => Failure::Fault(Fault(error.message)),
             // A statement that takes too much space may also be interrupted, or fail at its commit.
-            _ if growth::is_over() => Failure::Result("database or disk is full".into()),
-            _ => Failure::Result(error.message),
+            _ if growth::is_over() => Failure::Result(SqlError::full()),
+            _ => Failure::Result(error),
         }
     }
 }

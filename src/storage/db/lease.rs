@@ -118,7 +118,7 @@ impl Leases {
         let connection = Connection::open(path, vfs, Role::Reader)?;
         let size = MainFile::of(&connection)
             .size()
-            .map_err(|error| SqlError { code: rusqlite::ffi::SQLITE_IOERR, message: error.to_string() })?;
+            .map_err(|error| SqlError::new(rusqlite::ffi::SQLITE_IOERR, error.to_string()))?;
         let source = Source { offset: 0, comes_again: false, from: From::MainFile(Box::new(connection)) };
         let (reads_main_file, read_at) = (AtomicBool::new(true), Mutex::new(Instant::now()));
         let lease = Arc::new(Lease { size, reads_main_file, read_at, source: Mutex::new(source) });

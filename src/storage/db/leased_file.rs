@@ -245,12 +245,10 @@ unsafe extern "C" fn current_time(_: *mut ffi::sqlite3_vfs, out: *mut f64) -> c_
 mod tests {
     use super::*;
     use crate::db::dump::Dump;
-    use crate::db::engine;
     use crate::db::lease::Leases;
     use crate::db::query::Progress;
+    use crate::db::testing::{self, VFS};
     use rqlite_os as os;
-
-    const VFS: &str = "unix-excl";
 
     fn dump(connection: Connection, in_the_middle: impl FnOnce()) -> String {
         let mut dump = Dump::new(connection, &[]).unwrap();
@@ -267,7 +265,7 @@ mod tests {
     #[test]
     fn a_dump_goes_on_from_a_copy() {
         let directory = tempfile::tempdir().unwrap();
-        engine::initialize(&std::env::temp_dir());
+        testing::initialize();
         let path = directory.path().join("a.sqlite");
         let connection = Connection::open(&path, VFS, Role::Writer).unwrap();
         connection

@@ -100,9 +100,9 @@ impl Writer {
                 executed.changed = true;
             }
             Err(Failure::Fault(fault)) => return Err(fault),
-            Err(Failure::Result(text)) => {
+            Err(Failure::Result(error)) => {
                 self.roll_back()?;
-                executed.results.push(StatementResult::Error(text));
+                executed.results.push(StatementResult::Error(error));
             }
             Err(Failure::Undo) => unreachable!("a text shares no transaction"),
         }
@@ -183,7 +183,8 @@ impl Script<'_> {
         if length <= self.length {
             return Ok(());
         }
-        Err(Failure::Result(format!("the SQL text has a statement of more than {} MiB", self.length >> 20)))
+        let message = format!("the SQL text has a statement of more than {} MiB", self.length >> 20);
+        Err(Failure::Result(SqlError::new(rusqlite::ffi::SQLITE_TOOBIG, message)))
     }
 
     /// Runs one statement of the text.
@@ -247,7 +248,7 @@ impl Script<'_> {
             let version = connection.pragma("schema_version")?.unwrap_or_default().wrapping_add(1);
             self.writer.internal(&format!("PRAGMA writable_schema=RESET; PRAGMA schema_version={version}"))?;
             let checked = connection.authorizer.internally(|| run_check(&connection.raw, "integrity_check"));
-            checked.map_err(Failure::Result)?;
+            checked.map_err(|defect| Failure::Result(defect.into()))?;
         }
         self.writer.commit()
     }

@@ -37,6 +37,8 @@ mod spool;
 pub mod state;
 mod statement;
 pub mod temporary;
+#[cfg(test)]
+mod testing;
 mod text_functions;
 pub mod transaction;
 mod turns;

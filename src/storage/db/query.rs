@@ -13,7 +13,7 @@ use super::SqlError;
 use super::authorizer::seen;
 use super::cache::{Cached, TEXT_MAX};
 use super::connection::Connection;
-use super::execute::check_names;
+use super::execute::{check_names, too_few_arguments};
 use super::read_memory::{Account, Share};
 use super::statement::Statement;
 use super::value::RowSink;
@@ -143,9 +143,9 @@ impl Cursor {
                 sink.begin(&Default::default());
                 sink.end(began.elapsed());
             }
-            Err(text) => {
+            Err(error) => {
                 db.query_errors.increment();
-                sink.error(&text);
+                sink.error(text(&self.connection, &error));
             }
         }
     }
@@ -202,7 +202,7 @@ fn step(
             match (error.primary(), refusal, options.ended.get()) {
                 (ffi::SQLITE_NOMEM, Some(refusal), _) => sink.refuse(refusal),
                 (ffi::SQLITE_INTERRUPT, _, Some(why)) => sink.error(why),
-                _ => sink.error(&text(connection, &error)),
+                _ => sink.error(text(connection, &error)),
             }
         }
     }
@@ -214,26 +214,26 @@ fn step(
 fn take_prepared(
     connection: &mut Connection,
     command::Statement { sql, parameters }: command::Statement,
-) -> Result<Option<(Statement, Option<String>)>, String> {
+) -> Result<Option<(Statement, Option<String>)>, SqlError> {
     check_names(&parameters)?;
     if let Some(cached) = connection.statements.take(&sql) {
         let mut statement = cached.statement;
-        bind(connection, &mut statement, &parameters, 0)?;
+        bind(&mut statement, &parameters, 0)?;
         return Ok(Some((statement, Some(sql))));
     }
     let (mut rest, mut start) = (sql.as_str(), 0);
     loop {
-        let (mut prepared, mut seen) = connection.prepare(rest, 0).map_err(|error| text(connection, &error))?;
+        let (mut prepared, mut seen) = connection.prepare(rest, 0)?;
         let is_explain = prepared.statement.as_ref().is_some_and(Statement::is_explain);
         if is_explain || seen & seen::PRAGMA != 0 {
             // These use the schema as this connection last saw it. Any other statement first looks whether the schema
             // has changed since.
-            connection.run("SELECT 1 FROM sqlite_schema LIMIT 1").map_err(|error| text(connection, &error))?;
-            (prepared, seen) = connection.prepare(rest, 0).map_err(|error| text(connection, &error))?;
+            connection.run("SELECT 1 FROM sqlite_schema LIMIT 1")?;
+            (prepared, seen) = connection.prepare(rest, 0)?;
         }
         let mut statement = prepared.statement;
         if let Some(statement) = &mut statement {
-            start += bind(connection, statement, &parameters, start)?;
+            start += bind(statement, &parameters, start)?;
         }
         let is_whole = rest.len() == sql.len();
         rest = rest[prepared.tail..].trim_start();
@@ -246,18 +246,13 @@ fn take_prepared(
 }
 
 /// Binds the values that `statement` needs from `parameters[start..]`, and returns their number.
-fn bind(
-    connection: &Connection,
-    statement: &mut Statement,
-    parameters: &[Parameter],
-    start: usize,
-) -> Result<usize, String> {
+fn bind(statement: &mut Statement, parameters: &[Parameter], start: usize) -> Result<usize, SqlError> {
     let wanted = statement.parameter_count();
     let left = parameters.len().saturating_sub(start);
     if left < wanted {
-        return Err(format!("not enough args to execute query: want {wanted} got {left}"));
+        return Err(too_few_arguments(wanted, left));
     }
-    statement.bind(parameters, start).map_err(|error| text(connection, &error))?;
+    statement.bind(parameters, start)?;
     Ok(wanted)
 }
 
@@ -285,10 +280,10 @@ pub(crate) fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlE
 }
 
 /// Returns the text that a client gets for an error of a read.
-fn text(connection: &Connection, error: &SqlError) -> String {
+fn text<'a>(connection: &Connection, error: &'a SqlError) -> &'a str {
     match error.primary() {
-        ffi::SQLITE_READONLY => "attempt to change database via query operation".into(),
-        ffi::SQLITE_INTERRUPT if connection.budget.is_expired() => "query timeout".into(),
-        _ => error.message.clone(),
+        ffi::SQLITE_READONLY => "attempt to change database via query operation",
+        ffi::SQLITE_INTERRUPT if connection.budget.is_expired() => "query timeout",
+        _ => &error.message,
     }
 }

@@ -49,11 +49,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::command::{Execute, Limits, Statement};
-    use crate::db::authorizer::Role;
-    use crate::db::connection::Connection;
-    use crate::db::engine;
-    use crate::db::execute::{Options, Reads};
+    use crate::db::testing::{execute, writer};
 
     /// Returns how often the writer has dropped its schema, to read it again.
     fn generation(writer: &Writer) -> i64 {
@@ -72,15 +68,11 @@ mod tests {
 
     #[test]
     fn the_schema_is_read_only_after_unusual_changes() {
-        engine::initialize(&std::env::temp_dir());
         let directory = TempDir::new().unwrap();
-        let mut writer =
-            Writer::new(Connection::open(&directory.path().join("db"), "unix-excl", Role::Writer).unwrap());
+        let mut writer = writer(&directory.path().join("db"));
         let mut is_read = |sql: &str| {
             let before = generation(&writer);
-            let statements = vec![Statement { sql: sql.into(), parameters: Vec::new() }].into();
-            let options = Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares: true };
-            writer.execute(&Execute { statements, transaction: false }, &options).unwrap();
+            execute(&mut writer, &[sql], true);
             generation(&writer) != before
         };
         // After a start, nobody knows yet what the schema contains.

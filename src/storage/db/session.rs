@@ -362,8 +362,7 @@ impl State {
 
     fn finish(&mut self) -> Result<Option<Transaction>, SqlError> {
         if self.open.as_ref().is_some_and(|open| open.view.has_deferred_violations()) {
-            let (code, message) = (ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed".into());
-            return Err(SqlError { code, message });
+            return Err(SqlError::foreign_key());
         }
         self.release();
         if !self.has_written {
@@ -387,10 +386,10 @@ fn admitted(open: &Open, running: &Running) {
 /// Returns why the transaction can't go on after a step that has failed because of this node. Its other steps may still be there
 /// in the view, but on the other nodes this step would succeed.
 fn lost(ran: &Ran) -> Option<Lost> {
-    let StatementResult::Error(text) = &ran.result else { return None };
-    match ran.code & 0xff {
+    let StatementResult::Error(error) = &ran.result else { return None };
+    match error.primary() {
         ffi::SQLITE_FULL => Some("the transaction changes too much at once".into()),
-        ffi::SQLITE_NOMEM | ffi::SQLITE_INTERRUPT | ffi::SQLITE_IOERR => Some(text.clone()),
+        ffi::SQLITE_NOMEM | ffi::SQLITE_INTERRUPT | ffi::SQLITE_IOERR => Some(error.message.clone()),
         _ => None,
     }
     .map(Lost::Because)

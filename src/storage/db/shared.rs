@@ -179,16 +179,10 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::command::{Limits, Statement, Statements};
-    use crate::db::authorizer::Role;
-    use crate::db::connection::Connection;
-    use crate::db::engine;
-    use crate::db::execute::Reads;
+    use crate::db::testing::{self, execute};
 
     fn writer(directory: &TempDir) -> Writer {
-        engine::initialize(&std::env::temp_dir());
-        let mut writer =
-            Writer::new(Connection::open(&directory.path().join("db"), "unix-excl", Role::Writer).unwrap());
+        let mut writer = testing::writer(&directory.path().join("db"));
         writer.set_foreign_keys(true).unwrap();
         let schema = [
             "CREATE TABLE t(v UNIQUE)",
@@ -197,15 +191,6 @@ mod tests {
         ];
         assert!(execute(&mut writer, &schema, false).is_some());
         writer
-    }
-
-    fn execute(writer: &mut Writer, sqls: &[&str], shares: bool) -> Option<Executed> {
-        let mut statements = Statements::default();
-        for sql in sqls {
-            statements.push(&Statement { sql: sql.to_string(), parameters: Vec::new() });
-        }
-        let options = Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares };
-        writer.execute(&Execute { statements, transaction: false }, &options).unwrap()
     }
 
     #[test]

@@ -12,7 +12,7 @@ use rusqlite::ffi;
 use super::value::{Columns, ValueRef};
 use crate::command::{self, Parameter};
 
-/// An error of SQLite, with its extended code and its text.
+/// Why a statement failed: SQLite's extended code, and the text for the client.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct SqlError {
@@ -21,16 +21,28 @@ pub struct SqlError {
 }
 
 impl SqlError {
-    /// Returns an error for a statement that SQLite would accept, but that doesn't do what its author expects.
-    pub fn misuse(message: &str) -> Self {
-        Self { code: ffi::SQLITE_MISUSE, message: message.into() }
+    pub fn new(code: i32, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
     }
 
-    /// Returns the error for a text in the results of an entry, which don't have the code.
-    pub fn of_text(message: impl Into<String>) -> Self {
-        let message = message.into();
-        let is_constraint = message.ends_with("constraint failed") || message.contains("constraint failed: ");
-        Self { code: if is_constraint { ffi::SQLITE_CONSTRAINT } else { ffi::SQLITE_ERROR }, message }
+    /// Returns an error of our own for which SQLite has no specific code.
+    pub fn generic(message: impl Into<String>) -> Self {
+        Self::new(ffi::SQLITE_ERROR, message)
+    }
+
+    /// Returns an error for a statement that SQLite would accept, but that doesn't do what its author expects.
+    pub fn misuse(message: &str) -> Self {
+        Self::new(ffi::SQLITE_MISUSE, message)
+    }
+
+    /// Returns SQLite's own error for a transaction that exceeds its limit on disk space.
+    pub(super) fn full() -> Self {
+        Self::new(ffi::SQLITE_FULL, "database or disk is full")
+    }
+
+    /// Returns SQLite's own error for a violated foreign key.
+    pub(super) fn foreign_key() -> Self {
+        Self::new(ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
     }
 
     /// Returns the primary error code, without the extension.
@@ -63,6 +75,12 @@ impl SqlError {
         // is copied here.
         let message = unsafe { CStr::from_ptr(ffi::sqlite3_errmsg(db)) };
         Self { code, message: message.to_string_lossy().into_owned() }
+    }
+}
+
+impl From<&str> for SqlError {
+    fn from(message: &str) -> Self {
+        Self::generic(message)
     }
 }
 
@@ -103,7 +121,7 @@ impl Statement {
         let mut tail = std::ptr::null();
         let start = sql.as_ptr().cast();
         let Ok(length) = c_int::try_from(sql.len()) else {
-            return Err(SqlError { code: ffi::SQLITE_TOOBIG, message: "string or blob too big".into() });
+            return Err(SqlError::new(ffi::SQLITE_TOOBIG, "string or blob too big"));
         };
         // SAFETY: `sql` has `length` bytes and outlives the call; the outputs are our own variables.
         let code = unsafe { ffi::sqlite3_prepare_v3(db, start, length, flags, &mut raw, &mut tail) };
@@ -188,7 +206,7 @@ impl Statement {
 
     /// Binds `arguments[start..]` in the same way as rqlite. A value without a name is bound by its position, and only
     /// if it belongs to this statement's part of the arguments. A named value is bound wherever it stands in
-    /// `arguments`. The caller has checked that there are enough arguments. Errors are texts for the client.
+    /// `arguments`. The caller has checked that there are enough arguments.
     ///
     /// Source: go-sqlite3's `exec` and `query` loops and `bind`; `docs/reference/http.md`.
     pub(crate) fn bind(&mut self, arguments: &[Parameter], start: usize) -> Result<(), SqlError> {

@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     fn connection(encoding: &str) -> Connection {
-        crate::db::engine::initialize(&std::env::temp_dir());
+        crate::db::testing::initialize();
         let connection = Connection::open_in_memory().unwrap();
         connection.execute_batch(&format!("PRAGMA encoding='{encoding}'; CREATE TABLE t(x)")).unwrap();
         connection

@@ -1,6 +1,7 @@
 //! Applies a transaction that a client has run step by step in a view. Everything is undone if a step returns something else
 //! than it did there (`docs/design/transactions.md`).
 
+use super::SqlError;
 use super::execute::Executed;
 use super::execute::step::{Again, run_again};
 use super::fault::{Failure, Fault};
@@ -48,7 +49,7 @@ impl Writer {
                 }
                 // Another attempt wouldn't need less space.
                 Ok(Err(_)) if is_full => {
-                    let error = Some("database or disk is full".into());
+                    let error = Some(SqlError::full());
                     Some(Ending::Done(Executed { error, counts, ..Executed::default() }))
                 }
                 Ok(Err(step)) => Some(Ending::Conflict(step)),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 pub use rusqlite::types::ValueRef;
 
+use super::SqlError;
 use super::read_memory::Refusal;
 
 /// A value that outlives its row. Text is stored as bytes, because SQLite doesn't check that it is UTF-8.
@@ -60,9 +61,9 @@ pub enum StatementResult {
     /// Rows of a RETURNING clause, or of a read in /db/request.
     Rows { columns: Box<Columns>, rows: Vec<Vec<Value>>, elapsed: Duration, is_read: bool },
     /// The statement failed. The text is SQLite's or rqlite's.
-    Error(String),
+    Error(SqlError),
     /// A read failed. The text is SQLite's or rqlite's.
-    ReadError(String),
+    ReadError(SqlError),
 }
 
 /// Receives the results of reads row by row, while SQLite produces them.

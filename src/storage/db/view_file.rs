@@ -166,7 +166,7 @@ fn register(vfs: &str) -> Result<&'static str, SqlError> {
     // SAFETY: the name is valid.
     let base = unsafe { ffi::sqlite3_vfs_find(of_temporary.as_ptr()) };
     if base.is_null() {
-        return Err(SqlError { code: ffi::SQLITE_ERROR, message: format!("no such vfs: {vfs}") });
+        return Err(SqlError::generic(format!("no such vfs: {vfs}")));
     }
     let name: &'static CStr = Box::leak(CString::new(format!("view of {vfs}")).expect("as above").into_boxed_c_str());
     let shim = Box::new(ffi::sqlite3_vfs {

@@ -9,18 +9,18 @@ use rusqlite::scans::{self, Item, Kind};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
-use super::structure::each_complaint;
-use super::{Findings, describe, is_of_expression, shown};
+use super::structure::{each_complaint, fail};
+use super::{Defect, Findings, describe, is_of_expression, shown};
 use crate::db::engine::sqlite_version;
 use rqlite_base::sql::identifier;
 
 /// Whether [`check`] has anything to do for this item.
-pub(crate) fn needs_check(item: &Item) -> bool {
+pub(super) fn needs_check(item: &Item) -> bool {
     !matches!(item.kind, Kind::Check | Kind::VirtualColumn)
 }
 
 /// Checks one item. It is skipped if it needs a function or a collation that this program doesn't have.
-pub(crate) fn check(connection: &Connection, item: &Item) -> Result<Findings, String> {
+pub(super) fn check(connection: &Connection, item: &Item) -> Result<Findings, Defect> {
     let mut findings = Findings::default();
     let differs = match item.kind {
         Kind::Index | Kind::PrimaryKey => index_differs(connection, item),
@@ -31,21 +31,23 @@ pub(crate) fn check(connection: &Connection, item: &Item) -> Result<Findings, St
     match differs {
         Ok(false) => {}
         Ok(true) if item.is_computed => findings.stale.push(item.clone()),
-        Ok(true) => return Err(damage(connection, item)),
+        Ok(true) => return Err(Defect::Found(damage(connection, item))),
         Err(error) if is_of_expression(&error) => {
             let why = describe(error);
             // A stored column whose expression fails keeps its values, because an update of the row fails too.
             if !findings.note_missing(&why) && item.kind != Kind::StoredColumn {
-                return Err(format!(
+                return Err(Defect::Found(format!(
                     "SQLite {} can't compute index {} ({why}), so REINDEX is impossible; drop the index or correct the rows with \
                      the program that wrote the file",
                     sqlite_version(),
                     shown(&item.name)
-                ));
+                )));
             }
         }
-        Err(error) if item.kind != Kind::StoredColumn && is_corrupt(&error) => return Err(damage(connection, item)),
-        Err(error) => return Err(describe(error)),
+        Err(error) if item.kind != Kind::StoredColumn && is_corrupt(&error) => {
+            return Err(Defect::Found(damage(connection, item)));
+        }
+        Err(error) => return Err(error.into()),
     }
     Ok(findings)
 }
@@ -62,7 +64,7 @@ fn index_differs(connection: &Connection, index: &Item) -> rusqlite::Result<bool
         return Ok(entries != rows);
     }
     // The sums are stricter than SQLite, to which it is the same whether a primary key with NOCASE is in upper or lower case here.
-    Ok(each_complaint(connection, &integrity_check(index), Err).is_err())
+    Ok(each_complaint(connection, &integrity_check(index), fail).is_err())
 }
 
 /// Versions of SQLite find different words in a floating-point number, and in a text with a zero byte. Checking a full-text index takes
@@ -100,15 +102,12 @@ fn damage(connection: &Connection, index: &Item) -> String {
     if index.kind == Kind::PrimaryKey {
         return format!("row not in PRIMARY KEY order for {table}");
     }
-    let (ending, mut found) = (format!(" index {name}"), None);
-    let _ = each_complaint(connection, &integrity_check(index), |complaint| {
-        if complaint.ends_with(&ending) {
-            found = Some(complaint);
-            return Err("found".into());
-        }
-        Ok(())
-    });
-    found.unwrap_or_else(|| format!("index {name} doesn't match the rows of table {table}"))
+    let ending = format!(" index {name}");
+    let stop_at_index = |complaint: String| if complaint.ends_with(&ending) { fail(complaint) } else { Ok(()) };
+    match each_complaint(connection, &integrity_check(index), stop_at_index) {
+        Err(Defect::Found(complaint)) => complaint,
+        _ => format!("index {name} doesn't match the rows of table {table}"),
+    }
 }
 
 fn integrity_check(index: &Item) -> String {

@@ -16,7 +16,9 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::scans::{self, Item};
 
-use super::{CheckError, Findings, check_header, derived, describe, open_hostile, structure, unreadable, watch_faults};
+use super::{
+    CheckError, Defect, Findings, check_header, derived, describe, open_hostile, structure, unreadable, watch_faults,
+};
 use crate::db::auto_vacuum;
 use rqlite_base::sql::identifier;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
@@ -68,7 +70,7 @@ impl Parts {
         check_header(&*file)?;
         let (connection, mut items) = watch_faults(|| {
             let connection = open_hostile(path, disk.sqlite_vfs())?;
-            let items = scans::items(&connection).map_err(describe)?;
+            let items = scans::items(&connection)?;
             Ok((connection, items))
         })?;
         items.retain(derived::needs_check);
@@ -111,13 +113,13 @@ impl Parts {
     }
 
     /// Returns the lane's own connection, which is opened for its first item.
-    fn connect<'a>(&self, own: &'a mut Option<Connection>) -> Result<&'a Connection, String> {
+    fn connect<'a>(&self, own: &'a mut Option<Connection>) -> Result<&'a Connection, Defect> {
         if let Some(connection) = own {
             return Ok(connection);
         }
         let mut connection = open_hostile(&self.path, &self.vfs)?;
         let is_broken = self.is_broken.clone();
-        connection.progress_handler(STOP_STEPS, Some(move || is_broken.load(Ordering::Relaxed))).map_err(describe)?;
+        connection.progress_handler(STOP_STEPS, Some(move || is_broken.load(Ordering::Relaxed)))?;
         Ok(own.insert(connection))
     }
 }

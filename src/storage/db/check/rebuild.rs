@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rusqlite::scans::{self, Item, Kind};
 
-use super::{CheckError, Findings, describe, one_line, open_hostile, shown, watch_faults};
+use super::{CheckError, Defect, Findings, one_line, open_hostile, shown, watch_faults};
 use crate::db::SqlError;
 use crate::db::connection::CACHE_BYTES;
 use crate::db::engine::sqlite_version;
@@ -23,7 +23,7 @@ use rqlite_base::world::Disk;
 pub fn rebuild(disk: &dyn Disk, path: &Path, findings: &Findings) -> Result<Vec<String>, CheckError> {
     watch_faults(|| {
         let connection = open_hostile(path, disk.sqlite_vfs())?;
-        allow_writes(&connection).map_err(describe)?;
+        allow_writes(&connection)?;
         let mut stale: Vec<&Item> = findings.stale.iter().collect();
         // An update of a row fails if an index lacks the row's entry, so columns come last. One update recomputes all of a table.
         stale.sort_by_key(|item| (item.kind == Kind::StoredColumn, &item.table, &item.name));
@@ -45,7 +45,7 @@ fn allow_writes(connection: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
-fn rebuild_item(connection: &Connection, item: &Item) -> Result<String, String> {
+fn rebuild_item(connection: &Connection, item: &Item) -> Result<String, Defect> {
     let (table, name, version) = (shown(&item.table), shown(&item.name), sqlite_version());
     let (what, remedy, rebuilt) = match item.kind {
         Kind::StoredColumn => (
@@ -66,11 +66,11 @@ fn rebuild_item(connection: &Connection, item: &Item) -> Result<String, String> 
     };
     match rebuilt {
         Ok(()) => Ok(format!("rebuilt {what}, for which SQLite {version} computes other values than the file had")),
-        Err(error) => Err(format!(
+        Err(error) => Err(Defect::Found(format!(
             "cannot rebuild {what}, for which SQLite {version} computes other values than the file has: {}; {remedy} with the \
              program that wrote the file",
             one_line(&error.message)
-        )),
+        ))),
     }
 }
 
@@ -95,7 +95,7 @@ fn recompute(connection: &Connection, table: &CStr) -> Result<(), SqlError> {
         }
     }
     if count_orphans(connection) > before {
-        return Err(SqlError::of_text("FOREIGN KEY constraint failed"));
+        return Err(SqlError::foreign_key());
     }
     Ok(())
 }

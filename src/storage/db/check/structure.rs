@@ -8,7 +8,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::scans::{self, Item, Kind};
 use rusqlite::{Connection, PrepFlags, ffi};
 
-use super::{Findings, describe, one_line, shown};
+use super::{Defect, Findings, one_line, shown};
 use crate::db::engine::sqlite_version;
 use rqlite_base::sql::identifier;
 
@@ -17,7 +17,7 @@ const TEXT_FOR_NUMBER: &str = "TEXT value in ";
 
 /// Checks the database. A sound one is accepted even if its schema needs a collation or a function that this program doesn't have,
 /// or if this SQLite computes a constraint differently. The connection is of no other use afterwards.
-pub(crate) fn check(connection: &Connection) -> Result<Findings, String> {
+pub(super) fn check(connection: &Connection) -> Result<Findings, Defect> {
     // SAFETY: the connection is open, and the callback needs no context.
     unsafe {
         ffi::sqlite3_collation_needed(connection.handle(), std::ptr::null_mut(), Some(add_placeholder_collation));
@@ -27,8 +27,8 @@ pub(crate) fn check(connection: &Connection) -> Result<Findings, String> {
         return Ok(findings);
     }
     // SQLite doesn't say which CHECK constraint has failed, so each one is evaluated by itself.
-    connection.execute_batch("PRAGMA ignore_check_constraints=ON").map_err(describe)?;
-    let items = scans::items(connection).map_err(describe)?;
+    connection.execute_batch("PRAGMA ignore_check_constraints=ON")?;
+    let items = scans::items(connection)?;
     check_without_constraints(connection, &items, &mut findings)?;
     for item in items.iter().filter(|item| item.kind == Kind::Check) {
         check_constraint(connection, item, &mut findings)?;
@@ -38,58 +38,64 @@ pub(crate) fn check(connection: &Connection) -> Result<Findings, String> {
 
 /// Runs SQLite's `integrity_check` or `quick_check`. Virtual tables aren't asked (`sqlite/changes.rs`), but the tables in
 /// which they keep their data are checked like others.
-pub(crate) fn run_check(connection: &Connection, pragma: &str) -> Result<(), String> {
+pub(in crate::db) fn run_check(connection: &Connection, pragma: &str) -> Result<(), Defect> {
     // This reads the schema first: if it can't be read, the error is SQLite's own text.
-    connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(())).map_err(describe)?;
+    connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
     // SQLite 3.54 leaves out the list of free pages if a view happens to come first in its list of tables. It always
     // checks that list together with the schema's own table.
     for scope in ["1", "sqlite_schema"] {
-        each_complaint(connection, &format!("{pragma}({scope})"), Err)?;
+        each_complaint(connection, &format!("{pragma}({scope})"), fail)?;
     }
     Ok(())
 }
 
-/// Runs a pragma that checks the database, until `judge` fails for one of its complaints.
-pub(crate) fn each_complaint(
+/// Runs a pragma that checks the database, until `handle` fails for one of its complaints.
+pub(super) fn each_complaint(
     connection: &Connection,
     pragma: &str,
-    mut judge: impl FnMut(String) -> Result<(), String>,
-) -> Result<(), String> {
+    mut handle: impl FnMut(String) -> Result<(), Defect>,
+) -> Result<(), Defect> {
     let sql = format!("PRAGMA {pragma}");
-    let mut statement = connection.prepare_with_flags(&sql, PrepFlags::SQLITE_PREPARE_NO_VTAB).map_err(describe)?;
+    let mut statement = connection.prepare_with_flags(&sql, PrepFlags::SQLITE_PREPARE_NO_VTAB)?;
     let mut answers = statement.raw_query();
-    while let Some(answer) = answers.next().map_err(describe)? {
+    while let Some(answer) = answers.next()? {
         let answer = String::from_utf8_lossy(answer.get_ref_unwrap(0).as_bytes().unwrap_or_default());
         if answer == "ok" {
             break;
         }
-        judge(one_line(&answer))?;
+        handle(one_line(&answer))?;
     }
     Ok(())
 }
 
+/// Treats a complaint of SQLite as a defect.
+pub(super) fn fail(complaint: String) -> Result<(), Defect> {
+    Err(Defect::Found(complaint))
+}
+
 /// Applications and the `sqlite3` shell have functions of their own, such as REGEXP. If a generated column uses one, SQLite can
 /// prepare the check of its table only with a placeholder.
-fn check_without_constraints(connection: &Connection, items: &[Item], findings: &mut Findings) -> Result<(), String> {
+fn check_without_constraints(connection: &Connection, items: &[Item], findings: &mut Findings) -> Result<(), Defect> {
     let generated = items.iter().filter(|item| item.kind == Kind::VirtualColumn && item.is_computed);
     let excused = generated.map(|column| format!("NULL value in {}.{}", shown(&column.table), shown(&column.name)));
     let excused = excused.collect();
     let mut placeholders = Vec::<String>::new();
     let complaints = loop {
-        let why = match excused_complaints(connection, &excused) {
+        let defect = match excused_complaints(connection, &excused) {
             Ok(complaints) => break complaints,
-            Err(why) => why,
+            Err(defect) => defect,
         };
+        let why = defect.to_string();
         let name = missing_function(&why).filter(|name| !placeholders.iter().any(|known| known == name));
-        let Some(name) = name else { return Err(why) };
+        let Some(name) = name else { return Err(defect) };
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC | FunctionFlags::SQLITE_INNOCUOUS;
-        connection.create_scalar_function(name, -1, flags, |_| Ok(None::<i64>)).map_err(describe)?;
+        connection.create_scalar_function(name, -1, flags, |_| Ok(None::<i64>))?;
         placeholders.push(name.into());
     };
     let version = sqlite_version();
     for complaint in complaints {
         if let Some(column) = complaint.strip_prefix(TEXT_FOR_NUMBER) {
-            findings.warnings.push(explain_text(connection, column).map_err(describe)?.ok_or(complaint.clone())?);
+            findings.warnings.push(explain_text(connection, column)?.ok_or(Defect::Found(complaint.clone()))?);
         } else if placeholders.is_empty() {
             // A placeholder returns NULL, which says nothing about the column.
             findings.warnings.push(format!(
@@ -99,14 +105,14 @@ fn check_without_constraints(connection: &Connection, items: &[Item], findings: 
         }
     }
     for name in placeholders {
-        connection.remove_function(name.as_str(), -1).map_err(describe)?;
+        connection.remove_function(name.as_str(), -1)?;
         findings.functions.insert(name);
     }
     Ok(())
 }
 
 /// Runs `quick_check`, and returns its complaints if they are all `excused`, or about [`TEXT_FOR_NUMBER`].
-fn excused_complaints(connection: &Connection, excused: &BTreeSet<String>) -> Result<BTreeSet<String>, String> {
+fn excused_complaints(connection: &Connection, excused: &BTreeSet<String>) -> Result<BTreeSet<String>, Defect> {
     let mut found = BTreeSet::new();
     // SQLite collects its complaints about pages in memory. They come first, so the limit is lifted only if there are none.
     for scope in ["sqlite_schema", "1", "2147483647"] {
@@ -115,7 +121,7 @@ fn excused_complaints(connection: &Connection, excused: &BTreeSet<String>) -> Re
         }
         each_complaint(connection, &format!("quick_check({scope})"), |complaint| {
             if !excused.contains(&complaint) && !complaint.starts_with(TEXT_FOR_NUMBER) {
-                return Err(complaint);
+                return fail(complaint);
             }
             found.insert(complaint);
             Ok(())
@@ -150,19 +156,20 @@ fn explain_text(connection: &Connection, column: &str) -> rusqlite::Result<Optio
     Ok(warning)
 }
 
-fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut Findings) -> Result<(), String> {
+fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut Findings) -> Result<(), Defect> {
     let (table, name) = (shown(&constraint.table), shown(&constraint.name));
     let how = match scans::is_violated(connection, constraint) {
         Ok(false) => return Ok(()),
-        Ok(true) if !constraint.is_computed => return Err(format!("CHECK constraint failed in {table}")),
+        Ok(true) if !constraint.is_computed => return fail(format!("CHECK constraint failed in {table}")),
         Ok(true) => "fails for some rows".into(),
         Err(error) => {
             let is_of_expression = super::is_of_expression(&error);
-            let why = describe(error);
+            let defect = Defect::from(error);
+            let why = defect.to_string();
             if findings.note_missing(&why) {
                 return Ok(());
             } else if !is_of_expression {
-                return Err(why);
+                return Err(defect);
             }
             format!("can't be evaluated for some rows ({why})")
         }
@@ -176,7 +183,7 @@ fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut F
 }
 
 /// Returns the name of the function that a statement lacks, from SQLite's message. There is no code for that.
-pub(crate) fn missing_function(why: &str) -> Option<&str> {
+pub(super) fn missing_function(why: &str) -> Option<&str> {
     let name = why.strip_prefix("unknown function: ").or_else(|| why.strip_prefix("no such function: "))?;
     Some(name.strip_suffix("()").unwrap_or(name))
 }

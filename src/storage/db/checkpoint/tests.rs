@@ -7,11 +7,11 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::db::database::Paths;
-use crate::db::engine;
+use crate::db::testing;
 
 /// Runs `steps` on a database with some frames in its WAL.
 fn with_frames(steps: impl FnOnce(&mut Database)) {
-    engine::initialize(&std::env::temp_dir());
+    testing::initialize();
     let directory = TempDir::new().unwrap();
     let paths = Paths::new(directory.path());
     std::fs::create_dir(paths.directory()).unwrap();

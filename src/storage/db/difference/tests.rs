@@ -10,15 +10,13 @@ use super::schema::{list, objects, table};
 use super::writes::{Purpose, Script};
 use super::*;
 use crate::command::{Execute, Limits, Statements};
-use crate::db::engine;
 use crate::db::execute::{Options, Reads};
 use crate::db::lease::Leases;
+use crate::db::testing::{self, VFS};
 use crate::db::writer::Writer;
 use rqlite_base::sql::identifier;
 use rqlite_base::world::Open;
 use rqlite_os as os;
-
-const VFS: &str = "unix-excl";
 
 /// Three states of a database: before a write, after it, and now.
 struct Story {
@@ -30,11 +28,9 @@ struct Story {
 impl Story {
     /// `write` is what will be taken back, and `later` what others write after it. Without that, the state after the write is that of now.
     fn new(setup: &str, write: &str, later: Option<&str>) -> Self {
-        engine::initialize(&std::env::temp_dir());
         let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("now");
-        let writer = Writer::new(Connection::open(&path, VFS, Role::Writer).unwrap());
-        writer.set_on(true);
+        let writer = testing::writer(&directory.path().join("now"));
+        writer.connection().set_foreign_keys(true).unwrap();
         let mut story = Self { directory, writer, has_after: later.is_some() };
         story.execute(setup);
         story.keep("before");
@@ -120,12 +116,6 @@ impl Story {
 
     fn value(&self, sql: &str) -> String {
         self.writer.connection().value(sql).unwrap()
-    }
-}
-
-impl Writer {
-    fn set_on(&self, on: bool) {
-        self.connection().set_foreign_keys(on).unwrap();
     }
 }
 

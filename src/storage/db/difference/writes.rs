@@ -15,6 +15,7 @@ use super::row::{Form, Relations};
 use super::schema::{self, Identity, Object, Table};
 use super::{BEFORE, Change, Comparison, Counts, Difference, Error, NOW, Pair, content};
 use crate::command::{Statement, Statements};
+use crate::db::SqlError;
 use crate::db::execute::Executed;
 use crate::db::value::StatementResult;
 use rqlite_base::sql::{identifier, literal};
@@ -350,7 +351,7 @@ impl Purpose {
                 _ => None,
             });
             return Err(match emptied {
-                _ if error != OVERFLOW => refusal(error),
+                _ if error.message != OVERFLOW => refusal(error),
                 Some(table) => has_rows(table),
                 None => has_triggers(),
             });
@@ -394,8 +395,8 @@ fn has_triggers() -> Error {
     Error::Refused("nothing was changed: somebody has just created a trigger; try again".into())
 }
 
-fn refusal(error: &str) -> Error {
-    let why = match error.contains("FOREIGN KEY") {
+fn refusal(error: &SqlError) -> Error {
+    let why = match error.message.contains("FOREIGN KEY") {
         true => " (rows that would come back refer to others that are gone; restore their tables too)",
         false => "",
     };

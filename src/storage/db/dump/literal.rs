@@ -4,7 +4,6 @@ use std::ffi::CStr;
 
 use rusqlite::ffi;
 
-use super::refusal;
 use crate::db::SqlError;
 use crate::db::value::ValueRef;
 use rqlite_base::sql::write_quoted;
@@ -27,7 +26,7 @@ pub fn write_value(value: ValueRef<'_>, out: &mut Vec<u8>) {
 /// of a surrogate pair, is written as bytes.
 pub(crate) fn write_utf16(stored: &[u8], encoding: TextEncoding, out: &mut Vec<u8>) -> Result<(), SqlError> {
     let (units, []) = stored.as_chunks() else {
-        return Err(refusal("a UTF-16 text has an odd number of bytes, which no SQL text can restore".into()));
+        return Err(SqlError::generic("a UTF-16 text has an odd number of bytes, which no SQL text can restore"));
     };
     let unit = if encoding == TextEncoding::Utf16Be { u16::from_be_bytes } else { u16::from_le_bytes };
     match char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>() {

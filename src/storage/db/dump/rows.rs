@@ -4,7 +4,6 @@
 //! rowid after that of the row before, so only a row that follows a gap names its own.
 
 use super::literal::{write_utf16, write_value};
-use super::refusal;
 use super::schema::{bytes, pragma, prepare};
 use crate::db::SqlError;
 use crate::db::connection::Connection;
@@ -112,7 +111,8 @@ impl Rows {
         out.extend_from_slice(b");\n");
         if out.len() - start > LENGTH_MAX {
             let insert = String::from_utf8_lossy(&self.insert);
-            return Err(refusal(format!("an {insert} would be too long for SQLite; make a binary backup instead")));
+            let message = format!("an {insert} would be too long for SQLite; make a binary backup instead");
+            return Err(SqlError::generic(message));
         }
         Ok(true)
     }
@@ -122,7 +122,7 @@ impl Rowids {
     /// Writes what stands between the table's name and the value of its first column.
     fn begin_values(&mut self, out: &mut Vec<u8>) -> Result<(), SqlError> {
         let rowid = self.statement.step()?.then(|| self.statement.value(0).as_i64().ok()).flatten();
-        let rowid = rowid.ok_or_else(|| refusal("a row has no rowid".into()))?;
+        let rowid = rowid.ok_or_else(|| SqlError::generic("a row has no rowid"))?;
         if rowid == self.next {
             out.extend_from_slice(b" VALUES(");
         } else {

@@ -1,9 +1,7 @@
 //! Runs a transaction that a client has built up step by step: first in the client's private view, later as a log entry. Both
 //! times it is the same code, so a step returns the same if nothing has changed that it depends on.
 
-use rusqlite::ffi;
-
-use super::{Count, Options, Reads, Run};
+use super::{Count, Executed, Options, Reads, Run};
 use crate::command::{Execute, Limits, Parameter, Step};
 use crate::db::entry;
 use crate::db::fault::{Failure, Fault};
@@ -14,8 +12,6 @@ use crate::db::writer::Writer;
 /// What a step has done.
 pub struct Ran {
     pub result: StatementResult,
-    /// SQLite's extended code if the step has failed; 0 if SQLite doesn't say why.
-    pub code: i32,
     /// Whether the step can have changed the database.
     pub is_write: bool,
     /// The row id of the transaction's last insert; 0 if there was none.
@@ -41,21 +37,20 @@ pub(in crate::db) fn run(
     let mut run = Run::new(writer, &request, &options, Count::Exact);
     let result = match run.text(sql, parameters) {
         Ok(result) => result,
-        Err(Failure::Result(text)) => StatementResult::Error(text),
+        Err(Failure::Result(error)) => StatementResult::Error(error),
         Err(Failure::Fault(fault)) => return Err(fault),
         Err(Failure::Undo) => unreachable!("the transaction is shared with nobody"),
     };
-    let (is_write, code, rows_bytes) = (run.executed.changed, run.code, run.executed.rows_bytes);
-    let rows_deleted = run.executed.rows_deleted;
+    let Run { executed: Executed { changed: is_write, rows_bytes, rows_deleted, .. }, violated_constraint, .. } = run;
     let counts = writer.connection.counts();
     // SQLite's own text names the constraint, which a client may depend on. Of other errors only counts that they happened:
     // another version of this program may word them differently.
     let error = match &result {
-        StatementResult::Error(text) if code & 0xff == ffi::SQLITE_CONSTRAINT => Some(text.as_str()),
+        StatementResult::Error(error) if violated_constraint => Some(error.message.as_str()),
         _ => None,
     };
     let outcome = Outcome::of(&result, error, counts);
-    Ok(Ran { result, code, is_write, last_insert_rowid: counts[1], outcome, rows_bytes, rows_deleted })
+    Ok(Ran { result, is_write, last_insert_rowid: counts[1], outcome, rows_bytes, rows_deleted })
 }
 
 /// Which steps run again.

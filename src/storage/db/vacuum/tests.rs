@@ -6,9 +6,7 @@ use tempfile::TempDir;
 
 use super::file::end_of;
 use super::*;
-use crate::db::authorizer::Role;
-use crate::db::connection::Connection;
-use crate::db::engine;
+use crate::db::testing::{self, initialize};
 
 const SCHEMA: &str = "
     CREATE TABLE first(a);
@@ -44,12 +42,12 @@ const DELETES: &str = "
     DELETE FROM f WHERE rowid % 2 = 0;";
 
 pub(super) fn open(directory: &TempDir, name: &str, page_size: u32) -> Writer {
-    engine::initialize(&std::env::temp_dir());
+    initialize();
     let path = directory.path().join(name);
     let raw = rusqlite::Connection::open(&path).unwrap();
     raw.execute_batch(&format!("PRAGMA page_size={page_size}; CREATE TABLE zero(x)")).unwrap();
     drop(raw);
-    Writer::new(Connection::open(&path, "unix-excl", Role::Writer).unwrap())
+    testing::writer(&path)
 }
 
 fn run(writer: &mut Writer, sql: &str, first: u32) {
@@ -233,12 +231,12 @@ fn a_damaged_file_is_left_alone_or_ends_the_vacuum() {
 #[test]
 fn a_database_in_auto_vacuum_mode_is_left_to_sqlite() {
     let directory = TempDir::new().unwrap();
-    engine::initialize(&std::env::temp_dir());
+    initialize();
     let path = directory.path().join("db");
     let raw = rusqlite::Connection::open(&path).unwrap();
     raw.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; CREATE TABLE t(x)").unwrap();
     drop(raw);
-    let mut writer = Writer::new(Connection::open(&path, "unix-excl", Role::Writer).unwrap());
+    let mut writer = testing::writer(&path);
     assert_eq!(writer.vacuum(&Vacuum::default()).unwrap(), None);
     assert!(writer.connection.is_autocommit());
 }

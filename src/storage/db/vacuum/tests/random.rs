@@ -16,11 +16,10 @@ use proptest::test_runner::{Config, TestRunner};
 use rusqlite::types::ValueRef;
 use tempfile::TempDir;
 
-use crate::command::{Execute, Limits, Statement, Vacuum};
+use crate::command::Vacuum;
 use crate::db::authorizer::Role;
 use crate::db::connection::Connection;
-use crate::db::engine;
-use crate::db::execute::{Options, Reads};
+use crate::db::testing::{self, VFS};
 use crate::db::vacuum::Vacuumed;
 use crate::db::writer::Writer;
 
@@ -185,7 +184,7 @@ impl Database {
 
     fn open(&mut self) {
         self.writer = None;
-        self.writer = Some(Writer::new(Connection::open(&self.path, "unix-excl", Role::Writer).unwrap()));
+        self.writer = Some(testing::writer(&self.path));
         let pragma = format!("PRAGMA cache_size={}", self.shape.cache);
         self.look(|raw| raw.execute_batch(&pragma).unwrap());
     }
@@ -200,10 +199,7 @@ impl Database {
 
     /// Runs a statement as a client's. Returns SQLite's counters, which also show whether it has failed.
     fn run(&mut self, sql: &str) -> [i64; 2] {
-        let statements = vec![Statement { sql: sql.into(), parameters: Vec::new() }].into();
-        let options = Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares: false };
-        let request = Execute { statements, transaction: false };
-        self.writer().execute(&request, &options).unwrap().expect("nothing was undone").counts
+        testing::execute(self.writer(), &[sql], false).expect("nothing was undone").counts
     }
 
     fn pages(&mut self) -> u32 {
@@ -264,7 +260,6 @@ fn check(raw: &rusqlite::Connection, want: &Content) {
 
 /// Runs the steps, and then a whole VACUUM.
 fn compare(shape: Shape, steps: &[Step]) {
-    engine::initialize(&env::temp_dir());
     let directory = TempDir::new().unwrap();
     let mut vacuumed = Database::new(&directory, "vacuumed", shape);
     let mut twin = Database::new(&directory, "twin", shape);
@@ -300,7 +295,7 @@ fn compare(shape: Shape, steps: &[Step]) {
             }
             Step::Read => {
                 close(reader.take());
-                let other = Connection::open(&vacuumed.path, "unix-excl", Role::Reader).unwrap();
+                let other = Connection::open(&vacuumed.path, VFS, Role::Reader).unwrap();
                 other.look(|raw| raw.execute_batch("BEGIN").unwrap());
                 other.look(|raw| check(raw, &want));
                 reader = Some((other, want.clone()));
@@ -317,7 +312,7 @@ fn compare(shape: Shape, steps: &[Step]) {
     }
     close(reader.take());
 
-    let last = vacuum(vacuumed.writer());
+    let last = super::vacuum(vacuumed.writer(), 64 << 10, |_| {});
     vacuumed.look(|raw| check(raw, &want));
     if shape.has_virtual_tables {
         vacuumed.run("INSERT INTO f(f) VALUES ('integrity-check')");
@@ -366,25 +361,6 @@ fn close(reader: Option<(Connection, Content)>) {
         raw.execute_batch("COMMIT").unwrap();
         content(raw);
     });
-}
-
-/// Runs a whole VACUUM, as the leader does it.
-fn vacuum(writer: &mut Writer) -> Vacuumed {
-    let mut last = Vacuumed::default();
-    for round in 0..4 {
-        let mut part = Vacuum { from: None, bytes: 64 << 10, packs: round == 0 };
-        loop {
-            last = writer.vacuum(&part).unwrap().expect("SQLite isn't needed");
-            part.from = last.next.clone();
-            if part.from.is_none() {
-                break;
-            }
-        }
-        if last.free == 0 {
-            break;
-        }
-    }
-    last
 }
 
 fn complete(sql: &str, Numbers { a, rows, length }: Numbers) -> String {
