@@ -43,7 +43,7 @@ struct Arguments {
     /// Leave out a part of the run, such as `loads` or `n1-fault-3`; can be repeated. Each run prints its parts
     #[arg(long, value_name = "PART")]
     without: Vec<String>,
-    /// With another number, the same faults meet clients, nodes and a network that do everything at other times
+    /// Keep the faults, but vary the timing of clients, nodes and network
     #[arg(long, value_name = "N", default_value_t = 0)]
     luck: u64,
     /// Run nothing, but print the traits of this many seeds, each in a line

@@ -51,7 +51,7 @@ impl Random {
         items[self.below(N as u64) as usize]
     }
 
-    /// One of `items`. The number beside an item is its weight.
+    /// One of `items`. The second number is the item's weight.
     pub fn weighted<T: Copy>(&mut self, items: &[(T, u64)]) -> T {
         let mut drawn = self.below(items.iter().map(|(_, weight)| weight).sum());
         for (item, weight) in items {

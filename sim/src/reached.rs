@@ -3,7 +3,7 @@
 //! `xtask sim` adds up the counts of all runs. A sweep of two hundred seeds or more fails if one of [`ALL`] is still
 //! zero.
 //!
-//! Bugs often need a fault at a certain moment. So a run also tells which events have followed soon after which faults.
+//! Bugs often need a fault at a certain time. So a run also reports which events followed soon after which faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

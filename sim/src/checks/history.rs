@@ -1,15 +1,15 @@
-//! The history of a run: everything that clients and nodes report, which is checked at once. A client call that failed
-//! or timed out has an *unknown* outcome: it may have been applied.
+//! The history of a run: everything that clients and nodes report. Each report is checked as it arrives. A client call
+//! that failed or timed out has an *unknown* outcome: it may have been applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::invariants;
-use super::invariants::beside::{self, ReplicatedState};
 use super::invariants::elections::Leaders;
 use super::invariants::logs::{Appended, Entries};
+use super::invariants::metadata::{self, Metadata};
 use super::invariants::registers::Registers;
-use super::operations::{Answer, Index, Operation, Operations, Outcome, State, Work};
+use super::operations::{Answer, DatabaseState, Index, Operation, Operations, Outcome, Work};
 use crate::database::backup_form::Form;
 use crate::database::content::Content;
 use crate::database::ops::{Mark, OpId};
@@ -20,16 +20,16 @@ use crate::reached::Reached;
 #[derive(Default)]
 pub struct History {
     operations: Operations,
-    /// The highest index of an operation whose effect a client has seen. No later answer may show an older state.
-    floor: Index,
+    /// The highest index that any client has observed. No later answer may show an older state.
+    baseline: Index,
     /// For each node, the highest index that reads of its own data (level `none`) have shown. A new process of the node
     /// may start with an older state.
-    local_floors: BTreeMap<String, Index>,
+    local_baselines: BTreeMap<String, Index>,
     leaders: Leaders,
     /// See [`History::term`].
     terms: BTreeMap<String, u64>,
     entries: Entries,
-    beside: beside::Known,
+    metadata: metadata::MetadataByIndex,
     violation: Option<String>,
     /// The node that was booted, by the index of each boot.
     pub booted: BTreeMap<Index, String>,
@@ -52,21 +52,21 @@ impl History {
         self.operations.by_id.len() as OpId + 1
     }
 
-    /// Records what the client was told about each statement of the operation.
+    /// Records the result of each statement of the operation.
     pub fn answer(&mut self, id: OpId, answer: Answer) {
         self.operation(id).answer = Some(answer);
     }
 
-    /// Records that an answer said that the operation is done, at `index` if the answer names it.
+    /// Records that the operation was acknowledged, at `index` if the answer names one.
     pub fn acknowledge(&mut self, id: OpId, index: Option<Index>) {
         self.operation(id).outcome = Outcome::Acknowledged;
         let applied = self.operations.index_of.get(&id).copied();
         if let Some(index) = self.record_check(invariants::acknowledged::check(id, index, applied)) {
-            self.floor = self.floor.max(index);
+            self.baseline = self.baseline.max(index);
         }
     }
 
-    /// Records that an answer said that the operation did not take effect, and never will.
+    /// Records that the operation was refused: it did not take effect, and never will.
     pub fn refuse(&mut self, id: OpId) {
         self.operation(id).outcome = Outcome::Refused;
         self.record_check(invariants::refused::check(id, self.operations.index_of.get(&id).copied()));
@@ -77,7 +77,7 @@ impl History {
     }
 
     /// Records the state after `node` applied the entry at `index`.
-    pub fn apply(&mut self, node: &str, index: Index, state: State) {
+    pub fn apply(&mut self, node: &str, index: Index, state: DatabaseState) {
         self.record_check(invariants::replay::check(index, self.operations.states.get(&index).copied(), state));
         if let Some((_, op)) = state.mark.last {
             self.record_check(invariants::once::check_applied(op, index, state.mark, &self.operations));
@@ -88,8 +88,8 @@ impl History {
         self.operations.states.insert(index, state);
     }
 
-    /// Records that a node whose data is known to be wrong has applied the entry at `index`. `last`: its last operation.
-    pub fn apply_unseen(&mut self, index: Index, last: Option<(i64, OpId)>) {
+    /// Records that a deliberately corrupted node has applied the entry at `index`. `last` is its last operation.
+    pub fn apply_corrupted(&mut self, index: Index, last: Option<(i64, OpId)>) {
         if let Some((_, op)) = last
             && !self.operations.index_of.contains_key(&op)
         {
@@ -123,9 +123,9 @@ impl History {
         proposer.is_some_and(|proposer| Some(proposer.as_str()) != self.leader())
     }
 
-    /// Records the replicated state beside the database that `node` has at `index`.
-    pub fn record_replicated_state(&mut self, node: &str, index: Index, beside: ReplicatedState) {
-        let result = beside::check(node, index, beside, &mut self.beside);
+    /// Records the replicated metadata that `node` has at `index`.
+    pub fn record_metadata(&mut self, node: &str, index: Index, metadata: Metadata) {
+        let result = metadata::check(node, index, metadata, &mut self.metadata);
         self.record_check(result);
     }
 
@@ -167,62 +167,62 @@ impl History {
 
     /// Records that a new process of `node` begins. It may have lost what the last process has shown.
     pub fn begin(&mut self, node: &str) {
-        self.local_floors.remove(node);
+        self.local_baselines.remove(node);
         self.terms.remove(node);
     }
 
-    /// The highest index of an operation whose effect a client has seen.
-    pub fn floor(&self) -> Index {
-        self.floor
+    /// The highest index that any client has observed. No later answer may show an older state.
+    pub fn baseline(&self) -> Index {
+        self.baseline
     }
 
-    /// Records that a read saw `mark`. `floor` is [`History::floor`] from when the read began.
-    pub fn read(&mut self, level: &str, floor: Index, mark: Mark) {
-        if let Some(index) = self.check_read(level, floor, mark) {
-            self.floor = self.floor.max(index);
+    /// Records that a read saw `mark`. `baseline` is [`History::baseline`] from when the read began.
+    pub fn read(&mut self, level: &str, baseline: Index, mark: Mark) {
+        if let Some(index) = self.check_read(level, baseline, mark) {
+            self.baseline = self.baseline.max(index);
         }
     }
 
     /// The highest index that reads of `node`'s own data have shown since its present process began.
-    pub fn local_floor(&self, node: &str) -> Index {
-        self.local_floors.get(node).copied().unwrap_or_default()
+    pub fn local_baseline(&self, node: &str) -> Index {
+        self.local_baselines.get(node).copied().unwrap_or_default()
     }
 
-    /// Records that a read of `node`'s own data saw `mark`. `floor` is [`History::local_floor`] from when the read
+    /// Records that a read of `node`'s own data saw `mark`. `baseline` is [`History::local_baseline`] from when the read
     /// began.
-    pub fn read_local(&mut self, node: &str, floor: Index, mark: Mark) {
-        if let Some(index) = self.check_read("none", floor, mark) {
-            let floor = self.local_floors.entry(node.into()).or_default();
-            *floor = index.max(*floor);
+    pub fn read_local(&mut self, node: &str, baseline: Index, mark: Mark) {
+        if let Some(index) = self.check_read("none", baseline, mark) {
+            let baseline = self.local_baselines.entry(node.into()).or_default();
+            *baseline = index.max(*baseline);
         }
     }
 
-    /// Records that `node` is in sync with its leader. `floor` is [`History::floor`] from when it was asked. From now
+    /// Records that `node` is in sync with its leader. `baseline` is [`History::baseline`] from when it was asked. From now
     /// on, reads of its own data must show everything that clients had seen by then.
-    pub fn catch_up(&mut self, node: &str, floor: Index) {
-        let known = self.local_floors.entry(node.into()).or_default();
-        *known = floor.max(*known);
+    pub fn catch_up(&mut self, node: &str, baseline: Index) {
+        let known = self.local_baselines.entry(node.into()).or_default();
+        *known = baseline.max(*known);
     }
 
-    fn check_read(&mut self, level: &str, floor: Index, mark: Mark) -> Option<Index> {
+    fn check_read(&mut self, level: &str, baseline: Index, mark: Mark) -> Option<Index> {
         self.reached.note("reads");
-        self.record_check(invariants::reads::check(level, floor, mark, &self.operations))
+        self.record_check(invariants::reads::check(level, baseline, mark, &self.operations))
     }
 
-    /// Records a backup that names `index` and has this content. `floor` is [`History::floor`] from when it was
+    /// Records a backup that names `index` and has this content. `baseline` is [`History::baseline`] from when it was
     /// requested. `None`: the node answered from its own data, which may be older than the leader's, or newer: it may
     /// have applied entries that the leader hasn't applied yet, and that no client was told of.
-    pub fn backup(&mut self, floor: Option<Index>, index: Index, form: Form, content: Content) {
+    pub fn backup(&mut self, baseline: Option<Index>, index: Index, form: Form, content: Content) {
         self.reached.note("backups");
         form.names().into_iter().for_each(|name| self.reached.note(name));
         let state = self.operations.state_at(index);
-        self.record_check(invariants::backups::check(floor.unwrap_or(0), index, form, content, state));
-        if floor.is_some() {
-            self.floor = self.floor.max(self.operations.last_index(index));
+        self.record_check(invariants::backups::check(baseline.unwrap_or(0), index, form, content, state));
+        if baseline.is_some() {
+            self.baseline = self.baseline.max(self.operations.last_index(index));
         }
     }
 
-    /// Checks the whole history at the end, when the database has the operations `ops`.
+    /// Runs the final checks of the history. `ops` are the operations in the final database.
     pub fn check_end(&mut self, ops: &[OpId], scratch: &Scratch) {
         self.record_check(invariants::acknowledged::check_end(&self.operations, ops));
         self.record_check(invariants::once::check_end(&self.operations, ops));

@@ -1,4 +1,4 @@
-//! What clients asked for, what they were told, and what the nodes applied.
+//! The requests of clients, their answers, and what the nodes applied.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct Operations {
     /// The same as `by_index`, the other way round.
     pub index_of: BTreeMap<OpId, Index>,
     /// The state after each applied entry.
-    pub states: BTreeMap<Index, State>,
+    pub states: BTreeMap<Index, DatabaseState>,
 }
 
 /// A client's call that changes the database.
@@ -29,7 +29,7 @@ pub struct Operations {
 pub struct Operation {
     pub work: Work,
     pub outcome: Outcome,
-    /// What the client was told about each statement.
+    /// The result of each statement, as the client received it.
     pub answer: Option<Answer>,
 }
 
@@ -65,7 +65,7 @@ pub struct Answer {
 
 /// The state after the entry at an index was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct State {
+pub struct DatabaseState {
     pub content: Content,
     pub mark: Mark,
 }
@@ -77,7 +77,7 @@ impl Operations {
     }
 
     /// The state after all entries up to `index` were applied.
-    pub fn state_at(&self, index: Index) -> Option<State> {
+    pub fn state_at(&self, index: Index) -> Option<DatabaseState> {
         self.states.range(..=index).next_back().map(|(_, state)| *state)
     }
 }

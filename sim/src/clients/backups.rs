@@ -1,35 +1,35 @@
-//! Backups in every form, also of clients that are slow or disappear.
+//! Backups in every format, also with clients that are slow or disconnect.
 
 use std::time::Duration;
 
-use super::http::{CallOptions, Client, Vanishes};
+use super::http::{CallOptions, Client, Disconnect};
 use crate::cluster::shared::Shared;
 use crate::database::backup_form::Form;
 use crate::random::Random;
 
-/// Requests a random backup. Returns whether there was an answer, or none was wanted.
+/// Requests a random backup. Returns whether it was answered, or the client disconnected on purpose.
 pub async fn backup(client: &mut Client, random: &mut Random, shared: &Shared) -> bool {
     let form = Form::draw(random);
     let is_local = form.is_noleader && client.servers() > 1;
-    let floor = (!is_local).then(|| shared.history().floor());
-    let mut manner = CallOptions::new(Duration::from_secs(15));
+    let baseline = (!is_local).then(|| shared.history().baseline());
+    let mut options = CallOptions::new(Duration::from_secs(15));
     match random.below(8) {
-        0 => manner = manner.vanishing(Vanishes::Receiving(random.below(60_000) as usize)),
-        1 | 2 => manner = manner.slow(Duration::from_millis(random.below(60))),
+        0 => options = options.disconnecting(Disconnect::Receiving(random.below(60_000) as usize)),
+        1 | 2 => options = options.slow(Duration::from_millis(random.below(60))),
         _ => {}
     }
-    let result = client.get(&form.path(), manner).await;
-    if manner.vanishes.is_some() {
+    let result = client.get(&form.path(), options).await;
+    if options.disconnect.is_some() {
         shared.history().reached.note("backups: client vanished");
     }
     match result {
         Ok(answer) if answer.status == 200 => {
-            shared.check_backup(floor, form, answer.index, &answer.body);
-            if !manner.pause.is_zero() {
+            shared.check_backup(baseline, form, answer.index, &answer.body);
+            if !options.pause.is_zero() {
                 shared.history().reached.note("backups: of a slow client");
             }
             true
         }
-        _ => manner.vanishes.is_some(),
+        _ => options.disconnect.is_some(),
     }
 }

@@ -31,7 +31,7 @@ pub struct Answer {
     pub index: Option<u64>,
     /// Value of the header `Location`.
     pub location: Option<String>,
-    /// Whether the node has let another one answer. The header `X-RQLITE-SERVED-BY` then holds an address for Raft.
+    /// Whether the node forwarded the request. The header `X-RQLITE-SERVED-BY` then holds an address for Raft.
     pub is_forwarded: bool,
     pub body: Bytes,
 }
@@ -52,22 +52,22 @@ impl Answer {
 pub struct CallOptions {
     pub timeout: Duration,
     /// Pause between the head of the request and its body.
-    pub hesitates: Duration,
-    /// Pause after each part that the client sends or receives.
+    pub body_delay: Duration,
+    /// Pause after each chunk that the client sends or receives.
     pub pause: Duration,
-    pub vanishes: Option<Vanishes>,
+    pub disconnect: Option<Disconnect>,
 }
 
-/// When the client's process ends.
+/// When the client drops its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Vanishes {
+pub enum Disconnect {
     /// After it has sent this many bytes of the request's body.
     Sending(usize),
     /// After it has received this many bytes of the answer's body.
     Receiving(usize),
 }
 
-/// Most bytes that a slow client sends at once.
+/// Size of the chunks in which a slow client sends.
 const PART: usize = 8 << 10;
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -81,22 +81,21 @@ impl From<Duration> for CallOptions {
 impl CallOptions {
     /// Options of a client that sends and reads as fast as it can.
     pub fn new(timeout: Duration) -> Self {
-        Self { timeout, hesitates: Duration::ZERO, pause: Duration::ZERO, vanishes: None }
+        Self { timeout, body_delay: Duration::ZERO, pause: Duration::ZERO, disconnect: None }
     }
 
-    /// Sends the head of the request, and its body only after this time.
-    pub fn hesitating(self, hesitates: Duration) -> Self {
-        Self { hesitates, ..self }
+    /// Waits for this long between the request's head and its body.
+    pub fn delaying_body(self, body_delay: Duration) -> Self {
+        Self { body_delay, ..self }
     }
 
-    /// Waits after each part.
+    /// Waits after each chunk.
     pub fn slow(self, pause: Duration) -> Self {
         Self { pause, ..self }
     }
 
-    /// Disappears during the call.
-    pub fn vanishing(self, vanishes: Vanishes) -> Self {
-        Self { vanishes: Some(vanishes), ..self }
+    pub fn disconnecting(self, disconnect: Disconnect) -> Self {
+        Self { disconnect: Some(disconnect), ..self }
     }
 }
 
@@ -129,14 +128,14 @@ impl Client {
         self.servers[self.at].split_once(':').map_or("", |(name, _)| name)
     }
 
-    /// Asks the server on the machine `name` next.
-    pub fn turn_to_machine(&mut self, name: &str) {
+    /// Sends the next calls to the machine `name`.
+    pub fn switch_to_machine(&mut self, name: &str) {
         let at = self.servers.iter().position(|server| server.split_once(':').is_some_and(|(host, _)| host == name));
-        self.turn_to(at.expect("a client knows every node"));
+        self.switch_to(at.expect("a client knows every node"));
     }
 
-    /// Makes the server at this position the next to be asked.
-    pub fn turn_to(&mut self, at: usize) {
+    /// Sends the next calls to the server at this position.
+    pub fn switch_to(&mut self, at: usize) {
         if self.at != at {
             (self.at, self.connection) = (at, None);
         }
@@ -171,7 +170,7 @@ impl Client {
         let summary = match &result {
             Ok(answer) => {
                 if answer.status == 503 {
-                    self.turn_to((self.at + 1) % self.servers.len());
+                    self.switch_to((self.at + 1) % self.servers.len());
                 }
                 let text = if answer.status == 200 { String::new() } else { format!(" {:?}", answer.text()) };
                 format!("{} {} {:016x}{text}", answer.status, answer.body.len(), fold(HASH_START, &answer.body))
@@ -179,7 +178,7 @@ impl Client {
             Err(error) => {
                 // Drop the connection: a late answer to this call could be taken for the answer to the next one.
                 self.connection = None;
-                self.turn_to((self.at + 1) % self.servers.len());
+                self.switch_to((self.at + 1) % self.servers.len());
                 format!("failed: {error}")
             }
         };
@@ -195,7 +194,7 @@ impl Client {
         options: CallOptions,
     ) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(path).header("host", &self.servers[self.at]);
-        // Without this, the node wouldn't look at whom the body names as the next leader.
+        // Without a content type, the node ignores the next leader that the body names.
         let names_leader = path.starts_with("/leader") && !body.is_empty();
         let request = if names_leader { request.header("content-type", "application/json") } else { request };
         // The full length is announced, even if the client will send less.
@@ -224,7 +223,7 @@ impl Client {
             if let Ok(data) = part?.into_data() {
                 body.extend_from_slice(&data);
             }
-            if let Some(Vanishes::Receiving(most)) = options.vanishes
+            if let Some(Disconnect::Receiving(most)) = options.disconnect
                 && body.len() >= most
             {
                 anyhow::bail!("the client is gone");
@@ -238,13 +237,13 @@ impl Client {
     }
 }
 
-/// Returns the body as the client sends it: in parts if it is slow, and cut short if it disappears.
+/// Returns the body as the client sends it: in chunks if it is slow, and truncated if it disconnects.
 fn outgoing(body: Bytes, options: CallOptions) -> Body {
-    let end = match options.vanishes {
-        Some(Vanishes::Sending(most)) => most.min(body.len()),
+    let end = match options.disconnect {
+        Some(Disconnect::Sending(most)) => most.min(body.len()),
         _ => body.len(),
     };
-    if end == body.len() && options.pause.is_zero() && options.hesitates.is_zero() {
+    if end == body.len() && options.pause.is_zero() && options.body_delay.is_zero() {
         return Full::new(body).map_err(|never| match never {}).boxed_unsync();
     }
     let parts = stream::unfold(Some(0), move |at| {
@@ -255,7 +254,7 @@ fn outgoing(body: Bytes, options: CallOptions) -> Body {
                 // An error in the body breaks the connection.
                 return (end < body.len()).then(|| (Err(io::ErrorKind::BrokenPipe.into()), None));
             }
-            tokio::time::sleep(if at == 0 { options.hesitates + options.pause } else { options.pause }).await;
+            tokio::time::sleep(if at == 0 { options.body_delay + options.pause } else { options.pause }).await;
             let next = end.min(at + PART);
             Some((Ok(Frame::data(body.slice(at..next))), Some(next)))
         }

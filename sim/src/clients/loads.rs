@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::http::{Answer, CallOptions, Client, Vanishes};
+use super::http::{Answer, CallOptions, Client, Disconnect};
 use crate::checks::operations::Work;
 use crate::cluster::shared::Shared;
 use crate::database::images::{self, Bad};
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Loads a valid file, or boots from it. Returns whether there was an answer.
 pub async fn load(client: &mut Client, random: &mut Random, filler_bytes: u64, shared: &Shared) -> bool {
     if random.chance(1, 8) {
-        vanish_during_load(client, random, shared).await;
+        disconnect_during_load(client, random, shared).await;
         return true;
     }
     let image = images::good(shared.history().next_id(), random, filler_bytes, &shared.scratch);
@@ -83,7 +83,7 @@ fn is_certain_refusal(answer: &Answer) -> bool {
 }
 
 /// Sends only a part of a valid file or text. It must not be loaded, even if the part is valid by itself.
-pub async fn vanish_during_load(client: &mut Client, random: &mut Random, shared: &Shared) {
+pub async fn disconnect_during_load(client: &mut Client, random: &mut Random, shared: &Shared) {
     let op = shared.history().next_id();
     let body: Bytes = if random.chance(1, 2) {
         schema::text(op, random, 100).text.into()
@@ -92,7 +92,8 @@ pub async fn vanish_during_load(client: &mut Client, random: &mut Random, shared
     };
     shared.history().call(Work::BadLoad);
     let (sent, length) = (random.below(body.len() as u64) as usize, body.len());
-    let result = client.post("/db/load", body, CallOptions::new(TIMEOUT).vanishing(Vanishes::Sending(sent))).await;
+    let result =
+        client.post("/db/load", body, CallOptions::new(TIMEOUT).disconnecting(Disconnect::Sending(sent))).await;
     let mut history = shared.history();
     history.reached.note("loads: client vanished");
     if let Ok(answer) = result
@@ -151,7 +152,7 @@ pub async fn bad_load(client: &mut Client, random: &mut Random, shared: &Shared)
         200 if is_empty && text == r#"{"results":[]}"# => history.refuse(id),
         400 if !is_empty && text.starts_with("invalid SQLite data") => history.refuse(id),
         500..600 => return false,
-        // A node whose database isn't open yet doesn't look at the file.
+        // A node whose database isn't open yet doesn't check the file.
         200 if text.contains("\"error\"") => return false,
         status => {
             history.record_violation(format!("loads: {bad:?} of operation {id} was answered {status} {text:?}"));

@@ -1,4 +1,4 @@
-//! What clients do: writes, reads at all levels, backups, and loads of valid and invalid files.
+//! What clients do: writes, reads at all consistency levels, backups, and loads of valid and invalid files.
 
 mod backups;
 pub mod http;
@@ -52,7 +52,7 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
     ];
     while shared.phase() == Phase::Chaos {
         if client.servers() > 1 && random.chance(1, 8) {
-            client.turn_to(random.below(client.servers() as u64) as usize);
+            client.switch_to(random.below(client.servers() as u64) as usize);
         }
         if random.chance(1, 60) {
             give_up_early(&mut client, &mut random, &options, &shared).await;
@@ -80,11 +80,11 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
     shared.finish_client();
 }
 
-/// Asks a node for something that takes long, and leaves before it is done.
+/// Sends a slow request, and disconnects before it is done.
 async fn give_up_early(client: &mut Client, random: &mut Random, options: &Workload, shared: &Shared) {
     let path = if random.chance(2, 3) || options.keeps_leader { "/snapshot" } else { "/leader?wait&timeout=5s" };
-    let manner = Duration::from_millis(random.below(120));
-    if client.post(path, "", manner).await.is_err() {
+    let call_options = Duration::from_millis(random.below(120));
+    if client.post(path, "", call_options).await.is_err() {
         shared.history().reached.note("operations: given up early");
     }
 }

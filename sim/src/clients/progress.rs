@@ -1,5 +1,5 @@
-//! What must work as soon as all other faults are over: a node writes what is queued before it stops in order, and with a minority of
-//! the voters down, each of the other nodes serves every request.
+//! Liveness after all other faults have ended. A node flushes its queued writes on a graceful shutdown. With a minority
+//! of the voters down, each of the other nodes serves every request.
 //!
 //! Source: `docs/guide/clusters.md`, `docs/guide/http-api.md#queued-writes`.
 
@@ -16,15 +16,13 @@ use crate::cluster::shared::Shared;
 use crate::database::ops::{OpId, append};
 use crate::random::Random;
 
-/// Longest time from a node's end until everything works again. An election takes about a second with the usual timeouts, and some
-/// runs have four times as long ones.
-const BOUND: Duration = Duration::from_secs(25);
+/// Longest time from the failure of a node until everything works again. An election takes about a second with the
+/// usual timeouts, and four times as long in some runs.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Longest wait for one answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause before a call is tried again.
-const TRY_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Number of writes that are queued when a node is asked to stop.
 const QUEUED: usize = 5;
@@ -37,20 +35,20 @@ enum Call {
     AutoRead,
 }
 
-/// Checks this in a cluster in which all nodes work.
+/// Runs these checks. All nodes must be working.
 pub async fn check(client: &mut Client, machines: &[Machine], shared: &Shared) {
     let mut random = Random::new(shared.history().next_id()).fork("progress");
     if random.chance(1, 2) {
         let stopped = &machines[random.below(machines.len() as u64) as usize];
         check_stop(client, stopped, shared).await;
     }
-    let Some(members) = settled(client, machines, shared).await else { return };
+    let Some(members) = wait_until_synced(client, machines, shared).await else { return };
     let mut voters: Vec<&String> = members.iter().filter(|member| member.is_voter).map(|member| &member.id).collect();
     // From now on, every node knows which leader its queue has written to.
     for machine in machines {
-        demand(Call::QueuedWrite, machine, client, shared).await;
+        call_until_done(Call::QueuedWrite, machine, client, shared).await;
         if voters.contains(&&machine.name().to_string()) {
-            demand(Call::AutoRead, machine, client, shared).await;
+            call_until_done(Call::AutoRead, machine, client, shared).await;
         }
     }
     random.shuffle(&mut voters);
@@ -60,40 +58,41 @@ pub async fn check(client: &mut Client, machines: &[Machine], shared: &Shared) {
         return;
     }
     shared.trace.line(format_args!("only a minority is down: {down:?}"));
-    shared.rest(&down);
-    sleep(TRY_AGAIN).await;
+    shared.keep_down(&down);
+    sleep(RETRY_INTERVAL).await;
     for machine in machines.iter().filter(|machine| !down.iter().any(|down| down == machine.name())) {
         for call in [Call::QueuedWrite, Call::Write, Call::LinearizableRead] {
-            demand(call, machine, client, shared).await;
+            call_until_done(call, machine, client, shared).await;
         }
     }
     shared.history().reached.note("progress: with a minority down");
-    shared.rest(&[]);
+    shared.keep_down(&[]);
 }
 
 /// Checks that a node writes what is queued before it stops.
 async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
     let leaders = || shared.history().reached.count("terms with a leader");
     let (before, leads) = (leaders(), shared.history().leader() == Some(machine.name()));
-    client.turn_to_machine(machine.name());
+    client.switch_to_machine(machine.name());
     let mut ids: Vec<OpId> = Vec::new();
     for _ in 0..QUEUED {
         let op = shared.history().next_id();
-        ids.extend(writes::push(client, vec![append(op)], false, PATIENCE, shared).await);
+        ids.extend(writes::push(client, vec![append(op)], false, CALL_TIMEOUT, shared).await);
     }
     if ids.len() < QUEUED || leaders() != before {
         return;
     }
     machine.ask_to_stop();
-    let deadline = Instant::now() + BOUND;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let result = loop {
         let result = queued::check(machine.name(), &ids, shared.history().operations());
         if result.is_ok() || Instant::now() > deadline {
             break result;
         }
-        sleep(TRY_AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     };
-    // A leader that is stopped hands over. If another one was elected besides, a write may have been lost together with its leader.
+    // A leader transfers leadership when it stops. After any further election, a write may have been lost together with
+    // its leader.
     if leaders() <= before + u64::from(leads) {
         shared.history().record_check(result);
         shared.history().reached.note("writes: queued before a stop");
@@ -108,27 +107,26 @@ struct Member {
 
 /// Waits until each node has everything that was committed, and returns the members. `None`: some node wasn't ready in time, which
 /// is a violation.
-async fn settled(client: &mut Client, machines: &[Machine], shared: &Shared) -> Option<Vec<Member>> {
-    let deadline = Instant::now() + 2 * BOUND;
-    let manner = PATIENCE;
+async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared: &Shared) -> Option<Vec<Member>> {
+    let deadline = Instant::now() + 2 * RECOVERY_TIMEOUT;
     for machine in machines {
         loop {
-            client.turn_to_machine(machine.name());
-            let told = client.get("/readyz?sync&timeout=4s", manner).await;
-            if told.as_ref().is_ok_and(|answer| answer.status == 200) {
+            client.switch_to_machine(machine.name());
+            let reply = client.get("/readyz?sync&timeout=4s", CALL_TIMEOUT).await;
+            if reply.as_ref().is_ok_and(|answer| answer.status == 200) {
                 break;
             }
             if Instant::now() > deadline {
                 let name = machine.name();
                 shared
                     .history()
-                    .record_violation(format!("progress: {name} isn't ready after a stop in order: {told:?}"));
+                    .record_violation(format!("progress: {name} isn't ready after a graceful shutdown: {reply:?}"));
                 return None;
             }
-            sleep(TRY_AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
-    let answer = client.get("/nodes?nonvoters&ver=2", manner).await.ok()?;
+    let answer = client.get("/nodes?nonvoters&ver=2", CALL_TIMEOUT).await.ok()?;
     let member = |node: &Value| {
         Some(Member {
             id: node["id"].as_str()?.into(),
@@ -139,28 +137,28 @@ async fn settled(client: &mut Client, machines: &[Machine], shared: &Shared) -> 
     answer.json()?["nodes"].as_array()?.iter().map(member).collect()
 }
 
-/// Repeats a call to one node until it succeeds. That must not take longer than [`BOUND`].
-async fn demand(call: Call, machine: &Machine, client: &mut Client, shared: &Shared) {
-    let deadline = Instant::now() + BOUND;
+/// Repeats a call to one node until it succeeds. That must not take longer than [`RECOVERY_TIMEOUT`].
+async fn call_until_done(call: Call, machine: &Machine, client: &mut Client, shared: &Shared) {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {
-        client.turn_to_machine(machine.name());
+        client.switch_to_machine(machine.name());
         let statements = vec![append(shared.history().next_id())];
         let is_done = match call {
-            Call::Write => writes::execute(client, statements, true, PATIENCE, shared).await.is_some(),
-            Call::QueuedWrite => writes::push(client, statements, true, PATIENCE, shared).await.is_some(),
-            Call::LinearizableRead => reads::read_at(client, "linearizable", PATIENCE, shared).await,
-            Call::AutoRead => reads::read_at(client, "auto", PATIENCE, shared).await,
+            Call::Write => writes::execute(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
+            Call::QueuedWrite => writes::push(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
+            Call::LinearizableRead => reads::read_at(client, "linearizable", CALL_TIMEOUT, shared).await,
+            Call::AutoRead => reads::read_at(client, "auto", CALL_TIMEOUT, shared).await,
         };
         if is_done {
             return;
         }
         if Instant::now() > deadline {
             let violation = format!(
-                "progress: no {call:?} through {} within {BOUND:?}, although nothing is in its way",
+                "progress: no {call:?} through {} within {RECOVERY_TIMEOUT:?}, although nothing is in its way",
                 machine.name()
             );
             return shared.history().record_violation(violation);
         }
-        sleep(TRY_AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }

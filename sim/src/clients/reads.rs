@@ -1,10 +1,10 @@
-//! Reads at all levels.
+//! Reads at all consistency levels.
 
 use std::time::Duration;
 
 use serde_json::json;
 
-use super::http::{CallOptions, Client, Vanishes};
+use super::http::{CallOptions, Client, Disconnect};
 use crate::checks::invariants::reads;
 use crate::checks::operations::Index;
 use crate::cluster::shared::{Phase, Shared};
@@ -16,35 +16,36 @@ use crate::world::clock;
 /// Consistency levels of reads.
 pub const LEVELS: [&str; 4] = ["none", "weak", "strong", "linearizable"];
 
-/// What clients had seen when a read began: from the leader, and from the data of the node that is asked.
-struct Floors {
+/// The highest indexes that clients had observed when a read began: through the leader, and in the local data of the
+/// node.
+struct Baselines {
     cluster: Index,
     node: Index,
 }
 
-impl Floors {
+impl Baselines {
     fn now(node: &str, shared: &Shared) -> Self {
         let history = shared.history();
-        Self { cluster: history.floor(), node: history.local_floor(node) }
+        Self { cluster: history.baseline(), node: history.local_baseline(node) }
     }
 }
 
-/// Reads with hardly a pause, from one node at one level for some time, then from another. This finds a node that shows
-/// old data only for a moment. With weak reads, that is a leader that doesn't know of its successor. So half of these
-/// clients' time is for the node that leads at first.
+/// Reads almost continuously, from one node at one consistency level for some time, then from another. This finds a
+/// node that is stale only briefly. With weak reads, that is a leader that doesn't know of its successor, so these
+/// clients spend half of their time on the current leader.
 pub async fn probe(client: &mut Client, levels: &[&str], random: &mut Random, shared: &Shared) {
     while shared.phase() == Phase::Chaos {
         let leader =
             shared.history().leader().map(str::to_string).filter(|_| levels.contains(&"weak") && random.chance(1, 2));
         match leader {
-            Some(leader) => client.turn_to_machine(&leader),
-            None => client.turn_to(random.below(client.servers() as u64) as usize),
+            Some(leader) => client.switch_to_machine(&leader),
+            None => client.switch_to(random.below(client.servers() as u64) as usize),
         }
         let node = client.server().to_string();
         let level = levels[random.below(levels.len() as u64) as usize];
         let until = clock::elapsed() + Duration::from_millis(random.between(1_000, 8_000));
         while clock::elapsed() < until && shared.phase() == Phase::Chaos {
-            client.turn_to_machine(&node);
+            client.switch_to_machine(&node);
             shared.history().reached.note("reads: probes");
             let answered = match level {
                 FRESH => read_fresh(client, random, shared).await,
@@ -65,8 +66,8 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
     let quick = CallOptions::new(Duration::from_secs(5));
     match random.below(16) {
         0 => {
-            let vanishes = Vanishes::Receiving(random.below(1_500_000) as usize);
-            read_as(client, level, MANY_MARKS, quick.vanishing(vanishes), shared).await;
+            let disconnect = Disconnect::Receiving(random.below(1_500_000) as usize);
+            read_as(client, level, MANY_MARKS, quick.disconnecting(disconnect), shared).await;
             shared.history().reached.note("reads: client vanished");
             true
         }
@@ -80,8 +81,8 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
             answered
         }
         3 => {
-            let hesitates = Duration::from_millis(random.between(50, 1_500));
-            read_as(client, level, MARK, quick.hesitating(hesitates), shared).await
+            let body_delay = Duration::from_millis(random.between(50, 1_500));
+            read_as(client, level, MARK, quick.delaying_body(body_delay), shared).await
         }
         _ => read_as(client, level, MARK, quick, shared).await,
     }
@@ -96,38 +97,38 @@ pub async fn read_at(client: &mut Client, level: &str, timeout: Duration, shared
 async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -> bool {
     let (node, began) = (client.server().to_string(), clock::elapsed());
     let silent = shared.network.heard(&node).map_or(0, |heard| began.saturating_sub(heard).as_millis() as u64);
-    let hesitates = if random.chance(1, 4) { random.between(50, 2_000) } else { 0 };
+    let body_delay = if random.chance(1, 4) { random.between(50, 2_000) } else { 0 };
     let freshness = if random.chance(1, 2) {
         random.between(100, 3_000)
     } else {
-        // Slightly less than the time for which the node will have heard nobody when it has the whole request, so the
-        // node should refuse. If it takes its data for fresher than it is, it answers, and the check fails.
-        (silent + hesitates).saturating_sub(random.between(1, 20)).max(1)
+        // Slightly less than the time since the node's last contact when the whole request has arrived, so the node
+        // should refuse. If it overestimates its freshness, it answers, and the check fails.
+        (silent + body_delay).saturating_sub(random.between(1, 20)).max(1)
     };
-    let hesitates = Duration::from_millis(hesitates);
+    let body_delay = Duration::from_millis(body_delay);
     let freshness = Duration::from_millis(freshness);
     let strict = if random.chance(1, 2) { "&freshness_strict" } else { "" };
     let path = format!("/db/query?level=none&freshness={}ms{strict}", freshness.as_millis());
-    let floors = Floors::now(&node, shared);
+    let baselines = Baselines::now(&node, shared);
     let body = json!([MARK]).to_string();
-    let manner = CallOptions::new(Duration::from_secs(5)).hesitating(hesitates);
-    let result = client.post(&path, body, manner).await;
+    let options = CallOptions::new(Duration::from_secs(5)).delaying_body(body_delay);
+    let result = client.post(&path, body, options).await;
     let Ok(answer) = result else { return false };
     let mark = answer.json().and_then(|parsed| mark_in(&parsed["results"][0]["values"][0]));
     let mut history = shared.history();
     match mark {
         Some(mark) => {
             history.reached.note("reads: fresh");
-            if !hesitates.is_zero() {
+            if !body_delay.is_zero() {
                 history.reached.note("reads: the body came later");
             }
             let heard = shared.network.heard(&node);
-            let result = reads::check_fresh(&node, history.leader(), freshness, began + hesitates, heard);
+            let result = reads::check_fresh(&node, history.leader(), freshness, began + body_delay, heard);
             history.record_check(result);
             if answer.is_forwarded {
-                history.read("none", floors.cluster, mark);
+                history.read("none", baselines.cluster, mark);
             } else {
-                history.read_local(&node, floors.node, mark);
+                history.read_local(&node, baselines.node, mark);
             }
             true
         }
@@ -142,28 +143,29 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
 
 /// Waits until a node says that it is in sync with its leader, then reads the node's own data.
 async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
-    let (node, floor) = (client.server().to_string(), shared.history().floor());
+    let (node, baseline) = (client.server().to_string(), shared.history().baseline());
     let result = client.get("/readyz?sync&timeout=4s", Duration::from_secs(5)).await;
     if !result.is_ok_and(|answer| answer.status == 200) {
         return false;
     }
-    shared.history().catch_up(&node, floor);
+    shared.history().catch_up(&node, baseline);
     read_at(client, "none", Duration::from_secs(1), shared).await
 }
 
-/// Reads with a query whose rows all tell the state of the database. All rows of an answer must show the same state.
-async fn read_as(client: &mut Client, level: &str, query: &str, manner: CallOptions, shared: &Shared) -> bool {
+/// Reads with a query whose rows all identify the state of the database. All rows of an answer must show the same
+/// state.
+async fn read_as(client: &mut Client, level: &str, query: &str, options: CallOptions, shared: &Shared) -> bool {
     let node = client.server().to_string();
     // A read begins when the node has the whole request, so it shows what was there when the body left the client.
-    let floors = async {
-        if !manner.hesitates.is_zero() {
-            tokio::time::sleep(manner.hesitates).await;
+    let baselines = async {
+        if !options.body_delay.is_zero() {
+            tokio::time::sleep(options.body_delay).await;
         }
-        Floors::now(&node, shared)
+        Baselines::now(&node, shared)
     };
     let body = json!([query]).to_string();
     let path = format!("/db/query?level={level}");
-    let (floors, result) = futures::join!(floors, client.post(&path, body, manner));
+    let (baselines, result) = futures::join!(baselines, client.post(&path, body, options));
     let Ok(answer) = result else { return false };
     // At level `none` a node answers from its own data if it can, and other nodes may be ahead of it.
     let is_local = level == "none" && client.servers() > 1 && !answer.is_forwarded;
@@ -180,16 +182,16 @@ async fn read_as(client: &mut Client, level: &str, query: &str, manner: CallOpti
                 history.record_check(reads::check_total(result["values"][0][3].as_i64()));
             }
             if is_local {
-                history.read_local(&node, floors.node, mark);
+                history.read_local(&node, baselines.node, mark);
             } else {
-                history.read(level, floors.cluster, mark);
+                history.read(level, baselines.cluster, mark);
             }
             true
         }
         None => {
             let is_before_schema = result["error"].as_str().is_some_and(|error| error.contains("no such table"));
             if is_before_schema && !is_local {
-                shared.history().read(level, floors.cluster, Mark::default());
+                shared.history().read(level, baselines.cluster, Mark::default());
             }
             is_before_schema
         }

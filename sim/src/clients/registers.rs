@@ -1,6 +1,5 @@
-//! Calls on a few registers that all clients share. A register is a row that clients read, write, and swap for another
-//! value if it still has the old one. At the end, [`crate::checks::invariants::registers`] checks what the clients were
-//! told.
+//! Calls on a few registers that all clients share. A register is a row that clients read, write, and compare-and-swap.
+//! At the end, [`crate::checks::invariants::registers`] checks that the answers are linearizable.
 
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use crate::database::ops::append;
 use crate::random::Random;
 use crate::world::clock;
 
-/// Levels at which a read shows everything that was acknowledged before it.
+/// Consistency levels at which a read shows everything that was acknowledged before it.
 const LEVELS: [&str; 3] = ["weak", "strong", "linearizable"];
 
 /// Reads or changes one register. Returns whether there was an answer.
@@ -26,12 +25,12 @@ pub async fn call(number: u64, client: &mut Client, random: &mut Random, shared:
         let history = shared.history();
         (history.next_id(), history.registers.last(id))
     };
-    let told = match (random.below(4), old) {
+    let observed = match (random.below(4), old) {
         (0 | 1, _) => read(id, random.one_of(LEVELS), client).await,
         (2, Some(old)) => swap(op, id, old, client, shared).await,
         _ => write(op, id, client, shared).await,
     };
-    let Some((action, is_answered)) = told else { return false };
+    let Some((action, is_answered)) = observed else { return false };
     let ended = is_answered.then(clock::elapsed);
     let mut history = shared.history();
     history.reached.note("registers: calls");
@@ -40,9 +39,9 @@ pub async fn call(number: u64, client: &mut Client, random: &mut Random, shared:
 }
 
 /// What a call did, and whether that is certain. `None`: it did nothing, or was a read without an answer.
-type Told = Option<(Action, bool)>;
+type Observation = Option<(Action, bool)>;
 
-async fn read(id: u64, level: &str, client: &mut Client) -> Told {
+async fn read(id: u64, level: &str, client: &mut Client) -> Observation {
     let body = json!([["SELECT v FROM register WHERE id = ?", id]]).to_string();
     let answer = client.post(&format!("/db/query?level={level}"), body, Duration::from_secs(5)).await;
     let parsed = answer.ok().filter(|answer| answer.status == 200)?.json()?;
@@ -51,13 +50,13 @@ async fn read(id: u64, level: &str, client: &mut Client) -> Told {
     Some((Action::Read(result["values"][0][0].as_u64()), true))
 }
 
-async fn write(op: u64, id: u64, client: &mut Client, shared: &Shared) -> Told {
+async fn write(op: u64, id: u64, client: &mut Client, shared: &Shared) -> Observation {
     let sql = "INSERT INTO register(id, v) VALUES (?, ?) ON CONFLICT (id) DO UPDATE SET v = excluded.v";
     let written = change(op, sql, vec![json!(id), json!(op)], client, shared).await;
     written.map_or(Some((Action::Write(Some(op)), false)), |rows| rows.map(|_| (Action::Write(Some(op)), true)))
 }
 
-async fn swap(op: u64, id: u64, old: u64, client: &mut Client, shared: &Shared) -> Told {
+async fn swap(op: u64, id: u64, old: u64, client: &mut Client, shared: &Shared) -> Observation {
     let sql = "UPDATE register SET v = ? WHERE id = ? AND v = ?";
     let swapped = Action::Swap { old: Some(old), new: Some(op) };
     match change(op, sql, vec![json!(op), json!(id), json!(old)], client, shared).await {

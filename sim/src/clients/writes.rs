@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::http::{Answer, CallOptions, Client, Reply, Vanishes};
+use super::http::{Answer, CallOptions, Client, Disconnect, Reply};
 use crate::checks::history::History;
 use crate::checks::operations::{self, Work};
 use crate::cluster::shared::{Phase, Shared};
@@ -16,7 +16,7 @@ use crate::plan::workload::Workload;
 use crate::random::Random;
 
 /// How long most clients wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the schema. Returns whether there was an answer.
 pub async fn create_schema(client: &mut Client, filler_bytes: u64, shared: &Shared) -> bool {
@@ -28,7 +28,7 @@ pub async fn create_schema(client: &mut Client, filler_bytes: u64, shared: &Shar
 pub async fn write(client: &mut Client, random: &mut Random, options: &Workload, shared: &Shared) -> bool {
     let op = shared.history().next_id();
     if random.chance(1, 30) {
-        return execute(client, schema::long(op, random), false, PATIENCE, shared).await.is_some();
+        return execute(client, schema::long(op, random), false, CALL_TIMEOUT, shared).await.is_some();
     }
     let (mut statements, transaction) = schema::write(op, random, options.value_bytes);
     // Only requests without a transaction of their own can share one.
@@ -36,9 +36,9 @@ pub async fn write(client: &mut Client, random: &mut Random, options: &Workload,
         statements.insert(1, schema::count(op));
     }
     // Now and then a client gives up early.
-    let timeout = if random.chance(1, 20) { Duration::from_millis(random.below(30)) } else { PATIENCE };
+    let timeout = if random.chance(1, 20) { Duration::from_millis(random.below(30)) } else { CALL_TIMEOUT };
     if random.chance(1, 40) {
-        break_off(client, random, statements, transaction, shared).await;
+        send_truncated(client, random, statements, transaction, shared).await;
         return true;
     }
     match random.below(8) {
@@ -53,7 +53,7 @@ pub async fn write(client: &mut Client, random: &mut Random, options: &Workload,
 }
 
 /// Sends only a part of a write. The node must not execute it, even if it could.
-async fn break_off(
+async fn send_truncated(
     client: &mut Client,
     random: &mut Random,
     statements: Vec<Statement>,
@@ -65,9 +65,10 @@ async fn break_off(
     let path = if random.chance(1, 3) { "/db/execute?queue&wait".into() } else { path("/db/execute", transaction) };
     let id = shared.history().call(Work::Execute { statements, transaction });
     shared.history().refuse(id);
-    let hesitates = Duration::from_millis(random.below(300));
-    let manner = CallOptions::new(PATIENCE).hesitating(hesitates).vanishing(Vanishes::Sending(sent));
-    let result = client.post(&path, body, manner).await;
+    let body_delay = Duration::from_millis(random.below(300));
+    let call_options =
+        CallOptions::new(CALL_TIMEOUT).delaying_body(body_delay).disconnecting(Disconnect::Sending(sent));
+    let result = client.post(&path, body, call_options).await;
     let mut history = shared.history();
     history.reached.note("writes: client vanished");
     if result.is_ok_and(|answer| answer.status == 200 && answer.body.starts_with(b"{\"results\":[{")) {
@@ -124,12 +125,12 @@ pub async fn push(
 pub async fn stream(client: &mut Client, random: &mut Random, shared: &Shared) {
     while shared.phase() == Phase::Chaos {
         let leader = shared.history().leader().map(str::to_string);
-        leader.iter().for_each(|leader| client.turn_to_machine(leader));
+        leader.iter().for_each(|leader| client.switch_to_machine(leader));
         let count = random.between(2, 8);
         for number in 1..=count {
             let op = shared.history().next_id();
             let is_last = number == count;
-            let pushed = push(client, vec![ops::append(op)], is_last, PATIENCE, shared).await;
+            let pushed = push(client, vec![ops::append(op)], is_last, CALL_TIMEOUT, shared).await;
             shared.history().reached.note("calls");
             if pushed.is_none() {
                 tokio::time::sleep(Duration::from_millis(random.between(50, 250))).await;
@@ -152,14 +153,14 @@ async fn request(
     with_read.push(statement(ops::MARK, vec![]));
     let (body, count) = (body(&with_read), with_read.len());
     let id = shared.history().call(Work::Execute { statements, transaction });
-    let floor = shared.history().floor();
+    let baseline = shared.history().baseline();
     let result = client.post(&path("/db/request", transaction), body, timeout).await;
-    let Some(results) = told(id, transaction, result, timeout, shared) else { return false };
+    let Some(results) = record_reply(id, transaction, result, timeout, shared) else { return false };
     if let Some(read) = results.get(count - 1) {
         let mut history = shared.history();
         history.reached.note("writes: with a read");
         match ops::mark_in(&read["values"][0]) {
-            Some(mark) => history.read("request", floor, mark),
+            Some(mark) => history.read("request", baseline, mark),
             None => history.record_violation(format!("reads: the read in a request was answered {read}")),
         }
     }
@@ -190,7 +191,7 @@ pub async fn execute(
     execute_with("", client, statements, transaction, timeout, shared).await
 }
 
-/// Does the same with `more` at the end of the query string.
+/// Like [`execute`], with `more` at the end of the query string.
 async fn execute_with(
     more: &str,
     client: &mut Client,
@@ -211,24 +212,24 @@ async fn execute_with(
     }
     let term = shared.history().term(client.server());
     // Some clients send the head of a request first, or are slow.
-    let manner = match id % 16 {
-        3 => CallOptions::new(timeout).hesitating(Duration::from_millis(id % 900)),
+    let call_options = match id % 16 {
+        3 => CallOptions::new(timeout).delaying_body(Duration::from_millis(id % 900)),
         7 => CallOptions::new(timeout).slow(Duration::from_millis(id % 40)),
         _ => CallOptions::new(timeout),
     };
-    let mut result = client.post(&path, body.clone(), manner).await;
+    let mut result = client.post(&path, body.clone(), call_options).await;
     if let Ok(Answer { status: 301, location, .. }) = &result {
         // A node that redirects has done nothing, so the client asks the leader.
         let node = shared.history().redirect(location.as_deref().unwrap_or_default(), term)?;
-        client.turn_to_machine(&node);
+        client.switch_to_machine(&node);
         result = client.post(&path, body, timeout).await;
     }
-    told(id, transaction, result, timeout, shared)
+    record_reply(id, transaction, result, timeout, shared)
 }
 
 fn note_unknown(history: &mut History, timeout: Duration) {
     history.reached.note("writes: unknown");
-    if timeout >= PATIENCE {
+    if timeout >= CALL_TIMEOUT {
         history.reached.note("writes: unknown to a patient client");
     }
 }
@@ -239,7 +240,7 @@ fn note_unknown(history: &mut History, timeout: Duration) {
 fn is_refusal(answer: &Answer) -> bool {
     let refusals: [(u16, &[u8]); 7] = [
         (503, b"leader not found"),
-        // This is for a client that wants a redirect.
+        // A client that asked for a redirect gets this status.
         (500, b"leader not found"),
         (503, b"too busy"),
         (503, b"store not open"),
@@ -251,7 +252,7 @@ fn is_refusal(answer: &Answer) -> bool {
 }
 
 /// Records what an answer says about an operation. Returns the operation's results if it was answered.
-fn told(id: OpId, transaction: bool, result: Reply, timeout: Duration, shared: &Shared) -> Option<Vec<Value>> {
+fn record_reply(id: OpId, transaction: bool, result: Reply, timeout: Duration, shared: &Shared) -> Option<Vec<Value>> {
     let mut history = shared.history();
     if let Ok(answer) = &result
         && is_refusal(answer)

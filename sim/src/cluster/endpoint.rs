@@ -17,7 +17,7 @@ use rqlite::world::Net;
 use serde_json::{Value, json};
 
 use super::shared::{Phase, Shared};
-use crate::checks::invariants::changes::Copy;
+use crate::checks::invariants::changes::Replica;
 use crate::clients::http::Client;
 use crate::random::Random;
 use crate::world::net::SimNet;
@@ -27,16 +27,16 @@ pub const HOST: &str = "cdc";
 pub const URL: &str = "http://cdc:9100/changes";
 const ADDRESS: &str = "0.0.0.0:9100";
 
-/// The statuses with which requests are refused. None of them means that the endpoint has the changes.
+/// The statuses with which requests are refused. None of them acknowledges the changes.
 const REFUSALS: [u16; 21] =
     [301, 302, 303, 307, 308, 400, 401, 403, 404, 405, 408, 409, 410, 413, 415, 422, 429, 500, 502, 503, 504];
 
-/// The endpoint. Clones share what it got.
+/// The endpoint. Clones share the received changes.
 #[derive(Clone)]
 pub struct Endpoint {
     shared: Shared,
     random: Arc<Mutex<Random>>,
-    copy: Arc<Mutex<Copy>>,
+    copy: Arc<Mutex<Replica>>,
 }
 
 impl Endpoint {
@@ -62,18 +62,18 @@ impl Endpoint {
     async fn answer(self, request: Request<Incoming>) -> Result<Response<Empty<Bytes>>, Infallible> {
         let mut response = Response::new(Empty::new());
         let body = request.into_body().collect().await;
-        let (fate, refusal) = {
+        let (drawn, refusal) = {
             let mut random = self.random.lock();
             let is_disturbed = self.shared.phase() <= Phase::Chaos;
             (if is_disturbed { random.below(10) } else { u64::MAX }, random.one_of(REFUSALS))
         };
-        self.shared.trace.line(format_args!("{HOST} {fate} {:?}", body.as_ref().map(|_| ())));
+        self.shared.trace.line(format_args!("{HOST} {drawn} {:?}", body.as_ref().map(|_| ())));
         match body.map(|body| serde_json::from_slice::<Value>(&body.to_bytes())) {
-            Ok(Ok(envelope)) if fate > 1 => {
+            Ok(Ok(envelope)) if drawn > 1 => {
                 let mut history = self.shared.history();
                 history.reached.note("changes: delivered");
                 let applied = history.operations().states.last_key_value().map_or(0, |(index, _)| *index);
-                let result = self.copy.lock().follow(&envelope, applied);
+                let result = self.copy.lock().apply(&envelope, applied);
                 history.record_check(result);
             }
             _ => {
@@ -84,18 +84,18 @@ impl Endpoint {
                 self.shared.history().reached.note("changes: refused");
             }
         }
-        if fate == 2 {
+        if drawn == 2 {
             self.shared.history().reached.note("changes: answer lost");
             std::future::pending::<()>().await;
         }
         Ok(response)
     }
 
-    /// Waits until the endpoint has got all changes. Then its copy must have the rows of the database.
+    /// Waits until the endpoint has received all changes. Then its copy must have the rows of the database.
     pub async fn check(&self, client: &mut Client) {
         let mut result = Err("changes: the database could not be read".to_string());
         for _ in 0..120 {
-            for table in Copy::TABLES {
+            for table in Replica::TABLES {
                 let query = json!([format!("SELECT rowid AS rowid, * FROM {table}")]).to_string();
                 let path = "/db/query?level=strong&associative";
                 let answer = client

@@ -52,7 +52,7 @@ pub struct Machine {
     options: Arc<Options>,
     shared: Shared,
     is_seeded: bool,
-    life: Arc<Mutex<ProcessState>>,
+    state: Arc<Mutex<ProcessState>>,
     _vfs: Arc<Registered>,
 }
 
@@ -67,7 +67,7 @@ struct ProcessState {
     is_disturbed: bool,
     /// Asks the process to stop.
     stop: Option<watch::Sender<bool>>,
-    /// The addresses at which the process looks for the others.
+    /// The peer addresses that the process was started with.
     hosts: String,
     /// Whether the disk is to be replaced by an empty one before the next process begins.
     is_to_be_wiped: bool,
@@ -79,16 +79,16 @@ struct ProcessState {
     was_full: bool,
     /// The id that the node uses, if it is a copy of another node.
     copied: Option<String>,
-    /// Whether the process has another SQLite than the first one, and whether the next one will.
+    /// Whether the process has the upgraded SQLite, and whether the next process will.
     is_upgraded: bool,
     is_to_be_upgraded: bool,
     /// Whether the node applies entries that belong to another SQLite, because nobody else can.
     is_recomputing: bool,
     /// Whether an operator told the node to recover alone, although its cluster runs.
     is_recovering_alone: bool,
-    /// What is to change in this node's database alone, and whether that has happened.
+    /// SQL that will corrupt this node's database alone, and whether the database is corrupt.
     spoil: Option<&'static str>,
-    is_spoilt: bool,
+    is_corrupted: bool,
 }
 
 impl Machine {
@@ -109,7 +109,7 @@ impl Machine {
             options: Arc::new(options.clone()),
             shared: shared.clone(),
             is_seeded,
-            life: Arc::default(),
+            state: Arc::default(),
             _vfs: Arc::new(vfs),
         };
         machine.prepare_disk();
@@ -140,10 +140,10 @@ impl Machine {
     /// started again.
     pub async fn run_node(self) -> turmoil::Result {
         let process = {
-            let mut life = self.life();
-            life.process += 1;
-            (life.is_upgraded, life.is_recomputing) = (life.is_to_be_upgraded, false);
-            life.process
+            let mut state = self.state();
+            state.process += 1;
+            (state.is_upgraded, state.is_recomputing) = (state.is_to_be_upgraded, false);
+            state.process
         };
         self.shared.history().begin(&self.name);
 
@@ -151,14 +151,14 @@ impl Machine {
         let trace = self.shared.trace.clone();
         trace.line(format_args!("{} start process {process}", self.name));
         // A copy of another node starts at once.
-        if process == 1 && self.life().copied.is_none() {
+        if process == 1 && self.state().copied.is_none() {
             tokio::time::sleep(self.options.cluster.begins(&self.name)).await;
         }
         self.shared.hold_address(&self.name).await;
         let (world, config) = (self.world(&seed), self.config());
         let (stop, stopped) = watch::channel(false);
-        self.life().stop = Some(stop);
-        self.life().hosts = self.hosts();
+        self.state().stop = Some(stop);
+        self.state().hosts = self.hosts();
         let announced = trace.clone();
         let announce = move |address: &str| announced.line(format_args!("{address} ready"));
         let run = rqlite::node::run(world, config, stopped, Box::new(announce));
@@ -174,9 +174,9 @@ impl Machine {
 
     /// Records that the process ended with `result`, and checks that it had a reason.
     fn end(&self, result: Result<(), String>) {
-        let mut life = self.life();
-        life.has_ended = true;
-        let was_asked = life.stop.take().is_some_and(|stop| *stop.borrow());
+        let mut state = self.state();
+        state.has_ended = true;
+        let was_asked = state.stop.take().is_some_and(|stop| *stop.borrow());
         let reason = match result {
             Ok(()) if was_asked => {
                 self.shared.trace.line(format_args!("{} stop as asked", self.name));
@@ -187,21 +187,21 @@ impl Machine {
         };
         self.shared.trace.line(format_args!("{} stop {reason}", self.name));
         let mut history = self.shared.history();
-        if let Some(copied) = &life.copied {
+        if let Some(copied) = &state.copied {
             history.reached.note("members: a copy refused");
             history.record_check(stops::check_copy(copied, &self.shared.raft_addr(copied), &reason));
-        } else if std::mem::take(&mut life.is_recovering_alone) {
+        } else if std::mem::take(&mut state.is_recovering_alone) {
             history.reached.note("members: recovery refused");
-            history.record_check(stops::check_misled(&reason));
+            history.record_check(stops::check_refused_recovery(&reason));
             // The operator does what the message says, and removes the file.
             let directory = Path::new(DATA).join("raft");
             let remove =
                 || self.disk.remove(&directory.join("peers.json")).and_then(|()| self.disk.sync_dir(&directory));
             self.disk.undisturbed(remove).expect("the file is still there");
         } else {
-            life.was_full |= self.disk.was_full();
+            state.was_full |= self.disk.was_full();
             history.reached.note("stops");
-            history.record_check(stops::check(&reason, life.is_disturbed));
+            history.record_check(stops::check(&reason, state.is_disturbed));
         }
     }
 
@@ -216,10 +216,10 @@ impl Machine {
     }
 
     /// Whether the next process will find any data of the cluster on this machine. The node must not be running.
-    pub fn has_history(&self) -> bool {
-        /// Most bytes of a `db.state` to which no entry was applied.
+    pub fn has_data(&self) -> bool {
+        /// Maximum size of a `db.state` to which no entry was applied.
         const EMPTY: u64 = 64;
-        if self.life().is_to_be_wiped {
+        if self.state().is_to_be_wiped {
             return false;
         }
         let data = Path::new(DATA);
@@ -242,7 +242,7 @@ impl Machine {
     /// Writes a `peers.json` that names this node alone, although the others go on without it.
     pub fn mislead(&self) {
         self.give_peers(&serde_json::json!([{"id": self.name, "address": self.raft_addr()}]).to_string());
-        self.life().is_recovering_alone = true;
+        self.state().is_recovering_alone = true;
     }
 
     /// Whether a recovery with `peers.json` was completed on this machine.
@@ -252,7 +252,7 @@ impl Machine {
     }
 
     /// Makes the next process on this machine a copy of `original`, with the same version: with its data if `has_data`,
-    /// otherwise only with its id. An older version would be refused for its age once all others have the new one.
+    /// otherwise only with its id. An older version would be refused as too old once all others are upgraded.
     pub fn become_copy(&self, original: &Machine, has_data: bool) {
         if has_data {
             self.disk.copy(&original.disk);
@@ -261,24 +261,24 @@ impl Machine {
             self.disk.wipe();
             self.disk.undisturbed(|| self.prepare_disk());
         }
-        self.life().copied = Some(original.name.clone());
-        self.life().is_to_be_upgraded = original.is_upgraded();
+        self.state().copied = Some(original.name.clone());
+        self.state().is_to_be_upgraded = original.is_upgraded();
         self.begin();
     }
 
     /// Asks the process to stop, as SIGTERM does.
     pub fn ask_to_stop(&self) {
-        if let Some(stop) = &self.life().stop {
+        if let Some(stop) = &self.state().stop {
             stop.send_replace(true);
         }
     }
 
-    /// Restarts the process with the present addresses of the others, if they have moved before this node could join them. Nobody
-    /// can tell it where they are now, so an operator has to.
+    /// Restarts the process with the current peer addresses if its peers moved before it could join them. Only an
+    /// operator can tell it where they are now.
     pub fn correct_addresses(&self) {
         let is_lost = {
-            let life = self.life();
-            life.applied == 0 && !life.hosts.is_empty() && life.hosts != self.hosts()
+            let state = self.state();
+            state.applied == 0 && !state.hosts.is_empty() && state.hosts != self.hosts()
         };
         if is_lost {
             self.ask_to_stop();
@@ -298,17 +298,18 @@ impl Machine {
     /// Gives the next process an empty data directory. Does nothing if no process has run yet.
     pub fn wipe(&self) {
         {
-            let mut life = self.life();
-            if life.stop.is_none() && !life.has_ended {
+            let mut state = self.state();
+            if state.stop.is_none() && !state.has_ended {
                 return;
             }
-            life.is_to_be_wiped = true;
+            state.is_to_be_wiped = true;
         }
         self.shared.trace.line(format_args!("{} is to lose its data", self.name));
         self.ask_to_stop();
     }
 
-    /// Restarts the node with another version, whose SQLite is another one. It computes the same, but the nodes can't know that.
+    /// Restarts the node with a version that has another SQLite fingerprint. The results are the same, but the nodes
+    /// can't know that.
     pub fn upgrade(&self) {
         self.install();
         self.ask_to_stop();
@@ -316,7 +317,7 @@ impl Machine {
 
     /// Runs `sql` on this node alone, so that its data differs from that of the others.
     pub fn spoil(&self, sql: &'static str) {
-        self.life().spoil = Some(sql);
+        self.state().spoil = Some(sql);
     }
 
     /// Changes a bit in the middle of the database file, as a bad disk does. The node must be down.
@@ -327,55 +328,55 @@ impl Machine {
         let path = directory.join(file);
         let bits = self.disk.content(&path).expect("the file exists").len() as u64 * 8;
         assert!(self.disk.flip_bit(&path, bits / 2), "the file has this bit");
-        self.life().is_spoilt = true;
+        self.state().is_corrupted = true;
     }
 
-    /// The next process of the node has the new version.
+    /// Installs the new version, which the node's next process runs.
     pub fn install(&self) {
-        self.life().is_to_be_upgraded = true;
+        self.state().is_to_be_upgraded = true;
     }
 
     /// Whether the node's process has the new version.
     pub fn is_upgraded(&self) -> bool {
-        self.life().is_upgraded
+        self.state().is_upgraded
     }
 
     /// Whether the node's process has ended by itself.
     pub fn has_ended(&self) -> bool {
-        self.life().has_ended
+        self.state().has_ended
     }
 
     /// Notes a fault after which the node may stop by itself. Without one, a node that stops fails the run
     /// (`checks/invariants/stops.rs`).
     pub fn disturb(&self) {
-        self.life().is_disturbed = true;
+        self.state().is_disturbed = true;
     }
 
     /// Prepares the machine for a new process.
     pub fn begin(&self) {
         self.shared.history().reached.note("restarts");
         self.gate.open();
-        let mut life = self.life();
-        if std::mem::take(&mut life.is_to_be_wiped) {
+        let mut state = self.state();
+        if std::mem::take(&mut state.is_to_be_wiped) {
             self.disk.wipe();
             self.disk.undisturbed(|| self.prepare_disk());
         }
-        life.has_ended = false;
-        life.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
+        state.has_ended = false;
+        state.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
         if self.disk.is_limited() {
             self.shared.history().reached.note("restarts: on a full disk");
         }
     }
 
-    fn life(&self) -> MutexGuard<'_, ProcessState> {
-        self.life.lock()
+    fn state(&self) -> MutexGuard<'_, ProcessState> {
+        self.state.lock()
     }
 
     /// Returns the [`World`] of a new process. Its randomness comes from `seed`.
     fn world(&self, seed: &Random) -> World {
         let observer = Box::new(self.clone());
         let trace = self.shared.trace.clone();
-        let alive = Random::new(self.options.seed).fork("chaos");
+        let rates = Random::new(self.options.seed).fork("chaos");
         World {
             clock: self.clock.clone(),
             net: Arc::new(
@@ -390,18 +391,18 @@ impl Machine {
                 // Half of the processes can open only a few files, and so have few clients at once.
                 descriptors: if seed.fork("descriptors").chance(1, 2) { 256 } else { 1 << 16 },
             }),
-            chaos: Arc::new(SimChaos::new(&self.name, alive, seed.fork("chaos"), trace, observer)),
+            chaos: Arc::new(SimChaos::new(&self.name, rates, seed.fork("chaos"), trace, observer)),
         }
     }
 
-    /// Returns the world in which a moment is restored, on this machine's disk, with either SQLite. From now on, the disk has
-    /// enough space.
+    /// Returns the world in which a recovery point is restored, on this machine's disk, with the old SQLite or the
+    /// upgraded one. Lifts the size limit of the disk.
     pub fn restorer(&self, seed: &Random, is_upgraded: bool) -> World {
         self.disk.set_size(None);
         let observer =
-            Box::new(archive::Restoring { disk: self.disk.clone(), shared: self.shared.clone(), is_upgraded });
-        let (alive, trace) = (Random::new(self.options.seed).fork("chaos"), self.shared.trace.clone());
-        let chaos = Arc::new(SimChaos::new("archive", alive, seed.fork("chaos"), trace, observer));
+            Box::new(archive::RestoreObserver { disk: self.disk.clone(), shared: self.shared.clone(), is_upgraded });
+        let (rates, trace) = (Random::new(self.options.seed).fork("chaos"), self.shared.trace.clone());
+        let chaos = Arc::new(SimChaos::new("archive", rates, seed.fork("chaos"), trace, observer));
         World { chaos, ..self.world(seed) }
     }
 
@@ -409,7 +410,7 @@ impl Machine {
         let node = self.options.node;
         let raft_addr = self.raft_addr();
         let raft_port = raft_addr.rsplit_once(':').expect("a Raft address has a port").1;
-        let id = self.life().copied.clone().unwrap_or_else(|| self.name.clone());
+        let id = self.state().copied.clone().unwrap_or_else(|| self.name.clone());
         let mut arguments = vec![
             format!("-node-id={id}"),
             format!("-http-addr=0.0.0.0:{HTTP_PORT}"),
@@ -442,8 +443,8 @@ impl Machine {
     }
 }
 
-/// The host of a node. It tells /status nothing that varies. Its only environment variable says where DNS discovery
-/// finds the other nodes.
+/// The host of a node. It reports only constant facts to /status. Its only environment variable says where DNS
+/// discovery finds the other nodes.
 struct SimHost {
     hosts: String,
     descriptors: usize,

@@ -17,7 +17,7 @@ use rqlite::world::disk::replace_small;
 use serde_json::{Value, json};
 
 use super::shared::{Phase, Shared};
-use crate::checks::invariants::kept;
+use crate::checks::invariants::retention;
 use crate::checks::invariants::uploads::{self, Upload};
 use crate::clients::http::Client;
 use crate::database::backup_form::{Form, Format};
@@ -37,20 +37,20 @@ const NAME: &str = "db.sqlite3.gz";
 const OTHER: (&str, &[u8]) = ("db.sqlite3.gz.2025", b"nobody touches this");
 const KEYS: (&str, &str) = ("AKIDEXAMPLE", "secret");
 
-/// The statuses with which S3 and what stands before it refuse a request that is all right. Those that say something about the
-/// object (404, 412) or about what the store can do (501) aren't among them.
+/// The statuses with which S3 or a proxy refuses a valid request. Those that say something about the object (404, 412)
+/// or the store's features (501) are left out.
 const REFUSALS: [u16; 11] = [301, 307, 400, 403, 408, 409, 429, 500, 502, 503, 504];
 
-/// After this time, a node gives up a request that has got no answer.
+/// A node's timeout for a request to the store.
 ///
 /// Source: `docs/design/backup-and-restore.md`.
-const GIVEN_UP: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nodes' configuration file for automatic backups.
 pub const CONFIG: &str = "/backup.json";
 
 /// Returns the settings for backups with this name, through the account at `port`.
-pub fn place(port: u16, name: &str) -> Value {
+pub fn location(port: u16, name: &str) -> Value {
     json!({
         "endpoint": format!("http://{HOST}:{port}"), "bucket": BUCKET, "path": name, "force_path_style": true,
         "access_key_id": KEYS.0, "secret_access_key": KEYS.1,
@@ -61,7 +61,7 @@ pub fn place(port: u16, name: &str) -> Value {
 pub fn configure(storage: &Storage, disk: &SimDisk) {
     let config = json!({
         "version": 1, "type": "s3", "interval": format!("{}ms", storage.interval_ms), "verify": "10s",
-        "sub": place(PORT, NAME),
+        "sub": location(PORT, NAME),
         "no_compress": !storage.is_compressed, "vacuum": storage.is_vacuumed,
         "history": storage.archive_ms.map(|every| {
             json!({"every": format!("{every}ms"), "keep": storage.keep_ms.map(|keep| format!("{keep}ms"))})
@@ -95,7 +95,7 @@ pub struct Store {
 struct StoreFaults {
     storage: Storage,
     random: Mutex<Random>,
-    /// Until when a request that gets no answer holds a node up.
+    /// Until when an unanswered request blocks a node.
     waiting_until: Mutex<Duration>,
     shared: Shared,
 }
@@ -121,10 +121,10 @@ impl Trouble for StoreFaults {
             Fate::ReplyLost => "uploads: answer lost",
             Fate::Stale => "uploads: old answer",
             Fate::Never => {
-                // After a first base has failed, the leader pauses for as long as that took (`FIRST_REST`).
+                // After the first base backup has failed, the leader pauses for as long as that took (`FIRST_REST`).
                 let pauses = if key.contains("/base/") { FIRST_REST } else { 0 };
                 let mut until = self.waiting_until.lock();
-                *until = (clock::elapsed() + GIVEN_UP * (1 + pauses)).max(*until);
+                *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + pauses)).max(*until);
                 "uploads: no answer"
             }
             Fate::Done | Fate::CutShort => return fate,
@@ -158,7 +158,7 @@ impl Store {
         while self.shared.phase() < Phase::Draining {
             tokio::time::sleep(interval).await;
             let Some(leader) = self.shared.history().leader().map(str::to_string) else { continue };
-            client.turn_to_machine(&leader);
+            client.switch_to_machine(&leader);
             let status = client.get("/status?key=auto_backups", interval).await;
             let index = status.ok().and_then(|status| status.json()?["last_index"].as_str()?.parse::<u64>().ok());
             let Some(index) = index.filter(|index| *index > 0) else { continue };
@@ -171,29 +171,29 @@ impl Store {
     }
 
     /// Whether a node may still wait for an answer that never comes. That fault lasts until the node tries again.
-    pub fn keeps_somebody_waiting(&self) -> bool {
+    pub fn blocks_a_node(&self) -> bool {
         clock::elapsed() < *self.faults.waiting_until.lock()
     }
 
-    /// How often the history beside the backups goes on. `None`: there is none.
+    /// Upload interval of the log archive. `None`: PITR is off.
     pub fn archive_interval(&self) -> Option<Duration> {
         self.storage.archive_ms.map(Duration::from_millis)
     }
 
-    /// Returns all objects that the history ever had.
-    fn archive(&self) -> Vec<kept::Object> {
+    /// Returns all objects that the log archive ever had.
+    fn archive(&self) -> Vec<retention::Object> {
         let (there, removed) = (self.objects.names(), self.objects.removed());
         let all = there.into_iter().map(|name| (name, true)).chain(removed.into_iter().map(|name| (name, false)));
-        let read = |((_, name), is_there): (Name, bool)| {
+        let read = |((_, name), exists): (Name, bool)| {
             let (directory, file) = name.rsplit_once('/')?;
-            let (line, kind) = directory.strip_prefix(NAME)?.rsplit_once('/')?;
+            let (timeline, kind) = directory.strip_prefix(NAME)?.rsplit_once('/')?;
             let last = self.objects.versions(BUCKET, &name).into_iter().flatten().next_back()?;
-            Some(kept::Object {
-                line: line.into(),
+            Some(retention::Object {
+                timeline: timeline.into(),
                 is_base: kind == "base",
                 index: file.split('.').next()?.parse().ok()?,
                 written: last.modified.duration_since(UNIX_EPOCH).ok()?,
-                is_there,
+                exists,
             })
         };
         all.filter_map(read).collect()
@@ -218,17 +218,17 @@ impl Store {
         let Some(states) = history.record_check(read) else { return };
         let result = uploads::check(&states, index, self.storage.is_conditional);
         history.record_check(result);
-        let (probe, sign, archive) =
+        let (probe, heartbeat, archive) =
             (format!("{NAME}.probe"), format!("{NAME}.owner/sign"), format!("{NAME}.history/"));
-        let is_other = |name: &str| ![NAME, &probe, &sign].contains(&name) && !name.starts_with(&archive);
+        let is_other = |name: &str| ![NAME, &probe, &heartbeat].contains(&name) && !name.starts_with(&archive);
         let others = self.objects.names().into_iter().filter(|(_, name)| is_other(name));
         let result = uploads::check_others(&others.map(|(_, name)| name).collect::<Vec<_>>(), OTHER.0);
         history.record_check(result);
         if let Some(keep) = self.storage.keep_ms {
             let archive = self.archive();
-            let removed = archive.iter().filter(|object| !object.is_there).count();
+            let removed = archive.iter().filter(|object| !object.exists).count();
             history.reached.add("history: objects not kept", removed as u64);
-            history.record_check(kept::check(&archive, Duration::from_millis(keep)));
+            history.record_check(retention::check(&archive, Duration::from_millis(keep)));
         }
         if self.objects.get(BUCKET, OTHER.0).is_none_or(|object| object.body != OTHER.1) {
             history.record_violation("uploads: somebody else's object was changed".into());

@@ -15,31 +15,30 @@ use super::shared::{Order, Phase, Shared};
 use crate::random::Random;
 use crate::world::net::SimNet;
 
-/// Most time that one of the operator's calls may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Carries out the orders of a scenario, each until it succeeds.
-pub async fn obey(machines: Vec<Machine>, shared: Shared) {
+pub async fn run_orders(machines: Vec<Machine>, shared: Shared) {
     let client = client(&shared);
     while shared.phase() < Phase::Draining {
         tokio::time::sleep(Duration::from_millis(20)).await;
         let Some(order) = shared.orders().front().cloned() else { continue };
         for machine in &machines {
-            let Ok(description) = client.describe(&machine.raft_addr(), PATIENCE).await else { continue };
+            let Ok(description) = client.describe(&machine.raft_addr(), CALL_TIMEOUT).await else { continue };
             let leader = description.leader_raft_addr;
             if leader.is_empty() {
                 continue;
             }
             let done = match &order {
-                Order::Remove(name) => client.remove(&leader, name, PATIENCE).await,
-                Order::JoinWithOtherEngine => match client.join(&leader, stranger(), PATIENCE).await {
+                Order::Remove(name) => client.remove(&leader, name, CALL_TIMEOUT).await,
+                Order::JoinWithOtherEngine => match client.join(&leader, incompatible_join(), CALL_TIMEOUT).await {
                     Err(Error::Failed(why)) if why.contains("use the same version") => {
                         shared.history().reached.note("members: refused");
                         Ok(())
                     }
                     other => other.map(|_| ()),
                 },
-                Order::StepDown(to) => client.step_down(&leader, to.as_deref(), PATIENCE).await,
+                Order::StepDown(to) => client.step_down(&leader, to.as_deref(), CALL_TIMEOUT).await,
             };
             shared.trace.line(format_args!("operator {order:?}: {done:?}"));
             if done.is_ok() {
@@ -51,7 +50,7 @@ pub async fn obey(machines: Vec<Machine>, shared: Shared) {
     }
 }
 
-fn stranger() -> Join {
+fn incompatible_join() -> Join {
     Join { id: "n9".into(), raft_addr: "n1:9".into(), voter: true, engine: "another".into(), ..Join::default() }
 }
 
@@ -59,7 +58,7 @@ fn client(shared: &Shared) -> Client {
     let net = SimNet::new("operator", &shared.network, shared.trace.clone());
     let hello = Hello { node_id: "operator".into(), level: LEVEL, ..Hello::default() };
     let identity = Arc::new(Identity::new(hello, Arc::new(Cluster::default())));
-    Client::new(peer::Client::new(Arc::new(net), identity, Arc::default(), PATIENCE), None)
+    Client::new(peer::Client::new(Arc::new(net), identity, Arc::default(), CALL_TIMEOUT), None)
 }
 
 /// Makes random changes to the cluster of `machines` during the chaos phase. The operator can also restart the
@@ -72,7 +71,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
             continue;
         }
         let asked = &machines[random.below(machines.len() as u64) as usize];
-        let leader = match client.describe(&asked.raft_addr(), PATIENCE).await {
+        let leader = match client.describe(&asked.raft_addr(), CALL_TIMEOUT).await {
             Ok(description) if !description.leader_raft_addr.is_empty() => description.leader_raft_addr,
             _ => continue,
         };
@@ -83,9 +82,9 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
         }
         // Two nodes always stay, because a node that is left alone may not join others.
         let may_go = chosen.name() != "n1" && (chosen.name() != "n2" || machines.len() > 3);
-        let told = match random.below(6) {
+        let result = match random.below(6) {
             0 | 1 if may_go => {
-                let removed = client.remove(&leader, chosen.name(), PATIENCE).await;
+                let removed = client.remove(&leader, chosen.name(), CALL_TIMEOUT).await;
                 // The node is started again and joins again, with its data or without.
                 if removed.is_ok() && random.chance(1, 3) {
                     chosen.wipe();
@@ -109,10 +108,10 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
                 shared.trace.line(format_args!("operator moves {} to {}", chosen.name(), chosen.raft_addr()));
                 Ok(())
             }
-            3 => client.step_down(&leader, Some(chosen.name()), PATIENCE).await,
-            _ => client.step_down(&leader, None, PATIENCE).await,
+            3 => client.step_down(&leader, Some(chosen.name()), CALL_TIMEOUT).await,
+            _ => client.step_down(&leader, None, CALL_TIMEOUT).await,
         };
-        match told {
+        match result {
             Ok(()) => shared.history().reached.note("operations: done"),
             Err(error) => shared.trace.line(format_args!("operator: {error}")),
         }
@@ -122,7 +121,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
 /// Writes a `peers.json` for all nodes that have any data of the cluster, even if they were removed before. The other
 /// nodes join the recovered cluster as new ones.
 pub fn give_peers<'a>(machines: impl Iterator<Item = &'a Machine>) {
-    let survivors: Vec<&Machine> = machines.filter(|machine| machine.has_history()).collect();
+    let survivors: Vec<&Machine> = machines.filter(|machine| machine.has_data()).collect();
     let peer = |machine: &&Machine| {
         let (id, is_voter) = (machine.name(), machine.name().starts_with('n'));
         json!({"id": id, "address": machine.raft_addr(), "non_voter": !is_voter})

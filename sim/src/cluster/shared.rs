@@ -39,12 +39,12 @@ pub enum Order {
     Remove(String),
     /// Transfers leadership to this node, or to any.
     StepDown(Option<String>),
-    /// Lets a node ask to join whose SQLite isn't the cluster's.
+    /// Sends a join request with another SQLite fingerprint than the cluster's.
     JoinWithOtherEngine,
 }
 
-/// What the run, its clients, the nemesis and the simulated machines share. All of them run on one thread, so nobody
-/// ever waits for these locks.
+/// What the run, its clients, the nemesis and the simulated machines share. All of them run on one thread, so the locks
+/// are never contended.
 #[derive(Clone)]
 pub struct Shared {
     history: Arc<Mutex<History>>,
@@ -84,7 +84,7 @@ struct Stage {
     lacks_writes: bool,
     busy_clients: u64,
     /// Machines that are to be down.
-    resting: Vec<String>,
+    kept_down: Vec<String>,
 }
 
 impl Shared {
@@ -150,7 +150,7 @@ impl Shared {
     /// Begins to use the address of the machine `name`, as soon as the process that had it has ended.
     pub async fn hold_address(&self, name: &str) {
         for (address, _) in self.addresses().held.extract_if(.., |_, holder| holder == name) {
-            self.network.lead(&address, None);
+            self.network.route(&address, None);
         }
         while !self.try_hold_address(name) {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -162,7 +162,7 @@ impl Shared {
         let address = addresses.of(name);
         let is_free = !addresses.held.contains_key(&address);
         if is_free {
-            self.network.lead(&address, Some(name));
+            self.network.route(&address, Some(name));
             addresses.held.insert(address, name.into());
         }
         is_free
@@ -202,13 +202,13 @@ impl Shared {
     }
 
     /// Makes exactly these machines go down, and stay so until the next restart of all nodes. To be called in [`Phase::Healed`].
-    pub fn rest(&self, names: &[String]) {
-        self.stage().resting = names.to_vec();
+    pub fn keep_down(&self, names: &[String]) {
+        self.stage().kept_down = names.to_vec();
     }
 
     /// Whether the machine `name` is to be down.
-    pub fn rests(&self, name: &str) -> bool {
-        self.stage().resting.iter().any(|resting| resting == name)
+    pub fn must_be_down(&self, name: &str) -> bool {
+        self.stage().kept_down.iter().any(|kept_down| kept_down == name)
     }
 
     /// Number of clients that have not finished.
@@ -231,11 +231,11 @@ impl Shared {
         }
     }
 
-    /// Checks the backup in `bytes`, which says that it is at `index`. `floor` is described at [`History::backup`].
+    /// Checks the backup in `bytes`, which says that it is at `index`. `baseline` is described at [`History::backup`].
     /// Returns the operations in the backup's table `ops`.
     pub fn check_backup(
         &self,
-        floor: Option<Index>,
+        baseline: Option<Index>,
         form: Form,
         index: Option<Index>,
         bytes: &[u8],
@@ -259,7 +259,7 @@ impl Shared {
         })();
         let (content, ops) = history.record_check(result)?;
         self.trace.line(format_args!("backup {form:?} at {index} is {:016x}", content.without_rowids));
-        history.backup(floor, index, form, content);
+        history.backup(baseline, index, form, content);
         Some(ops)
     }
 }

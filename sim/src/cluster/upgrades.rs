@@ -1,5 +1,5 @@
-//! Gives all nodes another version, one after the other, while clients and faults go on. The new version has another SQLite,
-//! and knows a higher level of format.
+//! A rolling upgrade, while clients and faults go on. The new version has another SQLite fingerprint and a higher
+//! format version.
 
 use std::time::Duration;
 
@@ -7,8 +7,7 @@ use super::machine::Machine;
 use super::shared::{Phase, Shared};
 use crate::random::Random;
 
-/// How often to check whether a node has been restarted.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Upgrades `machines`, and waits until all of them run the new version. Counts as one of the clients.
 pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
@@ -27,7 +26,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
     // A node that joins late may only begin now, still with the old version, so each is asked until it has the new one.
     while let Some(machine) = machines.iter().find(|machine| !machine.is_upgraded()) {
         machine.ask_to_stop();
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     shared.history().reached.note("versions: all nodes upgraded");
     shared.finish_client();

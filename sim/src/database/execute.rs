@@ -16,9 +16,9 @@ pub fn statement(sql: &str, parameters: Vec<Json>) -> Statement {
     Statement { sql: sql.into(), parameters }
 }
 
-/// What SQLite answers to one statement.
+/// The result of one statement in plain SQLite.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Told {
+pub enum StatementResult {
     /// The statement returned no rows. A field is `None` if SQLite's counter may still hold the value of an earlier
     /// statement.
     Done {
@@ -30,27 +30,31 @@ pub enum Told {
     Error(String),
 }
 
-/// Runs a request. Returns the answer to each statement that ran.
-pub fn execute(connection: &Connection, statements: &[Statement], transaction: bool) -> rusqlite::Result<Vec<Told>> {
+/// Runs a request. Returns the result of each statement that ran.
+pub fn execute(
+    connection: &Connection,
+    statements: &[Statement],
+    transaction: bool,
+) -> rusqlite::Result<Vec<StatementResult>> {
     if !transaction {
-        return Ok(statements.iter().map(|statement| tell(connection, statement)).collect());
+        return Ok(statements.iter().map(|statement| result_of(connection, statement)).collect());
     }
     connection.execute_batch("BEGIN")?;
-    let mut told = Vec::new();
+    let mut results = Vec::new();
     for statement in statements {
-        told.push(tell(connection, statement));
-        if let Some(Told::Error(_)) = told.last() {
+        results.push(result_of(connection, statement));
+        if let Some(StatementResult::Error(_)) = results.last() {
             connection.execute_batch("ROLLBACK")?;
-            return Ok(told);
+            return Ok(results);
         }
     }
     connection.execute_batch("COMMIT")?;
-    Ok(told)
+    Ok(results)
 }
 
-fn tell(connection: &Connection, statement: &Statement) -> Told {
+fn result_of(connection: &Connection, statement: &Statement) -> StatementResult {
     run(connection, statement).unwrap_or_else(|error| {
-        Told::Error(match error {
+        StatementResult::Error(match error {
             rusqlite::Error::SqliteFailure(_, Some(text)) => text,
             rusqlite::Error::SqlInputError { msg, .. } => msg,
             other => other.to_string(),
@@ -58,7 +62,7 @@ fn tell(connection: &Connection, statement: &Statement) -> Told {
     })
 }
 
-fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Told> {
+fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<StatementResult> {
     let parameters = statement.parameters.iter().map(|parameter| match parameter {
         Json::String(text) => Value::Text(text.clone()),
         number => number.as_i64().map_or(Value::Null, Value::Integer),
@@ -71,7 +75,7 @@ fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Told>
         let is = |verb: &str| statement.sql.starts_with(verb);
         let is_change = ["INSERT", "UPDATE", "DELETE", "REPLACE"].into_iter().any(is);
         let has_inserted = is("INSERT") && rows_affected > 0 && !statement.sql.contains("ON CONFLICT");
-        return Ok(Told::Done {
+        return Ok(StatementResult::Done {
             rows_affected: is_change.then_some(rows_affected),
             last_insert_id: has_inserted.then(|| connection.last_insert_rowid()),
         });
@@ -88,5 +92,5 @@ fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Told>
         };
         read.push(Json::Array((0..columns).map(value).collect::<rusqlite::Result<_>>()?));
     }
-    Ok(Told::Rows(Json::Array(read)))
+    Ok(StatementResult::Rows(Json::Array(read)))
 }

@@ -4,8 +4,8 @@
 pub mod backup_form;
 pub mod content;
 pub mod execute;
-pub mod followed;
 pub mod images;
+pub mod incremental;
 pub mod ops;
 pub mod schema;
 pub mod scratch;

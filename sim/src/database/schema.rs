@@ -80,7 +80,8 @@ pub fn long(op: OpId, random: &mut Random) -> Vec<Statement> {
     vec![append(op), statement(LONG, vec![json!(random.between(500, 8_000))])]
 }
 
-/// Writes SQL's counters. They must tell only what their own request did, even if other requests share its transaction.
+/// Stores SQLite's change counters. They must cover only their own request, even if other requests share its
+/// transaction.
 pub fn count(op: OpId) -> Statement {
     let sql = "INSERT INTO noise(op, b) VALUES (?, changes() || ' ' || total_changes() || ' ' || last_insert_rowid())";
     statement(sql, vec![json!(op)])
@@ -123,8 +124,8 @@ pub struct Text {
     pub statements: Option<Vec<Statement>>,
 }
 
-/// Returns a random SQL text that is the operation `op`. Half of these texts contain an error, because of which nothing
-/// of them may take effect.
+/// Returns a random SQL text that is the operation `op`. Half of these texts contain an error, and must not take effect
+/// at all.
 pub fn text(op: OpId, random: &mut Random, value_bytes: u64) -> Text {
     let statements: Vec<_> = changes(op, random, value_bytes).into_iter().map(inlined).collect();
     let mut lines: Vec<String> = statements.iter().map(|statement| format!("{};\n", statement.sql)).collect();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::machine::{End, MachineNemesis};
-use super::network::{apart, lose, repair, slow_down};
+use super::network::{lose, partition, repair, slow_down};
 use crate::cluster::endpoint;
 use crate::cluster::machine::Machine;
 use crate::cluster::operator::give_peers;
@@ -13,8 +13,7 @@ use crate::plan::steps::Who::{self, *};
 use crate::random::Random;
 use crate::world::disk::{Counted, Failure, PowerFailure};
 
-/// Most time that a step may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Plays a series of steps.
 pub struct Director {
@@ -86,7 +85,7 @@ impl Director {
                 }
             };
             if !is_done {
-                let is_late = !matches!(step, Wait(_)) && now > began + PATIENCE;
+                let is_late = !matches!(step, Wait(_)) && now > began + STEP_TIMEOUT;
                 return is_late.then(|| format!("the scenario is stuck at {step:?}"));
             }
             self.began = None;
@@ -124,14 +123,14 @@ impl Director {
             Wait(_) | Until(_) | Down(_) | Lead(_) => unreachable!("`step` handles the steps that wait"),
             Heal => {
                 shared.network.end_delays();
-                shared.network.set_nameless(false);
+                shared.network.set_dns_down(false);
                 self.heal(sim, machines);
             }
             Unreachable => {
-                apart(sim, &[endpoint::HOST.into()], &names);
+                partition(sim, &[endpoint::HOST.into()], &names);
                 self.has_cut_endpoint = true;
             }
-            Nameless => shared.network.set_nameless(true),
+            Nameless => shared.network.set_dns_down(true),
             Loss(thousandths) => lose(sim, &names, thousandths as f64 / 1000.0),
             Slow(ms) => slow_down(sim, &names, ms),
             GivePeers => give_peers(machines.iter().map(|nemesis| &nemesis.machine)),
@@ -154,13 +153,13 @@ impl Director {
                 let at = self.named(who, machines, shared)[0];
                 let is_stranded = |name: &String| *name == names[at] || name == companion;
                 let (stranded, others): (Vec<_>, Vec<_>) = names.iter().cloned().partition(is_stranded);
-                apart(sim, &stranded, &others);
+                partition(sim, &stranded, &others);
             }
             Isolate(who) | Rejoin(who) | Mute(who) | Hold(who) => {
                 for at in self.named(who, machines, shared) {
                     let others: Vec<String> = names.iter().filter(|name| **name != names[at]).cloned().collect();
                     match step {
-                        Isolate(_) => apart(sim, &names[at..=at], &others),
+                        Isolate(_) => partition(sim, &names[at..=at], &others),
                         Rejoin(_) => others.iter().for_each(|other| sim.repair(names[at].as_str(), other.as_str())),
                         Mute(_) => {
                             others.iter().for_each(|other| sim.partition_oneway(names[at].as_str(), other.as_str()));

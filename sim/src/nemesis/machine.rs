@@ -15,13 +15,13 @@ const LANES: [&str; 6] = ["writer", "raft-log", "reader", "backup", "checkpoint"
 
 /// Injects faults into one machine, as the seed decides.
 pub struct MachineNemesis {
-    /// Decides what belongs to the last fault.
+    /// The random numbers of the current fault.
     random: Random,
     numbered: Numbered,
     faults: Vec<(Fault, u64)>,
     gap_ms: (u64, u64),
     pub machine: Machine,
-    state: State,
+    state: FaultState,
     /// When the process last went down.
     went_down: Option<Duration>,
     /// Whether a scenario decides what happens. If so, faults neither begin nor end by themselves.
@@ -30,7 +30,7 @@ pub struct MachineNemesis {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum FaultState {
     /// There is no fault until this time.
     Calm(Duration),
     /// There is a fault until this time.
@@ -59,7 +59,7 @@ impl MachineNemesis {
             // With more machines, each has faults less often.
             gap_ms: (options.fault_gap_ms.0 * nodes, options.fault_gap_ms.1 * nodes),
             machine,
-            state: State::Calm(Duration::ZERO),
+            state: FaultState::Calm(Duration::ZERO),
             went_down: None,
             is_scripted: options.scenario.is_some(),
             shared: shared.clone(),
@@ -69,7 +69,7 @@ impl MachineNemesis {
             nemesis.machine.disk.arm(failure.clone());
             nemesis.machine.disturb();
             // The run ends before this fault does.
-            nemesis.state = State::Disturbed(Fault::ChangeError, Duration::MAX);
+            nemesis.state = FaultState::Disturbed(Fault::ChangeError, Duration::MAX);
         }
         nemesis
     }
@@ -77,7 +77,7 @@ impl MachineNemesis {
     /// Begins or ends a fault if one is due at `now`, and restarts the machine after it went down. New faults begin
     /// only if `is_active`. Called after each step of the simulation.
     pub fn step(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration, is_active: bool) {
-        if let State::Down(until) = self.state {
+        if let FaultState::Down(until) = self.state {
             if now >= until {
                 if !is_active || (!self.is_scripted && self.random.chance(3, 4)) {
                     self.heal();
@@ -93,12 +93,12 @@ impl MachineNemesis {
                 self.calm(now);
                 if is_full {
                     self.state =
-                        State::Disturbed(Fault::FullDisk, now + Duration::from_millis(random.between(500, 5_000)));
+                        FaultState::Disturbed(Fault::FullDisk, now + Duration::from_millis(random.between(500, 5_000)));
                 } else if is_active && !self.is_scripted && self.random.chance(1, 4) {
                     // The power soon fails again, mostly in the middle of the node's recovery.
                     self.arm_at("", Counted::Changes, 40, Error::PowerCut);
                     self.machine.disturb();
-                    self.state = State::Disturbed(Fault::PowerLossMidway, now + Duration::from_secs(1));
+                    self.state = FaultState::Disturbed(Fault::PowerLossMidway, now + Duration::from_secs(1));
                 }
                 sim.bounce(self.machine.name());
             }
@@ -115,8 +115,8 @@ impl MachineNemesis {
             return self.take_down(sim, now, end);
         }
         match self.state {
-            State::Calm(next) if now >= next && is_active && !self.faults.is_empty() => self.inject(sim, now),
-            State::Disturbed(fault, until) if now >= until => {
+            FaultState::Calm(next) if now >= next && is_active && !self.faults.is_empty() => self.inject(sim, now),
+            FaultState::Disturbed(fault, until) if now >= until => {
                 self.shared.trace.line(format_args!("{} fault over: {fault:?}", self.machine.name()));
                 self.heal();
                 self.calm(now);
@@ -127,7 +127,7 @@ impl MachineNemesis {
 
     /// Takes the machine down for a while, unless it is down already, so that the operator can recover the cluster.
     pub fn interrupt(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration) {
-        if !matches!(self.state, State::Down(_)) {
+        if !matches!(self.state, FaultState::Down(_)) {
             let end = if self.random.chance(1, 2) { End::Kill } else { self.power() };
             self.take_down(sim, now, end);
         }
@@ -142,26 +142,26 @@ impl MachineNemesis {
     /// Takes the machine down until [`MachineNemesis::bring_up`].
     pub fn put_down(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration, end: End) {
         self.take_down(sim, now, end);
-        self.state = State::Down(Duration::MAX);
+        self.state = FaultState::Down(Duration::MAX);
     }
 
     /// Starts the machine if it is down.
     pub fn bring_up(&mut self, now: Duration) {
-        if matches!(self.state, State::Down(_)) {
-            self.state = State::Down(now);
+        if matches!(self.state, FaultState::Down(_)) {
+            self.state = FaultState::Down(now);
         }
     }
 
     /// Whether the machine is down, or has been at any time since `then`.
     pub fn has_been_down_since(&self, then: Duration) -> bool {
-        matches!(self.state, State::Down(_)) || self.went_down.is_some_and(|down| down >= then)
+        matches!(self.state, FaultState::Down(_)) || self.went_down.is_some_and(|down| down >= then)
     }
 
     /// Ends all faults, and starts the machine if it is down.
     pub fn end_faults(&mut self, now: Duration) {
         self.heal();
         match self.state {
-            State::Down(_) => self.state = State::Down(now),
+            FaultState::Down(_) => self.state = FaultState::Down(now),
             _ => self.calm(now),
         }
     }
@@ -240,7 +240,7 @@ impl MachineNemesis {
         if !matches!(fault, Fault::SlowDisk | Fault::Stop | Fault::Freeze) {
             self.machine.disturb();
         }
-        self.state = State::Disturbed(fault, now + window);
+        self.state = FaultState::Disturbed(fault, now + window);
     }
 
     /// Leaves `left` bytes free on the disk, as if other programs had taken up the rest.
@@ -269,7 +269,7 @@ impl MachineNemesis {
 
     /// Takes the machine down for a while, unless it is down already.
     fn take_down(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration, end: End) {
-        if matches!(self.state, State::Down(_)) {
+        if matches!(self.state, FaultState::Down(_)) {
             return;
         }
         self.shared.trace.line(format_args!("{} fault goes down: {end:?}", self.machine.name()));
@@ -282,7 +282,7 @@ impl MachineNemesis {
             End::Kill => self.machine.disk.kill(),
             End::Power(mode) => self.machine.disk.power_fail(mode),
         }
-        self.state = State::Down(now + Duration::from_millis(self.random.between(20, 1_500)));
+        self.state = FaultState::Down(now + Duration::from_millis(self.random.between(20, 1_500)));
     }
 
     fn heal(&mut self) {
@@ -297,7 +297,7 @@ impl MachineNemesis {
 
     /// Counts an armed failure if it has happened.
     fn count_fired(&mut self) {
-        if let State::Disturbed(fault, _) = self.state
+        if let FaultState::Disturbed(fault, _) = self.state
             && matches!(fault, Fault::ChangeError | Fault::ReadError | Fault::ChangeNoSpace | Fault::FailedSync)
             && !self.machine.disk.is_armed()
         {
@@ -311,6 +311,6 @@ impl MachineNemesis {
     }
 
     fn calm(&mut self, now: Duration) {
-        self.state = State::Calm(now + self.numbered.gap(self.gap_ms));
+        self.state = FaultState::Calm(now + self.numbered.gap(self.gap_ms));
     }
 }

@@ -27,7 +27,7 @@ pub struct Nemesis {
     mistake: Option<Mistake>,
     /// When all machines go down at once and come back with a `peers.json`, counted from the start of the chaos phase.
     recovery: Option<Duration>,
-    /// Number of boots that [`Nemesis::look`] has handled.
+    /// Number of boots that [`Nemesis::react`] has handled.
     boots: usize,
     /// Number of loads that [`NetworkNemesis::inject_soon`] was called for.
     loads: u64,
@@ -105,9 +105,9 @@ impl Nemesis {
             self.is_finished = true;
             self.machines.iter_mut().for_each(|nemesis| nemesis.finish(sim, now));
         }
-        self.look(now);
-        let resting = self.machines.iter_mut().filter(|nemesis| self.shared.rests(nemesis.machine.name()));
-        resting.for_each(|nemesis| nemesis.put_down(sim, now, End::Kill));
+        self.react(now);
+        let kept_down = self.machines.iter_mut().filter(|nemesis| self.shared.must_be_down(nemesis.machine.name()));
+        kept_down.for_each(|nemesis| nemesis.put_down(sim, now, End::Kill));
         self.machines.iter_mut().for_each(|nemesis| nemesis.step(sim, now, is_active));
         self.network.step(sim, now, is_active);
         None
@@ -143,7 +143,7 @@ impl Nemesis {
     }
 
     /// Reacts to what the nodes have done.
-    fn look(&mut self, now: Duration) {
+    fn react(&mut self, now: Duration) {
         let history = self.shared.history();
         // After a boot, the data of the other nodes isn't part of the cluster any more. They lose it and join again.
         for alone in history.booted.values().skip(self.boots) {

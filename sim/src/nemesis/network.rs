@@ -11,7 +11,7 @@ use crate::random::Random;
 
 /// Injects faults into the network between the nodes, as the seed decides.
 pub struct NetworkNemesis {
-    /// Decides what belongs to the last fault.
+    /// The random numbers of the current fault.
     random: Random,
     numbered: Numbered,
     nodes: Vec<String>,
@@ -132,9 +132,9 @@ impl NetworkNemesis {
         match fault {
             NetworkFault::Partition => {
                 let (left, right) = nodes.split_at(self.random.between(1, nodes.len() as u64) as usize);
-                apart(sim, left, right);
+                partition(sim, left, right);
             }
-            NetworkFault::Isolate | NetworkFault::Depose => apart(sim, std::slice::from_ref(one), others),
+            NetworkFault::Isolate | NetworkFault::Depose => partition(sim, std::slice::from_ref(one), others),
             NetworkFault::OneWay => {
                 for other in others {
                     sim.partition_oneway(one.as_str(), other.as_str());
@@ -142,7 +142,7 @@ impl NetworkNemesis {
             }
             NetworkFault::Bridge => {
                 let (left, right) = others.split_at(others.len() / 2);
-                apart(sim, left, right);
+                partition(sim, left, right);
             }
             NetworkFault::Hold => {
                 let other = &others[0];
@@ -169,7 +169,7 @@ impl NetworkNemesis {
 }
 
 /// Cuts the links between all nodes in `left` and all in `right`, in both directions.
-pub fn apart(sim: &turmoil::Sim<'_>, left: &[String], right: &[String]) {
+pub fn partition(sim: &turmoil::Sim<'_>, left: &[String], right: &[String]) {
     for a in left {
         for b in right {
             sim.partition(a.as_str(), b.as_str());

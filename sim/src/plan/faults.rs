@@ -7,7 +7,7 @@
 /// A fault of a single machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The process is asked to stop, and does so in an orderly way.
+    /// The process is asked to stop, and shuts down gracefully.
     Stop,
     /// The process is killed between two operations, and the machine runs on. Nothing that was written is lost, so
     /// nothing that was acknowledged may be.
@@ -31,7 +31,7 @@ pub enum Fault {
     FullDisk,
     /// Work on the disk takes longer for some seconds: all of it, or that of one kind of lane, which the others then overtake.
     SlowDisk,
-    /// The process stands still for some time, beginning at any step of any of its tasks, and then goes on.
+    /// The process is paused for some time, beginning at any step of any of its tasks, and then goes on.
     Freeze,
     /// The wall clock jumps, perhaps back by years. Entries carry their own time, and nothing else may depend on the
     /// clock.

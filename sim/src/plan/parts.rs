@@ -1,5 +1,4 @@
-//! The parts of a run that can be left out. `cargo xtask sim` leaves out as many as it can, so that the shortest run is
-//! left that still fails.
+//! The parts of a run that can be left out. `cargo xtask sim` shrinks a failing run by leaving out as many as it can.
 //!
 //! Each fault is a part of its own. [`crate::nemesis`] gives it a name when it happens.
 

@@ -53,12 +53,12 @@ pub enum Step {
     Kill(Who),
     /// Cuts the power. The nodes stay down until [`Step::Start`].
     Power(Who),
-    /// Does the same, and nothing survives that wasn't synced.
+    /// Like [`Step::Power`], but all unsynced changes are lost.
     Unplug(Who),
     Start(Who),
     /// Asks the processes to stop, as SIGTERM does. They start again when they have ended.
     Stop(Who),
-    /// Makes the next change of a file fail whose path contains this text.
+    /// Makes the next change fail of any file whose path contains this text.
     Arm(Who, &'static str, Error),
     /// Leaves this many bytes free on the disk.
     Fill(Who, u64),
@@ -70,7 +70,7 @@ pub enum Step {
     SlowLane(Who, &'static str, u64),
     /// Makes the next statement that the nodes apply take this many milliseconds.
     Busy(Who, u64),
-    /// Makes the processes stand still until [`Step::Thaw`], as SIGSTOP does.
+    /// Pauses the processes until [`Step::Thaw`], as SIGSTOP does.
     Freeze(Who),
     Thaw(Who),
     /// Puts the clock forward by this many hours.
@@ -83,7 +83,7 @@ pub enum Step {
     Wipe(Who),
     /// Starts a new node elsewhere with the id of a running one, as if somebody had copied its unit file.
     CopyId(Who),
-    /// Does the same, but with a copy of the data directory too.
+    /// Like [`Step::CopyId`], but with a copy of the data directory too.
     CopyDirectory(Who),
     /// Restarts the nodes at another address.
     Move(Who),
@@ -103,13 +103,13 @@ pub enum Step {
     StepDown,
     /// Makes the leader hand over to this node, and waits until it leads.
     Lead(Who),
-    /// Lets a node ask to join whose SQLite isn't the cluster's.
+    /// Sends a join request with another SQLite fingerprint than the cluster's.
     JoinWithOtherEngine,
 }
 
 /// Waits until a copy of a node was refused.
 pub const REFUSED: Step = Until("members: a copy refused");
-/// Waits until a node has refused to recover beside its running cluster.
+/// Waits until a node has refused to recover while its cluster is running.
 pub const NOT_RECOVERED: Step = Until("members: recovery refused");
 
 /// Mistakes that an operator may make at any time. Half of the drawn runs with three or more voters play one of them,

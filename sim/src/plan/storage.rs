@@ -8,11 +8,11 @@ pub struct Storage {
     pub interval_ms: u64,
     pub is_compressed: bool,
     pub is_vacuumed: bool,
-    /// Whether the store heeds the conditions of writes.
+    /// Whether the store supports conditional writes.
     pub is_conditional: bool,
-    /// How often the history goes on; `None`: there is none.
+    /// Upload interval of the log archive. `None`: PITR is off.
     pub archive_ms: Option<u64>,
-    /// For how long each moment of the history is kept; `None`: forever.
+    /// Retention period of the log archive. `None`: forever.
     pub keep_ms: Option<u64>,
     /// How many of a thousand requests are refused. The next four fields count those that are done although the answer
     /// is lost, answered with an old object, cut short, and not answered at all.
@@ -25,7 +25,7 @@ pub struct Storage {
 
 impl Storage {
     pub fn draw(mut random: Random) -> Option<Self> {
-        let mut history = random.fork("history");
+        let mut archive = random.fork("history");
         let mut rarely = |most: u64| if random.chance(1, 2) { random.between(1, most) } else { 0 };
         let (refused, lost, stale, cut, unanswered) = (rarely(200), rarely(100), rarely(100), rarely(100), rarely(20));
         random.chance(9, 10).then(|| Self {
@@ -33,8 +33,8 @@ impl Storage {
             is_compressed: random.chance(2, 3),
             is_vacuumed: random.chance(1, 4),
             is_conditional: random.chance(3, 4),
-            archive_ms: history.chance(1, 2).then(|| history.between(200, 2_000)),
-            keep_ms: history.chance(1, 2).then(|| history.between(2_000, 20_000)),
+            archive_ms: archive.chance(1, 2).then(|| archive.between(200, 2_000)),
+            keep_ms: archive.chance(1, 2).then(|| archive.between(2_000, 20_000)),
             refused,
             lost,
             stale,

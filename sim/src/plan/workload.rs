@@ -39,7 +39,7 @@ pub struct Workload {
     pub texts: u64,
     /// Number of clients that only read, nearly without a pause.
     pub probes: u64,
-    /// The levels at which those clients read.
+    /// The consistency levels at which those clients read.
     pub probe_levels: &'static [&'static str],
     /// Whether all writes without a transaction are queued, instead of one in eight.
     pub are_queued: bool,
@@ -53,7 +53,7 @@ pub struct Workload {
     pub keeps_leader: bool,
     /// Longest pause between two calls of a client.
     pub pause_ms: u64,
-    /// Most bytes of a value that a client writes.
+    /// Maximum size of a value that a client writes.
     pub value_bytes: u64,
     /// Bytes of data that are there from the start and never change. With more than 1 MiB, a backup doesn't fit into
     /// the buffers between node and client.

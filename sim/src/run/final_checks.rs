@@ -8,8 +8,8 @@ use hyper::Method;
 use serde_json::Value;
 
 use crate::checks::invariants;
-use crate::clients::http::{Answer, CallOptions, Client, Vanishes};
-use crate::clients::loads::vanish_during_load;
+use crate::clients::http::{Answer, CallOptions, Client, Disconnect};
+use crate::clients::loads::disconnect_during_load;
 use crate::clients::progress;
 use crate::clients::reads::{LEVELS, read_at};
 use crate::cluster::archive;
@@ -23,10 +23,9 @@ use crate::world::clock;
 
 /// How often a healed node is asked before it counts as not answering.
 const TRIES: usize = 60;
-/// Pause between two tries.
-const TRY_AGAIN: Duration = Duration::from_millis(500);
-/// For requests that a node can answer without work.
-const SECOND: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout of requests that a node can answer without work.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A read that goes through the log.
 const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
 
@@ -44,18 +43,18 @@ pub async fn check_everything(
         wait_for_the_end_of_an_upgrade(&mut client, &shared).await;
         check_nothing_hangs(&mut client, &names, &shared).await;
         if let Some(store) = store.as_ref().filter(|store| store.archive_interval().is_some()) {
-            check_history_goes_on(&mut client, store, &shared).await;
+            check_archive_catches_up(&mut client, store, &shared).await;
         }
         if !machines[0].is_scripted() {
             progress::check(&mut client, &machines, &shared).await;
         }
         shared.enter(Phase::Checking);
         // Wait until the old processes have ended.
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     for at in 0..names.len() {
         let is_ready = |answer: &Answer| (answer.status == 200).then_some(());
-        let ready = ask_until(&mut client, at, (Method::GET, "/readyz", ""), SECOND, is_ready).await;
+        let ready = ask_until(&mut client, at, (Method::GET, "/readyz", ""), SHORT_TIMEOUT, is_ready).await;
         if let Err(last) = ready {
             let violation = format!("stops: the node is not ready although all faults were healed: {last}");
             return shared.history().record_violation(violation);
@@ -69,7 +68,7 @@ pub async fn check_everything(
             if answered {
                 break;
             }
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         if !answered {
             shared.history().record_violation(format!("stops: no answer to a {level} read of a healed node"));
@@ -98,31 +97,31 @@ pub async fn check_everything(
 
 /// Checks the whole history with what is in the database at the end.
 async fn check_last_backup(client: &mut Client, shared: &Shared) {
-    let floor = shared.history().floor();
+    let baseline = shared.history().baseline();
     let mut last = None;
     for _ in 0..TRIES {
         match client.get("/db/backup", Duration::from_secs(20)).await {
             Ok(answer) if answer.status == 200 => {
-                if let Some(ops) = shared.check_backup(Some(floor), Form::PLAIN, answer.index, &answer.body) {
+                if let Some(ops) = shared.check_backup(Some(baseline), Form::PLAIN, answer.index, &answer.body) {
                     shared.history().check_end(&ops, &shared.scratch);
                 }
                 return;
             }
             answer => last = Some(answer),
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     shared.history().record_violation(format!("stops: no backup of a healed node: {last:?}"));
 }
 
-/// If no node can apply the log, the leader first waits for members that it hasn't heard. One that has lost its data is never heard again.
-/// The time of the checks begins after this wait.
+/// If no node can apply the log, the leader first waits for members that it hasn't heard from. A member that has lost
+/// its data never answers. The timeouts of the checks begin after this wait.
 ///
 /// Source: `docs/design/levels.md#when-nobody-has-the-old-sqlite`.
 async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
     if shared.history().reached.count("engines: entries passed over") > 0 {
         let is_done = |answer: &Answer| (answer.status == 200).then_some(());
-        let _ = ask_until(client, 0, (Method::GET, STRONG_READ, ""), SECOND, is_done).await;
+        let _ = ask_until(client, 0, (Method::GET, STRONG_READ, ""), SHORT_TIMEOUT, is_done).await;
     }
 }
 
@@ -148,23 +147,23 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
     }
 }
 
-/// Checks that the leader's history has the last change. It must need no restart for that.
-async fn check_history_goes_on(client: &mut Client, store: &Store, shared: &Shared) {
-    let (mut history, mut tries) = (Value::Null, 0..TRIES);
-    while store.keeps_somebody_waiting() || tries.next().is_some() {
+/// Checks that the log archive gets the last change without any restart.
+async fn check_archive_catches_up(client: &mut Client, store: &Store, shared: &Shared) {
+    let (mut archive, mut tries) = (Value::Null, 0..TRIES);
+    while store.blocks_a_node() || tries.next().is_some() {
         if let Some(leader) = shared.history().leader() {
-            client.turn_to_machine(leader);
+            client.switch_to_machine(leader);
         }
-        let status = client.get("/status", SECOND).await;
+        let status = client.get("/status", SHORT_TIMEOUT).await;
         let mut status = status.ok().and_then(|status| status.json()).unwrap_or_default();
         let changed = status["store"]["db_applied_index"].as_u64();
-        history = status["auto_backups"]["history"].take();
-        if changed.is_some() && history["index"].as_u64() >= changed {
+        archive = status["auto_backups"]["history"].take();
+        if changed.is_some() && archive["index"].as_u64() >= changed {
             return;
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    shared.history().record_violation(format!("history: it stands still after all faults ended: {history}"));
+    shared.history().record_violation(format!("archive: it stands still after all faults ended: {archive}"));
 }
 
 /// Asks the node at position `at` until `wanted` accepts its answer. After too many tries, returns the last answer as
@@ -178,7 +177,7 @@ async fn ask_until<T>(
 ) -> Result<T, String> {
     let mut last = String::new();
     for _ in 0..TRIES {
-        client.turn_to(at);
+        client.switch_to(at);
         match client.call(method.clone(), path, body, timeout).await {
             Ok(answer) => match wanted(&answer) {
                 Some(found) => return Ok(found),
@@ -186,7 +185,7 @@ async fn ask_until<T>(
             },
             Err(error) => last = error,
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Err(last)
 }
@@ -194,7 +193,7 @@ async fn ask_until<T>(
 /// Returns a number in the answer of /status.
 async fn index_in_status(client: &mut Client, at: usize, pointer: &str) -> Result<u64, String> {
     let index = |answer: &Answer| answer.json()?.pointer(pointer)?.as_u64();
-    ask_until(client, at, (Method::GET, "/status", ""), SECOND, index).await
+    ask_until(client, at, (Method::GET, "/status", ""), SHORT_TIMEOUT, index).await
 }
 
 /// Checks that all nodes reach the same index, now that nobody writes any more.
@@ -208,25 +207,25 @@ async fn check_convergence(client: &mut Client, names: &[String], shared: &Share
         if invariants::convergence::check(&applied).is_ok() {
             return;
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     shared.history().record_check(invariants::convergence::check(&applied));
 }
 
-/// Makes calls whose clients disappear, then checks that no temporary file is left over.
+/// Makes calls whose clients disconnect, then checks that no temporary file is left over.
 async fn check_temporary_files(client: &mut Client, machines: &[Machine], shared: &Shared) {
     let temporary_files = || machines.iter().flat_map(Machine::temporary_files).collect::<Vec<_>>();
     let mut random = Random::new(shared.history().next_id());
     for format in Format::ALL {
         let path = Form { format, ..Form::PLAIN }.path();
-        let manner = CallOptions::new(Duration::from_secs(20)).vanishing(Vanishes::Receiving(100));
-        let result = client.get(&path, manner).await;
+        let options = CallOptions::new(Duration::from_secs(20)).disconnecting(Disconnect::Receiving(100));
+        let result = client.get(&path, options).await;
         // On nearly full disks, some formats are refused.
         if result.is_ok_and(|answer| answer.status == 200) {
             shared.history().record_violation("the harness: a client that vanished got an answer".into());
         }
     }
-    vanish_during_load(client, &mut random, shared).await;
+    disconnect_during_load(client, &mut random, shared).await;
     let mut left = temporary_files();
     for _ in 0..600 {
         if left.is_empty() {

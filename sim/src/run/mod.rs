@@ -149,7 +149,7 @@ fn callers(
         let random = Random::new(options.seed).fork("operator");
         let (seed, gap_ms) = (random.fork("tasks").next(), options.cluster.operator_gap_ms);
         callers.push(match options.scenario {
-            Some(_) => scope(seed, operator::obey(machines.to_vec(), shared.clone())).boxed(),
+            Some(_) => scope(seed, operator::run_orders(machines.to_vec(), shared.clone())).boxed(),
             None => scope(seed, operator::work(random, machines.to_vec(), gap_ms, shared.clone())).boxed(),
         });
     }

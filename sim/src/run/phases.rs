@@ -34,7 +34,7 @@ pub fn drive(sim: &mut turmoil::Sim<'_>, nemesis: &mut Nemesis, options: &Option
             Ok(true) if options.scenario.is_some() => {
                 return options.scenario?.verdict(|what| shared.history().reached.count(what));
             }
-            // Whoever leaves out parts of a run wants little to happen in it.
+            // A run with parts left out is meant to be short.
             Ok(true) if !options.left_out.is_empty() => return None,
             Ok(true) => return too_little(shared, now),
             Ok(false) => {}

@@ -12,9 +12,9 @@ use crate::random::Random;
 /// Receives reports of what happens inside a node.
 pub trait Observer: Send + Sync {
     /// See [`Chaos::applied`].
-    fn applied(&self, _look: &Look<'_>) {}
+    fn applied(&self, _entry: &Look<'_>) {}
     /// See [`Chaos::restored`].
-    fn restored(&self, _look: &Look<'_>) {}
+    fn restored(&self, _entry: &Look<'_>) {}
     /// See [`Chaos::appended`].
     fn appended(&self, _index: u64, _term: u64, _previous: Option<u64>, _payload: &[u8]) {}
     /// See [`Chaos::reached`].
@@ -32,8 +32,8 @@ pub trait Observer: Send + Sync {
 }
 
 impl<F: Fn(u64, &Connection) + Send + Sync> Observer for F {
-    fn applied(&self, look: &Look<'_>) {
-        self(look.index, look.connection);
+    fn applied(&self, entry: &Look<'_>) {
+        self(entry.index, entry.connection);
     }
 }
 
@@ -41,22 +41,22 @@ impl<F: Fn(u64, &Connection) + Send + Sync> Observer for F {
 pub struct SimChaos {
     name: String,
     /// Decides how often each path is taken. It is the same in every process of the run.
-    alive: Random,
+    rates: Random,
     random: Mutex<Random>,
     trace: Trace,
     observer: Box<dyn Observer>,
 }
 
 impl SimChaos {
-    /// For the machine `name`. `alive` decides how often each path is taken, and `random` decides each single time.
-    pub fn new(name: &str, alive: Random, random: Random, trace: Trace, observer: Box<dyn Observer>) -> Self {
-        Self { name: name.into(), alive, random: Mutex::new(random), trace, observer }
+    /// For the machine `name`. `rates` decides how often each path is taken, and `random` decides each single time.
+    pub fn new(name: &str, rates: Random, random: Random, trace: Trace, observer: Box<dyn Observer>) -> Self {
+        Self { name: name.into(), rates, random: Mutex::new(random), trace, observer }
     }
 }
 
 impl Chaos for SimChaos {
     fn should_inject(&self, name: &'static str) -> bool {
-        let is_taken = match self.alive.fork(name).next() % 3 {
+        let is_taken = match self.rates.fork(name).next() % 3 {
             0 => false,
             1 => self.random.lock().chance(1, 4),
             _ => true,
@@ -67,12 +67,12 @@ impl Chaos for SimChaos {
         is_taken
     }
 
-    fn applied(&self, look: &Look<'_>) {
-        self.observer.applied(look);
+    fn applied(&self, entry: &Look<'_>) {
+        self.observer.applied(entry);
     }
 
-    fn restored(&self, look: &Look<'_>) {
-        self.observer.restored(look);
+    fn restored(&self, entry: &Look<'_>) {
+        self.observer.restored(entry);
     }
 
     fn appended(&self, index: u64, term: u64, previous: Option<u64>, payload: &[u8]) {

@@ -52,7 +52,7 @@ impl SimClock {
         self.jumped_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
-    /// Whether all jumps together lead nowhere. Such clocks agree.
+    /// Whether the jumps add up to zero. Such clocks agree.
     pub fn is_right(&self) -> bool {
         self.jumped_ms.load(Ordering::Relaxed) == 0
     }

@@ -44,7 +44,7 @@ use content::{Content, Survivors};
 use directory::Directory;
 use file::Lock;
 pub use file::SimFile;
-use state::{Inode, Kind, Operation, ROOT, State};
+use state::{DiskState, Inode, Kind, Operation, ROOT};
 
 /// Size of a disk unless [`SimDisk::set_size`] changes it.
 const CAPACITY: u64 = 64 << 30;
@@ -102,7 +102,7 @@ struct Shared {
     name: String,
     clock: Option<Arc<dyn Clock>>,
     trace: Trace,
-    state: Mutex<State>,
+    state: Mutex<DiskState>,
 }
 
 impl SimDisk {
@@ -122,7 +122,7 @@ impl SimDisk {
 
     fn build(name: &str, seed: u64, clock: Option<Arc<dyn Clock>>, trace: Trace) -> Self {
         let root = Inode::new(Kind::Directory(Directory::default()), 0);
-        let state = State {
+        let state = DiskState {
             inodes: BTreeMap::from([(ROOT, root)]),
             next_inode: ROOT + 1,
             process: 1,
@@ -130,7 +130,7 @@ impl SimDisk {
             size: CAPACITY,
             capacity: CAPACITY,
             random: Random::new(seed).fork("disk"),
-            ..State::default()
+            ..DiskState::default()
         };
         Self { shared: Arc::new(Shared { name: name.into(), clock, trace, state: Mutex::new(state) }) }
     }
@@ -176,11 +176,11 @@ impl SimDisk {
         self.state().was_full
     }
 
-    /// Runs `look`, with which the harness inspects the disk. No operation in it fails, even if the power is off, and
+    /// Runs `inspect`, with which the harness reads the disk. No operation in it fails, even if the power is off, and
     /// none is traced.
-    pub fn undisturbed<T>(&self, look: impl FnOnce() -> T) -> T {
+    pub fn undisturbed<T>(&self, inspect: impl FnOnce() -> T) -> T {
         self.state().is_harness_reading = true;
-        let result = look();
+        let result = inspect();
         self.state().is_harness_reading = false;
         result
     }
@@ -333,11 +333,11 @@ impl SimDisk {
         Some(bytes)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         self.shared.state.lock()
     }
 
-    fn now_ns(&self, state: &State) -> i64 {
+    fn now_ns(&self, state: &DiskState) -> i64 {
         match &self.shared.clock {
             Some(clock) => clock.unix_now().as_nanos() as i64,
             None => state.changes as i64,
@@ -356,11 +356,11 @@ impl SimDisk {
         result
     }
 
-    /// Runs an operation that only looks at a path. It isn't traced: whatever depends on it shows in later operations.
-    fn look<T>(&self, path: &Path, look: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
+    /// Runs an operation that only reads metadata. It isn't traced: whatever depends on it shows in later operations.
+    fn inspect<T>(&self, path: &Path, inspect: impl FnOnce(&mut DiskState) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state();
-        state.admit(Operation::Look, &path.to_string_lossy())?;
-        look(&mut state)
+        state.admit(Operation::Stat, &path.to_string_lossy())?;
+        inspect(&mut state)
     }
 
     /// Runs an operation that changes names.
@@ -368,7 +368,7 @@ impl SimDisk {
         &self,
         what: &str,
         path: &Path,
-        change: impl FnOnce(&mut State, i64) -> io::Result<T>,
+        change: impl FnOnce(&mut DiskState, i64) -> io::Result<T>,
     ) -> io::Result<T> {
         let path = path.to_string_lossy();
         let mut state = self.state();
@@ -381,7 +381,7 @@ impl SimDisk {
 
     /// Does what [`Disk::open`] does, but returns the type that the VFS needs.
     pub(super) fn open_file(&self, path: &Path, mode: Open) -> io::Result<SimFile> {
-        let create = |state: &mut State, now: i64| {
+        let create = |state: &mut DiskState, now: i64| {
             let (directory, name) = state.parent(path)?;
             if state.directory(directory)?.now.contains_key(name) {
                 return Err(io::ErrorKind::AlreadyExists.into());
@@ -396,7 +396,7 @@ impl SimDisk {
             }
             Ok(inode)
         };
-        let existing = self.look(path, |state| Ok(state.find(path)))?;
+        let existing = self.inspect(path, |state| Ok(state.find(path)))?;
         let inode = match (mode, existing) {
             (Open::Read | Open::Write, None) => return Err(io::ErrorKind::NotFound.into()),
             (Open::Read | Open::Write | Open::Create, Some(inode)) => inode,
@@ -424,7 +424,7 @@ impl Disk for SimDisk {
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         let mut missing = Vec::new();
-        self.look(path, |state| {
+        self.inspect(path, |state| {
             missing.extend(path.ancestors().take_while(|ancestor| state.find(ancestor).is_none()));
             Ok(())
         })?;
@@ -448,7 +448,7 @@ impl Disk for SimDisk {
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
-        self.look(path, |state| {
+        self.inspect(path, |state| {
             let inode = state.find(path).ok_or(io::ErrorKind::NotFound)?;
             let found = state.inode(inode);
             let (size, is_dir) = match &found.kind {
@@ -512,14 +512,14 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
-        self.look(directory, |state| {
+        self.inspect(directory, |state| {
             let inode = state.find(directory).ok_or(io::ErrorKind::NotFound)?;
             Ok(state.directory(inode)?.now.keys().cloned().collect())
         })
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        self.look(path, |state| Ok(state.capacity.saturating_sub(state.used())))
+        self.inspect(path, |state| Ok(state.capacity.saturating_sub(state.used())))
     }
 
     fn sqlite_vfs(&self) -> &str {

@@ -1,4 +1,4 @@
-//! Lets a process stand still.
+//! Pauses a process.
 //!
 //! Fault model: a process stops after any step of any of its tasks, and goes on later, as after SIGSTOP, in a frozen
 //! virtual machine, or during a long page fault. Meanwhile time, the network and the other machines go on.
@@ -10,10 +10,10 @@ use rqlite::world::runtime::Gate;
 
 /// The gate of one machine, whose process runs only while it is open. It is open at first.
 #[derive(Default)]
-pub struct SimGate(Mutex<State>);
+pub struct SimGate(Mutex<GateState>);
 
 #[derive(Default)]
-struct State {
+struct GateState {
     /// Number of steps until the gate closes.
     closes_after: Option<u64>,
     is_closed: bool,
@@ -26,14 +26,14 @@ impl SimGate {
         self.state().closes_after = Some(steps);
     }
 
-    /// Lets the process go on. Returns whether it stood still.
+    /// Lets the process go on. Returns whether it was paused.
     pub fn open(&self) -> bool {
         let state = std::mem::take(&mut *self.state());
         state.waiting.into_iter().for_each(Waker::wake);
         state.is_closed
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, GateState> {
         self.0.lock()
     }
 }

@@ -3,7 +3,7 @@
 //! Fault model: segments take a random time. Links between machines can lose segments or hold them back. Nothing is
 //! sent twice, so a connection that lost a segment stays silent for ever. A machine that crashes drops its connections.
 //! Some connections of a machine may be slower than others for a moment ([`NetworkState::delay`]). An address between nodes can
-//! lead to another machine than before. For a while, names of nodes may not resolve ([`NetworkState::set_nameless`]).
+//! lead to another machine than before. For a while, names of nodes may not resolve ([`NetworkState::set_dns_down`]).
 //!
 //! A connection takes only a limited number of bytes that its reader has not read yet, so that a slow reader holds up
 //! its writer. turmoil alone has no such limit. Not simulated: bandwidth.
@@ -35,7 +35,7 @@ pub const RAFT_PORTS: Range<u16> = 4002..4100;
 /// A port at which no machine listens.
 const NOBODY: u16 = 1;
 
-/// Most bytes that are under way on a connection, in each direction.
+/// Maximum number of bytes in flight on a connection, in each direction.
 const WINDOW: usize = 16 << 10;
 
 /// The state of the network that all machines share.
@@ -49,7 +49,7 @@ pub struct NetworkState {
     /// Addresses between nodes that don't lead to the machine that they name, but to this one, or to nobody.
     moved: Arc<Mutex<BTreeMap<String, Option<String>>>>,
     /// Whether names of nodes can't be looked up.
-    is_nameless: Arc<AtomicBool>,
+    is_dns_down: Arc<AtomicBool>,
 }
 
 /// One direction of a connection: from, to.
@@ -57,7 +57,7 @@ type Direction = (SocketAddr, SocketAddr);
 
 #[derive(Default)]
 struct Window {
-    under_way: usize,
+    in_flight: usize,
     /// The reader is gone. What is written is lost, and the writer learns of it from the network.
     is_closed: bool,
     writer: Option<Waker>,
@@ -99,18 +99,18 @@ impl SimNet {
         Self { name: name.into(), state: state.clone(), trace, known: Arc::default(), is_encrypted: false }
     }
 
-    /// The same network, if the nodes use TLS among themselves.
+    /// Sets whether the nodes use TLS among themselves.
     pub fn with_tls(self, is_encrypted: bool) -> Self {
         Self { is_encrypted, ..self }
     }
 
-    /// Looks the name of a node up.
+    /// Fails if the lookup of `address` fails.
     fn look_up(&self, address: &str, is_known: bool) -> io::Result<()> {
         let is_node = address
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse().ok())
             .is_some_and(|port| RAFT_PORTS.contains(&port));
-        if is_node && !is_known && self.state.is_nameless.load(Ordering::Relaxed) {
+        if is_node && !is_known && self.state.is_dns_down.load(Ordering::Relaxed) {
             return Err(io::Error::other("no name server answers"));
         }
         Ok(())
@@ -143,18 +143,18 @@ impl NetworkState {
     }
 
     /// From now on, `address` leads to the port of that number on `machine`, or to nobody.
-    pub fn lead(&self, address: &str, machine: Option<&str>) {
+    pub fn route(&self, address: &str, machine: Option<&str>) {
         let mut moved = self.moved.lock();
         moved.insert(address.into(), machine.map(String::from));
     }
 
     /// From now on, names of nodes can't be looked up, or can again.
-    pub fn set_nameless(&self, is_nameless: bool) {
-        self.is_nameless.store(is_nameless, Ordering::Relaxed);
+    pub fn set_dns_down(&self, is_dns_down: bool) {
+        self.is_dns_down.store(is_dns_down, Ordering::Relaxed);
     }
 
     /// Returns the machine and port behind an address, as turmoil knows them.
-    fn behind(&self, address: &str) -> io::Result<String> {
+    fn route_of(&self, address: &str) -> io::Result<String> {
         let (host, port) = address.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
         let moved = self.moved.lock();
         Ok(match moved.get(address) {
@@ -176,27 +176,28 @@ impl NetworkState {
         work(self.windows.lock().entry(direction).or_default())
     }
 
-    /// Begins a connection with nothing under way. An earlier connection may have used the same ports.
+    /// Begins a connection with nothing in flight. An earlier connection may have used the same ports.
     fn open(&self, direction: Direction) {
         self.with(direction, |window| *window = Window::default());
     }
 
-    /// Returns how many of `length` bytes can be written. Without any room, the task is woken when there is some.
-    fn room(&self, direction: Direction, length: usize, cx: &Context<'_>) -> Poll<usize> {
-        self.with(direction, |window| match WINDOW.saturating_sub(window.under_way) {
+    /// Returns how many of `length` bytes can be written. If the window is full, the task is woken when it has space
+    /// again.
+    fn writable(&self, direction: Direction, length: usize, cx: &Context<'_>) -> Poll<usize> {
+        self.with(direction, |window| match WINDOW.saturating_sub(window.in_flight) {
             _ if window.is_closed => Poll::Ready(length),
             0 => {
                 window.writer = Some(cx.waker().clone());
                 Poll::Pending
             }
-            room => Poll::Ready(length.min(room)),
+            writable => Poll::Ready(length.min(writable)),
         })
     }
 
     /// Counts bytes that were written or read.
     fn moved(&self, direction: Direction, written: usize, read: usize) {
         let writer = self.with(direction, |window| {
-            window.under_way = (window.under_way + written).saturating_sub(read);
+            window.in_flight = (window.in_flight + written).saturating_sub(read);
             if read > 0 { window.writer.take() } else { None }
         });
         writer.into_iter().for_each(Waker::wake);
@@ -225,7 +226,7 @@ impl Net for SimNet {
             let known = || self.known.lock();
             let is_known = known().contains(address);
             self.look_up(address, is_known)?;
-            let stream = TcpStream::connect(self.state.behind(address)?).await?;
+            let stream = TcpStream::connect(self.state.route_of(address)?).await?;
             known().insert(address.into());
             self.stream("connect", stream)
         })
@@ -234,7 +235,7 @@ impl Net for SimNet {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
             self.look_up(address, false)?;
-            let address = self.state.behind(address)?;
+            let address = self.state.route_of(address)?;
             let (host, port) = address.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
             let port = port.parse().map_err(|_| io::ErrorKind::InvalidInput)?;
             Ok(vec![SocketAddr::new(turmoil::lookup(host), port)])
@@ -309,8 +310,8 @@ impl AsyncRead for Traced {
 impl AsyncWrite for Traced {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let direction = (self.ours, self.theirs);
-        let room = ready!(self.net.state.room(direction, bytes.len(), cx));
-        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &bytes[..room]))?;
+        let writable = ready!(self.net.state.writable(direction, bytes.len(), cx));
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &bytes[..writable]))?;
         self.net.state.moved(direction, written, 0);
         self.line("write", &bytes[..written]);
         Poll::Ready(Ok(written))

@@ -26,9 +26,9 @@ use super::clock;
 
 /// Takes the events of a run. Cloning is cheap.
 #[derive(Clone)]
-pub struct Trace(Option<Arc<Mutex<State>>>);
+pub struct Trace(Option<Arc<Mutex<TraceWriter>>>);
 
-struct State {
+struct TraceWriter {
     lines: u64,
     hash: u64,
     line: String,
@@ -51,7 +51,7 @@ impl Trace {
     /// A trace that writes events to `path`, and counts and hashes them.
     pub fn start(path: &Path) -> io::Result<Self> {
         let file = BufWriter::with_capacity(1 << 20, File::create(path)?);
-        let state = State { lines: 0, hash: HASH_START, line: String::new(), file };
+        let state = TraceWriter { lines: 0, hash: HASH_START, line: String::new(), file };
         Ok(Self(Some(Arc::new(Mutex::new(state)))))
     }
 
@@ -59,7 +59,7 @@ impl Trace {
     pub fn line(&self, event: fmt::Arguments<'_>) {
         let Some(state) = &self.0 else { return };
         let mut state = state.lock();
-        let State { lines, hash, line, file } = &mut *state;
+        let TraceWriter { lines, hash, line, file } = &mut *state;
         let now_us = clock::elapsed().as_micros();
         line.clear();
         writeln!(line, "{now_us} {event}").expect("writing to a string can't fail");
@@ -75,7 +75,7 @@ impl Trace {
         Some(Digest { lines: state.lines, hash: state.hash })
     }
 
-    /// Whether events are dropped. Then whoever has to compute something for them need not.
+    /// Whether events are dropped. Callers then skip expensive formatting.
     pub fn is_silent(&self) -> bool {
         self.0.is_none()
     }

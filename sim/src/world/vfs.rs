@@ -411,7 +411,7 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, operation: c_int
 }
 
 unsafe extern "C" fn device_characteristics(_file: *mut ffi::sqlite3_file) -> c_int {
-    // Like the unix VFS, this claims that a write doesn't harm the bytes beside it. Here that is true even of a torn
+    // Like the unix VFS, this claims that a write doesn't harm the neighbouring bytes. Here that is true even of a torn
     // write.
     ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE
 }
@@ -439,7 +439,7 @@ unsafe extern "C" fn shm_lock(file: *mut ffi::sqlite3_file, offset: c_int, count
             ffi::SQLITE_OK
         }
         () if flags & ffi::SQLITE_SHM_SHARED != 0 => busy_unless(holder.share_slots(slots)),
-        () => busy_unless(holder.seize_slots(slots)),
+        () => busy_unless(holder.lock_slots_exclusively(slots)),
     }
 }
 

@@ -1,11 +1,12 @@
-//! Requests that break off between a follower and the leader.
+//! Requests that are interrupted between a follower and the leader.
 
 use std::time::Duration;
 
-use sim::clients::http::{CallOptions, Vanishes};
+use sim::clients::http::{CallOptions, Disconnect};
 
 use crate::small_cluster::{
-    self, CREATE, INSERT, NODES, NON_VOTER, PATIENCE, Pair, VOTER, execute, hand_over, leader_position, retry_get, rows,
+    self, CALL_TIMEOUT, CREATE, INSERT, NODES, NON_VOTER, Pair, VOTER, execute, hand_over, leader_position, retry_get,
+    rows,
 };
 
 /// The follower hears nothing any more. When it gives up, it knows no leader. But it doesn't say that the write was refused.
@@ -20,10 +21,10 @@ fn a_write_whose_answer_is_lost_is_not_called_refused() {
         turmoil::partition_oneway(NODES[leader], NODES[follower]);
 
         let insert = INSERT;
-        let answer = nodes[follower].post("/db/execute?timeout=4s", insert, PATIENCE).await.unwrap();
+        let answer = nodes[follower].post("/db/execute?timeout=4s", insert, CALL_TIMEOUT).await.unwrap();
         let text = answer.text();
         assert!(text.contains("error") && !text.contains("leader not found"), "{} {text}", answer.status);
-        let rows = nodes[leader].get("/db/query?q=SELECT%20a%20FROM%20t", PATIENCE).await;
+        let rows = nodes[leader].get("/db/query?q=SELECT%20a%20FROM%20t", CALL_TIMEOUT).await;
         assert_eq!(rows.unwrap().json().unwrap()["results"][0]["values"][0][0], 1);
     });
 }
@@ -39,7 +40,7 @@ fn a_request_goes_on_to_a_new_leader_only_with_its_body() {
             // A connection that was idle is tested first, so nothing is sent to the old leader.
             tokio::time::sleep(Duration::from_secs(2)).await;
             turmoil::hold("n1", NON_VOTER);
-            let sent = replica.post(path, body, PATIENCE);
+            let sent = replica.post(path, body, CALL_TIMEOUT);
             let (answer, ()) = tokio::join!(sent, hand_over(&mut new, VOTER));
             turmoil::release("n1", NON_VOTER);
             assert_eq!(rows(&mut new).await, 1, "{path}");
@@ -57,9 +58,10 @@ fn a_text_that_breaks_off_between_two_statements_is_not_loaded() {
         retry_get(&mut follower, "/readyz?sync").await;
         // Each part that the client sends ends with a line.
         let text = format!("{:1023}\n", "INSERT INTO t VALUES(1);").repeat(64);
-        let vanishing =
-            CallOptions::new(PATIENCE).slow(Duration::from_millis(500)).vanishing(Vanishes::Sending(text.len() / 2));
-        assert!(follower.post("/db/load", text, vanishing).await.is_err());
+        let disconnecting = CallOptions::new(CALL_TIMEOUT)
+            .slow(Duration::from_millis(500))
+            .disconnecting(Disconnect::Sending(text.len() / 2));
+        assert!(follower.post("/db/load", text, disconnecting).await.is_err());
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(rows(&mut leader).await, 0);
     });

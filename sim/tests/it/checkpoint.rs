@@ -17,7 +17,9 @@ use rqlite::world::{Disk, Open};
 use sim::random::Random;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 
-use crate::node_state::{DATA, Fate, Host, Known, Model, Node, Script, Trial, at_every_operation, survives};
+use crate::node_state::{
+    DATA, Host, IndexBounds, Interruption, Model, Node, Script, Trial, at_every_operation, survives,
+};
 use workload::entries;
 
 /// How a node checkpoints while it applies entries.
@@ -42,7 +44,7 @@ impl Script for Checkpoints {
         // The open readers, each with the index at which it is closed.
         let mut readers: Vec<(u64, Connection)> = Vec::new();
         while node.index() < trial.model.last() {
-            node.apply(trial.model, &mut trial.known)?;
+            node.apply(trial.model, &mut trial.bounds)?;
             let index = node.index();
             readers.retain(|(until, _)| *until > index);
             if readers.len() < self.readers && trial.random.chance(1, 3) && node_is_up(node) {
@@ -57,7 +59,7 @@ impl Script for Checkpoints {
                     Form::Steps => in_steps(node, trial)?,
                     Form::Frames => {
                         let outcome = node.machine.checkpoint()?;
-                        note(outcome, node.index(), &mut trial.known);
+                        note(outcome, node.index(), &mut trial.bounds);
                         assert!(outcome != Checkpoint::Busy || !readers.is_empty(), "busy without any reader");
                     }
                 }
@@ -80,7 +82,7 @@ fn background(node: &mut Node, trial: &mut Trial<'_>) -> Result<(), Fault> {
     background.copy()?;
     some_entries(node, trial)?;
     let outcome = node.machine.end_background(background)?;
-    note(outcome, node.index(), &mut trial.known);
+    note(outcome, node.index(), &mut trial.bounds);
     Ok(())
 }
 
@@ -96,7 +98,7 @@ fn in_steps(node: &mut Node, trial: &mut Trial<'_>) -> Result<(), Fault> {
                 progress.copied = Some(background);
             }
             Step::Done(outcome) => {
-                note(outcome, node.index(), &mut trial.known);
+                note(outcome, node.index(), &mut trial.bounds);
                 break;
             }
         }
@@ -109,29 +111,29 @@ fn in_steps(node: &mut Node, trial: &mut Trial<'_>) -> Result<(), Fault> {
     node.machine.empty_short_wal().map(drop)
 }
 
-fn some_entries(node: &mut Node, Trial { model, known, random, .. }: &mut Trial<'_>) -> Result<(), Fault> {
+fn some_entries(node: &mut Node, Trial { model, bounds, random, .. }: &mut Trial<'_>) -> Result<(), Fault> {
     for _ in 0..random.below(4).min(model.last() - node.index()) {
-        node.apply(model, known)?;
+        node.apply(model, bounds)?;
     }
     Ok(())
 }
 
-fn note(outcome: Checkpoint, index: u64, known: &mut Known) {
+fn note(outcome: Checkpoint, index: u64, bounds: &mut IndexBounds) {
     match outcome {
         Checkpoint::Clean(clean) => {
             assert_eq!(clean, Some(index), "the checkpoint is of another index");
-            known.durable = index;
+            bounds.durable = index;
         }
         Checkpoint::Busy => {}
-        other => panic!("{other:?}: there is no load and no lease"),
+        other => panic!("{other:?}: there is no load and no pin"),
     }
 }
 
 fn every_power_failure(form: Form, readers: usize, seed: u64) {
     let model = Model::new(entries(seed, 20));
     let script = Checkpoints { form, readers, every: 5 };
-    at_every_operation(&model, &script, seed, Fate::Power(PowerFailure::Random));
-    at_every_operation(&model, &script, seed, Fate::Power(PowerFailure::DropAll));
+    at_every_operation(&model, &script, seed, Interruption::Power(PowerFailure::Random));
+    at_every_operation(&model, &script, seed, Interruption::Power(PowerFailure::DropAll));
 }
 
 #[test]
@@ -145,7 +147,7 @@ fn readers_of_older_states_dont_harm_a_checkpoint() {
 }
 
 #[test]
-fn entries_beside_a_background_checkpoint_are_not_in_it() {
+fn entries_during_a_background_checkpoint_are_not_in_it() {
     every_power_failure(Form::Background, 2, 3);
 }
 
@@ -154,24 +156,24 @@ fn entries_between_the_steps_of_a_checkpoint_stay_in_order() {
     every_power_failure(Form::Steps, 2, 6);
     let model = Model::new(entries(7, 20));
     let script = Checkpoints { form: Form::Steps, readers: 2, every: 5 };
-    at_every_operation(&model, &script, 7, Fate::Killed(PowerFailure::Random));
-    at_every_operation(&model, &script, 7, Fate::Fails(Counted::Changes, Error::Io, PowerFailure::Random));
+    at_every_operation(&model, &script, 7, Interruption::Killed(PowerFailure::Random));
+    at_every_operation(&model, &script, 7, Interruption::Fails(Counted::Changes, Error::Io, PowerFailure::Random));
 }
 
 #[test]
 fn a_killed_process_that_comes_back_has_a_durable_state() {
     let model = Model::new(entries(4, 16));
     let script = Checkpoints { form: Form::Frames, readers: 2, every: 5 };
-    at_every_operation(&model, &script, 4, Fate::Killed(PowerFailure::DropAll));
-    at_every_operation(&model, &script, 4, Fate::Killed(PowerFailure::Random));
+    at_every_operation(&model, &script, 4, Interruption::Killed(PowerFailure::DropAll));
+    at_every_operation(&model, &script, 4, Interruption::Killed(PowerFailure::Random));
 }
 
 #[test]
 fn a_failed_operation_stops_the_node_and_loses_nothing() {
     let model = Model::new(entries(5, 20));
     let script = Checkpoints { form: Form::Frames, readers: 2, every: 6 };
-    at_every_operation(&model, &script, 5, Fate::Fails(Counted::Changes, Error::Io, PowerFailure::DropAll));
-    at_every_operation(&model, &script, 5, Fate::Fails(Counted::Changes, Error::NoSpace, PowerFailure::Random));
+    at_every_operation(&model, &script, 5, Interruption::Fails(Counted::Changes, Error::Io, PowerFailure::DropAll));
+    at_every_operation(&model, &script, 5, Interruption::Fails(Counted::Changes, Error::NoSpace, PowerFailure::Random));
 }
 
 /// The next sync would succeed without the pages that the failed one has dropped. That does harm only if there were such pages and
@@ -185,7 +187,8 @@ fn no_failed_sync_of_a_checkpoint_is_passed_over() {
             let mut node = host.start().expect("the disk doesn't fail");
             host.disk.arm(Failure { counted: Counted::Syncs, path: ".sqlite".into(), after: nth, error: Error::Io });
             let script = Checkpoints { form, readers: 1, every: 5 };
-            let mut trial = Trial { host: &host, model: &model, known: Known::default(), random: Random::new(8) };
+            let mut trial =
+                Trial { host: &host, model: &model, bounds: IndexBounds::default(), random: Random::new(8) };
             let played = script.play(&mut node, &mut trial);
             if host.disk.disarm() > 0 {
                 assert!(nth > 0, "{form:?} syncs nothing");
@@ -259,7 +262,7 @@ fn a_wal_is_not_trusted_when_the_state_is_clean() {
         let host = Host::new(seed);
         let mut node = host.start().expect("the disk doesn't fail");
         while node.index() < model.last() {
-            node.apply(&model, &mut Known::default()).expect("the disk doesn't fail");
+            node.apply(&model, &mut IndexBounds::default()).expect("the disk doesn't fail");
             if node.index() == 6 {
                 assert_eq!(node.machine.checkpoint(), Ok(Checkpoint::Clean(Some(6))));
             }
@@ -273,7 +276,7 @@ fn a_wal_is_not_trusted_when_the_state_is_clean() {
     }
 }
 
-/// A full disk ends the process. Nothing is lost when there is room again, even if the node was started on the full
+/// A full disk ends the process. Nothing is lost when there is space again, even if the node was started on the full
 /// disk in between (`docs/design/known-bugs.md#s57`).
 #[test]
 fn s57_a_full_disk_leaves_a_node_that_starts_again() {
@@ -283,10 +286,10 @@ fn s57_a_full_disk_leaves_a_node_that_starts_again() {
         let host = Host::new(left);
         let mut node = host.start().expect("the disk doesn't fail");
         host.disk.set_capacity(Some(host.disk.used() + left));
-        let mut known = Known::default();
-        while node.index() < model.last() && node.apply(&model, &mut known).is_ok() {
+        let mut bounds = IndexBounds::default();
+        while node.index() < model.last() && node.apply(&model, &mut bounds).is_ok() {
             if node.index().is_multiple_of(5) && node.machine.checkpoint().is_ok() {
-                known.durable = node.index();
+                bounds.durable = node.index();
             }
         }
         stopped += u64::from(node.index() < model.last());
@@ -298,11 +301,11 @@ fn s57_a_full_disk_leaves_a_node_that_starts_again() {
         host.disk.kill();
 
         host.disk.set_capacity(None);
-        let mut node = host.start().expect("there is room again");
-        assert!(node.index() >= known.durable && node.index() <= known.applied + 1, "{} {known:?}", node.index());
+        let mut node = host.start().expect("there is space again");
+        assert!(node.index() >= bounds.durable && node.index() <= bounds.applied + 1, "{} {bounds:?}", node.index());
         model.check(&host, &node);
         while node.index() < model.last() {
-            node.apply(&model, &mut known).expect("there is room again");
+            node.apply(&model, &mut bounds).expect("there is space again");
         }
         model.check(&host, &node);
     }
@@ -322,12 +325,12 @@ fn more_seeds() {
         let script = Checkpoints { form, readers: random.below(4) as usize, every: 3 + random.below(12) };
         for _ in 0..8 {
             let mode = if random.chance(1, 2) { PowerFailure::DropAll } else { PowerFailure::Random };
-            let fate = match random.below(4) {
-                0 => Fate::Killed(mode),
-                1 => Fate::Fails(Counted::Changes, Error::Io, mode),
-                _ => Fate::Power(mode),
+            let interruption = match random.below(4) {
+                0 => Interruption::Killed(mode),
+                1 => Interruption::Fails(Counted::Changes, Error::Io, mode),
+                _ => Interruption::Power(mode),
             };
-            survives(&model, &script, seed, random.below(model.last() * 25), fate);
+            survives(&model, &script, seed, random.below(model.last() * 25), interruption);
         }
     }
 }

@@ -6,7 +6,7 @@ use sim::clients::http::Client;
 use tokio::time::sleep;
 
 use crate::small_cluster::{
-    self, CREATE, INSERT, NON_VOTER, PATIENCE, Pair, VOTER, execute, get, hand_over, retry_get, retry_post, rows,
+    self, CALL_TIMEOUT, CREATE, INSERT, NON_VOTER, Pair, VOTER, execute, get, hand_over, retry_get, retry_post, rows,
 };
 
 /// The outage lasts several times as long as any timeout of the queue.
@@ -39,7 +39,7 @@ fn a_queued_write_waits_until_the_leader_has_disk_space() {
         disk.set_size(Some(disk.used() + (20 << 20)));
         sleep(Duration::from_secs(2)).await;
         for node in [&mut leader, &mut follower] {
-            let queued = node.post("/db/execute?queue&wait&timeout=3s", INSERT, PATIENCE).await;
+            let queued = node.post("/db/execute?queue&wait&timeout=3s", INSERT, CALL_TIMEOUT).await;
             assert_eq!(queued.unwrap().status, 408);
         }
         disk.set_size(None);
@@ -58,7 +58,7 @@ fn a_queued_write_happens_although_nobody_waits_any_more() {
         turmoil::partition("n1", VOTER);
         sleep(Duration::from_secs(10)).await;
         for _ in 0..2 {
-            let queued = leader.post("/db/execute?queue&noleader&wait&timeout=1s", INSERT, PATIENCE);
+            let queued = leader.post("/db/execute?queue&noleader&wait&timeout=1s", INSERT, CALL_TIMEOUT);
             assert_eq!(queued.await.unwrap().status, 408);
         }
         turmoil::repair("n1", VOTER);
@@ -75,7 +75,7 @@ fn a_forwarded_queued_write_is_not_sent_again_if_it_may_still_happen() {
         hand_over(&mut leader, "n1").await;
         retry_post(&mut replica, "/db/execute?queue&wait", CREATE).await;
         turmoil::partition("n1", VOTER);
-        let queued = replica.post("/db/execute?queue&wait&timeout=20s", INSERT, PATIENCE).await;
+        let queued = replica.post("/db/execute?queue&wait&timeout=20s", INSERT, CALL_TIMEOUT).await;
         turmoil::repair("n1", VOTER);
         retry_post(&mut replica, "/db/execute?queue&wait", "[]").await;
         assert_eq!(rows(&mut leader).await, 1);
@@ -96,7 +96,7 @@ fn a_node_that_leads_again_waits_before_it_reaps() {
         }
         hand_over(&mut n1, "n1").await;
         sleep(Duration::from_secs(12)).await;
-        // The leader looks once a second. In some of these rounds, it never sees that it doesn't lead.
+        // The leader checks once a second. In some of these rounds, it never sees that it doesn't lead.
         for _ in 0..4 {
             ["n1", "n2"].into_iter().for_each(|node| turmoil::partition(node, NON_VOTER));
             hand_over(&mut n1, "n2").await;

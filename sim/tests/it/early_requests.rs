@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::small_cluster::{self, PATIENCE, retry_get};
+use crate::small_cluster::{self, CALL_TIMEOUT, retry_get};
 
-/// Some clients look only at the status, and would take `store not open` for a success.
+/// Some clients check only the status, and would take `store not open` for a success.
 #[test]
 fn no_statement_fails_with_status_200_while_a_node_starts() {
     small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
@@ -27,14 +27,15 @@ fn no_statement_fails_with_status_200_while_a_node_starts() {
     });
 }
 
-/// A new cluster is ready before its level of format is in the log. BEGIN must wait for that, and not say that a member is too old.
+/// A new cluster is ready before its format version is in the log. BEGIN must wait for that, and not say that a member
+/// is too old.
 #[test]
 fn a_new_cluster_has_transactions_as_soon_as_it_is_ready() {
     small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
         disk.set_slowness(Duration::from_millis(500));
         retry_get(&mut node, "/readyz").await;
         let begin = json!({"baton": null, "requests": [{"type": "execute", "stmt": {"sql": "BEGIN"}}]}).to_string();
-        let answer = node.post("/v3/pipeline", begin, PATIENCE).await;
+        let answer = node.post("/v3/pipeline", begin, CALL_TIMEOUT).await;
         let result = answer.unwrap().json().unwrap()["results"][0].take();
         assert_eq!(result["type"], "ok", "{result}");
     });

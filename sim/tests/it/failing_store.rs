@@ -19,11 +19,11 @@ fn the_log_is_kept_for_the_rest_of_a_backlog() {
 }
 
 #[test]
-fn a_late_pack_is_not_taken_for_a_longer_one() {
+fn a_late_segment_is_not_taken_for_a_longer_one() {
     play("0..2", delay_a_pack);
 }
 
-/// No look at the test object succeeds until the node has decided whether it may read, however often it tries.
+/// No HEAD of the probe object succeeds until the node has decided whether it may read, however often it tries.
 #[test]
 fn backups_are_checked_although_the_first_reads_fail() {
     play("0..2", async |scene| {
@@ -47,7 +47,7 @@ fn backups_are_checked_although_the_first_reads_fail() {
     });
 }
 
-/// Another node ends its own test before the second request of this one, or before the third.
+/// Another node ends its own probe before the second request of this one, or before the third.
 #[test]
 fn conditions_are_used_although_another_node_removes_the_test_object() {
     play("0..2", async |scene| {
@@ -111,24 +111,24 @@ fn a_damaged_backup_is_replaced_although_uploads_fail() {
 }
 
 #[test]
-fn a_restore_waits_for_the_newest_pack() {
+fn a_restore_waits_for_the_newest_segment() {
     play("0..4", async |scene| {
         let mut cluster = scene.start_first(&json!({"history": {"every": "1s"}})).await;
         for _ in 0..3 {
             cluster.write().await;
-            cluster.wait_for_history().await;
+            cluster.wait_for_archive().await;
         }
         scene.lose(&cluster).await;
-        // Without a backup, a cluster starts from the end of the history.
+        // Without a full backup, a cluster starts from the end of the log archive.
         scene.clean_up(&[NAME]);
-        // The simulation adds bases by chance. Without them, only the packs have the last writes.
+        // The simulation adds base backups at random. Without them, only the log segments have the last writes.
         let bases = scene.objects.names().into_iter().filter(|(_, key)| key.contains("/base/"));
         for (bucket, key) in bases.skip(1) {
             scene.objects.remove(&bucket, &key);
         }
         // A request is repeated after 503 until the store is back. After 403 it fails, and the whole restore begins again.
         let status = [403, 503][scene.seed as usize % 2];
-        let (newest, until) = (packs(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
+        let (newest, until) = (segments(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
         scene.decide(move |_, key| {
             Some(if key == newest && clock::elapsed() < until { Fate::Refused(status) } else { Fate::Done })
         });
@@ -137,51 +137,51 @@ fn a_restore_waits_for_the_newest_pack() {
 }
 
 async fn fail_within_a_backlog(scene: Scene) {
-    /// After this many packs, the leader tells the cluster how far it has got.
-    const PACKS: usize = 16;
+    /// After this many log segments, the leader tells the cluster how far it has got.
+    const SEGMENTS: usize = 16;
     let mut cluster = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
     cluster.write().await;
-    let began = cluster.wait_for_history().await;
-    let before = packs(&scene.objects).len();
+    let began = cluster.wait_for_archive().await;
+    let before = segments(&scene.objects).len();
 
-    take_packs(&scene, before);
-    let fills_a_pack = json!([["DELETE FROM t WHERE ? IS NULL", "x".repeat(PACK)]]);
-    let fills_a_pack = Bytes::from(fills_a_pack.to_string());
-    for _ in 0..PACKS {
-        post(&mut cluster, "/db/execute", &fills_a_pack).await;
+    limit_segments(&scene, before);
+    let fills_a_segment = json!([["DELETE FROM t WHERE ? IS NULL", "x".repeat(PACK)]]);
+    let fills_a_segment = Bytes::from(fills_a_segment.to_string());
+    for _ in 0..SEGMENTS {
+        post(&mut cluster, "/db/execute", &fills_a_segment).await;
     }
     cluster.write().await;
     cluster.write().await;
     // An attempt that began before these writes fails meanwhile.
     sleep(Duration::from_secs(10)).await;
 
-    take_packs(&scene, before + PACKS);
-    let is_uploaded = || packs(&scene.objects).len() == before + PACKS;
+    limit_segments(&scene, before + SEGMENTS);
+    let is_uploaded = || segments(&scene.objects).len() == before + SEGMENTS;
     cluster.wait_for("most of the backlog", async |_| is_uploaded().then_some(())).await;
     cluster.write().await;
     post(&mut cluster, "/snapshot?trailing_logs=1", &Bytes::new()).await;
     sleep(Duration::from_secs(5)).await;
 
-    take_packs(&scene, usize::MAX);
-    let ended = cluster.wait_for_history().await;
-    assert_eq!(ended.split('/').next(), began.split('/').next(), "the history has a gap");
+    limit_segments(&scene, usize::MAX);
+    let ended = cluster.wait_for_archive().await;
+    assert_eq!(ended.split('/').next(), began.split('/').next(), "the log archive has a gap");
 }
 
 /// An upload that has failed arrives after all, just before the next one of the same name, which has more entries.
 async fn delay_a_pack(scene: Scene) {
     let mut cluster = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
     cluster.write().await;
-    cluster.wait_for_history().await;
+    cluster.wait_for_archive().await;
 
-    let (objects, before) = (scene.objects.clone(), packs(&scene.objects).len());
+    let (objects, before) = (scene.objects.clone(), segments(&scene.objects).len());
     scene.decide(move |what, key| {
-        if packs(&objects).len() > before {
+        if segments(&objects).len() > before {
             return Some(Fate::Refused(503));
         }
         Some(if what == "PutObject" && key.contains("/log/") { Fate::ReplyLost } else { Fate::Done })
     });
     cluster.write().await;
-    let name = cluster.wait_for("a pack", async |_| packs(&scene.objects).into_iter().nth(before)).await;
+    let name = cluster.wait_for("a log segment", async |_| segments(&scene.objects).into_iter().nth(before)).await;
     scene.decide(|_, _| Some(Fate::Refused(503)));
     let late = scene.objects.get(BUCKET, &name).unwrap();
     scene.objects.remove(BUCKET, &name);
@@ -196,21 +196,21 @@ async fn delay_a_pack(scene: Scene) {
         }
         Some(Fate::Done)
     });
-    let moment = cluster.wait_for_history().await;
-    assert_eq!(scene.restored(NAME, &json!({"at": moment})).await, cluster.rows);
+    let point = cluster.wait_for_archive().await;
+    assert_eq!(scene.restored(NAME, &json!({"at": point})).await, cluster.rows);
 }
 
-/// Lets the store fail before each further pack once it has `most`, and at no other time.
-fn take_packs(scene: &Scene, most: usize) {
+/// Lets the store fail before each further log segment once it has `most`, and at no other time.
+fn limit_segments(scene: &Scene, most: usize) {
     let objects = scene.objects.clone();
     scene.decide(move |what, key| {
-        let is_refused = what == "HeadObject" && key.contains("/log/") && packs(&objects).len() >= most;
+        let is_refused = what == "HeadObject" && key.contains("/log/") && segments(&objects).len() >= most;
         Some(if is_refused { Fate::Refused(503) } else { Fate::Done })
     });
 }
 
-/// Returns the names of the packs in the history, the oldest first.
-fn packs(objects: &Objects) -> Vec<String> {
+/// Returns the names of the log segments, the oldest first.
+fn segments(objects: &Objects) -> Vec<String> {
     objects.names().into_iter().map(|(_, key)| key).filter(|key| key.contains("/log/")).collect()
 }
 

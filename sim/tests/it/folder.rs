@@ -39,7 +39,7 @@ async fn content(bucket: &dyn Bucket) -> Result<Vec<u8>, objects::Error> {
     Ok(content.try_collect::<Vec<_>>().await?.concat())
 }
 
-/// No failed operation is passed over, not even that for the lock.
+/// No failed operation is ignored, not even that for the lock.
 #[tokio::test]
 async fn an_object_that_was_written_outlives_the_power() {
     for after in 0.. {
@@ -55,7 +55,7 @@ async fn an_object_that_was_written_outlives_the_power() {
     }
 }
 
-/// The packs of the history have no labels.
+/// Log segments have no labels.
 #[tokio::test]
 async fn an_object_without_labels_outlives_the_power() {
     for after in 0.. {
@@ -110,7 +110,7 @@ async fn an_object_that_is_replaced_is_read_with_its_own_labels() {
     tokio::join!(writes, async { while read(&reader).await.unwrap() != "2000" {} });
 }
 
-/// What is damaged is given up, but after a failure of the store the reader tries again.
+/// A reader gives up on a damaged object, but retries after a failure of the store.
 #[tokio::test]
 async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
     // This pair of keys is only for this test.
@@ -138,7 +138,7 @@ async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
     assert!(matches!(found, Err(objects::Error::Damaged(_))), "{found:?}");
 }
 
-/// A writer may stand still at any step. Nobody else may write between its look at the old object and its last rename.
+/// A writer may be paused at any step. Nobody else may write between its check of the old object and its last rename.
 #[tokio::test]
 async fn a_writer_keeps_others_out_until_it_is_done() {
     let disk = Arc::new(Contested { disk: SimDisk::new(1), steps: Mutex::default() });
@@ -149,7 +149,8 @@ async fn a_writer_keeps_others_out_until_it_is_done() {
     assert!(!steps.is_empty() && steps.iter().all(|(_, is_locked)| *is_locked), "{steps:?}");
 }
 
-/// A disk on which another program tries to lock the directory before each look at the object, and before each rename.
+/// A disk on which another program tries to lock the directory before each `stat` of the object, and before each
+/// rename.
 struct Contested {
     disk: SimDisk,
     /// These steps, and whether the directory was locked.

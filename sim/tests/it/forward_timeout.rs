@@ -26,7 +26,7 @@ fn a_follower_waits_as_long_as_its_leader_works() {
         disk.set_slowness(Duration::ZERO);
         execute(&mut follower, INSERT).await;
 
-        // A leader that no longer shows that it works isn't waited for.
+        // The follower doesn't wait for a leader that sends no more keep-alives.
         disk.set_slowness(Duration::from_secs(20));
         let ((answer, took), ()) = tokio::join!(write(&mut follower, "/db/execute"), async {
             sleep(Duration::from_secs(1)).await;

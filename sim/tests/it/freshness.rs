@@ -5,7 +5,8 @@ use std::time::Duration;
 use sim::clients::http::Client;
 
 use crate::small_cluster::{
-    self, CREATE, INSERT, NON_VOTER, Pair, WAY, begin_with_table, execute, insert_large_row, retry_get, rows_at_once,
+    self, CREATE, INSERT, LATENCY, NON_VOTER, Pair, begin_with_table, execute, insert_large_row, retry_get,
+    rows_at_once,
 };
 
 /// How much longer each job takes on the follower's slow disk.
@@ -21,7 +22,7 @@ fn a_slow_disk_does_not_make_old_rows_fresh() {
         retry_get(&mut follower, "/db/query?level=none&q=SELECT%20*%20FROM%20t").await;
         disk.set_slowness(SLOW);
         execute(&mut leader, INSERT).await;
-        tokio::time::sleep(4 * WAY).await;
+        tokio::time::sleep(4 * LATENCY).await;
         turmoil::partition("n1", NON_VOTER);
         tokio::time::sleep(SLOW + SLOW / 2).await;
         disk.set_slowness(Duration::ZERO);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::small_cluster::{self, CREATE, INSERT, PATIENCE, Pair, VOTER, execute, hand_over, rows};
+use crate::small_cluster::{self, CALL_TIMEOUT, CREATE, INSERT, Pair, VOTER, execute, hand_over, rows};
 
 /// The follower has a little more than its reserve of 32 MiB at first, and then less.
 #[test]
@@ -15,7 +15,7 @@ fn a_statement_may_take_only_what_each_voter_has_room_for() {
             // The follower measures again, and tells the leader.
             tokio::time::sleep(Duration::from_secs(3)).await;
             let large = r#"["INSERT INTO t VALUES(zeroblob(30000000))"]"#;
-            let answer = leader.post("/db/execute", large, PATIENCE).await.unwrap();
+            let answer = leader.post("/db/execute", large, CALL_TIMEOUT).await.unwrap();
             let text = answer.text();
             assert!(text.contains("database or disk is full"), "with {free} bytes: {text}");
             execute(&mut leader, INSERT).await;

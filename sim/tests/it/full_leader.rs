@@ -5,7 +5,7 @@ use std::time::Duration;
 use sim::world::disk::{Counted, Error, Failure};
 
 use crate::small_cluster::{
-    self, CREATE, INSERT, NODES, PATIENCE, begin_with_table, execute, rows_at_once, wait_for_successor,
+    self, CALL_TIMEOUT, CREATE, INSERT, NODES, begin_with_table, execute, rows_at_once, wait_for_successor,
 };
 
 #[test]
@@ -21,7 +21,7 @@ fn a_leader_with_a_full_disk_shows_nothing_old() {
 
         wait_for_successor(&mut other, leader).await;
         execute(&mut other, INSERT).await;
-        let ready = old.get("/readyz", PATIENCE).await.unwrap();
+        let ready = old.get("/readyz", CALL_TIMEOUT).await.unwrap();
         assert!(ready.text().contains("disk full"), "{ready:?}");
         let own = rows_at_once(&mut old, "level=none").await.expect("the node still shows its own data");
         for level in ["weak", "auto", "linearizable", "strong", "none&freshness=100ms"] {
@@ -38,7 +38,7 @@ fn a_write_that_a_full_disk_interrupts_is_not_called_refused() {
         disk.set_capacity(Some(disk.used() + 100_000));
         let insert = r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#;
         for status in [500, 507] {
-            let answer = node.post("/db/execute", insert, PATIENCE).await.unwrap();
+            let answer = node.post("/db/execute", insert, CALL_TIMEOUT).await.unwrap();
             assert_eq!(answer.status, status, "{answer:?}");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }

@@ -18,8 +18,8 @@ use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 
 use crate::checkpoint::workload::{self, load_begin, load_chunk, load_commit, push, push_writes};
 use crate::harness::database_file;
-use crate::node_state::{Fate, Host, Model, Node, Script, Trial, at_every_operation, rest};
-use crate::small_cluster::{self, CREATE, NON_VOTER, PATIENCE, execute, get};
+use crate::node_state::{Host, Interruption, Model, Node, Script, Trial, at_every_operation, rest};
+use crate::small_cluster::{self, CALL_TIMEOUT, CREATE, NON_VOTER, execute, get};
 
 /// A snapshot as the leader sends it.
 struct Snapshot {
@@ -31,15 +31,15 @@ struct Story {
     /// The snapshots, each with the index at which the node is when it arrives.
     installs: Vec<(u64, Snapshot)>,
     checkpoints: Vec<u64>,
-    /// At these indexes a lease is taken. It is read to its end after everything else.
-    leases: Vec<u64>,
+    /// At these indexes the file is pinned. The pin is read to its end after everything else.
+    pins: Vec<u64>,
     /// At these indexes a background checkpoint begins. It ends after the next snapshot.
     backgrounds: Vec<u64>,
 }
 
 impl Story {
-    /// The first snapshot arrives at an empty node, the second in the middle of a load and while a lease is open, the
-    /// third during a background checkpoint.
+    /// The first snapshot arrives at an empty node, the second in the middle of a load and while the file is pinned,
+    /// the third during a background checkpoint.
     fn new(seed: u64) -> (Self, Model) {
         let mut entries = workload::entries(seed, 9);
         let file = file(seed);
@@ -56,7 +56,7 @@ impl Story {
         let story = Self {
             installs: vec![(0, snapshot(4)), (11, snapshot(15)), (18, snapshot(20))],
             checkpoints: vec![6, 16, 21],
-            leases: vec![8, 21],
+            pins: vec![8, 21],
             backgrounds: vec![18],
         };
         (story, model)
@@ -78,9 +78,9 @@ fn snapshot(model: &Model, index: u64) -> Snapshot {
     let host = Host::new(7);
     let mut node = host.start_at(model, index);
     assert_eq!(node.machine.checkpoint(), Ok(Checkpoint::Clean(Some(index))));
-    let (lease, applied) = node.machine.lease_clean().expect("the disk doesn't fail").expect("it is clean");
+    let (pin, applied) = node.machine.lease_clean().expect("the disk doesn't fail").expect("it is clean");
     assert_eq!(applied.last_applied.map(|id| id.index), Some(index));
-    Snapshot { applied, bytes: rest(&lease, Vec::new()).expect("the disk doesn't fail") }
+    Snapshot { applied, bytes: rest(&pin, Vec::new()).expect("the disk doesn't fail") }
 }
 
 /// Writes the snapshot to `tmp/` and prepares it, as `raft::snapshot` does.
@@ -95,8 +95,8 @@ fn receive(node: &Node, bytes: &[u8]) -> Result<TemporaryFile, String> {
 }
 
 impl Script for Story {
-    fn play(&self, node: &mut Node, Trial { host, model, known, .. }: &mut Trial<'_>) -> Result<(), Fault> {
-        let mut leases = Vec::new();
+    fn play(&self, node: &mut Node, Trial { host, model, bounds, .. }: &mut Trial<'_>) -> Result<(), Fault> {
+        let mut pins = Vec::new();
         let mut background = None;
         while node.index() < model.last() {
             let index = node.index();
@@ -112,9 +112,9 @@ impl Script for Story {
                 let file = received.map_err(Fault)?;
                 let new = snapshot.applied.last_applied.expect("a snapshot has an index").index;
                 // An installation that returns an error may have taken effect all the same.
-                known.applied = known.applied.max(new);
+                bounds.applied = bounds.applied.max(new);
                 node.machine.install(file.path(), None, snapshot.applied.clone())?;
-                known.durable = new;
+                bounds.durable = new;
                 assert_eq!((node.index(), node.machine.open_load()), (new, None));
                 model.check(host, node);
                 if let Some(background) = background.take() {
@@ -123,59 +123,59 @@ impl Script for Story {
                 }
                 continue;
             }
-            node.apply(model, known)?;
+            node.apply(model, bounds)?;
             let index = node.index();
-            if self.leases.contains(&index)
-                && let Ok(leased) = node.machine.lease()?
+            if self.pins.contains(&index)
+                && let Ok(pinned) = node.machine.lease()?
             {
-                assert_eq!(leased.index, Some(index));
-                known.durable = index;
-                let first = leased.lease.read(5000);
-                leases.push((index, leased.lease, first));
+                assert_eq!(pinned.index, Some(index));
+                bounds.durable = index;
+                let first = pinned.lease.read(5000);
+                pins.push((index, pinned.lease, first));
             }
             if self.checkpoints.contains(&index) && node.machine.open_load().is_none() {
-                node.checkpoint(known)?;
+                node.checkpoint(bounds)?;
             }
         }
-        leases.into_iter().for_each(|lease| model.check_lease(host, lease));
+        pins.into_iter().for_each(|pin| model.check_pin(host, pin));
         Ok(())
     }
 }
 
-fn every_failure(seed: u64, fates: &[Fate]) {
+fn every_failure(seed: u64, interruptions: &[Interruption]) {
     let (story, model) = Story::new(seed);
-    for fate in fates {
-        let operations = at_every_operation(&model, &story, seed, *fate);
+    for interruption in interruptions {
+        let operations = at_every_operation(&model, &story, seed, *interruption);
         assert!(operations > 50, "only {operations} operations: too few for an installation");
     }
 }
 
 #[test]
 fn a_power_failure_leaves_the_state_before_or_the_snapshot() {
-    every_failure(1, &[Fate::Power(PowerFailure::DropAll), Fate::Power(PowerFailure::Random)]);
+    every_failure(1, &[Interruption::Power(PowerFailure::DropAll), Interruption::Power(PowerFailure::Random)]);
 }
 
 #[test]
 fn a_killed_installation_is_durable_before_the_old_database_goes() {
-    every_failure(2, &[Fate::Killed(PowerFailure::DropAll), Fate::Killed(PowerFailure::Random)]);
+    every_failure(2, &[Interruption::Killed(PowerFailure::DropAll), Interruption::Killed(PowerFailure::Random)]);
 }
 
 #[test]
 fn a_failed_operation_is_a_fault_or_no_harm() {
-    every_failure(3, &[Fate::Fails(Counted::Changes, Error::Io, PowerFailure::DropAll)]);
+    every_failure(3, &[Interruption::Fails(Counted::Changes, Error::Io, PowerFailure::DropAll)]);
 }
 
 #[test]
 fn a_full_disk_or_a_failed_sync_is_a_fault_or_no_harm() {
-    let full = Fate::Fails(Counted::Changes, Error::NoSpace, PowerFailure::Random);
-    let failed_sync = Fate::Fails(Counted::Syncs, Error::Io, PowerFailure::Random);
+    let full = Interruption::Fails(Counted::Changes, Error::NoSpace, PowerFailure::Random);
+    let failed_sync = Interruption::Fails(Counted::Syncs, Error::Io, PowerFailure::Random);
     every_failure(4, &[full, failed_sync]);
 }
 
 #[test]
 fn a_failed_read_is_a_fault_or_no_harm() {
     let (story, model) = Story::new(5);
-    at_every_operation(&model, &story, 5, Fate::Fails(Counted::Reads, Error::Io, PowerFailure::DropAll));
+    at_every_operation(&model, &story, 5, Interruption::Fails(Counted::Reads, Error::Io, PowerFailure::DropAll));
 }
 
 /// A large snapshot is also synced while it arrives. If that fails, the sync at its end succeeds without the lost pages.
@@ -190,7 +190,7 @@ fn a_large_snapshot_is_sent_again_after_a_failed_sync() {
         for write in [CREATE, INSERT, CREATE, CREATE] {
             execute(&mut leader, write).await;
         }
-        let purged = leader.post("/snapshot?trailing_logs=1", "", PATIENCE).await;
+        let purged = leader.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await;
         assert_eq!(purged.expect("the node answers").status, 200);
         disk.arm(Failure { counted: Counted::Syncs, path: "/tmp/snapshot-".into(), after: 0, error: Error::Io });
         turmoil::repair("n1", NON_VOTER);

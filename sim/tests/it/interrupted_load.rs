@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use crate::small_cluster::{self, PATIENCE, Pair, VOTER, execute, hand_over, leader_id, retry_get, retry_post, rows};
+use crate::small_cluster::{
+    self, CALL_TIMEOUT, Pair, VOTER, execute, hand_over, leader_id, retry_get, retry_post, rows,
+};
 
-const SHORT: Duration = Duration::from_secs(5);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
 
 /// The entry that begins the load waits for the quorum until the request fails, and is committed later all the same.
@@ -21,7 +23,7 @@ fn a_load_that_begins_late_is_ended() {
             std::mem::swap(&mut leader, &mut follower);
         }
         turmoil::partition("n1", VOTER);
-        let given_up = leader.post("/db/load", TEXT, SHORT).await;
+        let given_up = leader.post("/db/load", TEXT, SHORT_TIMEOUT).await;
         assert_ne!(given_up.expect("the node answers").status, 200);
         turmoil::repair("n1", VOTER);
 
@@ -52,7 +54,7 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
         for delay in (0..).step_by(15).map(Duration::from_millis) {
             hand_over(&mut leader, "n1").await;
             retry_post(&mut leader, "/db/load", "DROP TABLE IF EXISTS t; CREATE TABLE t(id);").await;
-            let load = leader.post("/db/load", "INSERT INTO t VALUES(1);", PATIENCE);
+            let load = leader.post("/db/load", "INSERT INTO t VALUES(1);", CALL_TIMEOUT);
             let (answer, ()) = tokio::join!(load, async {
                 tokio::time::sleep(delay).await;
                 turmoil::hold("n1", VOTER);
@@ -81,7 +83,7 @@ fn a_load_whose_client_is_gone_runs_to_its_end() {
         hand_over(&mut leader, "n1").await;
         let comments = format!("-- {}\n", "x".repeat(1000)).repeat(3_000);
         disk.set_slowness(Duration::from_secs(2));
-        let load = leader.post("/db/load", format!("{comments}{TEXT}"), SHORT).await;
+        let load = leader.post("/db/load", format!("{comments}{TEXT}"), SHORT_TIMEOUT).await;
         assert!(load.is_err(), "the load has ended before its client gave up");
         disk.set_slowness(Duration::ZERO);
         retry_get(&mut leader, "/db/query?q=SELECT%20*%20FROM%20t").await;

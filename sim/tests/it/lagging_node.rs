@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::small_cluster::{
-    self, CREATE, INSERT, NODES, NON_VOTER, PATIENCE, Pair, begin_with_table, execute, insert_large_row,
+    self, CALL_TIMEOUT, CREATE, INSERT, NODES, NON_VOTER, Pair, begin_with_table, execute, insert_large_row,
     leader_position, retry_get, retry_post, rows_at_once,
 };
 
@@ -49,7 +49,7 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
         for parameters in ["level=none&freshness=100ms", "level=weak"] {
             assert_ne!(rows_at_once(&mut nodes[old], parameters).await, Some(0), "{parameters}");
         }
-        let synced = nodes[old].get("/readyz?sync&timeout=200ms", PATIENCE).await.unwrap();
+        let synced = nodes[old].get("/readyz?sync&timeout=200ms", CALL_TIMEOUT).await.unwrap();
         assert!(synced.text().contains("sync timeout"), "{synced:?}");
     });
 }
@@ -70,13 +70,13 @@ fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
             sleep(Duration::from_millis(100)).await;
             turmoil::partition_oneway(leader, successor);
         };
-        let write = old.post("/db/execute", r#"["CREATE TABLE last(a)"]"#, PATIENCE);
+        let write = old.post("/db/execute", r#"["CREATE TABLE last(a)"]"#, CALL_TIMEOUT);
         let (written, ()) = tokio::join!(write, cut);
         assert!(written.unwrap().json().unwrap()["results"][0].as_object().is_some_and(|it| !it.contains_key("error")));
         turmoil::partition(leader, successor);
 
         let backup = loop {
-            let answer = new.get("/db/backup?fmt=sql&redirect", PATIENCE).await.unwrap();
+            let answer = new.get("/db/backup?fmt=sql&redirect", CALL_TIMEOUT).await.unwrap();
             if answer.status == 200 {
                 break answer.body;
             }

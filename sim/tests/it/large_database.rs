@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use crate::small_cluster::{self, CREATE, INSERT, VOTER, execute, leader_id};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A load keeps the nodes from answering for longer than the leader's lease. Nobody else can be elected so soon.
 #[test]
@@ -19,7 +19,7 @@ fn a_write_outlasts_a_moment_without_a_quorum() {
             std::mem::swap(&mut leader, &mut follower);
         }
         turmoil::hold("n1", VOTER);
-        let write = leader.post("/db/execute", INSERT, PATIENCE);
+        let write = leader.post("/db/execute", INSERT, CALL_TIMEOUT);
         let (answer, ()) = tokio::join!(write, async {
             sleep(Duration::from_secs(2)).await;
             turmoil::release("n1", VOTER);
@@ -40,7 +40,7 @@ fn a_backup_waits_for_a_long_checkpoint() {
             execute(&mut node, r#"["INSERT INTO t VALUES(zeroblob(1500000))"]"#).await;
             let left = node.post("/snapshot", "", Duration::from_secs(seconds)).await;
             assert!(left.is_err(), "the checkpoint is still running");
-            let answer = node.get("/db/backup?compress&timeout=500ms", PATIENCE).await.expect("the node answers");
+            let answer = node.get("/db/backup?compress&timeout=500ms", CALL_TIMEOUT).await.expect("the node answers");
             assert_eq!(answer.status, 200, "{}", answer.text());
         }
     });

@@ -1,4 +1,5 @@
-//! A client has no answer to its COMMIT, and sends it again. What it is told then stays true, whatever becomes of its first request.
+//! A client has no answer to its COMMIT, and sends it again. The second answer stays true, whatever becomes of its
+//! first request.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use serde_json::{Value, json};
 use sim::clients::http::Client;
 use tokio::time::sleep;
 
-use crate::small_cluster::{self, CREATE, PATIENCE, Pair, VOTER, execute, hand_over, retry_get, retry_post, rows};
+use crate::small_cluster::{self, CALL_TIMEOUT, CREATE, Pair, VOTER, execute, hand_over, retry_get, retry_post, rows};
 
 /// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
 async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {
@@ -17,7 +18,7 @@ async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<Str
 async fn send_all(node: &mut Client, baton: &Value, requests: &[&Value]) -> (Value, Option<String>) {
     let body = json!({"baton": baton, "requests": requests}).to_string();
     loop {
-        let answer = node.post("/v3/pipeline", body.clone(), PATIENCE).await;
+        let answer = node.post("/v3/pipeline", body.clone(), CALL_TIMEOUT).await;
         // Other statuses say that there is no leader.
         if let Some(answer) = answer.ok().filter(|answer| answer.status == 200).and_then(|answer| answer.json()) {
             let error = &answer["results"][requests.len() - 1]["error"];
@@ -66,7 +67,7 @@ fn a_commit_of_an_earlier_leader_is_not_denied() {
     });
 }
 
-/// The client doesn't look at the first error, as if it had sent all statements together.
+/// The client ignores the first error, as if it had sent all statements together.
 #[test]
 fn nothing_of_a_lost_transaction_runs_by_itself() {
     small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {

@@ -1,7 +1,7 @@
-//! A leader hands over while it has to do with the object store:
+//! A leader transfers leadership while it uses the object store:
 //!
-//! - it uploads the whole database to the history. Its upload is completed all the same, and the next leader goes on with it;
-//! - it looks after the newest backup, and does so again when it leads for the second time;
+//! - it uploads a base backup. Its upload is completed all the same, and the next leader goes on with it;
+//! - it watches the newest backup, and does so again when it leads for the second time;
 //! - it downloads the backup that the cluster starts from. The next leader is faster, and what it has acknowledged stays.
 
 use std::time::Duration;
@@ -39,7 +39,7 @@ async fn lead(node: &mut Cluster) {
 }
 
 #[test]
-fn a_base_outlives_its_leader() {
+fn a_base_backup_outlives_its_leader() {
     play(SEEDS, async |scene| {
         let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
         let mut nodes = scene.start_three(&settings, BACKUP).await;
@@ -53,24 +53,25 @@ fn a_base_outlives_its_leader() {
             "CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)",
         ];
         call(&mut nodes[0], Method::POST, "/db/execute", json!(first)).await;
-        assert!(change_leader(&scene, &mut nodes).await, "the history has no base");
+        assert!(change_leader(&scene, &mut nodes).await, "the log archive has no base backup");
 
-        // A base that has begun late must not end while the next one is watched.
+        // A base backup that has begun late must not end while the next one is watched.
         nodes.iter().for_each(Cluster::speed_up);
         sleep(Duration::from_secs(10)).await;
         nodes.iter().for_each(|node| node.slow_down("backup", Duration::from_secs(3)));
 
-        // With most seeds, each write is followed by another base.
+        // With most seeds, each write is followed by another base backup.
         call(&mut nodes[0], Method::POST, "/db/execute", json!(["CREATE TABLE IF NOT EXISTS more(a)"])).await;
         change_leader(&scene, &mut nodes).await;
     });
 }
 
-/// Lets another node lead while a base is on its way. Returns whether a base follows, which must be that one.
+/// Transfers leadership while a base backup is being uploaded. Returns whether a base backup follows, which must be
+/// that one.
 async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
     let before = scene.bases();
     sleep(Duration::from_secs(15)).await;
-    assert_eq!(scene.bases(), before, "the base is still on its way");
+    assert_eq!(scene.bases(), before, "the base backup is still on its way");
 
     let old = nodes.iter().position(Cluster::leads).expect("there is a leader");
     let rows = std::mem::take(&mut nodes[old].rows);
@@ -81,11 +82,14 @@ async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
     let written = call(new, Method::GET, "/db/log?limit=1", Value::Null).await["writes"][0]["index"].as_u64().unwrap();
     lead(new).await;
     new.write().await;
-    let moment = new.wait_for_history().await;
+    let point = new.wait_for_archive().await;
     sleep(Duration::from_secs(60)).await;
     let next = scene.bases().get(before.len()).copied();
-    assert!(next.is_none_or(|next| next < written), "the next base is at {next:?}, after the write at {written}");
-    assert_eq!(scene.restored(NAME, &json!({"at": moment})).await, new.rows);
+    assert!(
+        next.is_none_or(|next| next < written),
+        "the next base backup is at {next:?}, after the write at {written}"
+    );
+    assert_eq!(scene.restored(NAME, &json!({"at": point})).await, new.rows);
     next.is_some()
 }
 
@@ -108,7 +112,7 @@ fn a_node_that_leads_again_replaces_a_removed_backup() {
         scene.clean_up(&[NAME]);
         sleep(Duration::from_secs(15)).await;
         assert!(scene.has_backup(NAME), "the backup is not replaced");
-        assert!(scene.objects.get(BUCKET, &format!("{NAME}.owner/sign")).is_some(), "there is no sign of life");
+        assert!(scene.objects.get(BUCKET, &format!("{NAME}.owner/sign")).is_some(), "there is no ownership heartbeat");
     });
 }
 

@@ -1,5 +1,5 @@
-//! A leader that is cut off still answers weak reads, because a follower has promised to elect nobody else for a while. The follower keeps
-//! this promise although it restarts, and the leader relies on it no longer than it lasts.
+//! A leader that is cut off still answers weak reads, because a follower has promised to elect nobody else for a while.
+//! The follower keeps this promise although it restarts, and the leader relies on it no longer than it lasts.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::shared_store::scene::Cluster;
 use crate::shared_store::{SEEDS, play};
-use crate::small_cluster::{self, INSERT, NODES, WAY, begin_with_table, execute, rows_at_once, wait_for_successor};
+use crate::small_cluster::{self, INSERT, LATENCY, NODES, begin_with_table, execute, rows_at_once, wait_for_successor};
 
 /// Long enough for an election and a write.
 const FLAGS: &[&str] = &["-raft-heartbeat-timeout=2s", "-raft-election-timeout=2s", "-raft-leader-lease-timeout=2s"];
@@ -46,7 +46,8 @@ fn a_leader_that_is_cut_off_shows_nothing_old() {
     });
 }
 
-/// The followers come back with the default timeouts, one after the other. The leader is cut off before its turn.
+/// The followers come back with the default timeouts, one after the other. The leader is cut off before its own
+/// restart.
 #[test]
 fn a_lease_gets_shorter_with_the_timeouts_of_the_followers() {
     play(SEEDS, async |scene| {
@@ -92,7 +93,7 @@ fn a_late_answer_does_not_renew_the_lease() {
             followers.iter().for_each(|name| turmoil::hold(leader, *name));
             sleep(Duration::from_millis(held_ms)).await;
             followers.iter().for_each(|name| turmoil::release(leader, *name));
-            sleep(WAY / 2).await;
+            sleep(LATENCY / 2).await;
         }
         followers.iter().for_each(|name| turmoil::partition(leader, *name));
         wait_for_successor(&mut nodes[1], leader).await;

@@ -3,7 +3,7 @@
 use sim::world::disk::PowerFailure;
 
 use crate::harness::{database_file, undelivered_changes};
-use crate::small_cluster::{self, PATIENCE, execute, get, hand_over, retry_get};
+use crate::small_cluster::{self, CALL_TIMEOUT, execute, get, hand_over, retry_get};
 
 /// Nobody listens at the endpoint, and no checkpoint is due.
 const FLAGS: &[&str] = &["-cdc-config=http://n1:9/changes", "-raft-snap=10000", "-raft-snap-wal-size=0"];
@@ -15,7 +15,7 @@ fn changes_from_before_a_load_outlive_the_power() {
         while get(&mut node, "/status?key=store.cdc.enabled").await != true {}
         execute(&mut node, r#"["CREATE TABLE t(a)", "INSERT INTO t VALUES('undelivered')"]"#).await;
         let file = database_file("CREATE TABLE loaded(b)");
-        let loaded = node.post("/db/load", file, PATIENCE).await;
+        let loaded = node.post("/db/load", file, CALL_TIMEOUT).await;
         assert_eq!(loaded.unwrap().status, 200);
 
         // The leader makes a checkpoint right after a load, but a follower doesn't.

@@ -1,9 +1,9 @@
-//! Loads, the swap to the loaded database, leases and the first start, while each disk operation fails in turn: the
-//! power fails, the process is killed, or the operation returns EIO or ENOSPC. (`docs/design/hazards.md#h13`,
+//! Loads, the swap to the loaded database, pins and the first start, while each disk operation fails in turn: the power
+//! fails, the process is killed, or the operation returns EIO or ENOSPC. (`docs/design/hazards.md#h13`,
 //! `docs/design/hazards.md#h18`)
 //!
 //! Afterwards the node must have either the old database or the new one, as the model has it at the same index. A
-//! failure must be reported, or do no harm. A lease must return the state at its index, or an error.
+//! failure must be reported, or do no harm. A pin must return the state at its index, or an error.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ use sim::random::Random;
 use sim::world::disk::{Counted, Error, PowerFailure};
 
 use crate::checkpoint::workload::{self, load_begin, load_chunk, load_commit, push, push_writes};
-use crate::node_state::{DATA, Fate, Model, Node, Script, Trial, at_every_operation};
+use crate::node_state::{DATA, Interruption, Model, Node, Script, Trial, at_every_operation};
 
 const CHUNK: usize = 12 << 10;
 const SPOOL: u64 = 77;
@@ -34,7 +34,7 @@ struct Story {
     /// A checkpoint begins in the background at the first of these indexes. At the second one it can't end, because a
     /// load has begun.
     background: (u64, u64),
-    leases: Vec<u64>,
+    pins: Vec<u64>,
     /// Files that this node has received from a client. The next entry begins their load.
     spools: Vec<(u64, Vec<u8>)>,
     /// At these indexes the open load is staged.
@@ -44,7 +44,7 @@ struct Story {
 }
 
 impl Story {
-    /// Loads of a file that comes only through the log, and of one that this node has received itself; leases that
+    /// Loads of a file that comes only through the log, and of one that this node has received itself; pins that
     /// outlive checkpoints and swaps; and loads that are refused.
     fn new(seed: u64) -> Self {
         let mut random = Random::new(seed).fork("story");
@@ -52,9 +52,9 @@ impl Story {
         let mut story = Self { entries: workload::entries(seed, 4), ..Self::default() };
         story.checkpoints.push(story.index());
         story.writes(seed, 2);
-        story.leases.push(story.index());
+        story.pins.push(story.index());
         story.writes(seed, 2);
-        // This checkpoint first has to copy the rest of the lease to `tmp/`.
+        // This checkpoint first has to copy the rest of the pinned file to `tmp/`.
         story.checkpoints.push(story.index());
 
         // A load through the log, with a write in the middle. Meanwhile a second load and a checkpoint are refused.
@@ -65,10 +65,10 @@ impl Story {
         story.begin(&received, 0);
         story.chunks(id, &staged[CHUNK..], CHUNK);
         story.stages.push(story.index());
-        story.leases.push(story.checkpoints[1]);
+        story.pins.push(story.checkpoints[1]);
         story.commit(id, &staged);
         story.writes_to_loaded(seed, 2);
-        story.leases.push(story.index());
+        story.pins.push(story.index());
         story.checkpoints.push(story.index());
 
         // A chunk that comes twice, an abort, and the commit of an incomplete file.
@@ -125,8 +125,8 @@ impl Story {
 }
 
 impl Script for Story {
-    fn play(&self, node: &mut Node, Trial { host, model, known, .. }: &mut Trial<'_>) -> Result<(), Fault> {
-        let (mut leases, mut background) = (Vec::new(), None);
+    fn play(&self, node: &mut Node, Trial { host, model, bounds, .. }: &mut Trial<'_>) -> Result<(), Fault> {
+        let (mut pins, mut background) = (Vec::new(), None);
         while node.index() < model.last() {
             let index = node.index();
             if let Some((_, bytes)) = self.spools.iter().find(|(at, _)| *at == index) {
@@ -134,9 +134,9 @@ impl Script for Story {
             }
             if self.commits.contains(&(index + 1)) {
                 // A load whose commit returns an error may have taken effect all the same.
-                known.applied = known.applied.max(index + 1);
+                bounds.applied = bounds.applied.max(index + 1);
             }
-            node.apply(model, known)?;
+            node.apply(model, bounds)?;
             let index = node.index();
             if self.stages.contains(&index) {
                 let load = node.machine.open_load().expect("a load is open");
@@ -153,23 +153,23 @@ impl Script for Story {
             if let Some(begun) = background.take_if(|_| index == self.background.1) {
                 assert_eq!(node.machine.end_background(begun), Ok(Checkpoint::LoadOpen));
             }
-            if self.leases.contains(&index) && node.machine.open_load().is_none() {
-                let mut leased = node.machine.lease()?;
-                if leased.as_ref().err() == Some(&Checkpoint::Leased) {
+            if self.pins.contains(&index) && node.machine.open_load().is_none() {
+                let mut pinned = node.machine.lease()?;
+                if pinned.as_ref().err() == Some(&Checkpoint::Leased) {
                     node.machine.leases().spool(&node.world.disk, &node.paths.temporary());
-                    leased = node.machine.lease()?;
+                    pinned = node.machine.lease()?;
                 }
-                let leased = leased.map_err(|why| format!("{why:?}")).expect("a lease is possible");
-                assert_eq!(leased.index, Some(index));
-                known.durable = index;
-                let first = leased.lease.read(5000);
-                leases.push((index, leased.lease, first));
+                let pinned = pinned.map_err(|why| format!("{why:?}")).expect("the file can be pinned");
+                assert_eq!(pinned.index, Some(index));
+                bounds.durable = index;
+                let first = pinned.lease.read(5000);
+                pins.push((index, pinned.lease, first));
             }
             if self.checkpoints.contains(&index) {
-                node.checkpoint(known)?;
+                node.checkpoint(bounds)?;
             }
         }
-        leases.into_iter().for_each(|lease| model.check_lease(host, lease));
+        pins.into_iter().for_each(|pin| model.check_pin(host, pin));
         Ok(())
     }
 }
@@ -205,40 +205,40 @@ fn file(random: &mut Random) -> Vec<u8> {
     database.into_bytes()
 }
 
-fn every_failure(seed: u64, fates: &[Fate]) {
+fn every_failure(seed: u64, interruptions: &[Interruption]) {
     let story = Story::new(seed);
     let model = Model::new(story.entries.clone());
-    for fate in fates {
-        at_every_operation(&model, &story, seed, *fate);
+    for interruption in interruptions {
+        at_every_operation(&model, &story, seed, *interruption);
     }
 }
 
 #[test]
 fn a_power_failure_leaves_the_old_database_or_the_new_one() {
-    every_failure(1, &[Fate::Power(PowerFailure::DropAll), Fate::Power(PowerFailure::Random)]);
+    every_failure(1, &[Interruption::Power(PowerFailure::DropAll), Interruption::Power(PowerFailure::Random)]);
 }
 
 #[test]
 fn a_killed_swap_is_durable_before_the_old_database_goes() {
-    every_failure(2, &[Fate::Killed(PowerFailure::DropAll), Fate::Killed(PowerFailure::Random)]);
+    every_failure(2, &[Interruption::Killed(PowerFailure::DropAll), Interruption::Killed(PowerFailure::Random)]);
 }
 
 #[test]
 fn a_failed_operation_is_a_fault_or_no_harm() {
-    every_failure(3, &[Fate::Fails(Counted::Changes, Error::Io, PowerFailure::DropAll)]);
+    every_failure(3, &[Interruption::Fails(Counted::Changes, Error::Io, PowerFailure::DropAll)]);
 }
 
 #[test]
 fn a_full_disk_or_a_failed_sync_is_a_fault_or_no_harm() {
-    let full = Fate::Fails(Counted::Changes, Error::NoSpace, PowerFailure::Random);
-    let failed_sync = Fate::Fails(Counted::Syncs, Error::Io, PowerFailure::Random);
+    let full = Interruption::Fails(Counted::Changes, Error::NoSpace, PowerFailure::Random);
+    let failed_sync = Interruption::Fails(Counted::Syncs, Error::Io, PowerFailure::Random);
     every_failure(4, &[full, failed_sync]);
 }
 
 /// A failed read loses nothing, but it must not be mistaken for a missing or damaged file.
 #[test]
 fn a_failed_read_is_a_fault_or_no_harm() {
-    every_failure(5, &[Fate::Fails(Counted::Reads, Error::Io, PowerFailure::DropAll)]);
+    every_failure(5, &[Interruption::Fails(Counted::Reads, Error::Io, PowerFailure::DropAll)]);
 }
 
 /// If the first start leaves a data directory half made, the next start completes it, whatever failed.
@@ -248,9 +248,9 @@ fn a_first_start_can_fail_anywhere() {
     let story = Story { entries: model.entries.clone(), checkpoints: vec![3], ..Story::default() };
     for seed in 0..4 {
         for mode in [PowerFailure::DropAll, PowerFailure::Random] {
-            at_every_operation(&model, &story, seed, Fate::Power(mode));
-            at_every_operation(&model, &story, seed, Fate::Killed(mode));
-            at_every_operation(&model, &story, seed, Fate::Fails(Counted::Changes, Error::Io, mode));
+            at_every_operation(&model, &story, seed, Interruption::Power(mode));
+            at_every_operation(&model, &story, seed, Interruption::Killed(mode));
+            at_every_operation(&model, &story, seed, Interruption::Fails(Counted::Changes, Error::Io, mode));
         }
     }
     assert!(!Path::new(DATA).exists(), "the test wrote to the real disk");

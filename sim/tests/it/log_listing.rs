@@ -6,10 +6,10 @@ use sim::clients::http::Client;
 
 use crate::small_cluster::{self, CREATE, Pair, VOTER, execute, leader_id, retry_get};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn list(client: &mut Client) -> String {
-    let answer = client.get("/db/log", PATIENCE).await.expect("the node answers");
+    let answer = client.get("/db/log", CALL_TIMEOUT).await.expect("the node answers");
     assert_eq!(answer.status, 200);
     answer.text()
 }
@@ -25,7 +25,7 @@ fn a_write_is_listed_once_it_is_committed() {
             std::mem::swap(&mut leader, &mut follower);
         }
         turmoil::partition("n1", VOTER);
-        let unknown = leader.post("/db/execute", r#"["INSERT INTO t VALUES('late')"]"#, PATIENCE);
+        let unknown = leader.post("/db/execute", r#"["INSERT INTO t VALUES('late')"]"#, CALL_TIMEOUT);
         assert!(!unknown.await.is_ok_and(|answer| answer.body.windows(13).any(|text| text == b"rows_affected")));
         for node in [&mut leader, &mut follower] {
             let list = list(node).await;

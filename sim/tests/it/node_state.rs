@@ -52,10 +52,10 @@ pub struct Node {
 /// What a node without disk errors computes from the entries.
 pub struct Model {
     pub entries: Vec<Entry>,
-    states: Vec<State>,
+    states: Vec<ExpectedState>,
 }
 
-struct State {
+struct ExpectedState {
     content: u64,
     applied: Applied,
     answer: String,
@@ -63,14 +63,14 @@ struct State {
 
 /// Limits for the index that a restart may find: everything up to `durable` must be there, and nothing after `applied`.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Known {
+pub struct IndexBounds {
     pub durable: u64,
     pub applied: u64,
 }
 
-/// What happens at the chosen disk operation.
+/// The failure at the chosen disk operation.
 #[derive(Clone, Copy, Debug)]
-pub enum Fate {
+pub enum Interruption {
     /// The power fails before the operation.
     Power(PowerFailure),
     /// The process is killed before the operation. The power fails some time later.
@@ -83,7 +83,7 @@ pub enum Fate {
 pub struct Trial<'a> {
     pub host: &'a Host,
     pub model: &'a Model,
-    pub known: Known,
+    pub bounds: IndexBounds,
     pub random: Random,
 }
 
@@ -106,7 +106,7 @@ impl Host {
     pub fn start_at(&self, model: &Model, index: u64) -> Node {
         let mut node = self.start().expect("the node starts");
         while node.index() < index {
-            node.apply(model, &mut Known::default()).expect("the disk doesn't fail");
+            node.apply(model, &mut IndexBounds::default()).expect("the disk doesn't fail");
         }
         node
     }
@@ -151,33 +151,33 @@ impl Node {
     }
 
     /// Applies the next entry of the model, and compares the answer.
-    pub fn apply(&mut self, model: &Model, known: &mut Known) -> Result<(), Fault> {
+    pub fn apply(&mut self, model: &Model, bounds: &mut IndexBounds) -> Result<(), Fault> {
         let index = self.index() + 1;
         let entry = model.entries[index as usize - 1].clone();
         let response = self.machine.apply(entry, true)?;
         assert_eq!(self.index(), index, "the index didn't move with the applied entry");
         assert_eq!(answer(&response), model.states[index as usize].answer, "the answer differs at {index}");
-        known.applied = known.applied.max(index);
+        bounds.applied = bounds.applied.max(index);
         Ok(())
     }
 
-    /// Makes a checkpoint. If leases are in the way, the rest of them is first copied to `tmp/`.
-    pub fn checkpoint(&mut self, known: &mut Known) -> Result<(), Fault> {
+    /// Makes a checkpoint. If pins are in the way, their unread part is first copied to `tmp/`.
+    pub fn checkpoint(&mut self, bounds: &mut IndexBounds) -> Result<(), Fault> {
         let mut outcome = self.machine.checkpoint()?;
         if outcome == Checkpoint::Leased {
             self.machine.leases().spool(&self.world.disk, &self.paths.temporary());
             outcome = self.machine.checkpoint()?;
         }
         assert_eq!(outcome, Checkpoint::Clean(Some(self.index())));
-        known.durable = self.index();
+        bounds.durable = self.index();
         Ok(())
     }
 }
 
-/// Reads the rest of a lease, after `bytes`.
-pub fn rest(lease: &Lease, mut bytes: Vec<u8>) -> io::Result<Vec<u8>> {
+/// Reads the rest of a pinned file, after `bytes`.
+pub fn rest(pin: &Lease, mut bytes: Vec<u8>) -> io::Result<Vec<u8>> {
     loop {
-        let more = lease.read(7000)?;
+        let more = pin.read(7000)?;
         if more.is_empty() {
             return Ok(bytes);
         }
@@ -217,23 +217,23 @@ impl Model {
         });
     }
 
-    /// Checks that a lease gives the state at its index. `first` is the result of the first read.
-    pub fn check_lease(&self, host: &Host, (index, lease, first): (u64, Arc<Lease>, io::Result<Vec<u8>>)) {
-        // If a lease can't be read, its reader sees an error: that is allowed.
-        let Ok(bytes) = first.and_then(|first| rest(&lease, first)) else { return };
-        assert_eq!(bytes.len() as u64, lease.size);
+    /// Checks that a pin gives the state at its index. `first` is the result of the first read.
+    pub fn check_pin(&self, host: &Host, (index, pin, first): (u64, Arc<Lease>, io::Result<Vec<u8>>)) {
+        // If a pin can't be read, its reader sees an error: that is allowed.
+        let Ok(bytes) = first.and_then(|first| rest(&pin, first)) else { return };
+        assert_eq!(bytes.len() as u64, pin.size);
         host.disk.undisturbed(|| {
             let scratch = Scratch::new();
-            let database = scratch.open(&bytes).expect("the lease gives a database");
+            let database = scratch.open(&bytes).expect("the pin gives a database");
             let hash = content::hash(&database.connection).expect("the database can be read");
-            assert_eq!(hash, self.states[index as usize].content, "a lease gave another state than that at {index}");
+            assert_eq!(hash, self.states[index as usize].content, "a pin gave another state than that at {index}");
         });
     }
 }
 
-fn state(node: &Node, answer: String) -> State {
+fn state(node: &Node, answer: String) -> ExpectedState {
     let content = node.reader().look(content::hash).expect("the database can be read");
-    State { content, applied: node.machine.applied().clone(), answer }
+    ExpectedState { content, applied: node.machine.applied().clone(), answer }
 }
 
 /// The answer as text, without the counters, which depend on what the connection did before.
@@ -249,30 +249,30 @@ fn answer(response: &Response) -> String {
     format!("{:?} {:?}", results.collect::<Vec<_>>(), executed.error)
 }
 
-/// Plays the script, with `fate` at the `nth` operation, and checks what each restart finds. Returns false if there was
+/// Plays the script, with `interruption` at the `nth` operation, and checks what each restart finds. Returns false if there was
 /// no such operation.
-pub fn survives(model: &Model, script: &impl Script, seed: u64, nth: u64, fate: Fate) -> bool {
-    let _context = Context(format!("seed {seed}, operation {nth}, {fate:?}"));
+pub fn survives(model: &Model, script: &impl Script, seed: u64, nth: u64, interruption: Interruption) -> bool {
+    let _context = Context(format!("seed {seed}, operation {nth}, {interruption:?}"));
     let host = Host::new(seed ^ nth << 20);
     let random = Random::new(seed ^ nth << 20).fork("fate");
-    let mut trial = Trial { host: &host, model, known: Known::default(), random };
-    let (counted, error, mode) = match fate {
-        Fate::Power(mode) | Fate::Killed(mode) => (Counted::Changes, Error::PowerCut, mode),
-        Fate::Fails(counted, error, mode) => (counted, error, mode),
+    let mut trial = Trial { host: &host, model, bounds: IndexBounds::default(), random };
+    let (counted, error, mode) = match interruption {
+        Interruption::Power(mode) | Interruption::Killed(mode) => (Counted::Changes, Error::PowerCut, mode),
+        Interruption::Fails(counted, error, mode) => (counted, error, mode),
     };
     host.disk.arm(Failure { counted, path: String::new(), after: nth, error });
-    let ended = live(script, &mut trial);
+    let ended = run_process(script, &mut trial);
     if host.disk.disarm() > 0 {
         assert_eq!(ended, Ok(()));
         return false;
     }
-    if let (Ok(()), Fate::Power(_) | Fate::Killed(_)) = (&ended, fate) {
+    if let (Ok(()), Interruption::Power(_) | Interruption::Killed(_)) = (&ended, interruption) {
         // The script is done: the failure hit an operation that comes when the node is dropped.
-        assert_eq!(trial.known.applied, model.last());
+        assert_eq!(trial.bounds.applied, model.last());
     }
-    match fate {
-        Fate::Power(mode) => host.disk.power_fail(mode),
-        Fate::Killed(_) | Fate::Fails(..) => host.disk.kill(),
+    match interruption {
+        Interruption::Power(mode) => host.disk.power_fail(mode),
+        Interruption::Killed(_) | Interruption::Fails(..) => host.disk.kill(),
     }
     // The restart may be interrupted too, up to twice. If it isn't, the power fails after it.
     for _ in 0..2 {
@@ -281,21 +281,21 @@ pub fn survives(model: &Model, script: &impl Script, seed: u64, nth: u64, fate: 
             let after = trial.random.below(60);
             host.disk.arm(Failure { counted: Counted::Changes, path: String::new(), after, error: Error::PowerCut });
         }
-        let ended = if is_hit { live(script, &mut trial) } else { check_start(&mut trial).map(drop) };
+        let ended = if is_hit { run_process(script, &mut trial) } else { check_start(&mut trial).map(drop) };
         assert!(ended.is_ok() || is_hit, "{ended:?}");
         host.disk.power_fail(mode);
     }
-    assert_eq!(live(script, &mut trial), Ok(()));
-    assert_eq!(trial.known.applied, model.last(), "the script left out the last entries");
+    assert_eq!(run_process(script, &mut trial), Ok(()));
+    assert_eq!(trial.bounds.applied, model.last(), "the script left out the last entries");
     host.disk.power_fail(PowerFailure::DropAll);
     check_start(&mut trial).expect("the disk doesn't fail");
     true
 }
 
-/// Plays the script once for each operation, with `fate` at that operation. Returns how many operations there are.
-pub fn at_every_operation(model: &Model, script: &impl Script, seed: u64, fate: Fate) -> u64 {
+/// Plays the script once for each operation, with `interruption` at that operation. Returns how many operations there are.
+pub fn at_every_operation(model: &Model, script: &impl Script, seed: u64, interruption: Interruption) -> u64 {
     let mut nth = 0;
-    while survives(model, script, seed, nth, fate) {
+    while survives(model, script, seed, nth, interruption) {
         nth += 1;
     }
     assert!(nth > 0, "the script has no operation that can fail");
@@ -303,7 +303,7 @@ pub fn at_every_operation(model: &Model, script: &impl Script, seed: u64, fate: 
 }
 
 /// Runs one process of the node, from its start until it is interrupted or done with the script.
-fn live(script: &impl Script, trial: &mut Trial<'_>) -> Result<(), String> {
+fn run_process(script: &impl Script, trial: &mut Trial<'_>) -> Result<(), String> {
     let mut node = check_start(trial)?;
     let played = script.play(&mut node, trial);
     match &played {
@@ -321,16 +321,16 @@ fn live(script: &impl Script, trial: &mut Trial<'_>) -> Result<(), String> {
 }
 
 /// Starts the node, and checks what it found.
-fn check_start(Trial { host, model, known, .. }: &mut Trial<'_>) -> Result<Node, String> {
+fn check_start(Trial { host, model, bounds, .. }: &mut Trial<'_>) -> Result<Node, String> {
     let node = host.start().inspect_err(|why| {
         for wrong in ["damaged", "another program"] {
             assert!(!why.contains(wrong), "the node took the work of a failing disk for damage: {why}");
         }
     })?;
     let index = node.index();
-    assert!(index >= known.durable, "recovered {index}, but {} was durable", known.durable);
-    assert!(index <= known.applied, "recovered {index}, but only {} was applied", known.applied);
-    known.durable = index;
+    assert!(index >= bounds.durable, "recovered {index}, but {} was durable", bounds.durable);
+    assert!(index <= bounds.applied, "recovered {index}, but only {} was applied", bounds.applied);
+    bounds.durable = index;
     model.check(host, &node);
     host.disk.undisturbed(|| {
         let current = node.machine.current().generation();

@@ -19,16 +19,16 @@ use sim::world::disk::{Counted, Error, Failure, PowerFailure, SimDisk};
 use model::Model;
 use script::{Run, Step, steps};
 
-/// What happens at the chosen disk operation.
+/// The failure at the chosen disk operation.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
+enum Interruption {
     /// The power fails before the operation.
     Power(PowerFailure),
     /// The operation fails, and the process ends. The power fails later.
     Fails(Counted, Error, PowerFailure),
 }
 
-impl Fate {
+impl Interruption {
     /// What the power failure leaves of unsynced changes.
     fn mode(self) -> PowerFailure {
         match self {
@@ -39,12 +39,12 @@ impl Fate {
 
 /// Runs the script, lets the `nth` operation fail, and checks what a restart finds. Returns false if there was no such
 /// operation.
-fn survives(script: &[Step], seed: u64, nth: u64, fate: Fate) -> bool {
+fn survives(script: &[Step], seed: u64, nth: u64, interruption: Interruption) -> bool {
     let sizes = sizes(seed);
     let disk = SimDisk::new(seed);
-    let (counted, error) = match fate {
-        Fate::Power(_) => (Counted::Changes, Error::PowerCut),
-        Fate::Fails(counted, error, _) => (counted, error),
+    let (counted, error) = match interruption {
+        Interruption::Power(_) => (Counted::Changes, Error::PowerCut),
+        Interruption::Fails(counted, error, _) => (counted, error),
     };
     disk.arm(Failure { counted, path: "/raft".into(), after: nth, error });
     let mut model = Model::default();
@@ -56,15 +56,15 @@ fn survives(script: &[Step], seed: u64, nth: u64, fate: Fate) -> bool {
     }
     assert!(run.fatal().is_some(), "an operation failed, but the log didn't report it");
     run.end();
-    match fate {
-        Fate::Power(mode) => disk.power_fail(mode),
-        Fate::Fails(..) => disk.kill(),
+    match interruption {
+        Interruption::Power(mode) => disk.power_fail(mode),
+        Interruption::Fails(..) => disk.kill(),
     }
 
     // The power may fail during the restart too. The restart must not act on a vote file that is visible but not
     // durable yet: after the power failure the older vote file is back, and some of the entries that it needs have been
     // removed.
-    let mode = fate.mode();
+    let mode = interruption.mode();
     disk.arm(Failure { counted: Counted::Changes, path: "/raft".into(), after: seed % 16, error: Error::PowerCut });
     let mut run = Run::new(&disk, &sizes);
     if disk.disarm() == 0 {
@@ -73,7 +73,7 @@ fn survives(script: &[Step], seed: u64, nth: u64, fate: Fate) -> bool {
         run = Run::new(&disk, &sizes);
     }
     run.found_in(&mut model);
-    if let Fate::Fails(..) = fate {
+    if let Interruption::Fails(..) = interruption {
         // What a restarted node has found counts as acknowledged, because the node votes and answers by it.
         run.end();
         disk.power_fail(mode);
@@ -100,9 +100,9 @@ fn sizes(seed: u64) -> Options {
     Options { segment_bytes, bulk_bytes, cache_bytes: 300, chunk_bytes: 400, ..Options::default() }
 }
 
-fn at_every_operation(script: &[Step], seed: u64, fate: Fate) {
+fn at_every_operation(script: &[Step], seed: u64, interruption: Interruption) {
     let mut nth = 0;
-    while survives(script, seed ^ nth, nth, fate) {
+    while survives(script, seed ^ nth, nth, interruption) {
         nth += 1;
     }
     assert!(nth > 0, "the script has no operation that can fail");
@@ -123,7 +123,7 @@ fn a_truncation_holds_although_its_sync_failed() {
         at_every_operation(
             &script,
             1 << 63 | seed << 32,
-            Fate::Fails(Counted::Syncs, Error::Io, PowerFailure::DropAll),
+            Interruption::Fails(Counted::Syncs, Error::Io, PowerFailure::DropAll),
         );
     }
 }
@@ -133,7 +133,7 @@ fn a_truncation_holds_although_its_sync_failed() {
 fn a_commit_index_beyond_the_end_of_the_log_truncates_nothing() {
     let append = |bytes| Step::Append { count: 1, bytes, new_term: false };
     let script = [append(700), Step::Committed, Step::Truncate { count: 0 }, append(700), append(0), Step::Committed];
-    at_every_operation(&script, 0, Fate::Power(PowerFailure::Random));
+    at_every_operation(&script, 0, Interruption::Power(PowerFailure::Random));
 }
 
 /// Records of the same batch don't prove that a damaged one was durable, but those of a later batch do. If the start took
@@ -169,16 +169,16 @@ proptest! {
 
     #[test]
     fn s52_a_power_failure_at_any_operation_loses_nothing_acknowledged(script in steps(), seed: u64) {
-        at_every_operation(&script, seed, Fate::Power(PowerFailure::DropAll));
-        at_every_operation(&script, seed, Fate::Power(PowerFailure::Random));
-        at_every_operation(&script, seed.wrapping_add(1 << 40), Fate::Power(PowerFailure::Random));
+        at_every_operation(&script, seed, Interruption::Power(PowerFailure::DropAll));
+        at_every_operation(&script, seed, Interruption::Power(PowerFailure::Random));
+        at_every_operation(&script, seed.wrapping_add(1 << 40), Interruption::Power(PowerFailure::Random));
     }
 
     #[test]
     fn a_failed_operation_stops_the_log_and_loses_nothing_acknowledged(script in steps(), seed: u64) {
-        at_every_operation(&script, seed, Fate::Fails(Counted::Changes, Error::Io, PowerFailure::Random));
-        at_every_operation(&script, seed, Fate::Fails(Counted::Writes, Error::NoSpace, PowerFailure::DropAll));
-        at_every_operation(&script, seed, Fate::Fails(Counted::Syncs, Error::Io, PowerFailure::DropAll));
+        at_every_operation(&script, seed, Interruption::Fails(Counted::Changes, Error::Io, PowerFailure::Random));
+        at_every_operation(&script, seed, Interruption::Fails(Counted::Writes, Error::NoSpace, PowerFailure::DropAll));
+        at_every_operation(&script, seed, Interruption::Fails(Counted::Syncs, Error::Io, PowerFailure::DropAll));
     }
 
     #[test]

@@ -25,12 +25,12 @@ use crate::single_store::{SingleStore, process};
 
 const SPOOL: u64 = 1 << 20;
 const LEASE: Duration = Duration::from_millis(500);
-const PATIENCE: Duration = Duration::from_secs(100);
+const CALL_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// A network with a single port, at every address.
 struct Port(UnboundedSender<Box<dyn Stream>>);
 
-/// What comes in there.
+/// The incoming connections of that port.
 struct Calls(UnboundedReceiver<Box<dyn Stream>>);
 
 impl Net for Port {
@@ -66,13 +66,13 @@ impl Listener for Calls {
     }
 }
 
-/// Node `1`, which is being called.
-struct Called {
+/// Node `1`, the node under test.
+struct Callee {
     served: SingleStore,
     port: Arc<Port>,
 }
 
-impl Called {
+impl Callee {
     async fn start(disk: SimDisk) -> Self {
         let served = SingleStore::start(disk, SPOOL).await;
         let (port, calls) = unbounded_channel();
@@ -87,8 +87,8 @@ impl Called {
     async fn call(&self, id: &str) -> Caller {
         let hello = Hello { node_id: id.into(), raft_addr: id.into(), run: id.into(), ..Hello::default() };
         let identity = Arc::new(Identity::new(hello, Arc::default()));
-        let client = Client::new(self.port.clone(), identity, Arc::default(), PATIENCE);
-        Caller(client.open(Purpose::Raft, "1", PATIENCE).await.expect("the node accepts the connection"))
+        let client = Client::new(self.port.clone(), identity, Arc::default(), CALL_TIMEOUT);
+        Caller(client.open(Purpose::Raft, "1", CALL_TIMEOUT).await.expect("the node accepts the connection"))
     }
 }
 
@@ -97,7 +97,7 @@ struct Caller(Connection);
 impl Caller {
     async fn ask(&mut self, request: Request) -> Answer {
         let request: Bytes = proto::Request { kind: Some(request) }.encode_to_vec().into();
-        let answer = self.0.call(request, PATIENCE, PATIENCE).await.expect("the node answers");
+        let answer = self.0.call(request, CALL_TIMEOUT, CALL_TIMEOUT).await.expect("the node answers");
         proto::Answer::decode(answer).unwrap().kind.unwrap()
     }
 
@@ -141,12 +141,12 @@ fn entries(first: u64, last: u64) -> Request {
 fn follower() -> SimDisk {
     process(async {
         let disk = SimDisk::new(1);
-        let called = Called::start(disk.clone()).await;
+        let callee = Callee::start(disk.clone()).await;
         assert!(
-            matches!(called.call("2").await.ask(entries(0, 1)).await, Answer::Append(answer) if answer.refusal.is_none())
+            matches!(callee.call("2").await.ask(entries(0, 1)).await, Answer::Append(answer) if answer.refusal.is_none())
         );
         // It keeps its promise as long as it runs.
-        assert!(!called.call("3").await.candidacy(Request::PreVote, false).await);
+        assert!(!callee.call("3").await.candidacy(Request::PreVote, false).await);
         disk
     })
 }
@@ -157,8 +157,8 @@ fn a_node_that_restarts_keeps_its_promise_to_the_leader() {
         let disk = follower();
         process(async {
             let began = Instant::now();
-            let called = Called::start(disk).await;
-            let mut candidate = called.call("3").await;
+            let callee = Callee::start(disk).await;
+            let mut candidate = callee.call("3").await;
             assert!(!candidate.candidacy(request, false).await, "the leader's lease may still be valid");
             sleep(LEASE * 7 / 8).await;
             // The node answers as soon as it may.
@@ -172,16 +172,16 @@ fn a_node_that_restarts_keeps_its_promise_to_the_leader() {
 fn a_node_that_restarts_votes_at_once_if_its_leader_hands_over() {
     let disk = follower();
     process(async {
-        let called = Called::start(disk).await;
-        assert!(called.call("3").await.candidacy(Request::Vote, true).await);
+        let callee = Callee::start(disk).await;
+        assert!(callee.call("3").await.candidacy(Request::Vote, true).await);
     });
 }
 
 #[test]
 fn a_new_node_votes_at_once() {
     process(async {
-        let called = Called::start(SimDisk::new(1)).await;
-        assert!(called.call("3").await.candidacy(Request::Vote, false).await);
+        let callee = Callee::start(SimDisk::new(1)).await;
+        assert!(callee.call("3").await.candidacy(Request::Vote, false).await);
     });
 }
 
@@ -190,11 +190,11 @@ fn a_new_node_votes_at_once() {
 fn a_snapshot_is_unwanted_only_if_its_entries_are_durable() {
     let disk = follower();
     process(async {
-        let called = Called::start(disk.clone()).await;
-        let (mut appends, mut snapshots) = (called.call("2").await, called.call("2").await);
+        let callee = Callee::start(disk.clone()).await;
+        let (mut appends, mut snapshots) = (callee.call("2").await, callee.call("2").await);
         disk.set_slowness(Duration::from_secs(1));
         let appending = spawn(async move { appends.ask(entries(2, 5)).await });
-        called.served.wait_for("the entries", || called.served.store.commit_index() == 5).await;
+        callee.served.wait_for("the entries", || callee.served.store.commit_index() == 5).await;
         let applied = Applied { last_applied: Some(log_id(1, 5)), ..Applied::default() };
         let snapshot = proto::InstallSnapshot {
             vote: leader(),
@@ -212,7 +212,7 @@ fn a_snapshot_is_unwanted_only_if_its_entries_are_durable() {
     disk.power_fail(PowerFailure::DropAll);
     disk.set_slowness(Duration::ZERO);
     process(async {
-        let called = Called::start(disk).await;
-        assert_eq!(called.served.store.status().await["raft"]["last_log_index"], 5);
+        let callee = Callee::start(disk).await;
+        assert_eq!(callee.served.store.status().await["raft"]["last_log_index"], 5);
     });
 }

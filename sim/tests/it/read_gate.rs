@@ -1,5 +1,5 @@
 //! Readers and checkpoints. A checkpoint must come to its end although reads overlap all the time, and although clients
-//! stop reading. It must not hold up writes. If the disk has no room for what a slow client hasn't read yet, only that
+//! stop reading. It must not hold up writes. If the disk has no space for what a slow client hasn't read yet, only that
 //! client loses its result. (`docs/design/hazards.md#h15`, `docs/design/known-bugs.md#s7`,
 //! `docs/design/known-bugs.md#s31`)
 
@@ -154,21 +154,21 @@ fn a_result_that_cant_be_kept_is_lost_alone() {
 
 #[test]
 fn slow_clients_get_no_more_than_their_part_of_the_disk() {
-    // There is room for one of the two results.
+    // There is space for one of the two results.
     serve(300 << 10, |served| async move {
         served.insert(200).await;
         let (first, second) = (served.query(&[ROWS]).await.unwrap(), served.query(&[ROWS]).await.unwrap());
         let (of_first, of_second) = (take(&first, 5).await, take(&second, 5).await);
         let written = served.insert(50).await;
         assert!(served.checkpoint().await >= written);
-        // Only the first one has got the room, and either of them can be the first.
+        // Only the first result gets the space, and either of them can be the first.
         let mut both = [rest(first, of_first).await, rest(second, of_second).await];
         both.sort_by_key(|rows| rows.rows);
         let [lost, kept] = both;
         assert_eq!((lost.rows, lost.ended, lost.errors.len()), (5, 0, 1), "{lost:?}");
         assert_eq!((kept.rows, kept.ended), (200, 1), "{kept:?}");
 
-        // Both reads are over, so there is room again.
+        // Both reads are over, so there is space again.
         let (third, of_third) = stalled_query(&served).await;
         served.insert(1).await;
         served.checkpoint().await;
@@ -335,7 +335,7 @@ fn a_copy_that_the_disk_fails_is_no_backup() {
 /// A load replaces the database file. No checkpoint writes to the old file any more, so a backup that still reads it
 /// needs no copy.
 #[test]
-fn a_lease_on_a_replaced_database_is_not_spooled() {
+fn a_pin_on_a_replaced_database_is_not_spooled() {
     serve(PLENTY, |served| async move {
         served.insert(1000).await;
         let (stalled, mut bytes) = stalled_backup(&served, Format::Binary).await;

@@ -1,4 +1,5 @@
-//! Changes of rows that wait for their delivery stay: when there is little room for them, and when their leader is in doubt.
+//! Changes of rows that wait for their delivery stay: when there is little space for them, and when their leader loses
+//! its quorum.
 
 use std::sync::Arc;
 use std::time::Duration;

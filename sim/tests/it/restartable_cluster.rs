@@ -24,27 +24,25 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::harness::{client_of, drive, enter, in_child_process};
-use crate::small_cluster::WAY;
+use crate::small_cluster::LATENCY;
 
 const DATA: &str = "/data";
 
-/// Longest wait for anything that must happen.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Pause between two attempts.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The program that a node runs.
 #[derive(Clone, Copy)]
 pub struct Version {
-    /// The highest level of format that the program knows.
-    pub level: u32,
+    /// The highest format version that the program knows.
+    pub format: u32,
     /// Checksum of the SQLite extensions that it loads.
     pub extensions: Option<u32>,
 }
 
 impl Version {
-    pub const CURRENT: Self = Self { level: LEVEL, extensions: None };
+    pub const CURRENT: Self = Self { format: LEVEL, extensions: None };
 }
 
 impl Chaos for Version {
@@ -57,7 +55,7 @@ impl Chaos for Version {
     }
 
     fn level(&self, _: u32) -> u32 {
-        self.level
+        self.format
     }
 }
 
@@ -111,11 +109,11 @@ impl Node {
         self.follow(None).await;
     }
 
-    /// Stops the node in order, and waits until its process has ended.
+    /// Stops the node gracefully, and waits until its process has ended.
     pub async fn stop(&self) {
         self.plan.borrow().stop.as_ref().expect("the node runs").send_replace(true);
         while self.plan.borrow().stop.is_some() {
-            sleep(WAY).await;
+            sleep(LATENCY).await;
         }
         self.kill().await;
     }
@@ -127,7 +125,7 @@ impl Node {
             (plan.process, plan.is_new) = (flags.map(|flags| (self.version, flags)), true);
         }
         while self.plan.borrow().is_new {
-            sleep(WAY).await;
+            sleep(LATENCY).await;
         }
     }
 
@@ -150,14 +148,14 @@ impl Node {
     }
 
     /// Repeats a request until it succeeds.
-    async fn insist(&mut self, method: Method, path: &str, body: &str) -> Value {
+    async fn retry(&mut self, method: Method, path: &str, body: &str) -> Value {
         let began = Instant::now();
         loop {
             match self.call(method.clone(), path, body).await {
                 Ok(answer) => return answer,
-                Err(error) => assert!(began.elapsed() < PATIENCE, "{path} {body} on {}: {error}", self.name()),
+                Err(error) => assert!(began.elapsed() < WAIT_TIMEOUT, "{path} {body} on {}: {error}", self.name()),
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -165,27 +163,27 @@ impl Node {
     pub async fn write(&mut self, value: u64) {
         let insert = format!("INSERT OR IGNORE INTO t VALUES ({value})");
         let body = json!(["CREATE TABLE IF NOT EXISTS t(v INTEGER PRIMARY KEY)", insert]);
-        self.insist(Method::POST, "/db/execute", &body.to_string()).await;
+        self.retry(Method::POST, "/db/execute", &body.to_string()).await;
     }
 
     /// Waits until the node is ready, and its own table `t` holds exactly `want`.
     pub async fn wait_for_values(&mut self, want: &[u64]) {
-        self.insist(Method::GET, "/readyz", "").await;
+        self.retry(Method::GET, "/readyz", "").await;
         let (began, want) = (Instant::now(), want.iter().map(|value| json!([value])).collect::<Value>());
         loop {
-            let answer = self.insist(Method::GET, "/db/query?level=none&q=SELECT+v+FROM+t+ORDER+BY+v", "").await;
+            let answer = self.retry(Method::GET, "/db/query?level=none&q=SELECT+v+FROM+t+ORDER+BY+v", "").await;
             let found = &answer["results"][0]["values"];
             if *found == want {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "{} has {found}, not {want}", self.name());
-            sleep(LOOK).await;
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{} has {found}, not {want}", self.name());
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns a part of `/status`.
     pub async fn status(&mut self, key: &str) -> Value {
-        self.insist(Method::GET, &format!("/status?key={key}"), "").await
+        self.retry(Method::GET, &format!("/status?key={key}"), "").await
     }
 }
 
@@ -235,9 +233,9 @@ fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
     // Long ticks make it cheap to wait for minutes.
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(1_000))
-        .tick_duration(WAY)
-        .min_message_latency(WAY)
-        .max_message_latency(WAY)
+        .tick_duration(LATENCY)
+        .min_message_latency(LATENCY)
+        .max_message_latency(LATENCY)
         .rng_seed(options.seed)
         .build();
     let machines = names.map(|name| (Machine::new(name, &options, &shared, true), Rc::<RefCell<Plan>>::default()));

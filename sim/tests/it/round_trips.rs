@@ -1,5 +1,5 @@
 //! Counts how often a request crosses the network, and whether it opens a new connection. Every network segment takes
-//! the same time here ([`WAY`]), so the time of a request shows both. Other work takes a moment now and then, so only
+//! the same time here ([`LATENCY`]), so the time of a request shows both. Other work takes a moment now and then, so only
 //! the shortest of many calls counts.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use hyper::Method;
 use sim::clients::http::Client;
 use tokio::time::Instant;
 
-use crate::small_cluster::{self, CREATE, INSERT, NON_VOTER, Pair, WAY, execute, retry_get};
+use crate::small_cluster::{self, CREATE, INSERT, LATENCY, NON_VOTER, Pair, execute, retry_get};
 
 const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 
@@ -24,13 +24,13 @@ fn a_forwarded_request_takes_one_round_trip_more_and_connections_stay() {
         ] {
             let direct = shortest(&mut leader, &method, path, body).await;
             let forwarded = shortest(&mut follower, &method, path, body).await;
-            assert_eq!((direct, forwarded - direct), (2 * WAY, 2 * WAY), "{method} {path}");
+            assert_eq!((direct, forwarded - direct), (2 * LATENCY, 2 * LATENCY), "{method} {path}");
         }
         // A client may keep an idle connection for as long as it likes. (The two minutes are simulated time.)
         tokio::time::sleep(Duration::from_secs(120)).await;
         let began = Instant::now();
         retry_get(&mut leader, READ).await;
-        assert!(began.elapsed() < 4 * WAY, "the idle connection was not used again");
+        assert!(began.elapsed() < 4 * LATENCY, "the idle connection was not used again");
     });
 }
 

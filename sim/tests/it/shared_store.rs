@@ -1,15 +1,15 @@
-//! Clusters that make backups to one store, with settings that somebody has copied from one to the next. Shows that the newest state of
-//! each can be restored at any time, and that nobody gets another one's:
+//! Clusters that back up to one store, with settings that somebody has copied from one to the next. The newest state of
+//! each can be restored at any time, and no cluster gets another one's:
 //!
-//! - a cluster, a copy of it for tests, and an unrelated one that only has the same settings live beside each other;
+//! - a cluster, a copy of it for tests, and an unrelated one that only has the same settings run side by side;
 //! - all backups of one of them vanish, or everything in the store;
 //! - one is lost, and another one goes on with its backups. Then the lost one comes back;
-//! - a cluster of three nodes begins with a backup, or with a moment of the history, while its leaders are killed one after the other;
+//! - a cluster of three nodes begins with a backup, or with a recovery point, while its leaders are killed one after the other;
 //! - somebody starts a copy of a node's disk. Both clusters have the same id, so only the original makes backups, and the copy says why it
-//!   makes none. But each has a history of its own.
+//!   makes none. But each has a timeline of its own.
 //!
-//! Clocks are a year ahead or behind, requests fail, and some accounts may not read. `SEEDS=0..300` plays that many seeds, and `SEEDS=7..8`
-//! plays only one. Then `TRACE=FILE` writes all its events.
+//! Clocks are a year ahead or behind, requests fail, and some accounts may not read. `SEEDS=0..300` plays that many
+//! seeds, and `SEEDS=7..8` plays only one. Then `TRACE=FILE` writes all its events.
 
 pub mod scene;
 
@@ -60,9 +60,9 @@ async fn share_a_store(scene: Scene) {
         cluster.write().await;
         cluster
     };
-    let check = async |cluster: &mut Cluster, place: &str| {
-        assert_eq!(cluster.wait_for_backup().await, place, "the backups of {} are elsewhere", cluster.name());
-        assert_eq!(scene.restored(place, &settings).await, cluster.rows, "restored from {place}");
+    let check = async |cluster: &mut Cluster, prefix: &str| {
+        assert_eq!(cluster.wait_for_backup().await, prefix, "the backups of {} are elsewhere", cluster.name());
+        assert_eq!(scene.restored(prefix, &settings).await, cluster.rows, "restored from {prefix}");
     };
 
     let mut first = begin("first", may_read, wrong_ms).await;
@@ -73,45 +73,45 @@ async fn share_a_store(scene: Scene) {
     let mut unrelated = begin("unrelated", true, 0).await;
     unrelated.write().await;
     first.write().await;
-    let [first_place, copy_place, unrelated_place] =
-        [first.own_place().await, copy.own_place().await, unrelated.own_place().await];
-    check(&mut copy, &copy_place).await;
-    check(&mut unrelated, &unrelated_place).await;
+    let [first_prefix, copy_prefix, unrelated_prefix] =
+        [first.own_prefix().await, copy.own_prefix().await, unrelated.own_prefix().await];
+    check(&mut copy, &copy_prefix).await;
+    check(&mut unrelated, &unrelated_prefix).await;
     check(&mut first, NAME).await;
 
-    let vanished = [vec![NAME], vec![&*copy_place], vec![NAME, &*copy_place, &*unrelated_place]];
+    let vanished = [vec![NAME], vec![&*copy_prefix], vec![NAME, &*copy_prefix, &*unrelated_prefix]];
     let vanished = &vanished[((seed + seed / 4) % 3) as usize];
     scene.clean_up(vanished);
     if !may_read {
         // This cluster can't see what has vanished, and makes a backup only after the next write.
         first.write().await;
     }
-    for place in vanished {
-        first.wait_for("another backup", async |_| scene.has_backup(place).then_some(())).await;
+    for prefix in vanished {
+        first.wait_for("another backup", async |_| scene.has_backup(prefix).then_some(())).await;
     }
-    check(&mut copy, &copy_place).await;
+    check(&mut copy, &copy_prefix).await;
     check(&mut first, NAME).await;
 
     scene.lose(&first).await;
     if !seed.is_multiple_of(4) {
         // Operators can do this to have the first backup at once. Otherwise it comes after five minutes.
-        scene.forget_sign();
+        scene.remove_heartbeat();
     }
     let mut successor = begin_from("successor", &first, -wrong_ms).await;
     check(&mut successor, NAME).await;
     // What the lost one had is still there: in a copy, or among the backups with a time.
-    let (mut wanted, mut place) = (settings.clone(), &*first_place);
+    let (mut wanted, mut prefix) = (settings.clone(), &*first_prefix);
     if seed % 2 == 1 {
-        wanted["cluster"] = json!(first_place.rsplit('.').next());
-        place = NAME;
+        wanted["cluster"] = json!(first_prefix.rsplit('.').next());
+        prefix = NAME;
     }
-    assert_eq!(scene.restored(place, &wanted).await, first.rows, "restored from {place}");
+    assert_eq!(scene.restored(prefix, &wanted).await, first.rows, "restored from {prefix}");
     copy.write().await;
-    check(&mut copy, &copy_place).await;
+    check(&mut copy, &copy_prefix).await;
     if may_read {
         scene.bring_back(&first).await;
         first.write().await;
-        check(&mut first, &first_place).await;
+        check(&mut first, &first_prefix).await;
         successor.write().await;
         check(&mut successor, NAME).await;
     }
@@ -124,9 +124,9 @@ fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
         let mut first = scene.start("first", settings.clone(), BACKUP, 0).await;
         first.write().await;
         first.wait_for_backup().await;
-        let aside = first.own_place().await;
+        let aside = first.own_prefix().await;
         scene.lose(&first).await;
-        scene.forget_sign();
+        scene.remove_heartbeat();
         scene.refuse(None, &aside);
 
         let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
@@ -146,10 +146,10 @@ async fn begin_while_leaders_are_killed(scene: Scene) {
         first.write().await;
     }
     first.wait_for_backup().await;
-    let moment = first.wait_for_history().await;
+    let point = first.wait_for_archive().await;
     scene.lose(&first).await;
 
-    let from = if scene.seed.is_multiple_of(2) { json!({}) } else { json!({"at": moment}) };
+    let from = if scene.seed.is_multiple_of(2) { json!({}) } else { json!({"at": point}) };
     let mut nodes = scene.start_three(&scene.settings(true, NAME, &from), &["-auto-restore=/backup.json"]).await;
     let mut random = Random::new(scene.seed).fork("kills");
     let mut terms = 0;
@@ -160,7 +160,7 @@ async fn begin_while_leaders_are_killed(scene: Scene) {
         let leader = nodes.iter().position(Cluster::leads).expect("there was a leader");
         scene.lose(&nodes[leader]).await;
         for node in &mut nodes {
-            // Who answers has the whole backup already.
+            // A node that answers has the whole backup already.
             if let Some(read) = node.read("weak").await {
                 assert_eq!(read.as_ref(), Ok(&first.rows), "{} answers before the backup is there", node.name());
             }
@@ -174,20 +174,20 @@ async fn begin_while_leaders_are_killed(scene: Scene) {
 }
 
 #[test]
-fn copies_of_a_disk_have_histories_of_their_own() {
+fn copies_of_a_disk_have_timelines_of_their_own() {
     play(SEEDS, async |scene| {
         let settings = json!({"history": {"every": "1s"}});
         let mut original = scene.start("original", scene.settings(true, NAME, &settings), BACKUP, YEAR_MS).await;
         original.write().await;
         assert_eq!(original.wait_for_backup().await, NAME);
-        original.wait_for_history().await;
+        original.wait_for_archive().await;
         let mut copy = scene.copy("copy", &original, BACKUP, -YEAR_MS).await;
         for _ in 0..3 {
             copy.write().await;
             original.write().await;
             for cluster in [&mut original, &mut copy] {
-                let moment = cluster.wait_for_history().await;
-                assert_eq!(scene.restored(NAME, &json!({"at": moment})).await, cluster.rows, "restored {moment}");
+                let point = cluster.wait_for_archive().await;
+                assert_eq!(scene.restored(NAME, &json!({"at": point})).await, cluster.rows, "restored {point}");
             }
         }
         original.wait_for_backup().await;

@@ -1,4 +1,4 @@
-//! Processes that end, in order or not: what becomes of queued writes, and of changes that aren't delivered yet.
+//! Processes that end, gracefully or not: what becomes of queued writes, and of changes that aren't delivered yet.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::harness::undelivered_changes;
 use crate::restartable_cluster::{form, run};
-use crate::small_cluster::{NODES, PATIENCE, execute, get, hand_over, retry_post, rows};
+use crate::small_cluster::{CALL_TIMEOUT, NODES, execute, get, hand_over, retry_post, rows};
 
 const INSERT: &str = r#"["INSERT INTO t VALUES(NULL)"]"#;
 
@@ -22,7 +22,7 @@ fn a_queued_write_is_not_sent_again_if_its_leader_ends() {
             hand_over(&mut n1.client, "n1").await;
             retry_post(&mut n2.client, "/db/execute?queue&wait", r#"["DELETE FROM t WHERE 0"]"#).await;
             n1.disk.hold_up("writer", Duration::from_secs(1));
-            let queued = n2.client.post("/db/execute?queue&wait&timeout=20s", INSERT, PATIENCE);
+            let queued = n2.client.post("/db/execute?queue&wait&timeout=20s", INSERT, CALL_TIMEOUT);
             let (queued, ()) = tokio::join!(queued, async {
                 sleep(Duration::from_millis(500)).await;
                 let Some(error) = error else { return n1.kill().await };
@@ -46,7 +46,7 @@ fn a_node_that_stops_waits_for_a_leader_to_write_its_queue() {
         ["n1", "n3"].into_iter().for_each(|node| turmoil::hold(node, "n2"));
         sleep(Duration::from_secs(3)).await;
         for (path, status) in [("/db/execute?queue", 503), ("/db/execute?queue&noleader", 200)] {
-            assert_eq!(n2.client.post(path, INSERT, PATIENCE).await.unwrap().status, status);
+            assert_eq!(n2.client.post(path, INSERT, CALL_TIMEOUT).await.unwrap().status, status);
         }
         tokio::join!(n2.stop(), async {
             sleep(Duration::from_millis(500)).await;

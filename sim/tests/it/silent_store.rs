@@ -1,4 +1,5 @@
-//! An object store whose connections go silent in the middle of each answer. Whoever reads from it gets an error.
+//! An object store whose connections go silent in the middle of each answer. Reads from it must fail instead of
+//! hanging.
 
 use std::future::pending;
 use std::io;
@@ -13,7 +14,7 @@ use rqlite::world::host::{Facts, Host};
 use rqlite::world::net::{BoxFuture, Listener};
 use rqlite::world::runtime::scope;
 use rqlite::world::{Net, Stream, World, os};
-use sim::cluster::object_store::{PORT, place};
+use sim::cluster::object_store::{PORT, location};
 use sim::world::disk::SimDisk;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::timeout;
@@ -23,19 +24,19 @@ const ANSWER: &str = "HTTP/1.1 200 OK\r\ncontent-length: 1000\r\netag: \"1\"\r\n
     last-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\r\n<ListBucketResult>";
 
 /// Long enough for all attempts.
-const PATIENCE: Duration = Duration::from_secs(1800);
+const HANG_TIMEOUT: Duration = Duration::from_secs(1800);
 
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_stalls_is_given_up() {
     let world = World { net: Arc::new(Stalling), host: Arc::new(Bare), disk: Arc::new(SimDisk::new(1)), ..os::world() };
-    let settings = serde_json::from_value(place(PORT, "db")).unwrap();
+    let settings = serde_json::from_value(location(PORT, "db")).unwrap();
     let store = S3::open(&Http::new(&world).unwrap(), &settings).unwrap();
     scope(1, async {
-        let listed = timeout(PATIENCE, store.names("db")).await.expect("the list hangs");
+        let listed = timeout(HANG_TIMEOUT, store.names("db")).await.expect("the list hangs");
         assert!(matches!(&listed, Err(Error::Failed(why)) if why.contains("does not answer")), "{listed:?}");
 
         let (_, content) = store.read("db").await.unwrap();
-        let read = timeout(PATIENCE, content.try_collect::<Vec<_>>()).await.expect("the download hangs");
+        let read = timeout(HANG_TIMEOUT, content.try_collect::<Vec<_>>()).await.expect("the download hangs");
         assert!(matches!(read, Err(Error::Failed(_))), "{read:?}");
     })
     .await;

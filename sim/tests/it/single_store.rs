@@ -147,15 +147,15 @@ impl SingleStore {
         self.query_within(sqls, Duration::from_secs(1)).await
     }
 
-    /// Does the same, but waits only so long for what the read has to see.
-    pub async fn query_within(&self, sqls: &[&str], patience: Duration) -> Result<Reading, Error> {
+    /// Like [`SingleStore::query`], but waits at most `timeout` for the entries that the read must see.
+    pub async fn query_within(&self, sqls: &[&str], timeout: Duration) -> Result<Reading, Error> {
         let statements = sqls.iter().map(|sql| Statement { sql: (*sql).into(), parameters: Vec::new() }).collect();
         let query = Query {
             statements,
             level: Level::None,
             transaction: false,
             db_timeout: None,
-            linearizable_timeout: patience,
+            linearizable_timeout: timeout,
         };
         self.store.query(query).await.map(|reads| reads.reading)
     }

@@ -14,13 +14,13 @@ fn a_slow_disk_costs_no_leadership() {
     small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
         execute(&mut leader, CREATE).await;
         retry_get(&mut follower, READ).await;
-        let patience = Duration::from_secs(5);
+        let timeout = Duration::from_secs(5);
         hand_over(&mut leader, "n1").await;
         disk.set_slowness(Duration::from_secs(2));
-        let write = leader.post("/db/execute", INSERT, patience);
+        let write = leader.post("/db/execute", INSERT, timeout);
         assert!(write.await.expect("the node answers").text().contains("rows_affected"));
         for _ in 0..20 {
-            let read = leader.get(READ, patience).await.expect("the node answers");
+            let read = leader.get(READ, timeout).await.expect("the node answers");
             assert_eq!(read.status, 200, "{}", read.text());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -14,11 +14,11 @@ use sim::world::trace::Trace;
 
 use crate::harness::{client_of, drive, enter, in_child_process};
 
-/// How long each network segment takes.
-pub const WAY: Duration = Duration::from_millis(10);
+/// One-way latency of the network.
+pub const LATENCY: Duration = Duration::from_millis(10);
 
 /// Long enough for any answer that doesn't wait for a fault to end.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Names for the follower: `n2` has a vote, `r1` has none.
 pub const VOTER: &str = "n2";
@@ -69,8 +69,8 @@ pub fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
     let shared = enter(options.seed, Trace::silent());
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(200))
-        .min_message_latency(WAY)
-        .max_message_latency(WAY)
+        .min_message_latency(LATENCY)
+        .max_message_latency(LATENCY)
         .rng_seed(options.seed)
         .build();
     let disks = nodes.map(|name| {
@@ -109,7 +109,7 @@ pub async fn execute(node: &mut Client, statements: &'static str) {
 
 /// Returns the id of the leader that `node` knows, or an empty text.
 pub async fn leader_id(node: &mut Client) -> Value {
-    node.get("/status?key=store.leader.node_id", PATIENCE).await.unwrap().json().unwrap()
+    node.get("/status?key=store.leader.node_id", CALL_TIMEOUT).await.unwrap().json().unwrap()
 }
 
 /// Returns the position in `nodes` of the leader that the first node knows.
@@ -121,7 +121,7 @@ pub async fn leader_position(nodes: &mut [Client]) -> usize {
 /// Returns the JSON of a page, once the node answers.
 pub async fn get(node: &mut Client, path: &str) -> Value {
     retry_get(node, path).await;
-    node.get(path, PATIENCE).await.unwrap().json().unwrap()
+    node.get(path, CALL_TIMEOUT).await.unwrap().json().unwrap()
 }
 
 /// Returns the number of rows in the table `t`, after all writes so far.
@@ -132,7 +132,7 @@ pub async fn rows(node: &mut Client) -> Value {
 /// Makes the node `to` the leader, and waits until it has applied its log.
 pub async fn hand_over(node: &mut Client, to: &str) {
     while get(node, "/status?key=store.leader.node_id").await != to {
-        let _ = node.post("/leader?wait", json!({"id": to}).to_string(), PATIENCE).await;
+        let _ = node.post("/leader?wait", json!({"id": to}).to_string(), CALL_TIMEOUT).await;
     }
     retry_get(node, "/db/query?level=strong&q=SELECT%201").await;
 }
@@ -172,6 +172,6 @@ pub async fn rows_at_once(node: &mut Client, parameters: &str) -> Option<u64> {
 /// Adds a row of a megabyte to the table `t`. It needs more than a second to get from one node to another.
 pub async fn insert_large_row(node: &mut Client) {
     let insert = format!(r#"["INSERT INTO t VALUES('{}')"]"#, "x".repeat(1 << 20));
-    let answer = node.post("/db/execute", insert, PATIENCE).await.unwrap();
+    let answer = node.post("/db/execute", insert, CALL_TIMEOUT).await.unwrap();
     assert_eq!(answer.json().unwrap()["results"][0]["rows_affected"], 1, "{answer:?}");
 }

@@ -7,7 +7,9 @@ use rqlite::world::Disk;
 use sim::world::disk::SimDisk;
 use tokio::time::{Instant, sleep};
 
-use crate::small_cluster::{self, NODES, PATIENCE, WAY, begin_with_table, execute, hand_over, retry_get, rows_at_once};
+use crate::small_cluster::{
+    self, CALL_TIMEOUT, LATENCY, NODES, begin_with_table, execute, hand_over, retry_get, rows_at_once,
+};
 
 /// The nodes make checkpoints only when the test asks for them.
 const FLAGS: &[&str] = &["-raft-snap-int=1h", "-raft-snap=100000", "-raft-snap-wal-size=100000000"];
@@ -24,7 +26,7 @@ fn a_snapshot_that_stalls_makes_way_for_the_next_one() {
         hand_over(&mut sender, second).await;
         for node in [&mut next, &mut sender] {
             retry_get(node, "/readyz?sync").await;
-            let purged = node.post("/snapshot?trailing_logs=1", "", PATIENCE).await;
+            let purged = node.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await;
             assert_eq!(purged.unwrap().status, 200);
         }
         // The leader purges its log only after its last attempt to send these entries has failed.
@@ -34,9 +36,9 @@ fn a_snapshot_that_stalls_makes_way_for_the_next_one() {
         let began = Instant::now();
         while !receives_a_snapshot(&disk) {
             assert!(began.elapsed() < Duration::from_secs(5), "no snapshot is sent");
-            sleep(WAY).await;
+            sleep(LATENCY).await;
         }
-        sleep(10 * WAY).await;
+        sleep(10 * LATENCY).await;
         turmoil::partition(second, first);
         turmoil::partition(second, behind);
         turmoil::repair(behind, first);

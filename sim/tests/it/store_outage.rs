@@ -124,12 +124,12 @@ async fn lose_answers_beside_a_base(scene: Scene) {
     scene.decide(|_, _| Some(Fate::Done));
     let mut node = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
     node.post("/db/execute", json!(["CREATE TABLE IF NOT EXISTS large AS SELECT randomblob(1900000)"]), TIMEOUT).await;
-    node.wait_for_history().await;
-    // The database has eight pieces, so a base backup takes long enough for several segments beside it.
+    node.wait_for_archive().await;
+    // The database has eight pieces, so a base backup takes long enough for several concurrent log segments.
     node.slow_down("backup", Duration::from_secs(3));
     for _ in 0..3 {
         node.write().await;
-        node.wait_for_history().await;
+        node.wait_for_archive().await;
     }
     // A gap makes a base backup due.
     let keys = scene.objects.names().into_iter().map(|(_, key)| key);
@@ -150,6 +150,6 @@ async fn lose_answers_beside_a_base(scene: Scene) {
         sleep(Duration::from_secs(1)).await;
     }
     scene.decide(|_, _| Some(Fate::Done));
-    node.wait_for_history().await;
+    node.wait_for_archive().await;
     assert_eq!(scene.restored(NAME, &json!({})).await, node.rows);
 }

@@ -1,5 +1,5 @@
-//! Clients run transactions of random reads and writes through all nodes, while nodes are cut off, hand over leadership and make
-//! checkpoints. Then an order must explain everything that the clients were told.
+//! Clients run transactions of random reads and writes through all nodes, while nodes are cut off, hand over leadership
+//! and make checkpoints. Then an order must explain all answers that the clients got.
 //!
 //! `SEEDS=0..300 cargo xtask test transactions_are_strictly` tries more seeds than usual. `SEEDS=7..8` runs one of them.
 
@@ -106,11 +106,11 @@ struct Open {
     baton: Value,
     /// Number of statements before the end.
     left: u64,
-    known: Transaction,
+    record: Transaction,
 }
 
 /// How a request of a transaction has ended.
-enum Told {
+enum Outcome {
     Rows(Vec<Vec<Value>>),
     /// The transaction is over, and has written nothing.
     Lost,
@@ -137,9 +137,9 @@ impl Runner<'_> {
 
     async fn begin(&mut self) -> Option<Open> {
         let (began, ended) = (clock::elapsed(), None);
-        let known = Transaction { began, ended, reads: BTreeMap::new(), writes: BTreeMap::new() };
-        let mut open = Open { baton: Value::Null, left: 1 + self.random.below(5), known };
-        matches!(self.call(&mut open, "BEGIN").await, Told::Rows(_)).then_some(open)
+        let record = Transaction { began, ended, reads: BTreeMap::new(), writes: BTreeMap::new() };
+        let mut open = Open { baton: Value::Null, left: 1 + self.random.below(5), record };
+        matches!(self.call(&mut open, "BEGIN").await, Outcome::Rows(_)).then_some(open)
     }
 
     /// Runs the next statement of a transaction. Returns the transaction if it isn't over.
@@ -149,38 +149,38 @@ impl Runner<'_> {
         }
         open.left -= 1;
         let id = self.random.below(REGISTERS);
-        let told = match self.random.below(5) {
-            // What isn't there counts too.
+        let outcome = match self.random.below(5) {
+            // Missing rows count as reads too.
             0 => {
-                let told = self.call(&mut open, "SELECT id, v FROM register ORDER BY id").await;
-                if let Told::Rows(rows) = &told {
+                let outcome = self.call(&mut open, "SELECT id, v FROM register ORDER BY id").await;
+                if let Outcome::Rows(rows) = &outcome {
                     let found: BTreeMap<u64, u64> = rows.iter().map(|row| (number(&row[0]), number(&row[1]))).collect();
-                    (0..REGISTERS).for_each(|id| see(&mut open.known, id, found.get(&id).copied()));
+                    (0..REGISTERS).for_each(|id| see(&mut open.record, id, found.get(&id).copied()));
                 }
-                told
+                outcome
             }
             1 | 2 => {
-                let told = self.call(&mut open, &format!("SELECT v FROM register WHERE id = {id}")).await;
-                if let Told::Rows(rows) = &told {
-                    see(&mut open.known, id, rows.first().map(|row| number(&row[0])));
+                let outcome = self.call(&mut open, &format!("SELECT v FROM register WHERE id = {id}")).await;
+                if let Outcome::Rows(rows) = &outcome {
+                    see(&mut open.record, id, rows.first().map(|row| number(&row[0])));
                 }
-                told
+                outcome
             }
             _ => {
                 let value = self.next.get() + 1;
                 self.next.set(value);
-                let told =
+                let outcome =
                     self.call(&mut open, &format!("INSERT OR REPLACE INTO register VALUES ({id}, {value})")).await;
-                if let Told::Rows(_) = told {
-                    open.known.writes.insert(id, value);
+                if let Outcome::Rows(_) = outcome {
+                    open.record.writes.insert(id, value);
                 }
-                told
+                outcome
             }
         };
-        match told {
-            Told::Rows(_) => Some(open),
-            Told::Lost | Told::Unknown => {
-                self.note_reads(open.known);
+        match outcome {
+            Outcome::Rows(_) => Some(open),
+            Outcome::Lost | Outcome::Unknown => {
+                self.note_reads(open.record);
                 None
             }
         }
@@ -189,43 +189,43 @@ impl Runner<'_> {
     async fn end(&mut self, mut open: Open) -> Option<Open> {
         if self.random.chance(1, 8) {
             self.call(&mut open, "ROLLBACK").await;
-            self.note_reads(open.known);
+            self.note_reads(open.record);
             return None;
         }
         // Without an answer, the same request finds out what has happened, whoever leads now.
-        let (baton, mut told) = (open.baton.clone(), Told::Unknown);
+        let (baton, mut outcome) = (open.baton.clone(), Outcome::Unknown);
         for _ in 0..4 {
             open.baton.clone_from(&baton);
-            told = self.call(&mut open, "COMMIT").await;
-            if !matches!(told, Told::Unknown) {
+            outcome = self.call(&mut open, "COMMIT").await;
+            if !matches!(outcome, Outcome::Unknown) {
                 break;
             }
         }
-        match told {
-            Told::Rows(_) => {
+        match outcome {
+            Outcome::Rows(_) => {
                 let ended = Some(clock::elapsed());
-                self.done.borrow_mut().push(Transaction { ended, ..open.known });
+                self.done.borrow_mut().push(Transaction { ended, ..open.record });
             }
-            Told::Lost => self.note_reads(open.known),
-            Told::Unknown if open.known.writes.is_empty() => self.note_reads(open.known),
-            Told::Unknown => self.done.borrow_mut().push(open.known),
+            Outcome::Lost => self.note_reads(open.record),
+            Outcome::Unknown if open.record.writes.is_empty() => self.note_reads(open.record),
+            Outcome::Unknown => self.done.borrow_mut().push(open.record),
         }
         None
     }
 
     /// What a transaction has read must be right even if it isn't committed: a client may have acted on it.
-    fn note_reads(&self, known: Transaction) {
+    fn note_reads(&self, record: Transaction) {
         let ended = Some(clock::elapsed());
-        self.done.borrow_mut().push(Transaction { ended, writes: BTreeMap::new(), ..known });
+        self.done.borrow_mut().push(Transaction { ended, writes: BTreeMap::new(), ..record });
     }
 
-    async fn call(&mut self, open: &mut Open, sql: &str) -> Told {
+    async fn call(&mut self, open: &mut Open, sql: &str) -> Outcome {
         let requests = json!([{"type": "execute", "stmt": {"sql": sql}}]);
         let body = json!({"baton": open.baton, "requests": requests}).to_string();
         let Ok(answer) = self.client.post("/v3/pipeline", body, Duration::from_secs(6)).await else {
-            return Told::Unknown;
+            return Outcome::Unknown;
         };
-        let Some(mut answer) = answer.json().filter(|_| answer.status == 200) else { return Told::Unknown };
+        let Some(mut answer) = answer.json().filter(|_| answer.status == 200) else { return Outcome::Unknown };
         open.baton = answer["baton"].take();
         let result = &answer["results"][0];
         if result["type"] == "ok" {
@@ -233,11 +233,11 @@ impl Runner<'_> {
             let values = |row: &Value| {
                 row.as_array().expect("a row is an array").iter().map(|one| one["value"].clone()).collect()
             };
-            return Told::Rows(rows.iter().map(values).collect());
+            return Outcome::Rows(rows.iter().map(values).collect());
         }
         match result["error"]["code"].as_str() {
-            Some("OUTCOME_UNKNOWN") => Told::Unknown,
-            Some("SQLITE_BUSY") => Told::Lost,
+            Some("OUTCOME_UNKNOWN") => Outcome::Unknown,
+            Some("SQLITE_BUSY") => Outcome::Lost,
             other => panic!("{sql}: {other:?}: {result}"),
         }
     }
@@ -248,11 +248,11 @@ fn number(value: &Value) -> u64 {
 }
 
 /// Notes what a transaction has seen in a register, if it hasn't written there itself.
-fn see(known: &mut Transaction, id: u64, value: Option<u64>) {
-    match known.writes.get(&id) {
+fn see(record: &mut Transaction, id: u64, value: Option<u64>) {
+    match record.writes.get(&id) {
         Some(written) => assert_eq!(value, Some(*written), "a transaction sees its own writes"),
         None => {
-            let before = *known.reads.entry(id).or_insert(value);
+            let before = *record.reads.entry(id).or_insert(value);
             assert_eq!(before, value, "a transaction reads the same again");
         }
     }

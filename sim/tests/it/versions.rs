@@ -9,13 +9,13 @@ use tokio::time::sleep;
 
 use crate::restartable_cluster::{Version, form, run};
 
-/// The leader looks at the versions of the members several times within this time.
-const LOOKS: Duration = Duration::from_secs(3);
+/// The leader checks the versions of the members several times within this time.
+const VERSION_CHECKS: Duration = Duration::from_secs(3);
 
 /// The last old member is a voter or a read replica. At first it is down, so that no running node has heard of it.
 #[test]
-fn the_level_rises_only_when_every_member_knows_it() {
-    const OLD: Version = Version { level: 2, ..Version::CURRENT };
+fn the_format_version_rises_only_when_every_member_knows_it() {
+    const OLD: Version = Version { format: 2, ..Version::CURRENT };
     run(["n1", "n2", "n3", "r1"], |mut nodes| async move {
         for node in &mut nodes {
             node.version = OLD;
@@ -34,19 +34,19 @@ fn the_level_rises_only_when_every_member_knows_it() {
             }
             nodes[0].write(old as u64).await;
             values.push(old as u64);
-            sleep(LOOKS).await;
-            assert_eq!(nodes[0].status("store.level").await, OLD.level, "{} is down", nodes[old].name());
+            sleep(VERSION_CHECKS).await;
+            assert_eq!(nodes[0].status("store.level").await, OLD.format, "{} is down", nodes[old].name());
 
             nodes[old].start().await;
             nodes[old].wait_for_values(&values).await;
-            sleep(LOOKS).await;
-            assert_eq!(nodes[0].status("store.level").await, OLD.level, "{} is running", nodes[old].name());
+            sleep(VERSION_CHECKS).await;
+            assert_eq!(nodes[0].status("store.level").await, OLD.format, "{} is running", nodes[old].name());
         }
 
         nodes[3].version = Version::CURRENT;
         nodes[3].start().await;
         nodes[3].wait_for_values(&values).await;
-        sleep(LOOKS).await;
+        sleep(VERSION_CHECKS).await;
         assert_eq!(nodes[0].status("store.level").await, LEVEL);
     });
 }

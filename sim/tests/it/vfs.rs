@@ -40,7 +40,7 @@ struct Found {
     broken: u32,
 }
 
-/// Opens and checks the database, and runs transactions that write three rows and a counter, with a reader beside them,
+/// Opens and checks the database, and runs transactions that write three rows and a counter, with a concurrent reader,
 /// until the power fails at a random operation. Does all this four times.
 fn survive(seed: u64, synchronous: &str, mode: PowerFailure) -> rusqlite::Result<Found> {
     let (disk, _registered) = machine(seed);

@@ -5,11 +5,11 @@ use crate::database::ops::OpId;
 
 /// Checks at an acknowledgement that the operation was applied, and at the index that the answer names. Returns that
 /// index.
-pub fn check(id: OpId, told: Option<Index>, applied: Option<Index>) -> Result<Index, String> {
-    match (told, applied) {
+pub fn check(id: OpId, reported: Option<Index>, applied: Option<Index>) -> Result<Index, String> {
+    match (reported, applied) {
         (_, None) => Err(format!("acknowledged: operation {id} was acknowledged but never applied")),
-        (Some(told), Some(applied)) if told != applied => {
-            Err(format!("acknowledged: operation {id} was applied at {applied}, the answer says {told}"))
+        (Some(reported), Some(applied)) if reported != applied => {
+            Err(format!("acknowledged: operation {id} was applied at {applied}, the answer says {reported}"))
         }
         (_, Some(applied)) => Ok(applied),
     }

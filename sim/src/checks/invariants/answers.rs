@@ -1,7 +1,7 @@
-//! A write is answered with what plain SQLite says to the same statements at the same place in the log: the number of
+//! A write returns what plain SQLite returns for the same statements at the same position in the log: the number of
 //! affected rows, the id of the inserted row, the rows of a RETURNING clause, the text of an error.
 //!
-//! This is checked at the end, when the place of every answer in the log is known.
+//! This is checked at the end, when the position of every answer in the log is known.
 //!
 //! Source: `docs/reference/http.md`. Requests that share a transaction must not notice it (`docs/design/hazards.md#h4`).
 
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::checks::operations::{Answer, Index, Operation, Operations, Outcome, Work};
-use crate::database::execute::{Statement, Told, execute};
+use crate::database::execute::{Statement, StatementResult, execute};
 use crate::database::ops::OpId;
 use crate::database::schema::{LONG, TIMEOUT};
 use crate::database::scratch::Scratch;
@@ -19,7 +19,7 @@ use crate::database::scratch::Scratch;
 pub fn check_end(operations: &Operations, scratch: &Scratch) -> Result<(), String> {
     let mut events: BTreeMap<Index, OpId> = operations.by_index.clone();
     for (op, Operation { work, outcome, answer }) in &operations.by_id {
-        // A failed transaction changed nothing, so only its answer tells its place in the log.
+        // A failed transaction changed nothing, so only its answer gives its position in the log.
         if let Some(Answer { index: Some(index), .. }) = answer
             && *outcome == Outcome::Refused
             && matches!(work, Work::Execute { transaction: true, .. })
@@ -34,9 +34,9 @@ pub fn check_end(operations: &Operations, scratch: &Scratch) -> Result<(), Strin
         match &operation.work {
             Work::Load { file, .. } => database = scratch.open(file).map_err(unreadable)?,
             Work::Execute { statements, transaction } => {
-                let told = execute(&database.connection, statements, *transaction).map_err(unreadable)?;
+                let expected = execute(&database.connection, statements, *transaction).map_err(unreadable)?;
                 if let Some(answer) = &operation.answer {
-                    check(statements, &told, &answer.results)
+                    check(statements, &expected, &answer.results)
                         .map_err(|why| format!("answers: operation {op} at {index}: {why}"))?;
                 }
             }
@@ -46,30 +46,30 @@ pub fn check_end(operations: &Operations, scratch: &Scratch) -> Result<(), Strin
     Ok(())
 }
 
-/// Compares what the client got (`answered`) with what plain SQLite says to `statements` (`told`).
-fn check(statements: &[Statement], told: &[Told], answered: &[Value]) -> Result<(), String> {
-    for (at, (statement, told)) in statements.iter().zip(told).enumerate() {
+/// Compares the results that the client got (`answered`) with those of plain SQLite (`expected`).
+fn check(statements: &[Statement], expected: &[StatementResult], answered: &[Value]) -> Result<(), String> {
+    for (at, (statement, expected)) in statements.iter().zip(expected).enumerate() {
         let Some(answer) = answered.get(at) else {
             return Err(format!("there is no answer to statement {at}, {}", statement.sql));
         };
         let number = |name: &str| answer[name].as_i64().unwrap_or(0);
-        let is_right = match told {
-            Told::Error(text) => answer["error"] == text.as_str(),
-            Told::Rows(rows) => {
+        let is_right = match expected {
+            StatementResult::Error(text) => answer["error"] == text.as_str(),
+            StatementResult::Rows(rows) => {
                 // Answers leave out an empty list.
                 let is_empty = answer["values"].is_null() && rows == &Value::Array(vec![]);
                 answer["error"].is_null() && (is_empty || answer["values"] == *rows)
             }
-            Told::Done { rows_affected, last_insert_id } => {
+            StatementResult::Done { rows_affected, last_insert_id } => {
                 answer["error"].is_null()
                     && rows_affected.is_none_or(|rows| number("rows_affected") == rows)
                     && last_insert_id.is_none_or(|id| number("last_insert_id") == id)
             }
         };
-        // Plain SQLite has no limit.
+        // Plain SQLite has no timeout.
         let is_late = statement.sql == LONG && answer["error"] == TIMEOUT;
         if !is_right && !is_late {
-            return Err(format!("{} is answered {answer}, plain SQLite says {told:?}", statement.sql));
+            return Err(format!("{} is answered {answer}, plain SQLite says {expected:?}", statement.sql));
         }
     }
     Ok(())
@@ -89,13 +89,13 @@ mod tests {
         let scratch = Scratch::new();
         let database = scratch.open(b"").unwrap();
         database.connection.execute_batch("CREATE TABLE t(a UNIQUE)").unwrap();
-        let told = execute(&database.connection, &statements, false).unwrap();
+        let expected = execute(&database.connection, &statements, false).unwrap();
         let good = [
             json!({"last_insert_id": 1, "rows_affected": 1}),
             json!({"columns": ["a"], "types": ["integer"], "values": [[7]]}),
             json!({"error": "UNIQUE constraint failed: t.a"}),
         ];
-        assert_eq!(check(&statements, &told, &good), Ok(()));
+        assert_eq!(check(&statements, &expected, &good), Ok(()));
         for (at, wrong) in [
             (0, json!({"last_insert_id": 2, "rows_affected": 1})),
             (0, json!({"last_insert_id": 1, "rows_affected": 2})),
@@ -105,8 +105,8 @@ mod tests {
         ] {
             let mut answers = good.clone();
             answers[at] = wrong;
-            assert!(check(&statements, &told, &answers).is_err(), "{at}");
+            assert!(check(&statements, &expected, &answers).is_err(), "{at}");
         }
-        assert!(check(&statements, &told, &good[..2]).is_err());
+        assert!(check(&statements, &expected, &good[..2]).is_err());
     }
 }

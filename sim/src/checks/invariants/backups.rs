@@ -3,14 +3,20 @@
 //!
 //! Source: `docs/reference/backup-and-restore.md`; `docs/design/known-bugs.md#s36`, `#s37`.
 
-use crate::checks::operations::{Index, State};
+use crate::checks::operations::{DatabaseState, Index};
 use crate::database::backup_form::Form;
 use crate::database::content::Content;
 
-/// Checks a backup with content `found` that names `index`, where the database was `state`. `floor` is the newest index
+/// Checks a backup with content `found` that names `index`, where the database was `state`. `baseline` is the newest index
 /// that a client had seen when the backup was requested.
-pub fn check(floor: Index, index: Index, form: Form, found: Content, state: Option<State>) -> Result<(), String> {
-    ensure!(index >= floor, "backups: a backup at {index}, after index {floor} was acknowledged");
+pub fn check(
+    baseline: Index,
+    index: Index,
+    form: Form,
+    found: Content,
+    state: Option<DatabaseState>,
+) -> Result<(), String> {
+    ensure!(index >= baseline, "backups: a backup at {index}, after index {baseline} was acknowledged");
     let hash = |content: Content| if form.keeps_rowids() { content.hash } else { content.without_rowids };
     let found = hash(found);
     let wanted = state.map(|state| hash(state.content));
@@ -50,7 +56,7 @@ mod tests {
         let first = write(&mut history);
         applied(&mut history, 7, &[first]);
         history.acknowledge(first, Some(7));
-        history.backup(Some(history.floor()), 6, Form::PLAIN, state(&[]).content);
+        history.backup(Some(history.baseline()), 6, Form::PLAIN, state(&[]).content);
         assert!(history.violation().unwrap().contains("after index 7 was acknowledged"));
     }
 
@@ -60,8 +66,8 @@ mod tests {
     fn what_a_follower_shows_of_its_own_is_no_promise_of_the_leader() {
         let (mut history, [first, second]) = two_writes();
         history.backup(None, 8, Form::PLAIN, state(&[first, second]).content);
-        assert_eq!((history.violation(), history.floor()), (None, 0));
+        assert_eq!((history.violation(), history.baseline()), (None, 0));
         history.backup(Some(0), 8, Form::PLAIN, state(&[first, second]).content);
-        assert_eq!(history.floor(), 8);
+        assert_eq!(history.baseline(), 8);
     }
 }

@@ -1,5 +1,5 @@
-//! Whoever follows the delivered changes has the same rows as the database. So none is missing, and none comes before it
-//! is committed or after later ones.
+//! Change data capture is complete: a consumer that applies the delivered changes has the same rows as the database. So
+//! no change is missing, arrives before its commit, or arrives out of order.
 //!
 //! Source: `docs/reference/server.md`; rqlite's issues about lost events (`docs/design/known-bugs.md#s26`).
 
@@ -13,24 +13,24 @@ use crate::checks::operations::Index;
 
 /// A copy of the database's rows, made of the delivered changes alone.
 #[derive(Default)]
-pub struct Copy {
+pub struct Replica {
     /// Log entry of the last change. All changes of an entry come in one request.
     last: Index,
     /// The rows of each table, by rowid.
     tables: BTreeMap<String, BTreeMap<i64, Value>>,
 }
 
-impl Copy {
+impl Replica {
     /// The tables that are compared.
     pub const TABLES: [&str; 9] = ["ops", "kv", "audit", "noise", "counter", "parent", "child", "account", "register"];
 
-    /// Follows the changes of a request. `applied` is the last log entry that any node has applied.
-    pub fn follow(&mut self, envelope: &Value, applied: Index) -> Result<(), String> {
+    /// Applies the changes of one request. `applied` is the last log entry that any node has applied.
+    pub fn apply(&mut self, envelope: &Value, applied: Index) -> Result<(), String> {
         let before = self.last;
         for transaction in envelope["payload"].as_array().into_iter().flatten() {
             let index = transaction["index"].as_u64().unwrap_or_default();
             ensure!(index <= applied, "changes: those of entry {index} came before it was committed ({applied})");
-            // A new leader sends the last ones of the leader before it once more.
+            // A new leader repeats the last changes of its predecessor.
             if index <= before {
                 continue;
             }
@@ -105,15 +105,15 @@ mod tests {
             json!({"payload": [{"index": index, "events": [event]}]})
         };
         let rows = [json!({"rowid": 1, "a": 1}), json!({"rowid": 2, "a": 2})];
-        let mut copy = Copy::default();
-        copy.follow(&insert(3, 1), 5).unwrap();
+        let mut copy = Replica::default();
+        copy.apply(&insert(3, 1), 5).unwrap();
         assert!(copy.check("t", &rows).unwrap_err().contains("1 rows"));
-        assert!(copy.follow(&insert(6, 2), 5).unwrap_err().contains("before it was committed"));
-        copy.follow(&insert(5, 2), 5).unwrap();
-        copy.follow(&insert(3, 1), 5).unwrap();
+        assert!(copy.apply(&insert(6, 2), 5).unwrap_err().contains("before it was committed"));
+        copy.apply(&insert(5, 2), 5).unwrap();
+        copy.apply(&insert(3, 1), 5).unwrap();
         copy.check("t", &rows).unwrap();
         let delete = json!({"op": "DELETE", "table": "t", "old_row_id": 7, "before": {"a": 7}});
         let unknown = json!({"payload": [{"index": 6, "events": [delete]}]});
-        assert!(copy.follow(&unknown, 6).unwrap_err().contains("changes no row"));
+        assert!(copy.apply(&unknown, 6).unwrap_err().contains("changes no row"));
     }
 }

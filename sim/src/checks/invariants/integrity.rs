@@ -4,7 +4,7 @@
 
 use rusqlite::Connection;
 
-/// Lets SQLite check everything that it can: pages, indexes against tables, constraints.
+/// Runs SQLite's integrity check: pages, indexes against tables, constraints.
 pub fn check(connection: &Connection) -> Result<(), String> {
     match connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0)) {
         Ok(answer) if answer == "ok" => Ok(()),

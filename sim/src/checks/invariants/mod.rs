@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | [`acknowledged`] | every acknowledged write is in the database | at each acknowledgement, at the end |
 //! | [`once`] | every operation is applied once, in the order of the log | at each applied entry, at the end |
-//! | [`queued`] | a node that stops in order first writes what is queued | at a stop after all other faults |
+//! | [`queued`] | a graceful shutdown flushes queued writes | at a stop after all other faults |
 //! | [`refused`] | what was refused, or never asked for, doesn't happen | at each refusal and applied entry |
 //! | [`replay`] | an index gives the same state whenever it is applied | at each applied entry |
 //! | [`reads`] | a read shows a state that existed, and none older than what was seen before | at each read |
@@ -13,17 +13,18 @@
 //! | [`backups`] | a backup is the state at its index, and holds all that was acknowledged before | at each backup |
 //! | [`integrity`] | SQLite finds no damage | at each backup, at the end |
 //! | [`answers`] | a write is answered with what its own statements did | at the end |
-//! | [`beside`] | nodes agree on the replicated state beside the database | at each applied entry |
+//! | [`metadata`] | nodes agree on the replicated metadata | at each applied entry |
 //! | [`model`] | the database is what plain SQLite makes of the same operations | at each backup, at the end |
 //! | [`loads`] | a load replaces the whole database by the loaded file | at each applied load |
 //! | [`elections`] | a term has one leader | at each new leader |
 //! | [`logs`] | entries with the same index and term are equal, and so are all before | at each appended entry |
 //! | [`convergence`] | every node reaches the same index | at the end |
-//! | [`engines`] | only a node with the required SQLite changes the database | at each applied entry |
-//! | [`changes`] | whoever follows the delivered changes has the rows of the database | at each request, at the end |
+//! | [`fingerprints`] | only a node with the required SQLite changes the database | at each applied entry |
+//! | [`format_versions`] | no node applies a format version that it doesn't know | at each applied entry |
+//! | [`changes`] | a consumer of the delivered changes has the rows of the database | at each request, at the end |
 //! | [`temporary`] | no temporary file is left over | at the end |
 //! | [`uploads`] | each state is backed up once, backups never go back, other objects are left alone | at each report, at the end |
-//! | [`kept`] | what is removed from the archive isn't needed for a moment that is kept | at the end |
+//! | [`retention`] | no retained recovery point needs a removed object | at the end |
 //! | [`stops`] | a node stops only for a reason, and starts when nothing prevents it | at each stop, at the end |
 
 /// Returns the formatted violation unless the condition holds.
@@ -39,16 +40,15 @@ macro_rules! ensure {
 pub mod acknowledged;
 pub mod answers;
 pub mod backups;
-pub mod beside;
 pub mod changes;
 pub mod convergence;
 pub mod elections;
-pub mod engines;
+pub mod fingerprints;
+pub mod format_versions;
 pub mod integrity;
-pub mod kept;
-pub mod levels;
 pub mod loads;
 pub mod logs;
+pub mod metadata;
 pub mod model;
 pub mod once;
 pub mod queued;
@@ -56,24 +56,25 @@ pub mod reads;
 pub mod refused;
 pub mod registers;
 pub mod replay;
+pub mod retention;
 pub mod stops;
 pub mod temporary;
 pub mod uploads;
 
 #[cfg(test)]
 pub mod tests {
-    //! Helpers for made-up histories.
+    //! Helpers that build histories for tests.
 
     use crate::checks::history::History;
-    use crate::checks::operations::{Index, State, Work};
+    use crate::checks::operations::{DatabaseState, Index, Work};
     use crate::database::content::Content;
     use crate::database::ops::{Mark, OpId};
 
     /// A state whose table `ops` has these rows.
-    pub fn state(ops: &[OpId]) -> State {
+    pub fn state(ops: &[OpId]) -> DatabaseState {
         let bytes: Vec<u8> = ops.iter().flat_map(|op| op.to_le_bytes()).collect();
         let hash = crate::world::trace::fold(0, &bytes);
-        State { content: Content { hash, without_rowids: !hash }, mark: mark(ops) }
+        DatabaseState { content: Content { hash, without_rowids: !hash }, mark: mark(ops) }
     }
 
     /// The mark of a table `ops` with these rows.

@@ -1,4 +1,4 @@
-//! The database is what plain SQLite makes of the same operations in the order of the log.
+//! The database equals the result of running the same operations in plain SQLite, in the order of the log.
 //!
 //! The model doesn't know an entry's time and randomness, so it leaves out the columns that hold them (in the table
 //! `noise`). [`super::replay`] checks that they are the same whenever the entry is applied.

@@ -1,5 +1,5 @@
-//! A node that is stopped in order first writes what is queued, and in the order in which it was queued. [`super::once`] checks that it is
-//! written once.
+//! On a graceful shutdown, a node first flushes its queued writes, in the order of the queue. [`super::once`] checks
+//! that each is written once.
 //!
 //! Source: `docs/guide/http-api.md#queued-writes`.
 
@@ -11,7 +11,7 @@ pub fn check(node: &str, ids: &[OpId], operations: &Operations) -> Result<(), St
     let applied: Vec<Option<Index>> = ids.iter().map(|id| operations.index_of.get(id).copied()).collect();
     ensure!(
         applied.iter().all(Option::is_some) && applied.is_sorted(),
-        "queued: {node} was stopped in order, and its queued writes {ids:?} are at {applied:?}"
+        "queued: {node} stopped gracefully, and its queued writes {ids:?} are at {applied:?}"
     );
     Ok(())
 }

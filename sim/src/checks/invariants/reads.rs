@@ -1,9 +1,9 @@
 //! A read shows a state that existed, and none older than what a client has seen before.
 //!
-//! With a single node this holds for every level, also for `none`, and across restarts: a node isn't ready until it has
-//! applied the saved commit index again (`docs/design/hazards.md#h22`). In a cluster, a read of a node's own data is
-//! never older than what the same process has shown before, and one that is forwarded counts as the leader's. With
-//! `freshness` it is also no older than the client allows, as far as the node can know.
+//! With a single node this holds for every consistency level, also for `none`, and across restarts: a node isn't ready
+//! until it has applied the saved commit index again (`docs/design/hazards.md#h22`). In a cluster, a read of a node's
+//! own data is never older than what the same process has shown before, and one that is forwarded counts as the
+//! leader's. With `freshness` it is also no older than the client allows, as far as the node can know.
 //!
 //! Source: `docs/reference/http.md`.
 
@@ -13,9 +13,9 @@ use crate::checks::operations::{Index, Operations};
 use crate::database::ops::Mark;
 use crate::database::schema::TOTAL;
 
-/// Checks a read at `level` that saw `mark`, and that began when `floor` had been seen. Returns the index that it
-/// shows.
-pub fn check(level: &str, floor: Index, mark: Mark, operations: &Operations) -> Result<Index, String> {
+/// Checks a read at `level` that saw `mark`, and that began when clients had observed the index `baseline`. Returns the
+/// index that it shows.
+pub fn check(level: &str, baseline: Index, mark: Mark, operations: &Operations) -> Result<Index, String> {
     let never = || format!("reads: {level} shows {mark:?}, never applied");
     let seen = match mark.last {
         None => 0,
@@ -24,11 +24,11 @@ pub fn check(level: &str, floor: Index, mark: Mark, operations: &Operations) -> 
     let state = match operations.states.get(&seen) {
         Some(state) => state.mark,
         None if seen == 0 => Mark::default(),
-        // Only a node has applied it so far whose data is known to be wrong.
+        // So far, only a deliberately corrupted node has applied this entry.
         None => mark,
     };
     ensure!(state == mark, "reads: {level} shows {mark:?}, but index {seen} is {state:?}");
-    let needed = operations.last_index(floor);
+    let needed = operations.last_index(baseline);
     ensure!(seen >= needed, "reads: {level} shows index {seen}, after index {needed} was seen");
     Ok(seen)
 }
@@ -80,23 +80,23 @@ mod tests {
         let (mut history, [first, second]) = two_writes();
         history.read("weak", 0, mark(&[first]));
         history.acknowledge(second, Some(8));
-        let floor = history.floor();
-        assert_eq!((history.violation(), floor), (None, 8));
-        history.read("strong", floor, mark(&[first]));
+        let baseline = history.baseline();
+        assert_eq!((history.violation(), baseline), (None, 8));
+        history.read("strong", baseline, mark(&[first]));
         assert!(history.violation().unwrap().contains("shows index 7, after index 8"));
     }
 
     #[test]
     fn a_node_that_goes_back_is_found() {
         let (mut history, [first, second]) = two_writes();
-        history.read_local("a", history.local_floor("a"), mark(&[first, second]));
-        history.read_local("b", history.local_floor("b"), mark(&[first]));
+        history.read_local("a", history.local_baseline("a"), mark(&[first, second]));
+        history.read_local("b", history.local_baseline("b"), mark(&[first]));
         assert_eq!(history.violation(), None, "each node has its own");
         history.begin("a");
-        history.read_local("a", history.local_floor("a"), mark(&[first]));
+        history.read_local("a", history.local_baseline("a"), mark(&[first]));
         assert_eq!(history.violation(), None, "it was restarted");
-        history.read_local("a", history.local_floor("a"), mark(&[first, second]));
-        history.read_local("a", history.local_floor("a"), mark(&[first]));
+        history.read_local("a", history.local_baseline("a"), mark(&[first, second]));
+        history.read_local("a", history.local_baseline("a"), mark(&[first]));
         assert!(history.violation().unwrap().contains("shows index 7, after index 8"));
     }
 

@@ -113,8 +113,8 @@ fn first_contradiction(calls: &[Call]) -> String {
 /// Whether there is an order that explains all answers. `None`: the search gave up.
 fn is_linearizable(calls: &[Call]) -> Option<bool> {
     let search = Search::new(calls);
-    let mut open = vec![State::default()];
-    let mut seen = HashSet::from([State::default()]);
+    let mut open = vec![PartialOrder::default()];
+    let mut seen = HashSet::from([PartialOrder::default()]);
     while let Some(state) = open.pop() {
         if state.first >= search.known {
             return Some(true);
@@ -130,7 +130,7 @@ fn is_linearizable(calls: &[Call]) -> Option<bool> {
 
 /// The beginning of an order: which calls are in it, and which of them wrote the register's value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct State {
+struct PartialOrder {
     /// All calls before this one are in the order.
     first: usize,
     /// Other calls in the order, sorted.
@@ -139,7 +139,7 @@ struct State {
     writer: Option<usize>,
 }
 
-impl State {
+impl PartialOrder {
     fn has(&self, at: usize) -> bool {
         at < self.first || self.others.binary_search(&at).is_ok()
     }
@@ -189,7 +189,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the possible states after one more call with a known outcome.
-    fn next(&self, state: &State) -> Vec<State> {
+    fn next(&self, state: &PartialOrder) -> Vec<PartialOrder> {
         let mut candidates = Vec::new();
         // The earliest end of a call that is not in the order yet. Calls that began later can't be next.
         let mut end = Duration::MAX;
@@ -211,7 +211,7 @@ impl<'a> Search<'a> {
 
     /// Returns the possible states after the call `at`. Where it doesn't fit, calls with an unknown outcome that began
     /// by `end` come before it, but only those that it needs: the others can take effect later, or never.
-    fn place(&self, state: &State, at: usize, end: Duration) -> Vec<State> {
+    fn place(&self, state: &PartialOrder, at: usize, end: Duration) -> Vec<PartialOrder> {
         let mut placed = state.clone();
         placed.insert(at);
         let mut states = if self.fits(at, state.writer) {
@@ -234,7 +234,7 @@ impl<'a> Search<'a> {
     }
 
     /// Whether a call that is not in the order yet needs the present value, which must then not be replaced.
-    fn is_needed(&self, state: &State) -> bool {
+    fn is_needed(&self, state: &PartialOrder) -> bool {
         state.writer.is_some_and(|writer| self.readers[writer].iter().any(|reader| !state.has(*reader)))
     }
 }

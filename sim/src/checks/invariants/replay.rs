@@ -2,10 +2,10 @@
 //!
 //! Source: `docs/design/hazards.md#h1`, `#h3`, `#h8`, `#h11`.
 
-use crate::checks::operations::{Index, State};
+use crate::checks::operations::{DatabaseState, Index};
 
 /// Compares the state after the entry at `index` with the state when it was applied before, if it was.
-pub fn check(index: Index, before: Option<State>, now: State) -> Result<(), String> {
+pub fn check(index: Index, before: Option<DatabaseState>, now: DatabaseState) -> Result<(), String> {
     match before {
         Some(before) if before != now => Err(format!(
             "replay: index {index} gave {:016x} {:?}, and now {:016x} {:?}",

@@ -21,13 +21,14 @@ pub fn check_copy(original: &str, address: &str, reason: &str) -> Result<(), Str
     Ok(())
 }
 
-/// Checks that a node stopped for the right reason after it was told to recover alone while its cluster runs.
-pub fn check_misled(reason: &str) -> Result<(), String> {
-    // It is the second one if only some of the others answer, for example while one restarts for an upgrade.
+/// Checks that a node refused a `peers.json` that tells it to recover alone while its cluster is running.
+pub fn check_refused_recovery(reason: &str) -> Result<(), String> {
+    // The node gives the second reason if only some of the others answer, for example while one restarts for an
+    // upgrade.
     let refusals = ["the other nodes of the cluster are running", "leaves it out, so there could be two clusters"];
     ensure!(
         refusals.iter().any(|refusal| reason.contains(refusal)),
-        "stops: a recovery beside a running cluster was not refused: {reason}"
+        "stops: a recovery next to a running cluster was not refused: {reason}"
     );
     Ok(())
 }
@@ -43,8 +44,11 @@ mod tests {
         assert!(check("sync of the log failed", true).is_ok());
         assert!(check_copy("n1", "n2:4002", "clustering failure: node id n1 is in use at n2:4002").is_ok());
         assert!(check_copy("n1", "n1:4002", "node id n1 is in use at x1:4002").is_err());
-        assert!(check_misled("the other nodes of the cluster are running (n2, n3)").is_ok());
-        assert!(check_misled("n2 is running, but peers.json leaves it out, so there could be two clusters").is_ok());
-        assert!(check_misled("node id n1 is in use at x1:4002").is_err());
+        assert!(check_refused_recovery("the other nodes of the cluster are running (n2, n3)").is_ok());
+        assert!(
+            check_refused_recovery("n2 is running, but peers.json leaves it out, so there could be two clusters")
+                .is_ok()
+        );
+        assert!(check_refused_recovery("node id n1 is in use at x1:4002").is_err());
     }
 }

@@ -1,5 +1,6 @@
-//! Automatic backups: no state is uploaded twice, the last change is backed up, no backup is replaced by an older one, a node
-//! only reports backups that the store has got, and objects of others are left alone. [`super::backups`] checks that each backup is the state that it names.
+//! Automatic backups: no state is uploaded twice, the last change is backed up, no backup is replaced by an older one,
+//! a node only reports backups that the store has got, and objects of others are left alone. [`super::backups`] checks
+//! that each backup is the state that it names.
 //!
 //! Source: `docs/design/known-bugs.md#s12`, `#s34`, `#s35`; `docs/design/hazards.md#h17`.
 
@@ -45,9 +46,9 @@ pub fn check_reported(node: &str, index: u64, uploads: &[Upload]) -> Result<(), 
     Ok(())
 }
 
-/// Checks `names`, which are all objects beside the backup. There must be only one, named `wanted`.
+/// Checks `names`, which are all objects except the backup. There must be only one, named `wanted`.
 pub fn check_others(names: &[String], wanted: &str) -> Result<(), String> {
-    if names == [wanted] { Ok(()) } else { Err(format!("uploads: beside the backup there are {names:?}")) }
+    if names == [wanted] { Ok(()) } else { Err(format!("uploads: besides the backup there are {names:?}")) }
 }
 
 #[cfg(test)]

@@ -5,76 +5,77 @@ use rqlite::raft::applied::Applied;
 use rqlite::world::{Clock, Look, Origin};
 
 use super::{Machine, ProcessState};
-use crate::checks::invariants::beside::ReplicatedState;
 use crate::checks::invariants::logs::Appended;
-use crate::checks::invariants::{engines, levels};
-use crate::checks::operations::State;
-use crate::database::{followed, ops};
+use crate::checks::invariants::metadata::Metadata;
+use crate::checks::invariants::{fingerprints, format_versions};
+use crate::checks::operations::DatabaseState;
+use crate::database::{incremental, ops};
 use crate::random::Random;
 use crate::world::chaos::Observer;
 use crate::world::clock;
 use crate::world::trace::{HASH_START, fold};
 
-/// The format that nodes know before their upgrade. All later ones are gated, so a run passes each of those gates.
-const OLD_LEVEL: u32 = 2;
+/// The format version that nodes know before their upgrade. All later versions are gated, so a run passes each of those
+/// gates.
+const OLD_FORMAT_VERSION: u32 = 2;
 
 impl Machine {
-    /// Whether the node's data differs from that of the others, because the scenario wants it to. This is where it begins.
-    fn is_spoilt(&self, look: &Look<'_>) -> bool {
+    /// Runs the SQL of [`Machine::spoil`] if that is due. Returns whether the node's data is deliberately corrupt.
+    fn is_corrupted(&self, entry: &Look<'_>) -> bool {
         // Otherwise the change could be undone together with the entry.
-        let sql = self.life().spoil.take_if(|_| look.connection.is_autocommit());
+        let sql = self.state().spoil.take_if(|_| entry.connection.is_autocommit());
         if let Some(sql) = sql {
-            self.shared.trace.line(format_args!("{} is spoilt after {}", self.name, look.index));
-            let changed = self.disk.undisturbed(|| look.connection.execute_batch(sql));
+            self.shared.trace.line(format_args!("{} is corrupted after {}", self.name, entry.index));
+            let changed = self.disk.undisturbed(|| entry.connection.execute_batch(sql));
             changed.expect("the harness's own writes don't fail");
-            self.life().is_spoilt = true;
+            self.state().is_corrupted = true;
         }
-        self.life().is_spoilt
+        self.state().is_corrupted
     }
 
-    /// Returns the highest level of format that the node's process knows.
-    fn known_level(&self, life: &ProcessState) -> u32 {
-        if self.options.cluster.begins_old && !life.is_upgraded { OLD_LEVEL } else { LEVEL }
+    /// Returns the highest format version that the node's process knows.
+    fn known_format_version(&self, state: &ProcessState) -> u32 {
+        if self.options.cluster.begins_old && !state.is_upgraded { OLD_FORMAT_VERSION } else { LEVEL }
     }
 }
 
 impl Observer for Machine {
-    fn applied(&self, look: &Look<'_>) {
-        if look.index.is_multiple_of(16) {
-            // Each node has another page cache, so SQLite writes pages at other moments. This must change no result.
+    fn applied(&self, entry: &Look<'_>) {
+        if entry.index.is_multiple_of(16) {
+            // Each node has another page cache, so SQLite writes pages at different times. This must change no result.
             let pages = Random::new(self.options.seed).fork(&self.name).fork("cache").between(5, 2_000);
-            let _ = look.connection.query_row(&format!("PRAGMA cache_size={pages}"), [], |_| Ok(()));
+            let _ = entry.connection.query_row(&format!("PRAGMA cache_size={pages}"), [], |_| Ok(()));
         }
-        if self.is_spoilt(look) {
-            let mark = self.disk.undisturbed(|| ops::mark(look.connection));
-            self.shared.history().apply_unseen(look.index, mark.ok().and_then(|mark| mark.last));
+        if self.is_corrupted(entry) {
+            let mark = self.disk.undisturbed(|| ops::mark(entry.connection));
+            self.shared.history().apply_corrupted(entry.index, mark.ok().and_then(|mark| mark.last));
             return;
         }
-        let (index, connection) = (look.index, look.connection);
-        // This is the harness that reads, not the node. So no fault may happen here, and only the result is traced.
-        let looked = self
+        let (index, connection) = (entry.index, entry.connection);
+        // The harness reads here, not the node. So no fault may happen here, and only the result is traced.
+        let read = self
             .disk
-            .undisturbed(|| Ok::<_, rusqlite::Error>((followed::of(connection, index)?, ops::mark(connection)?)));
+            .undisturbed(|| Ok::<_, rusqlite::Error>((incremental::of(connection, index)?, ops::mark(connection)?)));
         let (content, mark) =
-            looked.unwrap_or_else(|error| panic!("the database can't be read after index {index}: {error}"));
+            read.unwrap_or_else(|error| panic!("the database can't be read after index {index}: {error}"));
         self.shared.trace.line(format_args!("{} applied {index} {:016x}", self.name, content.hash));
-        let beside = Applied::decode(&(look.state)()).expect("a node can read what it writes");
+        let metadata = Applied::decode(&(entry.state)()).expect("a node can read what it writes");
         let mut history = self.shared.history();
-        history.apply(&self.name, index, State { content, mark });
+        history.apply(&self.name, index, DatabaseState { content, mark });
         let time = self.clock.is_right().then(|| self.clock.unix_now());
         history.applied_at.entry(index).or_insert((clock::elapsed(), time));
-        history.record_replicated_state(&self.name, index, ReplicatedState::of(&beside, look.open_load));
-        let mut life = self.life();
-        if index > life.applied {
-            let has_changed = beside.last_change.is_some_and(|id| id.index == index);
-            life.is_recomputing &= engines::is_upgraded(&beside.engine) != life.is_upgraded;
+        history.record_metadata(&self.name, index, Metadata::of(&metadata, entry.open_load));
+        let mut state = self.state();
+        if index > state.applied {
+            let has_changed = metadata.last_change.is_some_and(|id| id.index == index);
+            state.is_recomputing &= fingerprints::is_upgraded(&metadata.engine) != state.is_upgraded;
             // The database of another node may come from another SQLite.
-            if look.origin == Origin::Applied && !life.is_recomputing {
-                history.record_check(engines::check(has_changed, life.is_upgraded, &beside.engine));
+            if entry.origin == Origin::Applied && !state.is_recomputing {
+                history.record_check(fingerprints::check(has_changed, state.is_upgraded, &metadata.engine));
             }
-            history.record_check(levels::check(self.known_level(&life), beside.level));
-            life.applied = index;
-            if std::mem::take(&mut life.was_full) {
+            history.record_check(format_versions::check(self.known_format_version(&state), metadata.level));
+            state.applied = index;
+            if std::mem::take(&mut state.was_full) {
                 history.reached.note("stops: disk full, and applied again");
             }
         }
@@ -84,17 +85,17 @@ impl Observer for Machine {
         self.shared.trace.line(format_args!("{} reached {what}", self.name));
         let mut history = self.shared.history();
         history.reached.note(what);
-        let mut life = self.life();
+        let mut state = self.state();
         if what == "engines: entries recomputed" {
-            life.is_recomputing = true;
+            state.is_recomputing = true;
         } else if what == "snapshots: begun" {
-            life.snapshots_begun += 1;
+            state.snapshots_begun += 1;
         } else if what == "snapshots: installed" {
-            life.is_spoilt = false;
-            if std::mem::take(&mut life.snapshots_begun) > 1 {
+            state.is_corrupted = false;
+            if std::mem::take(&mut state.snapshots_begun) > 1 {
                 history.reached.note("snapshots: installed after an attempt that was interrupted");
             }
-        } else if what == "attestation: wrong data found" && !life.is_spoilt {
+        } else if what == "attestation: wrong data found" && !state.is_corrupted {
             history.record_violation(format!("attestation: {} gives up data that is right", self.name));
         }
     }
@@ -105,11 +106,11 @@ impl Observer for Machine {
     }
 
     fn engine(&self, real: String) -> String {
-        engines::fingerprint(real, self.life().is_upgraded)
+        fingerprints::fingerprint(real, self.state().is_upgraded)
     }
 
     fn level(&self, _real: u32) -> u32 {
-        self.known_level(&self.life())
+        self.known_format_version(&self.state())
     }
 
     fn leads(&self, term: u64) {

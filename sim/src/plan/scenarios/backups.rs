@@ -1,4 +1,4 @@
-//! Scenarios about backups and loads by hand.
+//! Scenarios about manual backups and loads.
 
 use super::{BASE, LOADS, Scenario};
 use crate::plan::steps::Step::{self, *};
@@ -73,7 +73,7 @@ pub const ALL: &[Scenario] = &[
         reaches: &["loads: committed under a new leader"],
         ..BASE
     },
-    // Leaders end while followers pass their large backups on. No client takes a part for the whole.
+    // Leaders fail while followers forward their large backups. No client takes a truncated backup for a complete one.
     Scenario {
         name: "f76_leaders_end_during_forwarded_backups",
         workload: Workload { backups: 120, reads: 0, filler_bytes: 2 << 20, ..WRITES },

@@ -7,7 +7,7 @@ use crate::plan::steps::Who::*;
 use crate::plan::workload::{WRITES, Workload};
 use crate::world::disk::Error;
 
-/// Enough to compare nodes of which one has wrong data. Clients don't look at what is wrong.
+/// A workload for runs with a corrupted node: it has no backups, so no client sees the corruption.
 const COMPARED: Workload = Workload { backups: 0, ..WRITES };
 /// A disk is full, and its node can't write any more.
 const ONLY_READS: Step = Until("disks: full, and reads go on");
@@ -66,7 +66,7 @@ pub const ALL: &[Scenario] = &[
         reaches: &["stops"],
         ..BASE
     },
-    // Something differs on one node that no statement of a client meets. Only the comparison of the files can find it.
+    // One node is corrupt in a way that no client's statement reveals. Only the comparison of the files can find it.
     Scenario {
         name: "f29_a_database_that_differs_is_found",
         workload: COMPARED,
@@ -77,8 +77,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A node computes something else than the others. The next write shows it. The node is killed before it has another
-    // database, but not for so long that it gets a snapshot for another reason.
+    // One node computes different results, which the next write reveals. The node is killed before it is repaired, but
+    // not for so long that it gets a snapshot for another reason.
     Scenario {
         name: "f29_another_result_is_found",
         workload: COMPARED,
@@ -88,7 +88,7 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A disk has lost a bit while the node was down.
+    // A bit flips on a disk while the node was down.
     Scenario {
         name: "f29_a_lost_bit_is_found",
         workload: Workload { filler_bytes: 2 << 20, ..COMPARED },

@@ -110,8 +110,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["members: a replaced leader was asked"],
         ..BASE
     },
-    // Somebody copies a data directory, so that two nodes have the same votes and the same history. The second one
-    // stops before it can use them.
+    // Somebody copies a data directory, so that two nodes have the same votes and the same log. The second one stops
+    // before it can use them.
     Scenario {
         name: "f30_a_copied_directory_is_refused",
         steps: &[

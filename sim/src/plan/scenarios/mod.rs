@@ -10,10 +10,10 @@
 
 mod backups;
 mod disks;
-mod engines;
 mod members;
 mod requests;
 mod snapshots;
+mod upgrades;
 mod uploads;
 
 use super::cluster::{Cluster, Node};
@@ -68,7 +68,7 @@ const WRITTEN: Step = Until("writes");
 
 /// Returns all scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    [backups::ALL, disks::ALL, engines::ALL, members::ALL, requests::ALL, snapshots::ALL, uploads::ALL]
+    [backups::ALL, disks::ALL, upgrades::ALL, members::ALL, requests::ALL, snapshots::ALL, uploads::ALL]
         .into_iter()
         .flatten()
 }

@@ -61,8 +61,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["terms: another node leads"],
         ..BASE
     },
-    // A leader's process stands still while others are elected and write. When it goes on, its answers are no older
-    // than those writes.
+    // A leader's process is paused while others are elected and write. When it goes on, its answers are no older than
+    // those writes.
     Scenario {
         name: "f12_a_leader_that_stood_still_shows_nothing_old",
         workload: Workload { probes: 6, ..MANY },
@@ -127,8 +127,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // The database is vacuumed in parts all the time. Loads replace it in between, leaders fall, and nodes apply some of the parts
-    // again or get a snapshot instead. All of them still have the same file.
+    // The database is vacuumed in parts all the time. Loads replace it in between, leaders fail, and nodes apply some
+    // of the parts again or get a snapshot instead. All of them still have the same file.
     Scenario {
         name: "f71_vacuums_in_parts_beside_everything_else",
         workload: Workload { backups: 10, ..LOADS },

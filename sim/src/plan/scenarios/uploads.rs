@@ -1,4 +1,4 @@
-//! Scenarios about what leaves the cluster by itself: automatic backups, the history, and changes of rows.
+//! Scenarios about automatic backups, the log archive, and change data capture.
 
 use super::{AWAY, BASE, CUT, INSTALLED, LED, MANY, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
 use crate::plan::cluster::Node;
@@ -24,7 +24,7 @@ const STORAGE: Storage = Storage {
 
 #[rustfmt::skip] // Otherwise each step would take a line.
 pub const ALL: &[Scenario] = &[
-    // Leaders come and go, and each purges its log. The next one still goes on with the same line of the history.
+    // Leaders come and go, and each purges its log. The next one still continues the same timeline.
     Scenario {
         name: "f32_the_history_outlives_its_leaders",
         workload: MANY,
@@ -62,7 +62,8 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: lines", 1)],
         ..BASE
     },
-    // The node is killed while it uploads the first base for its new SQLite. The line that it then begins still follows on the old one.
+    // The node is killed while it uploads the first base backup for its new SQLite. The timeline that it then begins
+    // still follows the old one.
     Scenario {
         name: "f32_a_line_that_begins_twice_follows_the_old_one",
         nodes: (1, 0, 0),
@@ -75,8 +76,8 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: ends", 1)],
         ..BASE
     },
-    // The store never answers. Writes don't notice it, and afterwards the history has them all. The timeouts are long, because
-    // a write may also go wrong when another node leads.
+    // The store never answers. Writes don't notice it, and afterwards the log archive has them all. The timeouts are
+    // long, because a write may also go wrong when another node leads.
     Scenario {
         name: "f32_a_dead_store_holds_up_nothing",
         workload: MANY,
@@ -87,8 +88,8 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("writes: unknown to a patient client", 0), ("history: lines", 1)],
         ..BASE
     },
-    // The nodes change their SQLite while clients write. The line of the old one has everything up to the change, and the
-    // next one begins right behind it.
+    // The nodes upgrade SQLite while clients write. The old timeline has everything up to the change, and the next one
+    // begins right after it.
     Scenario {
         name: "f32_the_history_knows_both_engines",
         workload: MANY,
@@ -101,8 +102,8 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: lines", 2), ("history: entries missing before a change of SQLite", 0)],
         ..BASE
     },
-    // The clock is behind for a while, and then ahead. A time from before is restored as if nothing had happened. If it isn't clear
-    // what a time means, it is refused.
+    // The clock is behind for a while, and then ahead. A time from before is restored as if nothing had happened. An
+    // ambiguous time is refused.
     Scenario {
         name: "f32_the_history_survives_a_wrong_clock",
         workload: Workload { pause_ms: 200, ..WRITES },
@@ -173,7 +174,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // The store saves parts of the history, but its answers are lost. The leader stays, and finds out where the history ends.
+    // The store saves log segments, but its answers are lost. The leader stays, and finds out where the log archive
+    // ends.
     Scenario {
         name: "f79_the_history_outlives_lost_answers",
         nodes: (1, 0, 0),

@@ -7,7 +7,7 @@ use rqlite::world::disk::File;
 
 use super::SimDisk;
 use super::content::{self, Survivors};
-use super::state::{Operation, State};
+use super::state::{DiskState, Operation};
 
 /// An open file. It stops working when its process ends.
 pub struct SimFile {
@@ -32,12 +32,12 @@ impl SimFile {
         &self,
         operation: Operation,
         what: fmt::Arguments<'_>,
-        run: impl FnOnce(&mut State, Option<io::Error>) -> io::Result<T>,
+        run: impl FnOnce(&mut DiskState, Option<io::Error>) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut state = self.disk.state();
         let result = if state.process != self.process {
             Err(io::Error::other("the process that opened this file is gone"))
-        } else if operation != Operation::Read && operation != Operation::Look && !self.writable {
+        } else if operation != Operation::Read && operation != Operation::Stat && !self.writable {
             Err(io::ErrorKind::PermissionDenied.into())
         } else {
             let failure = state.admit(operation, &self.path).err();
@@ -54,7 +54,7 @@ impl SimFile {
             }
         };
         drop(state);
-        if operation == Operation::Look { result } else { self.disk.traced(what, result) }
+        if operation == Operation::Stat { result } else { self.disk.traced(what, result) }
     }
 }
 
@@ -119,7 +119,7 @@ impl File for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.operate(Operation::Look, format_args!(""), |state, failure| {
+        self.operate(Operation::Stat, format_args!(""), |state, failure| {
             fail(failure)?;
             Ok(state.file(self.inode)?.now.len())
         })

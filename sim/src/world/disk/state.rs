@@ -14,7 +14,7 @@ use crate::random::Random;
 pub const ROOT: u64 = 1;
 
 #[derive(Default)]
-pub struct State {
+pub struct DiskState {
     pub inodes: BTreeMap<u64, Inode>,
     pub next_inode: u64,
     /// Number of the present process. Files that earlier processes opened are dead.
@@ -63,8 +63,8 @@ pub enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Looks at names or sizes. It isn't counted, and fails only while the power is off.
-    Look,
+    /// Reads names or sizes. It isn't counted, and fails only while the power is off.
+    Stat,
     Read,
     Write,
     Sync,
@@ -89,7 +89,7 @@ impl Inode {
     }
 }
 
-impl State {
+impl DiskState {
     /// Counts an operation. Returns an error if the operation is chosen to fail.
     pub fn admit(&mut self, operation: Operation, path: &str) -> io::Result<()> {
         if self.is_harness_reading {

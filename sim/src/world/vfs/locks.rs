@@ -167,7 +167,7 @@ impl Holder {
     }
 
     /// Takes exclusive locks on slots of the WAL index. Returns false if another connection holds one of them.
-    pub fn seize_slots(&mut self, slots: Range<usize>) -> bool {
+    pub fn lock_slots_exclusively(&mut self, slots: Range<usize>) -> bool {
         self.with(|own, file| {
             let index = &mut file.index;
             let is_taken = |slot: usize| {

@@ -7,7 +7,7 @@ use rqlite::db::value::StatementResult;
 use rqlite::raft::machine::{Checkpoint, Response, Room};
 
 use super::workload::write;
-use crate::node_state::{Host, Known, Model, Node};
+use crate::node_state::{Host, IndexBounds, Model, Node};
 
 /// The checkpoint copies only what the reader can see. The main file then holds neither the old state nor the new one.
 #[test]
@@ -16,12 +16,12 @@ fn no_snapshot_comes_from_half_a_checkpoint() {
     let model = Model::new((1..).zip(sqls).map(|(index, sql)| write(index, sql)).collect());
     let host = Host::new(1);
     let mut node = host.start().expect("the disk doesn't fail");
-    let apply = |node: &mut Node| node.apply(&model, &mut Known::default()).expect("the disk doesn't fail");
+    let apply = |node: &mut Node| node.apply(&model, &mut IndexBounds::default()).expect("the disk doesn't fail");
     // Returns the index of the snapshot, if the node offers one.
     let snapshot = |node: &mut Node| {
-        let (lease, applied) = node.machine.lease_clean().expect("the disk doesn't fail")?;
+        let (pin, applied) = node.machine.lease_clean().expect("the disk doesn't fail")?;
         let index = applied.last_applied.expect("a snapshot has an index").index;
-        model.check_lease(&host, (index, lease, Ok(Vec::new())));
+        model.check_pin(&host, (index, pin, Ok(Vec::new())));
         Some(index)
     };
     apply(&mut node);
@@ -48,25 +48,25 @@ fn no_snapshot_comes_from_half_a_checkpoint() {
 /// The database stays small, but each entry adds a megabyte to the WAL. Together they are more than the disk holds.
 #[test]
 fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
-    type Obstacle = fn(&mut Node) -> Box<dyn Any>;
-    let obstacles: [Obstacle; 2] =
+    type Blocker = fn(&mut Node) -> Box<dyn Any>;
+    let blockers: [Blocker; 2] =
         [|node| Box::new(long_read(node)), |node| Box::new(node.machine.lease().expect("the disk doesn't fail"))];
-    for obstacle in obstacles {
+    for blocker in blockers {
         let host = Host::new(1);
         let mut node = host.start().expect("the disk doesn't fail");
         node.machine.apply(write(1, "CREATE TABLE t AS SELECT 1 AS b"), true).expect("the disk doesn't fail");
-        let mut obstacle = Some(obstacle(&mut node));
+        let mut blocker = Some(blocker(&mut node));
         host.disk.set_capacity(Some(host.disk.used() + (14 << 20)));
         for index in 2..20 {
             let update = write(index, &format!("UPDATE t SET b = zeroblob(1000000 + {index})"));
-            let response = node.machine.apply(update, true).expect("there is room for the entry");
+            let response = node.machine.apply(update, true).expect("there is space for the entry");
             let Response::Executed(executed) = response else { panic!("{response:?}") };
             assert!(matches!(executed.results[..], [StatementResult::Write { .. }]), "{executed:?}");
-            while node.machine.make_room().expect("there is room for a checkpoint") == Room::None {
-                assert!(obstacle.take().is_some(), "entries wait, although nothing is in the way");
+            while node.machine.make_room().expect("there is space for a checkpoint") == Room::None {
+                assert!(blocker.take().is_some(), "entries wait, although nothing is in the way");
             }
         }
-        assert!(obstacle.is_none(), "no entry had to wait");
+        assert!(blocker.is_none(), "no entry had to wait");
     }
 }
 

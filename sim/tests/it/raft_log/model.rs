@@ -5,7 +5,7 @@ use rqlite::raft::types::{Entry, LogId, Vote};
 
 /// The log after one step.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct State {
+pub struct LogState {
     /// The entries from index 0 on, including purged ones. `None` where a purge went beyond the end of the log.
     pub entries: Vec<Option<Entry>>,
     pub vote: Option<Vote>,
@@ -15,7 +15,7 @@ pub struct State {
     pub committed: Option<LogId>,
 }
 
-impl State {
+impl LogState {
     pub fn next(&self) -> u64 {
         self.entries.len() as u64
     }
@@ -48,21 +48,21 @@ pub struct Found {
 }
 
 /// All states since the last acknowledged one, oldest first. Never empty.
-pub struct Model(Vec<State>);
+pub struct Model(Vec<LogState>);
 
 impl Default for Model {
     fn default() -> Self {
-        Self(vec![State::default()])
+        Self(vec![LogState::default()])
     }
 }
 
 impl Model {
-    pub fn now(&self) -> &State {
+    pub fn now(&self) -> &LogState {
         self.0.last().expect("never empty")
     }
 
     /// Adds the state after the next step. The step isn't acknowledged yet.
-    pub fn step(&mut self, change: impl FnOnce(&mut State)) {
+    pub fn step(&mut self, change: impl FnOnce(&mut LogState)) {
         let mut state = self.now().clone();
         change(&mut state);
         self.0.push(state);
@@ -89,7 +89,7 @@ impl Model {
         let committed_max = self.0.iter().map(|state| state.committed).max().flatten();
         assert!(found.committed >= committed_min.min(found.last), "the saved commit index went back");
         assert!(found.committed <= committed_max.max(found.purged), "a commit index that nobody saved");
-        // Looks at the newest state first. Several states can match, and the newest of them knows all purges that were
+        // Tries the newest state first. Several states can match, and the newest of them knows all purges that were
         // requested.
         let Some(at) = self.0.iter().rposition(|state| matches(state, found)) else {
             let tried: Vec<_> = self.0.iter().map(|state| (state.last(), state.purged, &state.vote)).collect();
@@ -102,7 +102,7 @@ impl Model {
     }
 }
 
-fn matches(state: &State, found: &Found) -> bool {
+fn matches(state: &LogState, found: &Found) -> bool {
     let from = found.entries.first().map_or(state.next(), |entry| entry.log_id.index);
     let no_hole = from == found.purged.map_or(0, |purged| purged.index + 1);
     let same = state.entries.get(from as usize..).is_some_and(|want| {

@@ -1,5 +1,5 @@
-//! A script of steps, and the node that plays it. Its lanes run only when they are told to, so that jobs pile up in the
-//! queue as they do under load.
+//! A script of steps, and the node that plays it. Its lanes are stepped manually, so that jobs pile up in the queue as
+//! they do under load.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -22,7 +22,7 @@ use sim::random::Random;
 use sim::world::disk::SimDisk;
 use sim::world::entropy::SimEntropy;
 
-use super::model::{Found, Model, State};
+use super::model::{Found, LogState, Model};
 
 /// One step of a script.
 #[derive(Clone, Debug)]
@@ -60,25 +60,25 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 3..14)
 }
 
-/// Lanes that share one queue and only run when they are told to.
+/// Lanes that share one queue, and are stepped manually.
 #[derive(Clone, Default)]
-struct Hand(Arc<Mutex<VecDeque<Job>>>);
+struct ManualLanes(Arc<Mutex<VecDeque<Job>>>);
 
-impl Lanes for Hand {
+impl Lanes for ManualLanes {
     fn start(&self, _name: &str) -> Arc<dyn Jobs> {
         Arc::new(self.clone())
     }
 }
 
-impl Jobs for Hand {
+impl Jobs for ManualLanes {
     fn submit(&self, job: Job) {
         self.0.lock().push_back(job);
     }
 }
 
-impl Hand {
+impl ManualLanes {
     /// Runs the next job. Returns false if there is none.
-    fn turn(&self) -> bool {
+    fn run_next_job(&self) -> bool {
         let job = self.0.lock().pop_front();
         job.map(|job| job()).is_some()
     }
@@ -91,7 +91,7 @@ impl Hand {
             if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
                 return output;
             }
-            assert!(self.turn(), "the log waits, but no job is queued");
+            assert!(self.run_next_job(), "the log waits, but no job is queued");
         }
     }
 }
@@ -102,7 +102,7 @@ type Receiver =
 
 /// One process of the node.
 pub struct Run {
-    hand: Hand,
+    lanes: ManualLanes,
     /// `None` if it could not start because its disk failed.
     log: Option<Log>,
     fatal: Arc<Mutex<Option<String>>>,
@@ -113,13 +113,13 @@ pub struct Run {
 impl Run {
     /// Starts the node. Panics if the log reports damage: a failing disk must not lead to that.
     pub fn new(disk: &SimDisk, options: &Options) -> Self {
-        let hand = Hand::default();
+        let lanes = ManualLanes::default();
         let entropy = Arc::new(SimEntropy::new(Random::new(disk.changes())));
-        let world = World { disk: Arc::new(disk.clone()), lanes: Arc::new(hand.clone()), entropy, ..os::world() };
+        let world = World { disk: Arc::new(disk.clone()), lanes: Arc::new(lanes.clone()), entropy, ..os::world() };
         let fatal = Arc::new(Mutex::new(None));
-        let told = fatal.clone();
+        let reported = fatal.clone();
         let log = Log::open(&world, Path::new("/raft"), options.clone(), move |why| {
-            assert!(told.lock().replace(why).is_none(), "the log reported a second fatal error");
+            assert!(reported.lock().replace(why).is_none(), "the log reported a second fatal error");
         });
         let log = match log {
             Ok(log) => Some(log),
@@ -129,7 +129,7 @@ impl Run {
             }
             Err(error) => panic!("{error}"),
         };
-        Self { hand, log, fatal, waiting: Vec::new() }
+        Self { lanes, log, fatal, waiting: Vec::new() }
     }
 
     /// Why the log stopped, if it did.
@@ -145,12 +145,12 @@ impl Run {
             self.collect(model);
             if self.fatal().is_some() {
                 let vote = Vote::new(u64::MAX, "late".into());
-                assert!(self.hand.wait(log.save_vote(&vote)).is_err(), "the log saved a vote after a failure");
+                assert!(self.lanes.wait(log.save_vote(&vote)).is_err(), "the log saved a vote after a failure");
                 return;
             }
             let want: Vec<Entry> =
                 model.now().entries[model.now().first() as usize..].iter().flatten().cloned().collect();
-            match self.hand.wait(log.try_get_log_entries(..)) {
+            match self.lanes.wait(log.try_get_log_entries(..)) {
                 Ok(got) => assert_eq!(got, want, "a reader doesn't see the model's entries"),
                 Err(_) => assert!(self.fatal().is_some()),
             }
@@ -170,20 +170,20 @@ impl Run {
                 let (sender, receiver) = TypeConfig::oneshot();
                 self.waiting.push((model.len(), receiver));
                 // An error here means that the log has stopped: nothing was acknowledged.
-                let _ = self.hand.wait(log.append(entries, IOFlushed::signal(sender)));
+                let _ = self.lanes.wait(log.append(entries, IOFlushed::signal(sender)));
             }
-            Step::Lane => while self.hand.turn() {},
+            Step::Lane => while self.lanes.run_next_job() {},
             Step::Vote => {
                 let term = now.vote.as_ref().map_or(0, |vote| vote.leader_id.term) + 1;
                 let vote = Vote::new(term, "n".into());
                 model.step(|state| state.vote = Some(vote.clone()));
-                let done = self.hand.wait(log.save_vote(&vote));
+                let done = self.lanes.wait(log.save_vote(&vote));
                 self.acknowledged(done, model);
             }
             Step::Committed => {
                 if now.first() < now.next() && now.last() > now.committed {
                     model.step(|state| state.committed = now.last());
-                    let _ = self.hand.wait(log.save_committed(now.last()));
+                    let _ = self.lanes.wait(log.save_committed(now.last()));
                     log.write_commit_index();
                 }
             }
@@ -193,14 +193,14 @@ impl Run {
                 let keep = now.next().saturating_sub(*count).max(now.first()).max(committed);
                 let after = if keep == now.first() { now.purged } else { Some(now.log_id(keep - 1)) };
                 model.step(|state| state.entries.truncate(keep as usize));
-                let done = self.hand.wait(log.truncate_after(after));
+                let done = self.lanes.wait(log.truncate_after(after));
                 self.acknowledged(done, model);
             }
             Step::Purge { count } => {
                 let upto = now.first() + count;
                 let upto = if upto < now.next() { now.log_id(upto) } else { log_id(now.term(), upto) };
                 model.step(|state| purge(state, upto));
-                let done = self.hand.wait(log.purge(upto));
+                let done = self.lanes.wait(log.purge(upto));
                 self.acknowledged(done, model);
             }
         }
@@ -238,7 +238,7 @@ impl Run {
 
     /// Runs all jobs in the queue.
     pub fn drain(&mut self, model: &mut Model) {
-        while self.hand.turn() {}
+        while self.lanes.run_next_job() {}
         self.collect(model);
     }
 
@@ -251,11 +251,11 @@ impl Run {
     /// Checks that the content of the log is one of the model's states.
     pub fn found_in(&mut self, model: &mut Model) {
         let mut log = self.log.clone().expect("the disk works again");
-        let hand = self.hand.clone();
-        let state = hand.wait(log.get_log_state()).unwrap();
+        let lanes = self.lanes.clone();
+        let state = lanes.wait(log.get_log_state()).unwrap();
         let found = Found {
-            entries: hand.wait(log.try_get_log_entries(..)).unwrap(),
-            vote: hand.wait(log.read_vote()).unwrap(),
+            entries: lanes.wait(log.try_get_log_entries(..)).unwrap(),
+            vote: lanes.wait(log.read_vote()).unwrap(),
             purged: state.last_purged_log_id,
             last: state.last_log_id,
             committed: log.saved_committed(),
@@ -265,12 +265,12 @@ impl Run {
 
     /// Ends the process. Jobs that are still queued never run.
     pub fn end(&mut self) {
-        self.hand.0.lock().clear();
+        self.lanes.0.lock().clear();
         self.log = None;
     }
 }
 
-fn purge(state: &mut State, upto: LogId) {
+fn purge(state: &mut LogState, upto: LogId) {
     state.purged = Some(upto);
     state.purges.push(upto);
     while state.next() <= upto.index {

@@ -1,4 +1,4 @@
-//! The store, and the machines of clusters that have one node each.
+//! An object store, and the machines of the clusters that back up to it.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -35,15 +35,15 @@ const WRITE_ONLY: u16 = 9001;
 /// Each machine runs for this long before the next one does. The runs last for minutes, in which little happens.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Pause between two looks at a node.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Longest wait for anything. A cluster waits for up to five minutes before it takes the place of a lost one.
-const PATIENCE: Duration = Duration::from_secs(400);
+/// Longest wait for anything. A cluster waits for up to five minutes before it takes over the backup prefix of a lost
+/// one.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(400);
 
 type Act = Box<dyn FnOnce(&mut turmoil::Sim<'static>)>;
 
-/// What a story has to do with.
+/// The object store and the simulation in which a story plays.
 pub struct Scene {
     pub seed: u64,
     pub objects: Objects,
@@ -52,12 +52,12 @@ pub struct Scene {
     settings: Value,
     /// What is to happen to the machines before the next step of the simulation.
     acts: Rc<RefCell<Vec<Act>>>,
-    /// Number of clusters that were started to look at a backup.
+    /// Number of clusters that were started to check a backup.
     restored: Cell<u64>,
     outage: Outage,
 }
 
-/// A cluster of one node.
+/// A node. It is a cluster by itself, unless [`Scene::start_three`] started it.
 pub struct Cluster {
     machine: Machine,
     shared: Shared,
@@ -75,7 +75,7 @@ struct Account {
     outage: Outage,
 }
 
-/// Gets the operation and the key of a request, and returns its fate. `None` leaves that to chance.
+/// Gets the operation and the key of a request, and returns what happens to it. `None` leaves that to chance.
 type Rule = Box<dyn FnMut(&str, &str) -> Option<Fate> + Send>;
 type Outage = Arc<Mutex<Option<Rule>>>;
 
@@ -143,7 +143,7 @@ impl Scene {
     /// Returns the settings for backups with this `name`, with the fields of `more`.
     pub fn settings(&self, may_read: bool, name: &str, more: &Value) -> Value {
         let mut settings = self.settings.clone();
-        settings["sub"] = object_store::place(if may_read { PORT } else { WRITE_ONLY }, name);
+        settings["sub"] = object_store::location(if may_read { PORT } else { WRITE_ONLY }, name);
         for (key, value) in more.as_object().unwrap() {
             settings[key] = value.clone();
         }
@@ -257,7 +257,7 @@ impl Scene {
         rows
     }
 
-    /// Removes all backups with these names, and all signs of life, as a rule of the store would.
+    /// Removes all backups with these names, and their ownership heartbeats, as a lifecycle rule would.
     pub fn clean_up(&self, names: &[&str]) {
         for (bucket, key) in self.objects.names() {
             if names.iter().any(|name| is_backup(name, &key) || key == format!("{name}.owner/sign")) {
@@ -266,7 +266,7 @@ impl Scene {
         }
     }
 
-    /// Returns the indexes of all bases in the history, the lowest first.
+    /// Returns the indexes of all base backups, the lowest first.
     pub fn bases(&self) -> Vec<u64> {
         let index = |key: &str| key.rsplit_once("/base/")?.1.strip_suffix(".sqlite.gz")?.parse().ok();
         let mut bases: Vec<u64> = self.objects.names().iter().filter_map(|(_, key)| index(key)).collect();
@@ -293,8 +293,8 @@ impl Scene {
         *self.outage.lock() = Some(Box::new(rule));
     }
 
-    /// Tells new clusters that the one before is lost.
-    pub fn forget_sign(&self) {
+    /// Removes the ownership heartbeat, which tells new clusters that the previous owner is lost.
+    pub fn remove_heartbeat(&self) {
         self.objects.remove(BUCKET, &format!("{NAME}.owner/sign"));
     }
 }
@@ -355,7 +355,7 @@ impl Cluster {
     pub async fn wait_for_leader(&self, terms: u64) {
         let began = Instant::now();
         while self.terms() <= terms {
-            assert!(began.elapsed() < PATIENCE, "waited for leader {}", terms + 1);
+            assert!(began.elapsed() < WAIT_TIMEOUT, "waited for leader {}", terms + 1);
             sleep(TICK).await;
         }
     }
@@ -368,7 +368,7 @@ impl Cluster {
     /// Writes one more row.
     pub async fn write(&mut self) {
         let row = format!("{} of {}", self.rows.len(), self.name());
-        // Who gets no answer sends this again.
+        // The write is idempotent, because it is retried without an answer.
         let insert = format!("INSERT OR IGNORE INTO t VALUES('{row}')");
         let statements = json!(["CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)", insert]);
         self.post("/db/execute", statements, Duration::from_secs(5)).await;
@@ -395,13 +395,13 @@ impl Cluster {
         .await
     }
 
-    /// Waits until the history has the last write. Returns the moment after it.
-    pub async fn wait_for_history(&mut self) -> String {
-        self.wait_for("the last write in the history", async |client| {
+    /// Waits until the log archive has the last write. Returns the recovery point after it.
+    pub async fn wait_for_archive(&mut self) -> String {
+        self.wait_for("the last write in the log archive", async |client| {
             let changed = get(client, "/status?key=store").await?["db_applied_index"].as_u64()?;
             let history = get(client, "/status?key=auto_backups").await?["history"].take();
-            let (line, index) = (history["line"].as_str()?, history["index"].as_u64()?);
-            (changed > 0 && index >= changed).then(|| format!("{line}/{index}"))
+            let (timeline, index) = (history["line"].as_str()?, history["index"].as_u64()?);
+            (changed > 0 && index >= changed).then(|| format!("{timeline}/{index}"))
         })
         .await
     }
@@ -420,8 +420,8 @@ impl Cluster {
         self.wait_for("the rows", async |client| read(client, "none").await?.ok().filter(|found| found == rows)).await;
     }
 
-    /// Returns the name that the backups of this cluster get if another cluster has the place [`NAME`].
-    pub async fn own_place(&mut self) -> String {
+    /// Returns the name that the backups of this cluster get if another cluster has the backup prefix [`NAME`].
+    pub async fn own_prefix(&mut self) -> String {
         let id = self.wait_for("the cluster's id", async |client| {
             let store = get(client, "/status?key=store").await?;
             store["cluster_id"].as_str().filter(|id| !id.is_empty()).map(String::from)
@@ -429,18 +429,18 @@ impl Cluster {
         format!("{NAME}.{}", id.await)
     }
 
-    /// Asks again and again until `look` finds something.
-    pub async fn wait_for<T>(&mut self, what: &str, mut look: impl AsyncFnMut(&mut Client) -> Option<T>) -> T {
+    /// Polls until `poll` returns a value.
+    pub async fn wait_for<T>(&mut self, what: &str, mut poll: impl AsyncFnMut(&mut Client) -> Option<T>) -> T {
         let began = Instant::now();
         loop {
-            if let Some(found) = look(&mut self.client).await {
+            if let Some(found) = poll(&mut self.client).await {
                 return found;
             }
             // A node that has stopped violates an invariant, which says why.
             let violation = self.shared.history().violation().map(String::from);
             assert_eq!(violation, None, "{}: waited for {what}", self.name());
-            assert!(began.elapsed() < PATIENCE, "{}: waited for {what}", self.name());
-            sleep(PAUSE).await;
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{}: waited for {what}", self.name());
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

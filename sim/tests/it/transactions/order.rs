@@ -1,5 +1,6 @@
-//! Transactions are strictly serializable: there is an order of them that explains every answer, as if each had happened at one moment,
-//! and in which none comes before one that had ended when it began. What a transaction has read that wasn't committed must fit too.
+//! Transactions are strictly serializable: there is an order of them that explains every answer, as if each had
+//! happened at one instant, and in which none comes before one that had ended when it began. The reads of uncommitted
+//! transactions must fit too.
 //!
 //! The search is that of `checks::invariants::registers`, but a transaction reads and writes several registers at once.
 //!
@@ -48,7 +49,7 @@ pub fn check(transactions: &[Transaction]) -> Result<bool, String> {
 /// Whether there is an order that explains all answers. `None`: the search gave up.
 fn has_order(transactions: &[Transaction]) -> Option<bool> {
     let search = Search::new(transactions);
-    let start = State { placed: vec![0; search.all.len().div_ceil(64)], registers: BTreeMap::new() };
+    let start = PartialOrder { placed: vec![0; search.all.len().div_ceil(64)], registers: BTreeMap::new() };
     let (mut open, mut seen) = (vec![start.clone()], HashSet::from([start]));
     while let Some(state) = open.pop() {
         if (0..search.all.len()).all(|at| state.has(at)) {
@@ -64,12 +65,12 @@ fn has_order(transactions: &[Transaction]) -> Option<bool> {
 
 /// The beginning of an order: which transactions are in it, and what they have left.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct State {
+struct PartialOrder {
     placed: Vec<u64>,
     registers: BTreeMap<u64, u64>,
 }
 
-impl State {
+impl PartialOrder {
     fn has(&self, at: usize) -> bool {
         self.placed[at / 64] >> (at % 64) & 1 == 1
     }
@@ -101,7 +102,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the possible states after one more transaction.
-    fn next(&self, state: &State) -> Vec<State> {
+    fn next(&self, state: &PartialOrder) -> Vec<PartialOrder> {
         let left: Vec<usize> = (0..self.all.len()).filter(|at| !state.has(*at)).collect();
         let end = left.iter().filter_map(|at| self.all[*at].ended).min().unwrap_or(Duration::MAX);
         let fits = |at: &&usize| {
@@ -124,7 +125,7 @@ impl<'a> Search<'a> {
         candidates.into_iter().filter(|at| !replaces(*at)).map(|at| self.place(state, at)).collect()
     }
 
-    fn place(&self, state: &State, at: usize) -> State {
+    fn place(&self, state: &PartialOrder, at: usize) -> PartialOrder {
         let mut state = state.clone();
         state.placed[at / 64] |= 1 << (at % 64);
         state.registers.extend(&self.all[at].writes);

@@ -1,6 +1,6 @@
-//! The replicated state beside the database is the same on every node at the same index: the members of the cluster,
-//! whether foreign keys are enforced, the cluster's name and engine, the last change, the load in progress, and the digest
-//! of all results.
+//! The replicated metadata is the same on every node at the same index: the members of the cluster, whether foreign
+//! keys are enforced, the cluster's id and SQLite fingerprint, the last change, the load in progress, and the digest of
+//! all results.
 //!
 //! Source: Ongaro, "Consensus: bridging theory and practice", figure 3.2, State Machine Safety.
 
@@ -10,9 +10,8 @@ use rqlite::raft::applied::Applied;
 
 use crate::checks::operations::Index;
 
-/// The state that is compared.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ReplicatedState {
+pub struct Metadata {
     /// The members, and the entry that set them. `None`: a recovery set them on this node, and not in the log.
     pub members: Option<String>,
     /// Members are only compared within one incarnation: after a recovery, other nodes read the same log, but ignore
@@ -21,8 +20,7 @@ pub struct ReplicatedState {
     pub others: String,
 }
 
-impl ReplicatedState {
-    /// Returns the state of a node that has applied this much.
+impl Metadata {
     pub fn of(applied: &Applied, open_load: Option<u64>) -> Self {
         let Applied {
             foreign_keys, foreign_keys_default, engine, cluster_id, last_change, loaded_sha256, digest, ..
@@ -31,7 +29,7 @@ impl ReplicatedState {
             incarnation: applied.incarnation.clone(),
             members: applied.recovered.is_none().then(|| format!("{:?}", applied.membership)),
             others: format!(
-                "foreign keys {foreign_keys} (default {foreign_keys_default}), engine {engine}, cluster {cluster_id}, last \
+                "foreign keys {foreign_keys} (default {foreign_keys_default}), SQLite {engine}, cluster {cluster_id}, last \
                  change {last_change:?}, loaded {loaded_sha256}, load {open_load:?}, digest {digest:02x?}"
             ),
         }
@@ -39,23 +37,23 @@ impl ReplicatedState {
 }
 
 /// The state that was seen at each index so far.
-pub type Known = BTreeMap<Index, ReplicatedState>;
+pub type MetadataByIndex = BTreeMap<Index, Metadata>;
 
 /// Checks the state that `node` has at `index`.
-pub fn check(node: &str, index: Index, now: ReplicatedState, known: &mut Known) -> Result<(), String> {
-    let Some(before) = known.get_mut(&index) else {
-        known.insert(index, now);
+pub fn check(node: &str, index: Index, now: Metadata, seen: &mut MetadataByIndex) -> Result<(), String> {
+    let Some(before) = seen.get_mut(&index) else {
+        seen.insert(index, now);
         return Ok(());
     };
     ensure!(
         before.others == now.others,
-        "beside: at {index} {node} has {}; before it was {}",
+        "metadata: at {index} {node} has {}; before it was {}",
         now.others,
         before.others
     );
     match (&before.members, &now.members) {
         (Some(members), Some(now_members)) if before.incarnation == now.incarnation && members != now_members => {
-            Err(format!("beside: at {index} {node} has the members {now_members}; before they were {members}"))
+            Err(format!("metadata: at {index} {node} has the members {now_members}; before they were {members}"))
         }
         (None, Some(_)) => {
             (before.members, before.incarnation) = (now.members, now.incarnation);
@@ -70,18 +68,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_differs_beside_the_database_is_found() {
+    fn a_node_with_other_metadata_is_found() {
         let applied = Applied { cluster_id: "a".into(), ..Applied::default() };
-        let (mut known, beside) = (Known::new(), ReplicatedState::of(&applied, None));
-        assert_eq!(check("n1", 7, beside.clone(), &mut known), Ok(()));
-        assert_eq!(check("n2", 7, beside.clone(), &mut known), Ok(()));
-        let enforced = ReplicatedState::of(&Applied { foreign_keys: true, ..applied }, None);
-        assert!(check("n2", 7, enforced.clone(), &mut known).unwrap_err().contains("foreign keys true"));
-        assert_eq!(check("n2", 8, enforced, &mut known), Ok(()));
+        let (mut seen, metadata) = (MetadataByIndex::new(), Metadata::of(&applied, None));
+        assert_eq!(check("n1", 7, metadata.clone(), &mut seen), Ok(()));
+        assert_eq!(check("n2", 7, metadata.clone(), &mut seen), Ok(()));
+        let enforced = Metadata::of(&Applied { foreign_keys: true, ..applied }, None);
+        assert!(check("n2", 7, enforced.clone(), &mut seen).unwrap_err().contains("foreign keys true"));
+        assert_eq!(check("n2", 8, enforced, &mut seen), Ok(()));
 
-        let recovered = ReplicatedState { members: None, ..beside.clone() };
-        assert_eq!(check("n3", 7, recovered, &mut known), Ok(()));
-        let others = ReplicatedState { members: Some("somebody else".into()), ..beside };
-        assert!(check("n2", 7, others, &mut known).unwrap_err().contains("somebody else"));
+        let recovered = Metadata { members: None, ..metadata.clone() };
+        assert_eq!(check("n3", 7, recovered, &mut seen), Ok(()));
+        let others = Metadata { members: Some("somebody else".into()), ..metadata };
+        assert!(check("n2", 7, others, &mut seen).unwrap_err().contains("somebody else"));
     }
 }

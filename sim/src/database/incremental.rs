@@ -1,5 +1,5 @@
-//! Hashes the content of a database after each entry, and reads only the tables that the entry has changed. Of a table that
-//! only got new rows at its end, it reads these.
+//! Hashes a database incrementally: after each entry, only the tables that the entry changed are read. If rows were
+//! only appended to a table, only those are read.
 //!
 //! SQLite reports changed rows (`sqlite3_update_hook`), but it leaves some out. So all tables are read
 //!
@@ -18,20 +18,20 @@ use rusqlite::{Connection, Result, ffi};
 
 use super::content::{self, Content, Rows};
 
-/// How often everything is read.
-const EVERYTHING: u64 = 16;
-/// Name of [`Followed`] among the data of a connection.
+/// Number of incremental updates after which all tables are read again.
+const FULL_READ_INTERVAL: u64 = 16;
+/// Name of [`Tracker`] among the data of a connection.
 const NAME: &CStr = c"sim: content";
 
-/// What is known of a connection's database. It belongs to the connection.
+/// The cached hashes and pending changes of a database. SQLite keeps this with the connection.
 #[derive(Default)]
-struct Followed(Mutex<State>);
+struct Tracker(Mutex<TrackerState>);
 
 #[derive(Default)]
-struct State {
+struct TrackerState {
     /// What has changed in each table since the last time.
     changed: BTreeMap<String, Change>,
-    known: Option<Known>,
+    cached: Option<Hashes>,
 }
 
 /// The changed rows of a table.
@@ -42,11 +42,11 @@ struct Change {
 }
 
 /// The content at an entry.
-struct Known {
+struct Hashes {
     index: u64,
     versions: Versions,
-    /// Number of times that the content was read since everything was.
-    times: u64,
+    /// Number of updates since all tables were last read.
+    updates: u64,
     schema: u64,
     tables: Vec<Table>,
 }
@@ -67,33 +67,33 @@ struct Versions {
 /// Hashes the database after the entry at `index`.
 pub fn of(connection: &Connection, index: u64) -> Result<Content> {
     let versions = versions(connection)?;
-    let mut state = followed(connection)?.0.lock();
-    let State { changed, known } = std::mem::take(&mut *state);
+    let mut state = tracker(connection)?.0.lock();
+    let TrackerState { changed, cached } = std::mem::take(&mut *state);
     let reported: u64 = changed.values().map(|change| change.count).sum();
-    let is_up_to_date = |known: &Known| {
-        let changes = versions.rows - known.versions.rows;
-        known.index < index
-            && known.times < EVERYTHING
-            && known.versions.schema == versions.schema
+    let is_up_to_date = |cached: &Hashes| {
+        let changes = versions.rows - cached.versions.rows;
+        cached.index < index
+            && cached.updates < FULL_READ_INTERVAL
+            && cached.versions.schema == versions.schema
             && changes == reported
-            && (changes > 0 || known.versions.data == versions.data)
+            && (changes > 0 || cached.versions.data == versions.data)
     };
-    let known = match known.filter(is_up_to_date) {
-        Some(mut known) => {
-            for table in &mut known.tables {
+    let cached = match cached.filter(is_up_to_date) {
+        Some(mut cached) => {
+            for table in &mut cached.tables {
                 table.update(connection, changed.get(&table.name))?;
             }
-            Known { index, versions, times: known.times + 1, ..known }
+            Hashes { index, versions, updates: cached.updates + 1, ..cached }
         }
         None => {
             let (schema, names) = content::schema(connection)?;
             let table = |name: String| Ok(Table { rows: Rows::of(&name).read_on(connection, &name, "*")?, name });
             let tables = names.into_iter().map(table).collect::<Result<_>>()?;
-            Known { index, versions, times: 1, schema, tables }
+            Hashes { index, versions, updates: 1, schema, tables }
         }
     };
-    let content = content::together(known.schema, known.tables.iter().map(|table| table.rows.content));
-    state.known = Some(known);
+    let content = content::together(cached.schema, cached.tables.iter().map(|table| table.rows.content));
+    state.cached = Some(cached);
     Ok(content)
 }
 
@@ -135,24 +135,24 @@ fn versions(connection: &Connection) -> Result<Versions> {
     Ok(Versions { schema, data, rows: connection.total_changes() })
 }
 
-/// Returns what is known of the connection's database. From the first call on, SQLite reports its changes.
-fn followed(connection: &Connection) -> Result<&Followed> {
+/// Returns the tracker of the connection. From the first call on, SQLite reports its changes.
+fn tracker(connection: &Connection) -> Result<&Tracker> {
     // SAFETY: only this function uses the name. The data stays where it is until the connection is closed, and SQLite
     // reports nothing after that.
     unsafe {
-        if let Some(followed) = connection.get_clientdata::<Followed, _>(NAME)? {
-            return Ok(followed);
+        if let Some(tracker) = connection.get_clientdata::<Tracker, _>(NAME)? {
+            return Ok(tracker);
         }
-        let followed = connection.set_clientdata(NAME, Some(Followed::default()))?;
-        ffi::sqlite3_update_hook(connection.handle(), Some(note), followed.cast());
-        Ok(&*followed)
+        let tracker = connection.set_clientdata(NAME, Some(Tracker::default()))?;
+        ffi::sqlite3_update_hook(connection.handle(), Some(note), tracker.cast());
+        Ok(&*tracker)
     }
 }
 
-unsafe extern "C" fn note(followed: *mut c_void, how: c_int, _: *const c_char, table: *const c_char, rowid: i64) {
-    // SAFETY: SQLite passes what `followed` gave it, and the name of a table.
-    let (followed, table) = unsafe { (&*followed.cast::<Followed>(), CStr::from_ptr(table).to_string_lossy()) };
-    let mut state = followed.0.lock();
+unsafe extern "C" fn note(tracker: *mut c_void, how: c_int, _: *const c_char, table: *const c_char, rowid: i64) {
+    // SAFETY: SQLite passes what `tracker` gave it, and the name of a table.
+    let (tracker, table) = unsafe { (&*tracker.cast::<Tracker>(), CStr::from_ptr(table).to_string_lossy()) };
+    let mut state = tracker.0.lock();
     let inserted = (how == ffi::SQLITE_INSERT).then_some(rowid);
     match state.changed.get_mut(&*table) {
         Some(change) => {
@@ -220,8 +220,8 @@ mod tests {
             let (statements, transaction) = schema::write(index, &mut random, 2_000);
             execute(connection, &statements, transaction).unwrap();
             assert_eq!(of(connection, index).unwrap(), content::of(connection).unwrap(), "after {statements:?}");
-            let state = followed(connection).unwrap().0.lock();
-            read_everything += u64::from(state.known.as_ref().unwrap().times == 1);
+            let state = tracker(connection).unwrap().0.lock();
+            read_everything += u64::from(state.cached.as_ref().unwrap().updates == 1);
         }
         assert!(read_everything < 250, "everything was read {read_everything} times");
     }
@@ -247,17 +247,17 @@ mod tests {
         connection.execute_batch("CREATE TABLE a(v); CREATE TABLE b(v)").unwrap();
         of(connection, 1).unwrap();
         // Without the hook, this change is one that SQLite doesn't report.
-        let followed = ptr::from_ref(followed(connection).unwrap()).cast_mut().cast();
-        let hook = |hook| unsafe { ffi::sqlite3_update_hook(connection.handle(), hook, followed) };
+        let tracker = ptr::from_ref(tracker(connection).unwrap()).cast_mut().cast();
+        let hook = |hook| unsafe { ffi::sqlite3_update_hook(connection.handle(), hook, tracker) };
         hook(None);
         connection.execute_batch("INSERT INTO a VALUES (1)").unwrap();
         hook(Some(note));
         assert_eq!(of(connection, 2).unwrap(), content::of(connection).unwrap(), "the number of rows tells it");
-        for index in 3..3 + EVERYTHING {
+        for index in 3..3 + FULL_READ_INTERVAL {
             connection.execute_batch("INSERT INTO b VALUES (1)").unwrap();
             of(connection, index).unwrap();
         }
-        let state = self::followed(connection).unwrap().0.lock();
-        assert_eq!(state.known.as_ref().unwrap().times, 1, "everything has just been read again");
+        let state = self::tracker(connection).unwrap().0.lock();
+        assert_eq!(state.cached.as_ref().unwrap().updates, 1, "everything has just been read again");
     }
 }

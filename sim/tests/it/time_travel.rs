@@ -1,6 +1,6 @@
-//! Looks at the past of a cluster while its leaders are killed, and while somebody loads older databases. Whatever moment is asked for, and
-//! whichever node is asked, the rows are those that a model had then, and a comparison finds what is different in the model. The whole
-//! database, a table or a single write is taken back, and sometimes that too.
+//! Runs time-travel queries while leaders are killed and older databases are loaded. At every recovery point and on
+//! every node, the rows are those that a model had then, and a comparison finds the differences that the model has. The
+//! whole database, a table or a single write is undone, and sometimes the undo too.
 //!
 //! `SEEDS=0..300` plays that many seeds, as in `shared_store`.
 
@@ -27,16 +27,16 @@ const STEPS: u64 = 40;
 /// A pause in which no write begins, so that a time is certainly before the next one.
 const MARGIN: Duration = Duration::from_millis(50);
 
-/// After this time, nobody works on a request any more that got no answer.
+/// After this time, no node works on an unanswered request any more.
 const SETTLED: Duration = Duration::from_secs(60);
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Rows = BTreeMap<u64, String>;
 
 #[test]
-fn any_moment_is_as_it_was() {
-    play(SEEDS, look_back);
+fn every_recovery_point_is_as_it_was() {
+    play(SEEDS, travel);
 }
 
 /// A cluster, and what it must contain.
@@ -51,47 +51,47 @@ struct Story {
     rows: Rows,
     /// Number of writes so far.
     writes: u64,
-    /// Moments, and the rows that were there.
-    moments: Vec<(String, Rows)>,
+    /// Recovery points, each with its rows.
+    points: Vec<(String, Rows)>,
     /// Each write with the rows before and after it.
     changes: Vec<(u64, Rows, Rows)>,
     /// A file of the database, and its rows.
     backup: Option<(Bytes, Rows)>,
 }
 
-async fn look_back(scene: Scene) {
+async fn travel(scene: Scene) {
     let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
     let nodes = scene.start_three(&settings, BACKUP).await;
     let random = Random::new(scene.seed).fork("past");
     let clock = SimClock::new(0, Options::draw(scene.seed).clock_drift_ms);
-    let (rows, moments, changes) = (Rows::new(), Vec::new(), Vec::new());
-    let mut story = Story { scene, nodes, random, clock, lost: None, rows, writes: 0, moments, changes, backup: None };
+    let (rows, points, changes) = (Rows::new(), Vec::new(), Vec::new());
+    let mut story = Story { scene, nodes, random, clock, lost: None, rows, writes: 0, points, changes, backup: None };
     story.create().await;
     for _ in 0..STEPS {
         match story.random.below(20) {
             0..=1 => story.fail_over().await,
             2 => story.back_up().await,
             3 => story.load().await,
-            4..=6 => story.look().await,
+            4..=6 => story.query_point().await,
             7 => story.compare().await,
-            8 => story.take_back().await,
+            8 => story.undo().await,
             _ => story.write().await,
         }
     }
     for _ in 0..5 {
-        story.look().await;
+        story.query_point().await;
     }
 }
 
 impl Story {
-    /// Returns a node that lives.
+    /// Returns a random node that is running.
     fn node(&mut self) -> &mut Cluster {
         let living: Vec<usize> = (0..self.nodes.len()).filter(|node| self.lost != Some(*node)).collect();
         let chosen = living[self.random.below(living.len() as u64) as usize];
         &mut self.nodes[chosen]
     }
 
-    /// Creates the tables, and waits until the history has begun.
+    /// Creates the tables, and waits until the log archive has begun.
     async fn create(&mut self) {
         let tables = json!([
             "CREATE TABLE IF NOT EXISTS done(n INTEGER PRIMARY KEY)",
@@ -101,11 +101,11 @@ impl Story {
         self.node()
             .wait_for("the tables", async |client| results(client, "/db/execute", body.clone()).await?.ok())
             .await;
-        // The history begins a moment after the first write, and nothing before that is known.
+        // The log archive begins shortly after the first write, and has nothing from before.
         loop {
             self.write().await;
-            let (moment, wanted) = self.moments.pop().expect("just written");
-            let path = at(&moment);
+            let (point, wanted) = self.points.pop().expect("just written");
+            let path = at(&point);
             let found = self.node().wait_for("an answer", async |client| Some(rows(client, &path).await)).await;
             if let Some(found) = found {
                 assert_eq!(found, wanted);
@@ -121,7 +121,7 @@ impl Story {
         sleep(MARGIN).await;
         let now = Duration::from_millis(self.clock.unix_now().as_millis() as u64);
         sleep(MARGIN).await;
-        self.moments.push((rfc3339(Some(now)), self.rows.clone()));
+        self.points.push((rfc3339(Some(now)), self.rows.clone()));
     }
 
     /// Changes some rows, here and in the model.
@@ -142,7 +142,7 @@ impl Story {
                 format!("INSERT INTO t VALUES({n}, 'new')")
             }
         };
-        // Who gets no answer sends this again. Then it happens only once.
+        // The write is retried without an answer, but the primary key lets it happen only once.
         let body = Bytes::from(json!([format!("INSERT INTO done VALUES({n})"), change]).to_string());
         let written = self.node().wait_for("a write", async |client| {
             match results(client, "/db/execute?transaction", body.clone()).await? {
@@ -155,13 +155,13 @@ impl Story {
         self.add_point().await;
     }
 
-    /// Looks at a random moment through a random node.
-    async fn look(&mut self) {
-        let Some((moment, wanted)) = pick(&self.moments, self.random.next()) else { return };
-        let path = at(&moment);
+    /// Queries a random recovery point through a random node.
+    async fn query_point(&mut self) {
+        let Some((point, wanted)) = pick(&self.points, self.random.next()) else { return };
+        let path = at(&point);
         let node = self.node();
-        let found = node.wait_for(&format!("the state of {moment}"), async |client| rows(client, &path).await).await;
-        assert_eq!(found, wanted, "{} showed another state of {moment}", node.name());
+        let found = node.wait_for(&format!("the state of {point}"), async |client| rows(client, &path).await).await;
+        assert_eq!(found, wanted, "{} showed another state of {point}", node.name());
     }
 
     /// Kills the leader, or starts the node again that was killed before.
@@ -181,7 +181,7 @@ impl Story {
 
     async fn back_up(&mut self) {
         let file = self.node().wait_for("a backup", async |client| {
-            let answer = client.get("/db/backup", PATIENCE).await.ok()?;
+            let answer = client.get("/db/backup", CALL_TIMEOUT).await.ok()?;
             (answer.status == 200).then_some(answer.body)
         });
         self.backup = Some((file.await, self.rows.clone()));
@@ -200,7 +200,8 @@ impl Story {
         self.add_point().await;
     }
 
-    /// Starts all nodes, and waits until no request without an answer can happen any more. Nobody could tell it from what follows.
+    /// Starts all nodes, and waits until no request without an answer can happen any more. It could not be told apart
+    /// from later requests.
     async fn calm_down(&mut self) {
         if self.lost.is_some() {
             self.fail_over().await;
@@ -208,23 +209,23 @@ impl Story {
         sleep(SETTLED).await;
     }
 
-    /// Asks what a restore of the table to a random moment would change.
+    /// Asks what a restore of the table to a random recovery point would change.
     async fn compare(&mut self) {
-        let Some((moment, then)) = pick(&self.moments, self.random.next()) else { return };
-        let (path, wanted) = (format!("/db/compare?at={moment}&table=t"), counts(&self.rows, &then, 0));
+        let Some((point, then)) = pick(&self.points, self.random.next()) else { return };
+        let (path, wanted) = (format!("/db/compare?at={point}&table=t"), counts(&self.rows, &then, 0));
         let found = self.node().wait_for("a comparison", async |client| answer(client, Method::GET, &path).await).await;
-        assert_eq!(counted(&found), wanted, "compared with {moment}: {found}");
+        assert_eq!(counted(&found), wanted, "compared with {point}: {found}");
     }
 
-    /// Takes back the database, the table, or a write. Then perhaps undoes that.
-    async fn take_back(&mut self) {
+    /// Undoes a write, or restores the table or the database. Then perhaps undoes that too.
+    async fn undo(&mut self) {
         self.calm_down().await;
         let before = self.rows.clone();
         let drawn = self.random.next();
         let (parameters, kept) = if self.random.chance(1, 2) {
-            let Some((moment, then)) = pick(&self.moments, drawn) else { return };
+            let Some((point, then)) = pick(&self.points, drawn) else { return };
             self.rows = then;
-            (format!("at={moment}{}", if self.random.chance(1, 2) { "&table=t" } else { "" }), 0)
+            (format!("at={point}{}", if self.random.chance(1, 2) { "&table=t" } else { "" }), 0)
         } else {
             let Some((n, then, since)) = pick(&self.changes, drawn) else { return };
             let Some(write) = self.find(n).await else { return };
@@ -265,8 +266,8 @@ impl Story {
         let path = format!("/db/log?text=INSERT%20INTO%20done%20VALUES({n})");
         let found = self.node().wait_for("the log", async |client| answer(client, Method::GET, &path).await).await;
         let [write] = &found["writes"].as_array()?[..] else { return None };
-        let (line, index) = write["before"].as_str()?.split_once('/')?;
-        Some(format!("{line}/{}", index.parse::<u64>().unwrap() + 1))
+        let (timeline, index) = write["before"].as_str()?.split_once('/')?;
+        Some(format!("{timeline}/{}", index.parse::<u64>().unwrap() + 1))
     }
 }
 
@@ -295,14 +296,14 @@ async fn answer(client: &mut Client, method: Method, path: &str) -> Option<Value
     answer.json().filter(|_| answer.status == 200)
 }
 
-fn at(moment: &str) -> String {
-    format!("/db/query?at={moment}&q=SELECT%20a,b%20FROM%20t")
+fn at(point: &str) -> String {
+    format!("/db/query?at={point}&q=SELECT%20a,b%20FROM%20t")
 }
 
 /// Sends a request with SQL. `None`: there is no answer, or not yet. `Err`: a statement has failed.
 async fn results(client: &mut Client, path: &str, body: Bytes) -> Option<Result<Value, String>> {
     let method = if body.is_empty() { Method::GET } else { Method::POST };
-    let answer = client.call(method, path, body, PATIENCE).await.ok()?;
+    let answer = client.call(method, path, body, CALL_TIMEOUT).await.ok()?;
     let found = answer.json().filter(|_| answer.status == 200)?;
     if found["error"].is_string() {
         return None;
@@ -312,7 +313,7 @@ async fn results(client: &mut Client, path: &str, body: Bytes) -> Option<Result<
 }
 
 async fn rows(client: &mut Client, path: &str) -> Option<Rows> {
-    let found = results(client, path, Bytes::new()).await?.expect("the table exists since the history began");
+    let found = results(client, path, Bytes::new()).await?.expect("the table exists since the log archive began");
     let Some(values) = found["results"][0]["values"].as_array() else { return Some(Rows::new()) };
     Some(values.iter().map(|row| (row[0].as_u64().unwrap(), row[1].as_str().unwrap().into())).collect())
 }

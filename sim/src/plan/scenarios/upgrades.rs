@@ -61,8 +61,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["engines: entries recomputed", "levels: raised"],
         ..BASE
     },
-    // The same, but the read replica comes back without its data. It can't join yet, and the leader doesn't wait for ever for the member
-    // that it was.
+    // The same, but the read replica comes back without its data. It can't join yet, and the leader doesn't wait
+    // forever for its former membership.
     Scenario {
         name: "h16_a_lost_member_only_delays_an_upgrade",
         nodes: (3, 0, 1),

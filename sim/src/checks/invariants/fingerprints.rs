@@ -2,15 +2,14 @@
 //!
 //! Source: `docs/design/hazards.md#h16`.
 
-/// What the fingerprint of the other SQLite ends with.
+/// Suffix of the fingerprint of the upgraded SQLite.
 const UPGRADED: &str = " upgraded";
 
-/// Returns the fingerprint of a process whose SQLite really has the one called `real`.
+/// Returns the SQLite fingerprint that a process reports instead of the `real` one.
 pub fn fingerprint(real: String, is_upgraded: bool) -> String {
     if is_upgraded { real + UPGRADED } else { real }
 }
 
-/// Whether this is the fingerprint of the other SQLite.
 pub fn is_upgraded(fingerprint: &str) -> bool {
     fingerprint.ends_with(UPGRADED)
 }
@@ -19,7 +18,7 @@ pub fn is_upgraded(fingerprint: &str) -> bool {
 /// the cluster required then.
 pub fn check(has_changed: bool, was_upgraded: bool, required: &str) -> Result<(), String> {
     let may_change = required.is_empty() || is_upgraded(required) == was_upgraded;
-    ensure!(may_change || !has_changed, "engines: a node has applied a write that belongs to another SQLite");
+    ensure!(may_change || !has_changed, "fingerprints: a node has applied a write that belongs to another SQLite");
     Ok(())
 }
 
