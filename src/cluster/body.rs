@@ -14,7 +14,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 pub type Request = hyper::Request<Body>;
 pub type Response = hyper::Response<Body>;
 
-/// Why a body broke off.
+/// Why a body ended early.
 pub type BodyError = Box<dyn Error + Send + Sync>;
 
 pub enum Body {
@@ -25,12 +25,12 @@ pub enum Body {
 }
 
 impl Body {
-    /// A body that comes from elsewhere.
+    /// Wraps another kind of body.
     pub fn new(body: impl HttpBody<Data = Bytes, Error: Into<BodyError>> + Send + 'static) -> Self {
         Self::Streamed(body.map_err(Into::into).boxed_unsync())
     }
 
-    /// A body of these pieces. An error breaks it off.
+    /// Returns a body that streams `pieces`. An error aborts it.
     pub fn from_stream<E: Into<BodyError>>(pieces: impl Stream<Item = Result<Bytes, E>> + Send + 'static) -> Self {
         Self::new(StreamBody::new(pieces.map_ok(Frame::data)))
     }
@@ -40,7 +40,7 @@ impl Body {
         self.into_data_stream().map_err(io::Error::other)
     }
 
-    /// Makes the body break off unless it has exactly `length` bytes.
+    /// Makes the body fail unless it has exactly `length` bytes.
     ///
     /// A client that was told the length takes the last byte for success. So the last piece waits until the body has ended
     /// without an error, such as a wrong checksum.

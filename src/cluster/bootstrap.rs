@@ -9,11 +9,12 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::client::{Client, Error};
@@ -25,19 +26,18 @@ use rqlite_base::world::{Lane, World};
 use rqlite_peer as peer;
 use rqlite_store::{Node, Store, members};
 
-/// The first round begins after `FIRST`. The pause before each later one is `INTERVAL` plus a random time of up to
-/// `INTERVAL`.
-const FIRST: Duration = Duration::from_millis(2);
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The first round begins almost at once. Later ones wait for the interval, plus jitter of up to the same time.
+const FIRST_ROUND_DELAY: Duration = Duration::from_millis(2);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a node checks whether there is a leader.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a node may take to answer whether it belongs to a cluster.
-const DESCRIBE: Duration = Duration::from_secs(1);
+pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a node may take to note that this one is waiting.
-const NOTIFY: Duration = Duration::from_secs(5);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The waiting nodes that this node has heard from.
 pub struct Waiting {
@@ -58,6 +58,21 @@ pub enum Failed {
     Join(#[from] join::Failed),
 }
 
+/// Why this node refuses the message of a waiting node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotifyError {
+    #[error(transparent)]
+    Members(#[from] members::Error),
+    #[error("failed to resolve {address}: {source}")]
+    Resolve { address: String, source: io::Error },
+    #[error("node {0} is already part of a cluster")]
+    AlreadyMember(String),
+    #[error("node {0} is about to form a cluster with other nodes")]
+    AlreadyPromised(String),
+    #[error("cannot read or write forming.json: {0}")]
+    PromiseFile(#[source] io::Error),
+}
+
 impl Waiting {
     /// Creates an empty list. `expect` is the number of nodes required to form a cluster, and `client` calls them. What this
     /// node promises to them is noted in `data_dir`.
@@ -68,17 +83,17 @@ impl Waiting {
     }
 
     /// Handles the message of a node that waits. If enough nodes are waiting now, this node forms the cluster.
-    pub(crate) async fn notified(&self, store: &Store, notify: Notify) -> Result<(), members::Error> {
+    pub(crate) async fn notified(&self, store: &Store, notify: Notify) -> Result<(), NotifyError> {
         if !notify.forming.is_empty() {
             return self.agree(store, notify).await;
         }
         if self.expect == 0 || store.leader().is_some() || store.has_peers().await? {
             return Ok(());
         }
-        if let Err(error) = store.resolve(&notify.raft_addr).await {
-            return Err(members::Error::Raft(format!("failed to resolve {}: {error}", notify.raft_addr)));
+        if let Err(source) = store.resolve(&notify.raft_addr).await {
+            return Err(NotifyError::Resolve { address: notify.raft_addr, source });
         }
-        self.note(notify).await?;
+        self.add(notify).await?;
         let Some(nodes) = self.enough() else { return Ok(()) };
         let began = Instant::now();
         if !self.promise(nodes.iter().map(|(id, node)| (id, &node.instance))).await? {
@@ -91,8 +106,8 @@ impl Waiting {
             );
             return Ok(());
         }
-        // If this process was held up, the others may soon agree to something else.
-        if began.elapsed() > NOTIFY {
+        // If this process has stalled, the promises of the others may expire soon.
+        if began.elapsed() > NOTIFY_TIMEOUT {
             return Ok(());
         }
         let ids: Vec<_> = nodes.keys().cloned().collect();
@@ -105,59 +120,57 @@ impl Waiting {
 
     /// Handles the message of a node that is about to form a cluster, and notes the members. From now on this node
     /// refuses any other node with the id of a member, as long as that member answers.
-    async fn agree(&self, store: &Store, notify: Notify) -> Result<(), members::Error> {
+    async fn agree(&self, store: &Store, notify: Notify) -> Result<(), NotifyError> {
         // The cluster may be the same one, formed by another node at the same time. Then the node that asks will hear
         // of it, too.
         if store.has_peers().await? {
-            return Err(members::Error::Raft(format!("node {} is already part of a cluster", store.id())));
+            return Err(NotifyError::AlreadyMember(store.id().into()));
         }
         let (own, Node { raft_addr, instance, .. }) = store.node();
         for node in &notify.forming {
             if node.id == own && node.instance != instance {
-                return Err(members::Error::InUse { id: own, address: raft_addr });
+                return Err(members::Error::InUse { id: own, address: raft_addr }.into());
             }
             // Also if this node doesn't agree now: the next proposals have all nodes.
-            self.note(node.clone()).await?;
+            self.add(node.clone()).await?;
         }
         if !self.promise(notify.forming.iter().map(|node| (&node.id, &node.instance))).await? {
-            return Err(members::Error::Raft(format!("node {own} is about to form a cluster with other nodes")));
+            return Err(NotifyError::AlreadyPromised(own));
         }
         Ok(())
     }
 
     /// Promises to form a cluster only with the nodes that have these ids and instances; see [`Promise::make`].
-    async fn promise(&self, nodes: impl Iterator<Item = (&String, &String)>) -> Result<bool, members::Error> {
+    async fn promise(&self, nodes: impl Iterator<Item = (&String, &String)>) -> Result<bool, NotifyError> {
         let nodes = nodes.map(|(id, instance)| (id.clone(), instance.clone())).collect();
-        let made = self.promise.call(move |promise| promise.make(nodes)).await;
-        made.map_err(|error| members::Error::Raft(format!("cannot read or write forming.json: {error}")))
+        self.promise.call(move |promise| promise.make(nodes)).await.map_err(NotifyError::PromiseFile)
     }
 
     /// Asks all other nodes whether they know the same nodes by these ids. Forgets those that can't be reached: if they still
     /// wait, they will say so again.
-    async fn propose(&self, store: &Store, nodes: &BTreeMap<String, Node>) -> Result<(), members::Error> {
+    async fn propose(&self, store: &Store, nodes: &BTreeMap<String, Node>) -> Result<(), Error> {
         let forming: Vec<Notify> = nodes.iter().map(|(id, node)| notify(id, node)).collect();
         let others = nodes.iter().filter(|(id, _)| *id != store.id());
         let asked = others.map(|(id, node)| {
             let notify = Notify { forming: forming.clone(), ..notify(id, node) };
             async move {
-                let told = self.client.notify(&node.raft_addr, notify, NOTIFY).await;
-                if matches!(told, Err(Error::Peer(peer::Error::Dial { .. }))) {
-                    self.nodes().remove(id);
+                let result = self.client.notify(&node.raft_addr, notify, NOTIFY_TIMEOUT).await;
+                if matches!(result, Err(Error::Peer(peer::Error::Dial { .. }))) {
+                    self.nodes.lock().remove(id);
                 }
-                told
+                result
             }
         });
         // All calls have to end. Otherwise a refusal would hide that another node is gone.
-        let answers: Result<Vec<()>, _> = join_all(asked).await.into_iter().collect();
-        answers.map(drop).map_err(|error| members::Error::Raft(error.to_string()))
+        join_all(asked).await.into_iter().collect()
     }
 
-    /// Notes that a node waits.
+    /// Adds a waiting node.
     ///
     /// Errors: [`members::Error::InUse`] if another node with the same id is still waiting.
-    async fn note(&self, notify: Notify) -> Result<(), members::Error> {
+    async fn add(&self, notify: Notify) -> Result<(), members::Error> {
         let Notify { id, raft_addr, http_addr, instance, .. } = notify;
-        let known = self.nodes().get(&id).cloned();
+        let known = self.nodes.lock().get(&id).cloned();
         if let Some(known) = known.filter(|known| known.instance != instance)
             && let Some(hello) = self.client.peer.ask(&known.raft_addr).await
             && (hello.node_id == id && hello.instance == known.instance)
@@ -166,18 +179,14 @@ impl Waiting {
             tracing::warn!("{error}, but the node waiting at {raft_addr} has the same id; give each its own -node-id");
             return Err(error);
         }
-        self.nodes().insert(id, Node { raft_addr, http_addr, wants_vote: true, instance });
+        self.nodes.lock().insert(id, Node { raft_addr, http_addr, wants_vote: true, instance });
         Ok(())
     }
 
     /// Returns all waiting nodes, once there are enough.
     fn enough(&self) -> Option<BTreeMap<String, Node>> {
-        let nodes = self.nodes();
+        let nodes = self.nodes.lock();
         (nodes.len() >= self.expect).then(|| nodes.clone())
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        self.nodes.lock()
     }
 }
 
@@ -196,7 +205,7 @@ pub(crate) async fn run(
     limit: Duration,
 ) -> Result<(), Failed> {
     let deadline = Instant::now() + limit;
-    let mut pause = FIRST;
+    let mut pause = FIRST_ROUND_DELAY;
     loop {
         if wait_for_leader(store, pause).await {
             tracing::info!("this node is part of a cluster that has a leader");
@@ -205,30 +214,31 @@ pub(crate) async fn run(
         if Instant::now() >= deadline {
             return Err(Failed::TimedOut);
         }
-        let jitter = Duration::from_millis(store.random() % INTERVAL.as_millis() as u64);
-        pause = (INTERVAL + jitter).min(deadline.saturating_duration_since(Instant::now()));
+        let jitter = Duration::from_millis(store.random() % ROUND_INTERVAL.as_millis() as u64);
+        pause = (ROUND_INTERVAL + jitter).min(deadline.saturating_duration_since(Instant::now()));
         let targets = match discovery.look_up(world).await {
             Ok(targets) if !targets.is_empty() => targets,
             Ok(_) => {
-                if joining.told.is_new("addresses", "none") {
+                if joining.logged.is_new("addresses", "none") {
                     tracing::warn!("there are no addresses of other nodes yet; trying again");
                 }
                 continue;
             }
             Err(error) => {
                 let text = format!("cannot look up the addresses of the other nodes: {error}");
-                if joining.told.is_new("addresses", &text) {
+                if joining.logged.is_new("addresses", &text) {
                     tracing::warn!("{text}; trying again");
                 }
                 continue;
             }
         };
-        // A member that hears from its leader needn't wait for those that don't answer. A new node isn't done before it has its vote.
+        // A member that hears from its leader needn't wait for unreachable nodes. A new node must wait until it is a
+        // voter.
         let hears_leader = async {
             if joining.join.is_empty {
                 pending::<()>().await;
             }
-            while !wait_for_leader(store, INTERVAL).await {}
+            while !wait_for_leader(store, ROUND_INTERVAL).await {}
         };
         let joined = tokio::select! {
             biased;
@@ -252,17 +262,17 @@ pub(super) async fn wait_for_leader(store: &Store, pause: Duration) -> bool {
         if store.leader().is_some() || left.is_zero() {
             return store.leader().is_some();
         }
-        sleep(left.min(LOOK)).await;
+        sleep(left.min(POLL_INTERVAL)).await;
     }
 }
 
 /// Whether one of the nodes at `targets` belongs to a cluster.
 async fn finds_cluster(client: &Client, joining: &Joining, targets: &[String]) -> bool {
-    let described = targets.iter().map(|target| client.describe(target, DESCRIBE));
+    let described = targets.iter().map(|target| client.describe(target, DESCRIBE_TIMEOUT));
     let described = join_all(described).await;
-    let member = targets.iter().zip(described).find(|(_, told)| told.as_ref().is_ok_and(|told| told.is_member));
+    let member = targets.iter().zip(described).find(|(_, result)| result.as_ref().is_ok_and(|node| node.is_member));
     if let Some((target, _)) = member
-        && joining.told.is_new("cluster", target)
+        && joining.logged.is_new("cluster", target)
     {
         tracing::info!(
             "the node at {target} already belongs to a cluster: this node forms no new one, and keeps trying to join"
@@ -280,15 +290,16 @@ async fn notify_all(client: &Client, joining: &Joining, targets: &[String]) {
         instance: join.instance.clone(),
         forming: Vec::new(),
     };
-    let told = join_all(targets.iter().map(|target| client.notify(target, notify.clone(), NOTIFY))).await;
-    for (target, told) in targets.iter().zip(told) {
-        let error = told.err().map_or_else(String::new, |error| error.to_string());
-        match joining.told.is_new(&format!("waiting {target}"), &error) {
-            true if error.is_empty() => tracing::info!("told {target} that this node waits to form a cluster"),
-            true => {
-                tracing::warn!("could not tell {target} that this node waits to form a cluster: {error}; trying again")
-            }
-            false => {}
+    let results = join_all(targets.iter().map(|target| client.notify(target, notify.clone(), NOTIFY_TIMEOUT))).await;
+    for (target, result) in targets.iter().zip(results) {
+        let error = result.err().map_or_else(String::new, |error| error.to_string());
+        if !joining.logged.is_new(&format!("waiting {target}"), &error) {
+            continue;
+        }
+        if error.is_empty() {
+            tracing::info!("told {target} that this node waits to form a cluster");
+        } else {
+            tracing::warn!("could not tell {target} that this node waits to form a cluster: {error}; trying again");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Asks other nodes about their cluster, or to change it. Nodes are called by their Raft addresses.
+//! Asks other nodes about their cluster, or to change it. Nodes are identified by their Raft addresses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use rqlite_peer as peer;
 /// Number of nodes that a join tries while each one names another leader.
 ///
 /// Source: `docs/reference/server.md`.
-const REDIRECTS: usize = 10;
+const REDIRECTS_MAX: usize = 10;
 
 /// Why a request failed. Where rqlite has the same error, the text is rqlite's to the byte.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum Error {
 #[derive(Clone)]
 pub struct Client {
     pub(super) peer: peer::Client,
-    /// What this node shows when it joins or leaves (`-join-as`).
+    /// The credentials for joining and leaving (`-join-as`).
     credentials: Option<Credentials>,
 }
 
@@ -59,7 +59,6 @@ impl Client {
         Self { peer, credentials }
     }
 
-    /// Whether this node has credentials to show.
     pub(crate) fn has_credentials(&self) -> bool {
         self.credentials.is_some()
     }
@@ -94,7 +93,7 @@ impl Client {
     /// address.
     pub async fn join(&self, address: &str, join: Join, timeout: Duration) -> Result<String, Error> {
         let mut address = address.to_string();
-        for _ in 0..REDIRECTS {
+        for _ in 0..REDIRECTS_MAX {
             match self.ask(&address, Kind::Join(join.clone()), timeout).await? {
                 Answer::Done(_) => return Ok(address),
                 Answer::NotLeader(leader) if leader.raft_addr.is_empty() => return Err(Error::NoLeader),

@@ -19,10 +19,9 @@ use rqlite_base::world::World;
 use rqlite_base::world::disk::read_small;
 
 /// Environment variable with a list of `host:port`, separated by commas. It replaces the DNS look-up.
-const HOSTS: &str = "RQLITE_DISCO_DNS_HOSTS";
+const HOSTS_VARIABLE: &str = "RQLITE_DISCO_DNS_HOSTS";
 
-/// Maximum size of the configuration file in bytes.
-const CONFIG_MAX: u64 = 1 << 20;
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// `-disco-mode`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +32,7 @@ pub enum Mode {
     Etcd,
 }
 
-/// What the command line says about discovery.
+/// The `-disco` flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     pub mode: Mode,
@@ -58,11 +57,11 @@ pub enum Error {
 
 /// Finds the addresses of other nodes.
 pub struct Discovery {
-    source: Source,
-    seen: Mutex<Seen>,
+    source: AddressSource,
+    last_lookup: Mutex<LastLookup>,
 }
 
-enum Source {
+enum AddressSource {
     /// `-join`
     Fixed(Vec<String>),
     /// All addresses of a host name.
@@ -70,15 +69,15 @@ enum Source {
     /// All addresses and ports of a service, from its SRV records.
     DnsSrv { name: String, service: String },
     /// A key in Consul or etcd names the leader.
-    Key(Arc<Registry>),
+    Registry(Arc<Registry>),
 }
 
 /// Results of the look-ups for /status.
 #[derive(Debug, Default)]
-struct Seen {
+struct LastLookup {
     error: Option<String>,
     /// When DNS was last asked, as time since 1970.
-    contact: Option<Duration>,
+    time: Option<Duration>,
     addresses: Option<Vec<String>>,
 }
 
@@ -94,7 +93,7 @@ struct Config {
 impl Discovery {
     /// Creates a discovery that always finds `addresses`.
     pub(crate) fn fixed(addresses: Vec<String>) -> Self {
-        Self { source: Source::Fixed(addresses), seen: Mutex::default() }
+        Self { source: AddressSource::Fixed(addresses), last_lookup: Mutex::default() }
     }
 
     /// Creates the discovery that `options` describe.
@@ -104,42 +103,44 @@ impl Discovery {
         let dns = || parse::<Config>(settings).map_err(|error| ConfigError::Json(error.into()));
         let or_default = |text: String| if text.is_empty() { "rqlite".into() } else { text };
         let source = match options.mode {
-            Mode::Consul => Source::Key(Arc::new(Registry::consul(world, settings, &options.key)?)),
-            Mode::Etcd => Source::Key(Arc::new(Registry::etcd(world, settings, &options.key)?)),
+            Mode::Consul => AddressSource::Registry(Arc::new(Registry::consul(world, settings, &options.key)?)),
+            Mode::Etcd => AddressSource::Registry(Arc::new(Registry::etcd(world, settings, &options.key)?)),
             Mode::Dns => {
                 let Config { name, port, .. } = dns()?;
-                Source::Dns { name: or_default(name), port: if port == 0 { options.port } else { port } }
+                AddressSource::Dns { name: or_default(name), port: if port == 0 { options.port } else { port } }
             }
             Mode::DnsSrv => {
                 let Config { name, service, .. } = dns()?;
-                Source::DnsSrv { name: or_default(name), service: or_default(service) }
+                AddressSource::DnsSrv { name: or_default(name), service: or_default(service) }
             }
         };
-        Ok(Self { source, seen: Mutex::default() })
+        Ok(Self { source, last_lookup: Mutex::default() })
     }
 
     /// Returns the key that names the leader, if there is one.
     pub(crate) fn registry(&self) -> Option<&Arc<Registry>> {
-        if let Source::Key(registry) = &self.source { Some(registry) } else { None }
+        if let AddressSource::Registry(registry) = &self.source { Some(registry) } else { None }
     }
 
     /// Returns the name under which DNS knows all nodes, if there is one.
     pub fn name(&self) -> Option<&str> {
         match &self.source {
-            Source::Dns { name, .. } | Source::DnsSrv { name, .. } => Some(name),
-            Source::Fixed(_) | Source::Key(_) => None,
+            AddressSource::Dns { name, .. } | AddressSource::DnsSrv { name, .. } => Some(name),
+            AddressSource::Fixed(_) | AddressSource::Registry(_) => None,
         }
     }
 
     /// Returns the addresses that other nodes have now.
     pub(crate) async fn look_up(&self, world: &World) -> io::Result<Vec<String>> {
-        let overridden = world.host.env(HOSTS).filter(|hosts| !hosts.is_empty());
-        let (found, is_asked) = match (&self.source, overridden) {
-            (Source::Fixed(addresses), _) => return Ok(addresses.clone()),
-            (Source::Dns { .. }, Some(hosts)) => (given(&hosts), false),
-            (Source::Dns { name, port }, None) => (addresses(world, &format!("{name}:{port}")).await, true),
-            (Source::DnsSrv { name, service }, _) => (service_addresses(world, &record(service, name)).await, true),
-            (Source::Key(registry), _) => {
+        let overridden = world.host.env(HOSTS_VARIABLE).filter(|hosts| !hosts.is_empty());
+        let (found, used_dns) = match (&self.source, overridden) {
+            (AddressSource::Fixed(addresses), _) => return Ok(addresses.clone()),
+            (AddressSource::Dns { .. }, Some(hosts)) => (parse_hosts(&hosts), false),
+            (AddressSource::Dns { name, port }, None) => (addresses(world, &format!("{name}:{port}")).await, true),
+            (AddressSource::DnsSrv { name, service }, _) => {
+                (service_addresses(world, &record(service, name)).await, true)
+            }
+            (AddressSource::Registry(registry), _) => {
                 let leader = registry.read().await.map_err(io::Error::other)?;
                 return Ok(leader.map(|leader| leader.addr).into_iter().collect());
             }
@@ -149,16 +150,16 @@ impl Discovery {
             addresses.dedup();
             addresses
         });
-        let mut seen = self.seen.lock();
-        if is_asked {
-            seen.contact = Some(world.clock.unix_now());
+        let mut last_lookup = self.last_lookup.lock();
+        if used_dns {
+            last_lookup.time = Some(world.clock.unix_now());
         }
-        seen.error = found.as_ref().err().map(ToString::to_string);
+        last_lookup.error = found.as_ref().err().map(ToString::to_string);
         if let Ok(addresses) = &found
-            && seen.addresses.as_ref() != Some(addresses)
+            && last_lookup.addresses.as_ref() != Some(addresses)
         {
             tracing::info!("discovery found these addresses of nodes: [{}]", addresses.join(" "));
-            seen.addresses = Some(addresses.clone());
+            last_lookup.addresses = Some(addresses.clone());
         }
         found
     }
@@ -166,22 +167,22 @@ impl Discovery {
     /// Returns the object for /status; `None` if the addresses are fixed.
     pub fn status(&self) -> Option<Value> {
         let mut status = match &self.source {
-            Source::Fixed(_) => return None,
-            Source::Key(registry) => return Some(registry.status()),
-            Source::Dns { name, port } => json!({"mode": "dns", "name": name, "port": port}),
+            AddressSource::Fixed(_) => return None,
+            AddressSource::Registry(registry) => return Some(registry.status()),
+            AddressSource::Dns { name, port } => json!({"mode": "dns", "name": name, "port": port}),
             // Quirk: the key ends with a colon, as in rqlite.
-            Source::DnsSrv { name, service } => {
+            AddressSource::DnsSrv { name, service } => {
                 json!({"mode": "dns-srv", "name": name, "service": service, "dns_name:": record(service, name)})
             }
         };
-        let seen = self.seen.lock();
-        if let Some(error) = &seen.error {
+        let last_lookup = self.last_lookup.lock();
+        if let Some(error) = &last_lookup.error {
             status["last_error"] = json!(error);
         }
-        if let Some(contact) = seen.contact {
-            status["last_contact"] = json!(go::time::rfc3339(Some(contact)));
+        if let Some(time) = last_lookup.time {
+            status["last_contact"] = json!(go::time::rfc3339(Some(time)));
         }
-        if let Some(addresses) = &seen.addresses {
+        if let Some(addresses) = &last_lookup.addresses {
             status["last_addresses"] = json!(addresses);
         }
         Some(status)
@@ -193,7 +194,7 @@ fn read(world: &World, options: &Options) -> io::Result<String> {
     let file = options.file.reveal();
     match world.disk.stat(file) {
         Ok(stat) if !stat.is_dir && !options.config.is_empty() => {
-            if stat.size > CONFIG_MAX {
+            if stat.size > CONFIG_BYTES_MAX {
                 return Err(io::Error::other(format!("{}: the file is too large", file.display())));
             }
             let bytes = read_small(&*world.disk, file)?.unwrap_or_default();
@@ -219,10 +220,10 @@ async fn service_addresses(world: &World, record: &str) -> io::Result<Vec<String
     Ok(found)
 }
 
-fn given(hosts: &str) -> io::Result<Vec<String>> {
+fn parse_hosts(hosts: &str) -> io::Result<Vec<String>> {
     let address = |host: &str| match go::split_host_port(host.trim()) {
         Some(_) => Ok(host.trim().to_string()),
-        None => Err(io::Error::other(format!("{HOSTS}: invalid address {host}"))),
+        None => Err(io::Error::other(format!("{HOSTS_VARIABLE}: invalid address {host}"))),
     };
     hosts.split(',').map(address).collect()
 }
@@ -233,30 +234,30 @@ mod tests {
 
     #[test]
     fn hosts_are_taken_as_they_are() {
-        assert_eq!(given("localhost:1, h:2").unwrap(), ["localhost:1", "h:2"]);
-        assert_eq!(given("h:1,h").unwrap_err().to_string(), "RQLITE_DISCO_DNS_HOSTS: invalid address h");
+        assert_eq!(parse_hosts("localhost:1, h:2").unwrap(), ["localhost:1", "h:2"]);
+        assert_eq!(parse_hosts("h:1,h").unwrap_err().to_string(), "RQLITE_DISCO_DNS_HOSTS: invalid address h");
     }
 
     #[test]
-    fn status_is_as_the_reference_shows_it() {
+    fn status_is_as_rqlite_shows_it() {
         let addresses = Some(vec!["127.0.0.1:1".to_string()]);
-        let seen = Seen { addresses, ..Seen::default() };
+        let last_lookup = LastLookup { addresses, ..LastLookup::default() };
         check(
-            Source::Dns { name: "foo.local".into(), port: 1234 },
-            seen,
+            AddressSource::Dns { name: "foo.local".into(), port: 1234 },
+            last_lookup,
             json!({"last_addresses": ["127.0.0.1:1"], "mode": "dns", "name": "foo.local", "port": 1234}),
         );
-        let seen = Seen { error: Some("no".into()), contact: Some(Duration::from_secs(1)), addresses: None };
+        let last_lookup = LastLookup { error: Some("no".into()), time: Some(Duration::from_secs(1)), addresses: None };
         check(
-            Source::DnsSrv { name: "n".into(), service: "s".into() },
-            seen,
+            AddressSource::DnsSrv { name: "n".into(), service: "s".into() },
+            last_lookup,
             json!({"mode": "dns-srv", "name": "n", "service": "s", "dns_name:": "_s._tcp.n", "last_error": "no",
                    "last_contact": "1970-01-01T00:00:01Z"}),
         );
 
         #[track_caller]
-        fn check(source: Source, seen: Seen, want: Value) {
-            assert_eq!(Discovery { source, seen: Mutex::new(seen) }.status(), Some(want));
+        fn check(source: AddressSource, last_lookup: LastLookup, want: Value) {
+            assert_eq!(Discovery { source, last_lookup: Mutex::new(last_lookup) }.status(), Some(want));
         }
     }
 }

@@ -20,10 +20,10 @@ use rqlite_base::world::{World, spawn};
 use rqlite_store::{Node, Store, members};
 
 /// How long to wait for an HTTP answer from a join address. The Raft port of a node gives none.
-const PROBE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a member waits for its leader if it can't reach the nodes that it joined through.
-const LEADER: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the command line says about the cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -98,7 +98,7 @@ pub fn form<'a>(
         if has_peers {
             if !options.voter && store.is_voter() {
                 tracing::warn!(
-                    "-raft-non-voter has no effect: this node has had a vote since it joined. To take it away, remove the node from \
+                    "-raft-non-voter has no effect: this node joined as a voter. To make it a read replica, remove the node from \
                      the cluster, empty its data directory, and let it join again"
                 );
             }
@@ -126,12 +126,12 @@ pub fn form<'a>(
             let joined = tokio::select! {
                 biased;
                 joined = joining.run(client, &options.join) => joined,
-                never = warn_of_silence(store) => never,
+                never = warn_if_not_contacted(store) => never,
             };
             // The nodes that a member once joined through may be gone. A leader only calls its members, so this node still is one.
             if has_peers
                 && matches!(joined, Err(join::Failed::Unreachable))
-                && bootstrap::wait_for_leader(store, LEADER).await
+                && bootstrap::wait_for_leader(store, LEADER_TIMEOUT).await
             {
                 return Ok(());
             }
@@ -147,8 +147,7 @@ pub fn form<'a>(
             tracing::warn!("`-bootstrap-expect` has no effect without `-join`, so this node doesn't wait for others");
         }
         tracing::info!("forming a new cluster, which has only this node so far");
-        let node = store.node();
-        Ok(store.bootstrap(BTreeMap::from([(node.0, node.1)])).await?)
+        Ok(store.bootstrap(BTreeMap::from([store.node()])).await?)
     })
 }
 
@@ -156,17 +155,16 @@ fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {
     let (id, Node { raft_addr, http_addr, instance, .. }) = store.node();
     let (voter, engine, run) = (options.voter, store.identity().engine().into(), store.identity().hello().run);
     let join = Join { id, raft_addr, http_addr, voter, engine, is_empty: !has_peers, instance, run };
-    let (attempts, interval) = (options.join_attempts, options.join_interval);
-    Joining { join, attempts, interval, told: Default::default() }
+    Joining { join, attempts: options.join_attempts, interval: options.join_interval, logged: Default::default() }
 }
 
 /// Warns if no leader has called this node after some time. A leader that can't do that waits for ten minutes before it
 /// refuses the node. Never returns.
-async fn warn_of_silence<T>(store: &Store) -> T {
-    sleep(LEADER).await;
+async fn warn_if_not_contacted<T>(store: &Store) -> T {
+    sleep(LEADER_TIMEOUT).await;
     if store.last_contact().is_none() {
         tracing::warn!(
-            "no leader has called this node for {LEADER:?}; if the nodes of -join are running, check that they can reach \
+            "no leader has called this node for {LEADER_TIMEOUT:?}; if the nodes of -join are running, check that they can reach \
              this one at {} (-raft-adv-addr)",
             store.node().1.raft_addr
         );
@@ -184,5 +182,5 @@ async fn serves_http(world: &World, address: &str) -> bool {
         stream.read_exact(&mut start).await.ok()?;
         Some(&start == b"HTTP/")
     };
-    timeout(PROBE, probe).await.ok().flatten().unwrap_or(false)
+    timeout(PROBE_TIMEOUT, probe).await.ok().flatten().unwrap_or(false)
 }

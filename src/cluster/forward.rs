@@ -40,13 +40,12 @@ use rqlite_storage::command::{BODY_MAX, Execute};
 use rqlite_store::{self as store, Store};
 
 /// Longest wait for the next piece of a body.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a batch of queued writes may take to arrive. The other node waits for less.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum size of a chunk in bytes.
-const CHUNK: usize = 256 << 10;
+const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum size of a batch of queued writes in bytes. `queue` refuses requests that wouldn't fit, since encoded statements
 /// can be larger than their body.
@@ -65,12 +64,12 @@ const HEADERS: [&str; 9] = [
     "x-rqlite-served-by",
 ];
 
-/// How long a node waits for another one that answers a request.
+/// Timeouts of a forwarded request.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
     /// How long connecting may take.
     pub connecting: Duration,
-    /// How long the other node may work on the request after it was sent. `None`: as long as it shows that it does.
+    /// How long the other node may work on the request after it was sent. `None`: as long as it sends keep-alives.
     pub working: Option<Duration>,
 }
 
@@ -101,7 +100,7 @@ impl Client {
         let forward = Forward {
             method: head.method.to_string(),
             path_and_query,
-            headers: pick(&head.headers),
+            headers: encode_headers(&head.headers),
             client,
             is_http_10,
         };
@@ -130,13 +129,13 @@ impl Client {
         let mut response = Response::new(self.body(address, connection));
         *response.status_mut() = StatusCode::from_u16(forwarded.status as u16)
             .map_err(|_| peer::Error::Protocol("the answer has no valid status"))?;
-        *response.headers_mut() = headers(&forwarded.headers);
+        *response.headers_mut() = decode_headers(&forwarded.headers);
         Ok(response)
     }
 
-    /// Asks the node at `address` to write `execute`, an encoded [`Execute`], if it leads. `credentials` and `client` are those of
-    /// the client that sent the writes. The other node has to take the batch within `limit`. Then it may write as long as
-    /// it shows that it works. `moved`: see [`Client::connect`].
+    /// Asks the node at `address` to write `execute`, an encoded [`Execute`], if it leads. `credentials` and `client`
+    /// are those of the client that sent the writes. The other node must receive the batch within `limit`, and may then
+    /// take as long as it sends keep-alives. `moved`: see [`Client::connect`].
     ///
     /// Errors: [`Error::NotSent`], [`Error::Moved`], [`Error::Refused`] and [`Error::Unauthorized`]: nothing was
     ///         written; any other error: the outcome is unknown.
@@ -229,7 +228,7 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
     // The API may answer before it has read the whole body. The rest of the body is then received and dropped, because
     // the other node listens for the answer only after it has sent everything. An error here drops the request with its
     // body unfinished.
-    let mut shown = Instant::now();
+    let mut last_keep_alive = Instant::now();
     loop {
         let part = tokio::select! {
             biased;
@@ -237,7 +236,7 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
                 answered = Some(response);
                 continue;
             }
-            part = timeout(IDLE, connection.next_part()) => part.map_err(|_| peer::Error::Timeout)??,
+            part = timeout(IDLE_TIMEOUT, connection.next_part()) => part.map_err(|_| peer::Error::Timeout)??,
         };
         let bytes = match part {
             Received::Chunk(bytes) => bytes,
@@ -252,11 +251,11 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
                 _ = sender.send(bytes) => {}
             }
         });
-        // The API may take long for its pieces, for example because of a slow disk. The other node may have sent the last
-        // one already, and listen.
-        while timeout_at(shown + KEEP_ALIVE_INTERVAL, taking.as_mut()).await.is_err() {
+        // The API may be slow to read the body, for example because of a slow disk. The other node may have sent the
+        // last chunk already, and be waiting for keep-alives.
+        while timeout_at(last_keep_alive + KEEP_ALIVE_INTERVAL, taking.as_mut()).await.is_err() {
             connection.try_working();
-            shown = Instant::now();
+            last_keep_alive = Instant::now();
         }
     }
     drop(sender);
@@ -264,11 +263,10 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
         Some(answered) => answered,
         None => connection.while_working(answering).await?,
     };
-    let encode = |kind| Bytes::from(proto::Answer { kind: Some(kind) }.encode_to_vec());
     match answered {
         Ok(response) => {
             let (head, body) = response.into_parts();
-            let forwarded = Forwarded { status: head.status.as_u16().into(), headers: pick(&head.headers) };
+            let forwarded = Forwarded { status: head.status.as_u16().into(), headers: encode_headers(&head.headers) };
             connection.begin_reply(encode(Answer::Forwarded(forwarded))).await?;
             send(connection, body).await
         }
@@ -278,19 +276,19 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
     }
 }
 
-/// Writes the batch that comes over `connection`. The batch is received only when it is its turn, so that few batches
+/// Writes the batch that comes over `connection`. It is received only with one of the `permits`, so that few batches
 /// are in memory at once.
 pub(super) async fn serve_write(
     connection: &mut Connection,
     store: &Store,
-    turns: &Semaphore,
+    permits: &Semaphore,
     is_allowed: bool,
 ) -> Result<(), peer::Error> {
-    // A batch that isn't allowed is not kept, so it needs no turn.
-    let _turn = match is_allowed {
-        // The batches before it may take long.
-        true => Some(connection.while_working(turns.acquire()).await?.expect("the semaphore is never closed")),
-        false => None,
+    // A batch that isn't allowed is discarded, so it needs no permit.
+    let _permit = if is_allowed {
+        Some(connection.while_working(permits.acquire()).await?.expect("the semaphore is never closed"))
+    } else {
+        None
     };
     let (mut bytes, mut crc32c) = (BytesMut::new(), 0);
     let receiving = async {
@@ -312,8 +310,7 @@ pub(super) async fn serve_write(
     };
     let sum = timeout(BATCH_TIMEOUT, receiving).await.map_err(|_| peer::Error::Timeout)??;
     if !is_allowed {
-        let answer = Answer::Unauthorized(proto::Unauthorized {});
-        return connection.reply(Ok(proto::Answer { kind: Some(answer) }.encode_to_vec().into())).await;
+        return connection.reply(Ok(encode(Answer::Unauthorized(proto::Unauthorized {})))).await;
     }
     let execute = Execute::decode(bytes.freeze()).ok();
     // Once the batch is in the log, every node has to be able to read it.
@@ -330,7 +327,11 @@ pub(super) async fn serve_write(
         Err(error) if error.is_refusal() => Answer::Refused(proto::Refused { text: error.to_string() }),
         Err(error) => Answer::Failed(proto::Failed { text: error.to_string(), in_use: false }),
     };
-    connection.reply(Ok(proto::Answer { kind: Some(answer) }.encode_to_vec().into())).await
+    connection.reply(Ok(encode(answer))).await
+}
+
+pub(super) fn encode(answer: Answer) -> Bytes {
+    proto::Answer { kind: Some(answer) }.encode_to_vec().into()
 }
 
 /// Sends a body in chunks. If the body breaks off, its end is not sent, so the receiver notices.
@@ -346,9 +347,9 @@ async fn send_pieces(connection: &mut Connection, body: Body) -> Result<u32, pee
     while let Some(bytes) = next(connection, &mut body).await? {
         let mut bytes = bytes.map_err(|error| peer::Error::Broken(io::Error::other(error)))?;
         while !bytes.is_empty() {
-            let chunk = bytes.split_to(bytes.len().min(CHUNK));
+            let chunk = bytes.split_to(bytes.len().min(CHUNK_BYTES_MAX));
             crc32c = crc32c::crc32c_append(crc32c, &chunk);
-            timeout(IDLE, connection.chunk(chunk)).await.map_err(|_| peer::Error::Timeout)??;
+            timeout(IDLE_TIMEOUT, connection.chunk(chunk)).await.map_err(|_| peer::Error::Timeout)??;
         }
     }
     Ok(crc32c)
@@ -360,14 +361,14 @@ async fn next<S: Stream + Unpin>(connection: &mut Connection, body: &mut S) -> R
         return Ok(next);
     }
     // Earlier pieces may still be in the buffer. The other node must not wait for them until the next piece comes.
-    timeout(IDLE, connection.flush()).await.map_err(|_| peer::Error::Timeout)??;
+    timeout(IDLE_TIMEOUT, connection.flush()).await.map_err(|_| peer::Error::Timeout)??;
     connection.while_working(body.next()).await
 }
 
 fn request(forward: Forward, body: Body) -> Option<Request> {
     let mut request =
         hyper::Request::builder().method(forward.method.as_str()).uri(forward.path_and_query).body(body).ok()?;
-    *request.headers_mut() = headers(&forward.headers);
+    *request.headers_mut() = decode_headers(&forward.headers);
     if forward.is_http_10 {
         *request.version_mut() = Version::HTTP_10;
     }
@@ -377,7 +378,7 @@ fn request(forward: Forward, body: Body) -> Option<Request> {
     Some(request)
 }
 
-fn pick(headers: &HeaderMap) -> Vec<Header> {
+fn encode_headers(headers: &HeaderMap) -> Vec<Header> {
     let header = |name: &str| {
         let value = headers.get(name)?;
         Some(Header { name: name.into(), value: value.as_bytes().to_vec().into() })
@@ -385,7 +386,7 @@ fn pick(headers: &HeaderMap) -> Vec<Header> {
     HEADERS.iter().filter_map(|name| header(name)).collect()
 }
 
-fn headers(picked: &[Header]) -> HeaderMap {
+fn decode_headers(picked: &[Header]) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for Header { name, value } in picked {
         // A newer version may send other headers, or invalid values. They are ignored.

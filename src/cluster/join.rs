@@ -13,17 +13,16 @@ use super::proto::Join;
 use rqlite_peer as peer;
 
 /// How long one attempt may take. A node that joins as a voter first receives all data, which takes long.
-const PATIENCE: Duration = Duration::from_secs(600);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Remembers what was logged, so that attempts which fail in the same way aren't logged again.
+/// The last message on each topic, so that attempts which fail in the same way are logged once.
 #[derive(Debug, Default)]
-pub(crate) struct Told(Mutex<BTreeMap<String, String>>);
+pub(crate) struct LastLogged(Mutex<BTreeMap<String, String>>);
 
-impl Told {
-    /// Whether the last text about `what` was another one. Notes `text` as the last one.
-    pub(crate) fn is_new(&self, what: &str, text: &str) -> bool {
-        let last = self.0.lock().insert(what.into(), text.into());
-        last.as_deref() != Some(text)
+impl LastLogged {
+    /// Records `message` as the last one on `topic`. Returns whether it differs from the one before.
+    pub(crate) fn is_new(&self, topic: &str, message: &str) -> bool {
+        self.0.lock().insert(topic.into(), message.into()).as_deref() != Some(message)
     }
 }
 
@@ -33,7 +32,7 @@ pub(crate) struct Joining {
     pub(crate) join: Join,
     pub(crate) attempts: u64,
     pub(crate) interval: Duration,
-    pub(crate) told: Told,
+    pub(crate) logged: LastLogged,
 }
 
 /// Why this node could not join a cluster.
@@ -42,7 +41,7 @@ pub enum Failed {
     /// All attempts have failed.
     #[error("failed to join cluster")]
     Attempts,
-    /// The same, and nobody has refused this node in the last one.
+    /// All attempts have failed, and the last one reached no leader.
     #[error("failed to join cluster")]
     Unreachable,
     /// Another running process uses this node's id, so this process must stop.
@@ -50,16 +49,16 @@ pub enum Failed {
     InUse(String),
 }
 
-/// What came of a round.
+/// Outcome of asking each address once.
 #[derive(PartialEq)]
-enum Round {
+enum RoundOutcome {
     Joined,
     Refused,
     Unreachable,
 }
 
-/// Whether nobody has answered who could have refused this node.
-fn is_silence(error: &Error) -> bool {
+/// Whether the request reached no node that could have refused it.
+fn is_unreachable(error: &Error) -> bool {
     use peer::Error::{Broken, Dial, Timeout};
     matches!(error, Error::NoLeader | Error::Peer(Dial { .. } | Broken(_) | Timeout))
 }
@@ -70,9 +69,9 @@ impl Joining {
         let mut failed = Failed::Attempts;
         for attempt in 1..=self.attempts {
             failed = match self.ask_all(client, addresses).await? {
-                Round::Joined => return Ok(()),
-                Round::Refused => Failed::Attempts,
-                Round::Unreachable => Failed::Unreachable,
+                RoundOutcome::Joined => return Ok(()),
+                RoundOutcome::Refused => Failed::Attempts,
+                RoundOutcome::Unreachable => Failed::Unreachable,
             };
             if attempt < self.attempts {
                 let interval = rqlite_base::go::Duration::from_millis(self.interval.as_millis() as i64);
@@ -91,16 +90,16 @@ impl Joining {
     ///
     /// Errors: [`Failed::InUse`].
     pub(crate) async fn round(&self, client: &Client, addresses: &[String]) -> Result<bool, Failed> {
-        Ok(self.ask_all(client, addresses).await? == Round::Joined)
+        Ok(self.ask_all(client, addresses).await? == RoundOutcome::Joined)
     }
 
-    async fn ask_all(&self, client: &Client, addresses: &[String]) -> Result<Round, Failed> {
-        let mut round = Round::Unreachable;
+    async fn ask_all(&self, client: &Client, addresses: &[String]) -> Result<RoundOutcome, Failed> {
+        let mut round = RoundOutcome::Unreachable;
         for address in addresses {
-            match client.join(address, self.join.clone(), PATIENCE).await {
+            match client.join(address, self.join.clone(), ATTEMPT_TIMEOUT).await {
                 Ok(_) => {
                     tracing::info!("successfully joined cluster at {address}");
-                    return Ok(Round::Joined);
+                    return Ok(RoundOutcome::Joined);
                 }
                 Err(Error::InUse(why)) => return Err(Failed::InUse(why)),
                 Err(error) => {
@@ -108,11 +107,11 @@ impl Joining {
                         Error::Unauthorized if !client.has_credentials() => " (did you forget to set -join-as?)",
                         _ => "",
                     };
-                    if !is_silence(&error) {
-                        round = Round::Refused;
+                    if !is_unreachable(&error) {
+                        round = RoundOutcome::Refused;
                     }
                     let text = format!("failed to join via node at {address}: {error}{hint}");
-                    if self.told.is_new(address, &text) {
+                    if self.logged.is_new(address, &text) {
                         tracing::warn!("{text}");
                     }
                 }

@@ -9,15 +9,15 @@ use tokio::time::{Instant, sleep};
 use super::client::{self, Client};
 use rqlite_store::Store;
 
-/// How long to wait until the cluster has a leader, and then until this node knows that it was removed.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Timeout of each step: finding a leader, the request for removal, and the end of this node's leadership.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many times a node asks to be removed, and the pause after each attempt.
-const TRIES: usize = 5;
-const RETRY: Duration = Duration::from_millis(250);
+const ATTEMPTS: usize = 5;
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long another node may take to become the leader.
-const STEP_DOWN: Duration = Duration::from_secs(5);
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the command line says about stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,15 +48,15 @@ pub async fn leave(store: &Store, client: &Client, options: Options) -> Result<(
         remove(store, client).await.map_err(Failed)?;
         tracing::info!("this node has left the cluster");
         // A leader has to let another node take over. A follower gets no more entries, so it may never learn of its removal.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + LEAVE_TIMEOUT;
         while store.is_leader() && Instant::now() < deadline {
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
     let is_alone = store.members().len() <= 1;
     if options.step_down && store.is_leader() && !is_alone {
         tracing::info!("stepping down as Leader before shutdown");
-        if let Err(error) = store.step_down(None, STEP_DOWN).await {
+        if let Err(error) = store.step_down(None, STEP_DOWN_TIMEOUT).await {
             tracing::warn!(
                 "no other node took over leadership: {error}; this node stops anyway, and the others elect a leader"
             );
@@ -67,20 +67,20 @@ pub async fn leave(store: &Store, client: &Client, options: Options) -> Result<(
 
 async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
     let (id, _) = store.node();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + LEAVE_TIMEOUT;
     let mut last_error = RemoveError::NoLeader;
-    for attempt in 0..TRIES {
+    for attempt in 0..ATTEMPTS {
         // A leader that removes itself may be replaced before the removal is committed. It may never hear who leads
         // then, so it asks the other members, too.
         let others = store.members().into_iter().filter(|member| member.id != id).map(|member| member.node.raft_addr);
         let others: Vec<String> = others.collect();
         let leader = leader(store, deadline).await.or_else(|| others.get(attempt % others.len().max(1)).cloned());
         let Some(leader) = leader else { break };
-        match client.remove(&leader, &id, PATIENCE).await {
+        match client.remove(&leader, &id, LEAVE_TIMEOUT).await {
             Ok(()) => return Ok(()),
             Err(error) => last_error = error.into(),
         }
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
     Err(last_error)
 }
@@ -93,6 +93,6 @@ async fn leader(store: &Store, deadline: Instant) -> Option<String> {
         if Instant::now() >= deadline {
             return None;
         }
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }

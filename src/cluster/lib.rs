@@ -1,6 +1,5 @@
-//! Requests between nodes, except for Raft's own: nodes join and leave, and what only the leader can do is forwarded to
-//! it. Beside them are the two services that only add to the store: queued writes ([`queue`]) and change data capture
-//! ([`cdc`]).
+//! Requests between nodes, except for Raft's own: nodes join and leave, and requests that need the leader are forwarded
+//! to it. Two services on top of the store are here too: queued writes ([`queue`]) and change data capture ([`cdc`]).
 //!
 //! ```text
 //!  form ─► join, or bootstrap ─► client ═► service ─► store::members ─► Raft

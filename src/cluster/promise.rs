@@ -15,12 +15,11 @@ use rqlite_base::world::disk::{read_small, replace_small};
 
 /// How long a node that has agreed to form a cluster with some nodes agrees to no others. The cluster is formed long before
 /// that, or not at all.
-const LASTS: Duration = Duration::from_secs(15);
+const PROMISE_DURATION: Duration = Duration::from_secs(15);
 
 /// The instance of each node, by its id.
 pub(crate) type Nodes = BTreeMap<String, String>;
 
-/// What this node has promised; see the module documentation.
 pub(crate) struct Promise {
     disk: Arc<dyn Disk>,
     file: PathBuf,
@@ -35,8 +34,8 @@ impl Promise {
         Self { disk, file: data_dir.join("forming.json"), started: Instant::now(), made: None }
     }
 
-    /// Agrees to form a cluster of `nodes`. Returns false if this node has agreed to another one a moment ago: otherwise both
-    /// could come into being, each with a majority that includes this node.
+    /// Agrees to form a cluster of `nodes`. Returns false if this node has recently agreed to another one: otherwise
+    /// both could form, each with a quorum that includes this node.
     pub(crate) fn make(&mut self, nodes: Nodes) -> io::Result<bool> {
         let made = match self.made.take() {
             // How long ago the last process has promised this isn't known. The clock may have been set meanwhile.
@@ -44,7 +43,7 @@ impl Promise {
             made => made,
         };
         let is_same = made.as_ref().is_some_and(|(_, others)| *others == nodes);
-        if !is_same && made.as_ref().is_some_and(|(at, _)| at.elapsed() < LASTS) {
+        if !is_same && made.as_ref().is_some_and(|(at, _)| at.elapsed() < PROMISE_DURATION) {
             self.made = made;
             return Ok(false);
         }
@@ -78,15 +77,15 @@ mod tests {
         let (one, other) = (nodes(&["a", "b", "c"]), nodes(&["b", "d", "e"]));
         let mut promise = start();
         assert!(promise.make(one.clone()).unwrap());
-        sleep(LASTS / 2).await;
+        sleep(PROMISE_DURATION / 2).await;
         assert!(!promise.make(other.clone()).unwrap());
         assert!(promise.make(one.clone()).unwrap());
         // The node is restarted while the cluster forms.
         let mut promise = start();
         assert!(!promise.make(other.clone()).unwrap());
-        sleep(LASTS / 2).await;
+        sleep(PROMISE_DURATION / 2).await;
         assert!(!promise.make(other.clone()).unwrap());
-        sleep(LASTS / 2).await;
+        sleep(PROMISE_DURATION / 2).await;
         assert!(promise.make(other.clone()).unwrap());
         assert!(!start().make(one).unwrap());
     }

@@ -30,10 +30,9 @@ use rqlite_net::auth::Credentials;
 use rqlite_storage::command::{Author, Execute, Statements};
 use rqlite_store::{self as store, Store};
 
-/// Pause before a batch is tried again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Size from which on a batch takes no more requests, in bytes.
+/// A batch of this size takes no more requests.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// Maximum size of the encoded statements of one request, in bytes. A leader refuses a batch with a larger one.
@@ -44,12 +43,12 @@ pub const REQUEST_BYTES_MAX: usize = cluster::forward::BATCH_MAX - BATCH_BYTES;
 /// Source: `docs/reference/server.md`.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a batch is tried again while the leader refuses its user. This node has let the user in, so an operator is
-/// probably changing the `-auth` files, one node after the other.
-const DISAGREEMENT: Duration = Duration::from_secs(30);
+/// How long a batch is retried while the leader refuses its user. This node has accepted the user, so an operator is
+/// probably updating the `-auth` files node by node.
+const UNAUTHORIZED_GRACE: Duration = Duration::from_secs(30);
 
 /// How long a node that stops tries to write what is queued.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The `-write-queue` flags.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,14 +66,15 @@ pub struct Options {
 /// The queue of writes. `H` is a value that is kept until the request is written, such as its reserved memory.
 pub struct Queue<H> {
     pub options: Options,
-    intake: Mutex<Intake<H>>,
+    producer: Mutex<Producer<H>>,
     written: Arc<AtomicI64>,
     metrics: Arc<Metrics>,
     runner: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The entrance of the queue. It has one lock, so that the requests are queued in the order of their numbers.
-struct Intake<H> {
+/// The sending side of the queue. One lock covers both fields, so that requests are queued in the order of their
+/// numbers.
+struct Producer<H> {
     /// `None` once the queue is closed.
     sender: Option<mpsc::Sender<Queued<H>>>,
     next: i64,
@@ -83,7 +83,6 @@ struct Intake<H> {
 /// A request that is queued.
 pub struct Request<H> {
     pub statements: Statements,
-    /// Who has sent it.
     pub credentials: Option<Credentials>,
     pub author: Author,
     /// Receives the outcome. Dropped if the queue ends before the request is written.
@@ -132,23 +131,23 @@ impl<H: Send + 'static> Queue<H> {
         let runner =
             Runner { store, client, options: options.clone(), written: written.clone(), metrics: metrics.clone() };
         let runner = spawn(runner.run(receiver));
-        let intake = Mutex::new(Intake { sender: Some(sender), next: first });
-        Self { options, intake, written, metrics, runner: Mutex::new(Some(runner)) }
+        let producer = Mutex::new(Producer { sender: Some(sender), next: first });
+        Self { options, producer, written, metrics, runner: Mutex::new(Some(runner)) }
     }
 
     /// Adds a request to the queue, and returns its sequence number. Returns `None` if the queue is closed, or is still
-    /// full after `patience`.
-    pub async fn push(&self, request: Request<H>, patience: Duration) -> Option<i64> {
-        let sender = self.intake().sender.clone()?;
-        let place = match sender.try_reserve() {
-            Ok(place) => place,
-            Err(_) => timeout(patience, sender.reserve()).await.ok()?.ok()?,
+    /// full after `wait_max`.
+    pub async fn push(&self, request: Request<H>, wait_max: Duration) -> Option<i64> {
+        let sender = self.producer.lock().sender.clone()?;
+        let slot = match sender.try_reserve() {
+            Ok(slot) => slot,
+            Err(_) => timeout(wait_max, sender.reserve()).await.ok()?.ok()?,
         };
-        let mut intake = self.intake();
-        let sequence_number = intake.next;
-        intake.next += 1;
+        let mut producer = self.producer.lock();
+        let sequence_number = producer.next;
+        producer.next += 1;
         self.metrics.queue.objects_rx.increment();
-        place.send(Queued { request, sequence_number });
+        slot.send(Queued { request, sequence_number });
         Some(sequence_number)
     }
 
@@ -157,21 +156,17 @@ impl<H: Send + 'static> Queue<H> {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// Closes the queue for new requests, and waits until the others are written, but not longer than [`DRAIN`].
+    /// Closes the queue for new requests, and waits until the others are written, but not longer than [`DRAIN_TIMEOUT`].
     pub async fn close(&self) {
-        self.intake().sender = None;
+        self.producer.lock().sender = None;
         let runner = self.runner.lock().take();
         if let Some(runner) = runner
-            && timeout(DRAIN, runner).await.is_err()
+            && timeout(DRAIN_TIMEOUT, runner).await.is_err()
         {
             tracing::warn!(
-                "the node is stopping, and not all queued writes were written within {DRAIN:?}: the rest may be lost"
+                "the node is stopping, and not all queued writes were written within {DRAIN_TIMEOUT:?}: the rest may be lost"
             );
         }
-    }
-
-    fn intake(&self) -> parking_lot::MutexGuard<'_, Intake<H>> {
-        self.intake.lock()
     }
 }
 
@@ -211,16 +206,15 @@ impl<H> Batch<H> {
     }
 }
 
-/// When the leader first refused the user of a batch. That user was let in by this node, so the leader may only have an
-/// older `-auth` file.
+/// When the leader first refused the user of a batch.
 #[derive(Default)]
-struct Disagreement(Option<Instant>);
+struct UnauthorizedSince(Option<Instant>);
 
-impl Disagreement {
-    /// Whether `error` is another refusal of the user, and the first one is longer ago than [`DISAGREEMENT`].
-    fn lasts(&mut self, error: &Error) -> bool {
+impl UnauthorizedSince {
+    /// Whether `error` is another refusal of the user, and the first one is longer ago than [`UNAUTHORIZED_GRACE`].
+    fn has_expired(&mut self, error: &Error) -> bool {
         matches!(error, Error::Remote(cluster::client::Error::Unauthorized))
-            && self.0.get_or_insert_with(Instant::now).elapsed() > DISAGREEMENT
+            && self.0.get_or_insert_with(Instant::now).elapsed() > UNAUTHORIZED_GRACE
     }
 }
 
@@ -236,15 +230,11 @@ struct Runner {
 impl Runner {
     async fn run<H>(self, mut queue: mpsc::Receiver<Queued<H>>) {
         // A request that was taken from the queue, but comes from another user. It begins the next batch.
-        let mut left = None;
+        let mut carried_over = None;
         let mut last = None;
         loop {
-            let Some(first) = (match left.take() {
-                Some(left) => Some(left),
-                None => queue.recv().await,
-            }) else {
-                return;
-            };
+            let first = if carried_over.is_some() { carried_over.take() } else { queue.recv().await };
+            let Some(first) = first else { return };
             let follows = last.is_none_or(|last| first.sequence_number == last + 1);
             assert!(follows, "a batch of queued writes was lost or overtaken");
             let deadline = Instant::now() + self.options.timeout;
@@ -257,7 +247,7 @@ impl Runner {
                 };
                 match next {
                     Ok(Some(next)) if next.request.credentials != batch.credentials => {
-                        left = Some(next);
+                        carried_over = Some(next);
                         break;
                     }
                     Ok(Some(next)) => batch.add(next),
@@ -301,8 +291,8 @@ impl Runner {
         counters.queued_executions_num_stmts_tx.add(statements.len());
         let request = Execute { statements, transaction: self.options.transaction };
         // The last error in the log. It isn't repeated at each attempt.
-        let mut told = String::new();
-        let mut disagreement = Disagreement::default();
+        let mut last_logged = String::new();
+        let mut unauthorized = UnauthorizedSince::default();
         loop {
             let error = match self.send(&request, &credentials, author).await {
                 // As in rqlite, clients don't learn which statements failed.
@@ -319,7 +309,7 @@ impl Runner {
                 Error::Remote(cluster::client::Error::Moved(_)) => counters.queued_executions_not_leader.increment(),
                 _ => counters.queued_executions_unknown_error.increment(),
             }
-            if disagreement.lasts(&error) {
+            if unauthorized.has_expired(&error) {
                 let user = credentials.as_ref().map_or("", |credentials| &credentials.username);
                 tracing::error!(
                     "queued writes are lost, because the leader doesn't let user {user:?} write: use the same -auth \
@@ -332,11 +322,11 @@ impl Runner {
                 return Err(error);
             }
             let text = error.to_string();
-            if text != told {
+            if text != last_logged {
                 tracing::warn!("cannot write queued writes: {text}; trying again until it works");
-                told = text;
+                last_logged = text;
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -365,15 +355,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_has_some_time_to_read_the_new_users() {
-        let (mut disagreement, refused) = (Disagreement::default(), cluster::client::Error::Unauthorized.into());
+        let (mut unauthorized, refused) = (UnauthorizedSince::default(), cluster::client::Error::Unauthorized.into());
         // The time before the first refusal doesn't count.
-        assert!(!disagreement.lasts(&store::Error::LeaderNotFound.into()));
-        sleep(2 * DISAGREEMENT).await;
-        assert!(!disagreement.lasts(&refused));
-        sleep(DISAGREEMENT).await;
-        assert!(!disagreement.lasts(&refused));
-        sleep(RETRY).await;
-        assert!(disagreement.lasts(&refused));
-        assert!(!disagreement.lasts(&store::Error::LeaderNotFound.into()));
+        assert!(!unauthorized.has_expired(&store::Error::LeaderNotFound.into()));
+        sleep(2 * UNAUTHORIZED_GRACE).await;
+        assert!(!unauthorized.has_expired(&refused));
+        sleep(UNAUTHORIZED_GRACE).await;
+        assert!(!unauthorized.has_expired(&refused));
+        sleep(RETRY_INTERVAL).await;
+        assert!(unauthorized.has_expired(&refused));
+        assert!(!unauthorized.has_expired(&store::Error::LeaderNotFound.into()));
     }
 }

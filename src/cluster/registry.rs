@@ -5,11 +5,11 @@
 //!
 //! Source: `docs/reference/server.md`; the HTTP APIs of Consul (`/v1/kv`) and etcd (`/v3/kv`).
 
-mod caller;
 mod consul;
 mod consul_settings;
 mod error;
 mod etcd;
+mod http;
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -28,17 +28,17 @@ use super::form::Error;
 use super::join::{Failed, Joining};
 use rqlite_base::go;
 use rqlite_base::world::World;
-use rqlite_net::web::refusal::Reasons;
+use rqlite_net::log_limit::LogLimiter;
 use rqlite_store::Store;
 
-/// Shortest pause between two looks at the key. The longest is twice as long.
-pub(crate) const LOOK: Duration = Duration::from_secs(3);
+/// Time between two reads of the key. A new node adds jitter of up to the same time.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The pauses double with each failure, up to this one.
-const LOOK_RARELY: Duration = Duration::from_secs(24);
+/// The time doubles with each failure, up to this limit.
+const BACKOFF_MAX: Duration = Duration::from_secs(24);
 
 /// How often a leader writes its name.
-pub(crate) const REPORT: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The key in Consul or etcd.
 pub(crate) struct Registry {
@@ -62,10 +62,10 @@ pub(crate) struct Leader {
     pub instance: String,
 }
 
-/// Failures to reach the service, one after the other.
-struct Trouble {
-    reasons: Reasons,
-    pause: Duration,
+/// Exponential backoff after consecutive failures to reach the service.
+struct Backoff {
+    log_limiter: LogLimiter,
+    delay: Duration,
 }
 
 impl Registry {
@@ -112,10 +112,10 @@ impl Registry {
     /// Makes a new node part of a cluster: that of the leader which the key names, or a new one. Tries until it
     /// succeeds.
     pub(crate) async fn register(&self, store: &Store, client: &Client, joining: &Joining) -> Result<(), Error> {
-        let (ours, mut trouble) = (leader(store), Trouble::default());
-        let (mut was_late, mut waits) = (false, false);
+        let (ours, mut backoff) = (leader(store), Backoff::default());
+        let (mut lost_race, mut logged_wait) = (false, false);
         loop {
-            let tried = match self.read().await {
+            let result = match self.read().await {
                 // This node has created the key, but ended before it formed the cluster. Only its own data directory has
                 // this name.
                 Ok(Some(leader)) if leader.instance == ours.instance && joining.join.voter => break,
@@ -129,31 +129,30 @@ impl Registry {
                 Ok(None) if joining.join.voter => match self.create(&ours).await {
                     Ok(true) => break,
                     // Another node has just created it.
-                    Ok(false) if !mem::replace(&mut was_late, true) => continue,
+                    Ok(false) if !mem::replace(&mut lost_race, true) => continue,
                     Ok(false) => Err(ServiceError::Inaccessible(self.key.clone())),
                     Err(error) => Err(error),
                 },
                 Ok(None) => {
-                    if !mem::replace(&mut waits, true) {
-                        tracing::info!("waiting for the key {}, which a node with a vote creates", self.key);
+                    if !mem::replace(&mut logged_wait, true) {
+                        tracing::info!("waiting for the key {}, which a voter creates", self.key);
                     }
                     Ok(())
                 }
                 Err(error) => Err(error),
             };
-            let pause = self.pause(&mut trouble, tried);
-            sleep(pause + pause.mul_f64((store.random() % 1000) as f64 / 1000.0)).await;
+            let delay = self.next_delay(&mut backoff, result);
+            sleep(delay + delay.mul_f64((store.random() % 1000) as f64 / 1000.0)).await;
         }
         tracing::info!("forming a new cluster, which has only this node so far");
-        let node = store.node();
-        Ok(store.bootstrap(BTreeMap::from([(node.0, node.1)])).await?)
+        Ok(store.bootstrap(BTreeMap::from([store.node()])).await?)
     }
 
     /// Lets a node that has data join again if it has no leader: it may have left its cluster when it was stopped.
     pub(crate) async fn join_again(&self, store: &Store, client: &Client, joining: &Joining) {
-        let (ours, mut trouble, mut pause) = (leader(store), Trouble::default(), LOOK);
+        let (ours, mut backoff, mut delay) = (leader(store), Backoff::default(), POLL_INTERVAL);
         loop {
-            sleep(pause).await;
+            sleep(delay).await;
             if store.leader().is_some() {
                 return;
             }
@@ -164,72 +163,72 @@ impl Registry {
                 // The attempt logs why it fails.
                 let _ = joining.round(client, std::slice::from_ref(&leader.addr)).await;
             }
-            pause = self.pause(&mut trouble, found.map(drop));
+            delay = self.next_delay(&mut backoff, found.map(drop));
         }
     }
 
     /// Writes the name of this node while it leads. Never returns.
     pub(crate) async fn report_leader(&self, store: &Store) {
-        let (mut due, mut trouble, mut stranger) = (None::<Instant>, Trouble::default(), None);
+        let (mut due, mut backoff, mut warned_id) = (None::<Instant>, Backoff::default(), None);
         loop {
             if !store.is_leader() {
                 due = None;
             } else if due.is_none_or(|due| due <= Instant::now()) {
                 if let Ok(Some(found)) = self.read().await
                     && !store.members().iter().any(|member| member.id == found.id)
-                    && stranger.as_ref() != Some(&found.id)
+                    && warned_id.as_ref() != Some(&found.id)
                 {
                     tracing::warn!(
                         "the key {} named node {}, which isn't in this cluster; give each cluster its own -disco-key",
                         self.key,
                         found.id
                     );
-                    stranger = Some(found.id);
+                    warned_id = Some(found.id);
                 }
                 let written = self.write(&leader(store)).await;
-                let pause = if written.is_ok() { REPORT } else { trouble.pause };
-                self.pause(&mut trouble, written);
-                due = Some(Instant::now() + pause);
+                let delay = if written.is_ok() { REPORT_INTERVAL } else { backoff.delay };
+                self.next_delay(&mut backoff, written);
+                due = Some(Instant::now() + delay);
             }
             sleep(Duration::from_secs(1)).await;
         }
     }
 
-    /// Returns the pause before the next look at the key, and logs why it could not be used.
-    fn pause(&self, trouble: &mut Trouble, tried: Result<(), ServiceError>) -> Duration {
-        let place = || match &self.service {
-            Service::Consul(consul) => consul.place().to_string(),
-            Service::Etcd(etcd) => etcd.place(),
+    /// Returns the delay before the next request, and logs when the service fails or recovers.
+    fn next_delay(&self, backoff: &mut Backoff, result: Result<(), ServiceError>) -> Duration {
+        let address = || match &self.service {
+            Service::Consul(consul) => consul.address().to_string(),
+            Service::Etcd(etcd) => etcd.address(),
         };
-        let Err(error) = tried else {
-            if trouble.reasons.end() {
-                tracing::info!("the discovery service at {} can be used again", place());
+        let Err(error) = result else {
+            if backoff.log_limiter.reset() {
+                tracing::info!("the discovery service at {} can be used again", address());
             }
-            trouble.pause = LOOK;
-            return LOOK;
+            backoff.delay = POLL_INTERVAL;
+            return POLL_INTERVAL;
         };
-        if trouble.reasons.is_new(&error.to_string()) {
-            tracing::warn!("cannot use the discovery service at {}, trying again: {error}", place());
+        if backoff.log_limiter.should_log(&error.to_string()) {
+            tracing::warn!("cannot use the discovery service at {}, trying again: {error}", address());
         }
-        let next = (trouble.pause * 2).min(LOOK_RARELY);
-        mem::replace(&mut trouble.pause, next)
+        let next = (backoff.delay * 2).min(BACKOFF_MAX);
+        mem::replace(&mut backoff.delay, next)
     }
 
     /// Returns `disco` in /status.
     pub(crate) fn status(&self) -> Value {
-        let (mode, caller) = match &self.service {
-            Service::Consul(consul) => ("consul-kv", &consul.caller),
-            Service::Etcd(etcd) => ("etcd-kv", &etcd.caller),
+        let (mode, http) = match &self.service {
+            Service::Consul(consul) => ("consul-kv", &consul.http),
+            Service::Etcd(etcd) => ("etcd-kv", &etcd.http),
         };
-        let (look, report) = (LOOK.as_nanos() as u64, REPORT.as_nanos() as u64);
-        let contact = go::time::rfc3339(caller.contact());
-        json!({"mode": mode, "register_interval": look, "report_interval": report, "last_contact": contact})
+        let [poll, report] = [POLL_INTERVAL, REPORT_INTERVAL].map(|interval| interval.as_nanos() as u64);
+        let last_contact = go::time::rfc3339(http.last_contact());
+        json!({"mode": mode, "register_interval": poll, "report_interval": report, "last_contact": last_contact})
     }
 }
 
-impl Default for Trouble {
+impl Default for Backoff {
     fn default() -> Self {
-        Self { reasons: Reasons::default(), pause: LOOK }
+        Self { log_limiter: LogLimiter::default(), delay: POLL_INTERVAL }
     }
 }
 

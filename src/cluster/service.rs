@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::bootstrap::Waiting;
-use super::forward;
+use super::forward::{self, encode};
 use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
 use super::proto::{self, Description, Done, Failed, NotLeader, Unauthorized};
@@ -25,7 +25,7 @@ use rqlite_store::members;
 use rqlite_store::members::join::{Joined, Joiner};
 
 /// How long a membership change may take. Meanwhile the caller gets keep-alives.
-const CHANGE: Duration = Duration::from_secs(600);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Serves the connections for [`rqlite_peer::Purpose::Cluster`].
 pub struct ClusterService {
@@ -85,7 +85,7 @@ impl ClusterService {
     async fn answer(&self, request: proto::Request) -> Result<Bytes, String> {
         let kind = request.kind.ok_or("this version doesn't know the request")?;
         if self.auth.check(request.credentials.as_ref(), needed(&kind)).await.is_err() {
-            return Ok(proto::Answer { kind: Some(Answer::Unauthorized(Unauthorized {})) }.encode_to_vec().into());
+            return Ok(encode(Answer::Unauthorized(Unauthorized {})));
         }
         let answer = match kind {
             Kind::Describe(describe) if describe.as_leader => match self.store.confirmed_index().await {
@@ -107,14 +107,14 @@ impl ClusterService {
                 Ok(()) => Answer::Done(Done {}),
                 Err(error) => failed(&error),
             },
-            Kind::Remove(remove) => self.changed(self.store.remove(&remove.id, CHANGE).await),
+            Kind::Remove(remove) => self.changed(self.store.remove(&remove.id, MEMBERSHIP_TIMEOUT).await),
             Kind::Forward(_) | Kind::Write(_) => unreachable!("these requests have a body and are answered above"),
             Kind::StepDown(step_down) => {
                 let to = Some(step_down.to.as_str()).filter(|to| !to.is_empty());
-                self.changed(self.store.step_down(to, CHANGE).await)
+                self.changed(self.store.step_down(to, MEMBERSHIP_TIMEOUT).await)
             }
         };
-        Ok(proto::Answer { kind: Some(answer) }.encode_to_vec().into())
+        Ok(encode(answer))
     }
 
     async fn join(&self, join: proto::Join) -> Answer {
@@ -126,7 +126,7 @@ impl ClusterService {
         }
         let proto::Join { id, raft_addr, http_addr, voter, engine, is_empty, instance, run } = join;
         let joiner = Joiner { id, raft_addr, http_addr, voter, engine, is_empty, instance, run };
-        let joined = self.store.join(&joiner, CHANGE).await;
+        let joined = self.store.join(&joiner, MEMBERSHIP_TIMEOUT).await;
         let Joiner { id, raft_addr, .. } = &joiner;
         match &joined {
             Ok(Joined::New) => tracing::info!("node {id} at {raft_addr} joined the cluster"),

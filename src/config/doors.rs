@@ -1,49 +1,49 @@
-//! Finds out what a command line leaves open, so that the start can say it.
+//! Exposure warnings: what a configuration leaves unprotected. The server logs them at startup.
 
 use std::net::IpAddr;
 
 use super::Config;
 use rqlite_base::go::split_host_port;
 
-/// Returns a sentence for each way in which somebody may get in who shouldn't. A node that only this machine can reach, and that has
-/// no users, is meant to be open.
+/// Returns a warning for each way to gain unauthorised access. A node without users that listens only on loopback is
+/// meant to be open.
 pub fn open_doors(config: &Config) -> Vec<String> {
     let Config { http_addr, raft_addr, .. } = config;
     let has_users = config.auth.is_some();
     let only_known_clients = config.http_tls.as_ref().is_some_and(|tls| tls.verify_client);
     let only_known_nodes = config.node_tls.as_ref().is_some_and(|tls| tls.verify_client && !tls.no_verify);
-    let mut doors = Vec::new();
-    let mut open = |is_open: bool, text: String| doors.extend(is_open.then_some(text));
-    open(
+    let mut warnings = Vec::new();
+    let mut warn_if = |is_exposed: bool, text: String| warnings.extend(is_exposed.then_some(text));
+    warn_if(
         !has_users && !only_known_clients && !is_local(http_addr),
         format!(
             "whoever can reach {http_addr} can read and change everything; set -auth, or close this port to others"
         ),
     );
-    open(
+    warn_if(
         has_users && config.http_tls.is_none() && !is_local(http_addr),
         format!(
             "passwords come to {http_addr} in plain text; set -http-cert and -http-key, or put a proxy with TLS before it"
         ),
     );
-    open(
+    warn_if(
         !only_known_nodes && (has_users || !is_local(raft_addr)),
         format!(
             "whoever can reach {raft_addr} can act as a node, and needs no password; set -node-cert, -node-key, -node-ca-cert and \
              -node-verify-client, or close this port to others"
         ),
     );
-    open(
+    warn_if(
         has_users && config.http_allow_origin.as_deref() == Some("*"),
         "-http-allow-origin * lets the pages of all sites write with the password that a browser remembers; name one site".into(),
     );
-    open(
+    warn_if(
         !has_users && config.http_allow_hosts.iter().any(|host| host == "*"),
         "-http-allow-hosts * lets the pages of all sites read and write through a browser that can reach this node; set -auth, \
          or name the hosts"
             .into(),
     );
-    doors
+    warnings
 }
 
 /// Whether only this machine can reach the address.
@@ -60,7 +60,7 @@ mod tests {
     use crate::{Outcome, parse};
 
     #[test]
-    fn a_start_names_each_open_door() {
+    fn each_exposure_gets_a_warning() {
         const FAR: &str = "-http-addr 0.0.0.0:1 -http-adv-addr a:1 -raft-addr 10.0.0.1:2";
         const TLS: &str = "-http-cert c -http-key k -node-cert c -node-key k -node-ca-cert a -node-verify-client";
         const HTTP: &str = "reach 0.0.0.0:1 can read and change everything";
@@ -81,10 +81,10 @@ mod tests {
         fn check(flags: &str, want: &[&str]) {
             let arguments: Vec<String> = flags.split_whitespace().chain(["d"]).map(String::from).collect();
             let Outcome::Run(config) = parse(&arguments, Path::new("/")) else { panic!("{flags}") };
-            let doors = open_doors(&config);
+            let warnings = open_doors(&config);
             assert!(
-                doors.len() == want.len() && doors.iter().zip(want).all(|(door, want)| door.contains(want)),
-                "{doors:?}"
+                warnings.len() == want.len() && warnings.iter().zip(want).all(|(warning, want)| warning.contains(want)),
+                "{warnings:?}"
             );
         }
     }

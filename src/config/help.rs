@@ -69,15 +69,15 @@ mod tests {
 
         Usage: rqlited [flags] <data directory>
           -at string
-            	The state for -restore-from: latest, backup for the newest whole backup, a time such as 2026-12-21T14:03:00Z, or LINE/INDEX as -history shows it. Not in rqlite
+            	Recovery point for -restore-from: latest, backup for the newest full backup, a time such as 2026-12-21T14:03:00Z, or TIMELINE/INDEX as -history lists it. Not in rqlite
           -attest-int duration
-            	Period between comparisons of the whole content of all nodes, 0 to disable. Not in rqlite (default 24h0m0s)
+            	Period between attestations, which compare the databases of all nodes to find corruption, 0 to disable. Not in rqlite (default 24h0m0s)
           -auth string
             	Path to authentication and authorization file. If not set, not enabled
           -auto-backup string
             	Path to automatic backup configuration file. If not set, not enabled
           -auto-backup-test string
-            	Try what the automatic backup configuration file at this path asks for, and exit. Not in rqlite
+            	Test the store and the settings in this automatic backup configuration file, and exit. Not in rqlite
           -auto-optimize-int duration
             	Period between automatic 'PRAGMA optimize' (default 24h0m0s)
           -auto-restore string
@@ -105,7 +105,7 @@ mod tests {
           -disco-mode string
             	Choose clustering discovery mode (consul-kv, etcd-kv, dns, dns-srv)
           -drill string
-            	Recover the database from the store of the automatic backup configuration file at this path to nodes that are removed again, report how long that takes and how much would be lost, and exit. The report also goes to files that are given instead of a data directory, NAME.json or NAME.prom. Not in rqlite
+            	Disaster recovery drill: restore temporary nodes from the store that this automatic backup configuration file names, report the recovery time and the data loss, and exit. The report also goes to the files given in place of the data directory, NAME.json or NAME.prom. Not in rqlite
           -extensions-path string
             	Comma-delimited list of paths to directories, zipfiles, or tar.gz files containing SQLite extensions
           -fk
@@ -113,13 +113,13 @@ mod tests {
           -hash-password
             	Read a password, print its hash for the authentication file, and exit. Not in rqlite
           -history string
-            	Show which moments can be restored from the history beside the backups of the automatic backup configuration file at this path, and exit. Not in rqlite
+            	List the recovery points in the log archive that this automatic backup configuration file names, and exit. Not in rqlite
           -http-addr string
             	HTTP server bind address. To enable HTTPS, set X.509 certificate and key (default "localhost:4001")
           -http-adv-addr string
             	Advertised HTTP address. If not set, same as HTTP server bind address
           -http-allow-hosts string
-            	Comma-delimited list of more names under which clients may call this node, or *. Without -auth, only addresses, local names and the node's own names work. Not in rqlite
+            	Comma-delimited list of additional host names that clients may use for this node, or *. Without -auth, only IP addresses, local names and the node's own names work. Not in rqlite
           -http-allow-origin string
             	Value to set for Access-Control-Allow-Origin HTTP header
           -http-ca-cert string
@@ -143,11 +143,11 @@ mod tests {
           -log-format string
             	Format of log lines: text, or json with an object for each line. Not in rqlite (default "text")
           -log-level string
-            	Log lines from this level on: error, warn, info, or debug, which shows each request. Not in rqlite (default "info")
+            	Minimum log level: error, warn, info, or debug, which logs each request. Not in rqlite (default "info")
           -log-slow duration
             	Log statements that take at least this long, with their query plan. If not set, not enabled. Not in rqlite
           -mem-limit uint
-            	Memory in bytes that the node may use. If not set, what the machine and its limits allow. Not in rqlite
+            	Memory limit of the node in bytes. If not set, the limit of the machine or container. Not in rqlite
           -mem-profile string
             	Path to file for memory profiling information
           -node-ca-cert string
@@ -181,7 +181,7 @@ mod tests {
           -otlp-no-verify
             	Skip verification of the OTLP collector's certificate
           -prove
-            	With -history: also replay the history between the two newest copies of the database, and compare. Not in rqlite
+            	With -history: also replay the log archive between the two newest base backups, and compare the result. Not in rqlite
           -raft-addr string
             	Raft communication bind address (default "localhost:4002")
           -raft-adv-addr string
@@ -217,9 +217,9 @@ mod tests {
           -raft-snap-wal-size uint
             	SQLite WAL file size in bytes which triggers Raft snapshot, 0 to disable (default 4194304)
           -restore-from string
-            	Restore the database from that history to the file that is given instead of a data directory, and exit. Not in rqlite
+            	Point-in-time recovery: restore the database from the store that this automatic backup configuration file names to the file given in place of the data directory, and exit. Not in rqlite
           -skip-entry string
-            	Comma-delimited list of log entries, by index, to pass over without applying them. Set it on all nodes. Not in rqlite
+            	Comma-delimited list of indexes of log entries to skip without applying them. Set it on all nodes. Not in rqlite
           -trace-profile string
             	Path to file for trace profiling information
           -version

@@ -9,10 +9,8 @@ pub mod help;
 
 mod check;
 
-use std::{
-    path::{Component, Path, PathBuf},
-    time::Duration,
-};
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use flags::FLAGS;
 use go_flag::{Parsed, Value};
@@ -82,7 +80,7 @@ pub struct Config {
     pub log: Log,
     /// Indexes of log entries that are never applied.
     pub skipped_entries: Vec<u64>,
-    /// The collector that gets the counters.
+    /// The OpenTelemetry collector that gets the metrics.
     pub otlp: Option<otlp::Options>,
     /// Files, directories and archives with SQLite extensions.
     pub extensions: Vec<PathBuf>,
@@ -95,12 +93,12 @@ pub struct Config {
     pub profiles: Profiles,
 }
 
-/// Files that say where the process spent its time and memory, once it has ended.
+/// Files for profiles, which are written when the process ends.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Profiles {
     pub cpu: Option<PathBuf>,
     pub memory: Option<PathBuf>,
-    /// When the node did what.
+    /// A trace of the node's activity.
     pub trace: Option<PathBuf>,
 }
 
@@ -108,11 +106,11 @@ pub struct Profiles {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Log {
     pub level: tracing::Level,
-    /// Level of Raft, as given. An unknown level isn't an error.
+    /// Log level of Raft, as given. An unknown level isn't an error.
     pub raft_level: String,
     /// Whether each line is a JSON object.
     pub is_json: bool,
-    /// From this time on, a statement counts as slow. `None`: slow statements aren't logged.
+    /// Statements that take at least this long are logged. `None`: none are.
     pub slow: Option<Duration>,
 }
 
@@ -133,14 +131,14 @@ pub enum Outcome {
     Run(Box<Config>),
     /// Test the automatic backups that this configuration file describes, then exit.
     TestBackup(PathBuf),
-    /// Show which moments can be restored, as the configuration file of automatic backups says, then exit.
+    /// List the recovery points in the log archive that this configuration file of automatic backups names, then exit.
     ShowHistory {
         config: PathBuf,
-        /// Whether to prove first that a replay has the right result.
+        /// Whether to verify first that replaying the log archive reproduces the newest base backup.
         prove: bool,
         extensions: Vec<PathBuf>,
     },
-    /// Restore the database as it was `at` a moment to `file`, then exit.
+    /// Point-in-time recovery: restore the database as of the recovery point `at` to `file`, then exit.
     Restore {
         config: PathBuf,
         at: String,
@@ -150,7 +148,7 @@ pub enum Outcome {
     /// Recover the database from the store that the configuration file of automatic backups names, report it, then exit.
     Drill {
         config: PathBuf,
-        /// Files for the report, whose endings say in which format.
+        /// Files for the report. Their extensions select the format.
         reports: Vec<PathBuf>,
         extensions: Vec<PathBuf>,
     },
@@ -173,38 +171,38 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
     }
 
     let defined: Vec<_> = FLAGS.iter().map(|flag| (flag.name, flag.default)).collect();
-    let given = match go_flag::parse(&defined, arguments) {
-        Ok(parsed) => Given(parsed),
+    let args = match go_flag::parse(&defined, arguments) {
+        Ok(parsed) => Arguments(parsed),
         Err(go_flag::Error::Help) => return exit(0, help::usage()),
         // The list of flags is longer than a screen, so the error stands below it once more.
         Err(error) => return exit(2, format!("{error}\n{}\n{}\n", help::usage(), help::explain(&error))),
     };
-    if given.flag("version") {
+    if args.flag("version") {
         return exit(0, version::line() + "\n");
     }
 
-    if given.has("auto-backup-test") {
-        return Outcome::TestBackup(absolute(cwd, given.text("auto-backup-test")));
+    if args.has("auto-backup-test") {
+        return Outcome::TestBackup(absolute(cwd, args.text("auto-backup-test")));
     }
 
-    if given.has("history") {
-        let (config, prove) = (absolute(cwd, given.text("history")), given.flag("prove"));
-        return Outcome::ShowHistory { config, prove, extensions: extensions(&given, cwd) };
+    if args.has("history") {
+        let (config, prove) = (absolute(cwd, args.text("history")), args.flag("prove"));
+        return Outcome::ShowHistory { config, prove, extensions: extensions(&args, cwd) };
     }
 
-    if given.has("restore-from") {
-        let [file] = given.0.positionals.as_slice() else {
-            return exit(1, "fatal: -restore-from needs a file to write the database to, behind all flags\n");
+    if args.has("restore-from") {
+        let [file] = args.0.positionals.as_slice() else {
+            return exit(1, "fatal: -restore-from needs a file to write the database to, after all flags\n");
         };
-        if !given.has("at") {
-            return exit(1, "fatal: -restore-from needs -at; -history shows the moments that can be restored\n");
+        if !args.has("at") {
+            return exit(1, "fatal: -restore-from needs -at; -history lists the recovery points\n");
         }
-        let (config, at) = (absolute(cwd, given.text("restore-from")), given.text("at").into());
-        return Outcome::Restore { config, at, file: absolute(cwd, file), extensions: extensions(&given, cwd) };
+        let (config, at) = (absolute(cwd, args.text("restore-from")), args.text("at").into());
+        return Outcome::Restore { config, at, file: absolute(cwd, file), extensions: extensions(&args, cwd) };
     }
 
-    if given.has("drill") {
-        let files = &given.0.positionals;
+    if args.has("drill") {
+        let files = &args.0.positionals;
         if let Some(file) = files.iter().find(|file| !file.ends_with(".json") && !file.ends_with(".prom")) {
             return exit(
                 1,
@@ -212,22 +210,22 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
             );
         }
         let reports = files.iter().map(|file| absolute(cwd, file)).collect();
-        let (config, extensions) = (absolute(cwd, given.text("drill")), extensions(&given, cwd));
+        let (config, extensions) = (absolute(cwd, args.text("drill")), extensions(&args, cwd));
         return Outcome::Drill { config, reports, extensions };
     }
 
-    if given.flag("hash-password") {
+    if args.flag("hash-password") {
         return Outcome::HashPassword;
     }
 
-    match config(&given, cwd) {
+    match config(&args, cwd) {
         Ok(config) => Outcome::Run(Box::new(config)),
         Err(error) => exit(1, format!("{error}\n")),
     }
 }
 
-fn extensions(given: &Given, cwd: &Path) -> Vec<PathBuf> {
-    given.text("extensions-path").split(',').filter_map(non_empty).map(|path| absolute(cwd, path)).collect()
+fn extensions(args: &Arguments, cwd: &Path) -> Vec<PathBuf> {
+    args.text("extensions-path").split(',').filter_map(non_empty).map(|path| absolute(cwd, path)).collect()
 }
 
 /// An error that ends the process with exit code 1.
@@ -246,37 +244,38 @@ fn exit(code: u8, stderr: impl Into<String>) -> Outcome {
     Outcome::Exit { code, stdout: String::new(), stderr: stderr.into() }
 }
 
-fn config(given: &Given, cwd: &Path) -> Result<Config, Error> {
-    check::reaping(given)?;
-    if let [first, surplus @ ..] = given.0.positionals.as_slice()
+fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
+    check::reaping(args)?;
+    if let [first, surplus @ ..] = args.0.positionals.as_slice()
         && !surplus.is_empty()
     {
         return Err(Error::Surplus(first.clone(), surplus.join(" ")));
     }
-    let data_dir = given.0.positionals.first().map_or("", |path| path.trim());
+    let data_dir = args.0.positionals.first().map_or("", |path| path.trim());
     if data_dir.is_empty() {
         return Err(Error::Fatal("data directory path is required".to_string()));
     }
 
-    check::certificates(given)?;
-    let addresses = check::addresses(given)?;
-    check::clustering(given, &addresses)?;
-    check::telemetry(given)?;
-    check::discovery(given)?;
-    let raft = check::raft_timing(given)?;
-    let skipped_entries = check::skipped_entries(given)?;
+    check::certificates(args)?;
+    let addresses = check::addresses(args)?;
+    check::clustering(args, &addresses)?;
+    check::telemetry(args)?;
+    check::discovery(args)?;
+    let raft = check::raft_timing(args)?;
+    let skipped_entries = check::skipped_entries(args)?;
 
     let cluster = cluster::form::Options {
-        join: non_empty(given.text("join")).map_or_else(Vec::new, |join| join.split(',').map(str::to_string).collect()),
-        join_attempts: u64::try_from(given.int("join-attempts")).unwrap_or(0),
-        join_interval: given.duration("join-interval").to_std(),
-        expect: usize::try_from(given.int("bootstrap-expect")).unwrap_or(0),
-        expect_timeout: given.duration("bootstrap-expect-timeout").to_std(),
-        voter: !given.flag("raft-non-voter"),
-        discovery: discovery(given, &addresses, cwd),
+        join: non_empty(args.text("join")).map_or_else(Vec::new, |join| join.split(',').map(str::to_string).collect()),
+        join_attempts: u64::try_from(args.int("join-attempts")).unwrap_or(0),
+        join_interval: args.duration("join-interval").to_std(),
+        expect: usize::try_from(args.int("bootstrap-expect")).unwrap_or(0),
+        expect_timeout: args.duration("bootstrap-expect-timeout").to_std(),
+        voter: !args.flag("raft-non-voter"),
+        discovery: discovery(args, &addresses, cwd),
     };
     let check::Addresses { http_addr, http_adv, raft_addr, raft_adv } = addresses;
-    let node_id = non_empty(given.text("node-id")).unwrap_or(&raft_adv).to_string();
+    let node_id = non_empty(args.text("node-id")).unwrap_or(&raft_adv).to_string();
+    let hosts = args.text("http-allow-hosts").split(',').map(str::trim);
     Ok(Config {
         data_dir: absolute(cwd, data_dir),
         http_addr,
@@ -284,106 +283,100 @@ fn config(given: &Given, cwd: &Path) -> Result<Config, Error> {
         raft_addr,
         raft_adv,
         node_id,
-        http_tls: tls(given, "http"),
-        node_tls: tls(given, "node").map(|tls| tls::Options {
-            no_verify: given.flag("node-no-verify"),
-            server_name: non_empty(given.text("node-verify-server-name")).map(String::from),
+        http_tls: tls(args, "http"),
+        node_tls: tls(args, "node").map(|tls| tls::Options {
+            no_verify: args.flag("node-no-verify"),
+            server_name: args.optional("node-verify-server-name"),
             ..tls
         }),
-        auth: non_empty(given.text("auth")).map(PathBuf::from),
-        join_as: non_empty(given.text("join-as")).map(String::from),
-        http_allow_origin: non_empty(given.text("http-allow-origin")).map(String::from),
-        http_allow_hosts: given
-            .text("http-allow-hosts")
-            .split(',')
-            .map(str::trim)
-            .filter_map(non_empty)
-            .map(String::from)
-            .collect(),
-        foreign_keys: given.flag("fk"),
-        readers_max: usize::try_from(given.int("db-max-ro-conns")).ok().filter(|max| *max > 0),
-        memory: check::memory(given)?,
+        auth: args.optional("auth"),
+        join_as: args.optional("join-as"),
+        http_allow_origin: args.optional("http-allow-origin"),
+        http_allow_hosts: hosts.filter_map(non_empty).map(String::from).collect(),
+        foreign_keys: args.flag("fk"),
+        readers_max: usize::try_from(args.int("db-max-ro-conns")).ok().filter(|max| *max > 0),
+        memory: check::memory(args)?,
         write_queue: queue::Options {
-            capacity: at_least_one(given.int("write-queue-capacity")).min(Semaphore::MAX_PERMITS),
-            batch_size: at_least_one(given.int("write-queue-batch-size")),
-            timeout: given.duration("write-queue-timeout").to_std(),
-            transaction: given.flag("write-queue-tx"),
+            capacity: at_least_one(args.int("write-queue-capacity")).min(Semaphore::MAX_PERMITS),
+            batch_size: at_least_one(args.int("write-queue-batch-size")),
+            timeout: args.duration("write-queue-timeout").to_std(),
+            transaction: args.flag("write-queue-tx"),
         },
         snapshot: Snapshot {
-            entries: Some(given.uint("raft-snap")).filter(|entries| *entries > 0).unwrap_or(8192),
-            wal_bytes: Some(given.uint("raft-snap-wal-size")).filter(|bytes| *bytes > 0),
-            interval: given.duration("raft-snap-int").to_std(),
+            entries: Some(args.uint("raft-snap")).filter(|entries| *entries > 0).unwrap_or(8192),
+            wal_bytes: Some(args.uint("raft-snap-wal-size")).filter(|bytes| *bytes > 0),
+            interval: args.duration("raft-snap-int").to_std(),
         },
-        optimize_interval: given.duration("auto-optimize-int").to_std(),
-        attest_interval: given.duration("attest-int").to_std(),
-        vacuum_interval: given.duration("auto-vacuum-int").to_std(),
+        optimize_interval: args.duration("auto-optimize-int").to_std(),
+        attest_interval: args.duration("attest-int").to_std(),
+        vacuum_interval: args.duration("auto-vacuum-int").to_std(),
         raft,
         cluster,
         reap: reap::Options {
-            voters: given.duration("raft-reap-node-timeout").to_std(),
-            others: given.duration("raft-reap-read-only-node-timeout").to_std(),
+            voters: args.duration("raft-reap-node-timeout").to_std(),
+            others: args.duration("raft-reap-read-only-node-timeout").to_std(),
         },
         leave: cluster::leave::Options {
-            remove: given.flag("raft-cluster-remove-shutdown"),
-            step_down: given.flag("raft-shutdown-stepdown"),
+            remove: args.flag("raft-cluster-remove-shutdown"),
+            step_down: args.flag("raft-shutdown-stepdown"),
         },
-        retires: given.flag("raft-remove-shutdown"),
-        compresses_snapshots: given.flag("compress-snap-transport"),
-        connect_timeout: given.duration("cluster-connect-timeout").to_std(),
+        retires: args.flag("raft-remove-shutdown"),
+        compresses_snapshots: args.flag("compress-snap-transport"),
+        connect_timeout: args.duration("cluster-connect-timeout").to_std(),
         log: Log {
-            level: check::log_level(given)?,
-            raft_level: given.text("raft-log-level").to_string(),
-            is_json: given.text("log-format") == "json",
-            slow: given.duration("log-slow").positive(),
+            level: check::log_level(args)?,
+            raft_level: args.text("raft-log-level").to_string(),
+            is_json: args.text("log-format") == "json",
+            slow: args.duration("log-slow").positive(),
         },
         skipped_entries,
-        otlp: non_empty(given.text("otlp-endpoint")).map(|endpoint| otlp::Options {
+        otlp: non_empty(args.text("otlp-endpoint")).map(|endpoint| otlp::Options {
             endpoint: endpoint.into(),
-            interval: given.duration("otlp-interval").to_std(),
-            insecure: given.flag("otlp-insecure"),
-            no_verify: given.flag("otlp-no-verify"),
-            authorities: non_empty(given.text("otlp-ca-cert")).map(PathBuf::from),
-            certificate: non_empty(given.text("otlp-cert")).map(PathBuf::from),
-            key: non_empty(given.text("otlp-key")).map(PathBuf::from),
+            interval: args.duration("otlp-interval").to_std(),
+            insecure: args.flag("otlp-insecure"),
+            no_verify: args.flag("otlp-no-verify"),
+            authorities: args.optional("otlp-ca-cert"),
+            certificate: args.optional("otlp-cert"),
+            key: args.optional("otlp-key"),
         }),
-        extensions: extensions(given, cwd),
-        cdc: non_empty(given.text("cdc-config")).map(Secret::from),
-        auto_backup: non_empty(given.text("auto-backup")).map(PathBuf::from),
-        auto_restore: non_empty(given.text("auto-restore")).map(PathBuf::from),
+        extensions: extensions(args, cwd),
+        cdc: args.optional("cdc-config"),
+        auto_backup: args.optional("auto-backup"),
+        auto_restore: args.optional("auto-restore"),
         profiles: Profiles {
-            cpu: non_empty(given.text("cpu-profile")).map(PathBuf::from),
-            memory: non_empty(given.text("mem-profile")).map(PathBuf::from),
-            trace: non_empty(given.text("trace-profile")).map(PathBuf::from),
+            cpu: args.optional("cpu-profile"),
+            memory: args.optional("mem-profile"),
+            trace: args.optional("trace-profile"),
         },
     })
 }
 
 /// Returns what the flags for a port say about TLS. Their names begin with `port`.
-fn tls(given: &Given, port: &str) -> Option<tls::Options> {
-    let text = |name: &str| non_empty(given.text(&format!("{port}-{name}")));
+fn tls(args: &Arguments, port: &str) -> Option<tls::Options> {
+    let text = |name: &str| non_empty(args.text(&format!("{port}-{name}")));
     Some(tls::Options {
         certificate: text("cert")?.into(),
         key: text("key")?.into(),
         authorities: text("ca-cert").map(PathBuf::from),
-        verify_client: given.flag(&format!("{port}-verify-client")),
+        verify_client: args.flag(&format!("{port}-verify-client")),
         common_name: text("verify-common-name").map(String::from),
         no_verify: false,
         server_name: None,
     })
 }
 
-fn discovery(given: &Given, addresses: &check::Addresses, cwd: &Path) -> Option<discovery::Options> {
-    let mode = match given.text("disco-mode") {
+fn discovery(args: &Arguments, addresses: &check::Addresses, cwd: &Path) -> Option<discovery::Options> {
+    let mode = match args.text("disco-mode") {
         "dns" => discovery::Mode::Dns,
         "dns-srv" => discovery::Mode::DnsSrv,
         "consul-kv" => discovery::Mode::Consul,
         "etcd-kv" => discovery::Mode::Etcd,
         _ => return None,
     };
-    let config = given.text("disco-config");
+    let config = args.text("disco-config");
     let (config, file) = (config.into(), Secret::new(absolute(cwd, config)));
     let port = go::split_host_port(&addresses.raft_addr).and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
-    Some(discovery::Options { mode, config, file, key: given.text("disco-key").to_string(), port })
+    Some(discovery::Options { mode, config, file, key: args.text("disco-key").to_string(), port })
 }
 
 /// Returns the absolute path, without `.` and `..`. Like Go's `filepath.Abs`, this looks at the text alone: symbolic
@@ -409,9 +402,9 @@ fn non_empty(text: &str) -> Option<&str> {
 }
 
 /// Looks up flags by name. A flag that wasn't given has its default value.
-struct Given(Parsed);
+struct Arguments(Parsed);
 
-impl Given {
+impl Arguments {
     fn value(&self, name: &str) -> Value {
         let flag = FLAGS.iter().find(|flag| flag.name == name).unwrap_or_else(|| panic!("no flag is called -{name}"));
         self.0.given(name).cloned().unwrap_or_else(|| flag.default.value())
@@ -455,6 +448,11 @@ impl Given {
                 other => panic!("flag -{name} has another type: {other:?}"),
             },
         }
+    }
+
+    /// Returns the text of a flag as a `T`, unless it is empty.
+    fn optional<T: for<'a> From<&'a str>>(&self, name: &str) -> Option<T> {
+        non_empty(self.text(name)).map(T::from)
     }
 
     fn has(&self, name: &str) -> bool {
@@ -690,7 +688,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_restored_to_a_file() {
+    fn a_recovery_point_is_restored_to_a_file() {
         let (config, extensions) = (Path::new("/c"), vec!["/x".into()]);
         let restore = |file: &str| Outcome::Restore {
             config: config.into(),
@@ -701,9 +699,9 @@ mod tests {
         assert_eq!(outcome("-restore-from /c -at a/7 new.db"), restore("/home/user/new.db"));
         check(
             "-restore-from /c -at a/7",
-            "fatal: -restore-from needs a file to write the database to, behind all flags",
+            "fatal: -restore-from needs a file to write the database to, after all flags",
         );
-        let error = "fatal: -restore-from needs -at; -history shows the moments that can be restored";
+        let error = "fatal: -restore-from needs -at; -history lists the recovery points";
         check("-restore-from /c new.db", error);
         let show = Outcome::ShowHistory { config: config.into(), prove: true, extensions };
         assert_eq!(outcome("-history /c -prove -extensions-path /x"), show);

@@ -1,7 +1,7 @@
 //! The client for HTTP servers outside of the cluster. It uses the node's network, and TLS if the address asks for it.
 
 pub mod address;
-pub mod refusal;
+pub mod response;
 
 use std::io;
 use std::pin::Pin;
@@ -28,17 +28,14 @@ use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::runtime::Executor;
 use rqlite_base::world::{Net, Stream, World};
 
-/// Longest wait for a connection.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A connection that was idle for longer isn't used again.
-const IDLE: Duration = Duration::from_secs(20);
-
-/// What a request calls this program. Some servers refuse requests that don't say it.
+/// Some servers refuse requests without a `User-Agent`.
 pub const USER_AGENT: &str = concat!("rqlited/", env!("CARGO_PKG_VERSION"));
 
 /// This machine, which a proxy can't reach.
-const LOCAL: &str = "localhost,127.0.0.0/8,::1";
+const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
 
 /// The client, for requests with bodies of type `B`. Clones share its connections.
 pub type Client<B> = legacy::Client<Connector, B>;
@@ -67,7 +64,7 @@ pub struct Connector {
 }
 
 /// Adapts a connection to hyper's traits.
-pub struct Wire(TokioIo<Box<dyn Stream>>);
+pub struct HyperStream(TokioIo<Box<dyn Stream>>);
 
 /// Returns a client. The certificates of servers must have the name `server_name`, or else the name in the address.
 pub fn client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig, server_name: Option<String>) -> Client<B> {
@@ -84,18 +81,18 @@ pub(crate) fn proxied_client<B: Body<Data: Send> + Send>(world: &World, tls: Cli
 /// Returns the proxies that the environment names for servers with TLS: `HTTPS_PROXY` or `ALL_PROXY`, but not for the
 /// servers in `NO_PROXY` and `others`.
 fn proxies(world: &World, others: &str) -> Arc<Matcher> {
-    let given = |name: &str| {
+    let env = |name: &str| {
         let value = world.host.env(name).or_else(|| world.host.env(&name.to_lowercase()));
         value.unwrap_or_default()
     };
-    let direct = format!("{},{others}", given("NO_PROXY"));
-    let proxies = Matcher::builder().all(given("ALL_PROXY")).https(given("HTTPS_PROXY")).no(direct).build();
+    let direct = format!("{},{others}", env("NO_PROXY"));
+    let proxies = Matcher::builder().all(env("ALL_PROXY")).https(env("HTTPS_PROXY")).no(direct).build();
     Arc::new(proxies)
 }
 
 fn builder() -> legacy::Builder {
     let mut builder = legacy::Client::builder(Executor);
-    builder.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
+    builder.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(POOL_IDLE_TIMEOUT);
     builder
 }
 
@@ -107,7 +104,7 @@ where
 {
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let tls = TlsConnector::from(Arc::new(tls));
-    let proxies = Some(proxies(world, LOCAL));
+    let proxies = Some(proxies(world, LOOPBACK));
     builder().http2_only(true).build(Connector { net: world.net.clone(), tls, server_name: None, proxies })
 }
 
@@ -117,9 +114,9 @@ pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 }
 
 impl Service<Uri> for Connector {
-    type Response = Wire;
+    type Response = HyperStream;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Wire>>;
+    type Future = BoxFuture<'static, io::Result<HyperStream>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -134,7 +131,7 @@ impl Service<Uri> for Connector {
             let address = format!("{host}:{port}");
             let connecting = async {
                 let proxy = proxies.filter(|_| is_encrypted).and_then(|proxies| proxies.intercept(&uri));
-                // Those with other protocols, such as SOCKS, are ignored.
+                // Proxies with other protocols, such as SOCKS, are ignored.
                 let proxy =
                     proxy.filter(|proxy| proxy.uri().scheme_str().is_some_and(|scheme| scheme.starts_with("http")));
                 let stream = match proxy {
@@ -145,7 +142,7 @@ impl Service<Uri> for Connector {
                         if let Some(credentials) = proxy.basic_auth() {
                             tunnel = tunnel.with_auth(credentials.clone());
                         }
-                        let Wire(stream) = tunnel.call(uri.clone()).await.map_err(io::Error::other)?;
+                        let HyperStream(stream) = tunnel.call(uri.clone()).await.map_err(io::Error::other)?;
                         stream.into_inner()
                     }
                 };
@@ -156,20 +153,20 @@ impl Service<Uri> for Connector {
                 let name = ServerName::try_from(name).map_err(io::Error::other)?;
                 Ok(Box::new(tls.connect(name, stream).await?) as Box<dyn Stream>)
             };
-            let late = || io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer"));
-            let stream = timeout(CONNECT, connecting).await.unwrap_or_else(|_| Err(late()))?;
-            Ok(Wire(TokioIo::new(stream)))
+            let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer"));
+            let stream = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| Err(timed_out()))?;
+            Ok(HyperStream(TokioIo::new(stream)))
         })
     }
 }
 
-impl Connection for Wire {
+impl Connection for HyperStream {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl hyper::rt::Read for Wire {
+impl hyper::rt::Read for HyperStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -179,7 +176,7 @@ impl hyper::rt::Read for Wire {
     }
 }
 
-impl hyper::rt::Write for Wire {
+impl hyper::rt::Write for HyperStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(context, bytes)
     }

@@ -30,16 +30,16 @@ pub struct Settings {
     /// The most transactions in one request, and how long to wait for more of them.
     pub(crate) batch_size: usize,
     pub(crate) batch_delay: Duration,
-    /// How often the other nodes are told what is delivered.
-    pub(crate) mark_interval: Duration,
+    /// How often the high watermark, the number of delivered changes, is replicated.
+    pub(crate) watermark_interval: Duration,
     /// How long the endpoint may take to answer.
     pub(crate) timeout: Duration,
     /// After this many retries a batch is dropped. `None`: it never is.
     pub(crate) retries: Option<u64>,
-    /// Pause before a retry. It doubles with each, up to `longest_pause`, if the pauses grow.
-    pub(crate) pause: Duration,
-    pub(crate) pauses_grow: bool,
-    pub(crate) longest_pause: Duration,
+    /// Delay before a retry. If `is_exponential`, it doubles each time, up to `backoff_max`.
+    pub(crate) backoff: Duration,
+    pub(crate) is_exponential: bool,
+    pub(crate) backoff_max: Duration,
     /// Bytes of disk space for changes that are not delivered yet. Not in rqlite.
     pub disk_bytes: u64,
 }
@@ -128,7 +128,7 @@ fn settings(file: File) -> Result<Settings, Error> {
     if file.tls.cert_file.is_some() != file.tls.key_file.is_some() {
         return Err(Error::IncompleteIdentity);
     }
-    let pauses_grow = match &file.transmit_retry_policy {
+    let is_exponential = match &file.transmit_retry_policy {
         Value::Null => false,
         Value::Number(number) if number.as_u64() == Some(0) => false,
         Value::Number(number) if number.as_u64() == Some(1) => true,
@@ -144,12 +144,12 @@ fn settings(file: File) -> Result<Settings, Error> {
         tls: file.tls,
         batch_size: if file.max_batch_size == 0 { 10 } else { file.max_batch_size },
         batch_delay: time(&file.max_batch_delay, Duration::from_millis(200))?,
-        mark_interval: time(&file.high_watermark_interval, Duration::from_secs(1))?,
+        watermark_interval: time(&file.high_watermark_interval, Duration::from_secs(1))?,
         timeout: time(&file.transmit_timeout, Duration::from_secs(5))?,
         retries: file.transmit_max_retries,
-        pause: time(&file.transmit_min_backoff, Duration::from_secs(1))?,
-        pauses_grow,
-        longest_pause: time(&file.transmit_max_backoff, Duration::from_secs(30))?,
+        backoff: time(&file.transmit_min_backoff, Duration::from_secs(1))?,
+        is_exponential,
+        backoff_max: time(&file.transmit_max_backoff, Duration::from_secs(30))?,
         disk_bytes: if file.max_disk_bytes == 0 { 1 << 30 } else { file.max_disk_bytes },
     })
 }
@@ -184,19 +184,19 @@ mod tests {
 
     #[test]
     fn durations_may_be_numbers_or_texts() {
-        let said = from_json(
+        let settings = from_json(
             r#"{"endpoint":"http://h:1/p","max_batch_delay":250000000,"transmit_timeout":"3s",
             "transmit_retry_policy":1,"Transmit_Max_Retries":0,"tls":{"Insecure_Skip_Verify":true}}"#,
         );
-        let said = said.unwrap();
-        assert_eq!((said.batch_delay, said.timeout), (Duration::from_millis(250), Duration::from_secs(3)));
-        assert_eq!((said.pauses_grow, said.retries), (true, Some(0)));
-        assert!(said.tls.insecure_skip_verify);
-        assert_eq!((said.batch_size, said.pause, said.disk_bytes), (10, Duration::from_secs(1), 1 << 30));
+        let settings = settings.unwrap();
+        assert_eq!((settings.batch_delay, settings.timeout), (Duration::from_millis(250), Duration::from_secs(3)));
+        assert_eq!((settings.is_exponential, settings.retries), (true, Some(0)));
+        assert!(settings.tls.insecure_skip_verify);
+        assert_eq!((settings.batch_size, settings.backoff, settings.disk_bytes), (10, Duration::from_secs(1), 1 << 30));
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_problem() {
         check(
             r#"{"table_filters":"a"}"#,
             r#"failed to create CDC config: unknown field "table_filters"; did you mean "table_filter"?"#,
@@ -224,10 +224,10 @@ mod tests {
 
     #[test]
     fn an_empty_path_is_none() {
-        let said = from_json(
+        let settings = from_json(
             r#"{"endpoint":"stdout","tls":{"ca_cert_file":"","cert_file":"","key_file":"","server_name":""}}"#,
         );
-        assert_eq!(said.unwrap().tls, Tls::default());
+        assert_eq!(settings.unwrap().tls, Tls::default());
     }
 
     #[test]

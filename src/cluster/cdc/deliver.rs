@@ -16,13 +16,13 @@ use super::envelope::{Batch, Envelopes};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::trust;
 use rqlite_base::world::{Lane, World};
-use rqlite_net::web::refusal::Reasons;
+use rqlite_net::log_limit::LogLimiter;
 use rqlite_net::{BoxError, tls, web};
 use rqlite_storage::changes;
 use rqlite_store::Store;
 
 /// How often a node looks whether it leads.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The settings of `-cdc-config`, read and checked before the node does anything else.
 pub struct Cdc {
@@ -58,22 +58,21 @@ pub struct Delivery {
     client: web::Client<Body>,
     node_id: String,
     metrics: Arc<Metrics>,
-    shown: Mutex<Shown>,
+    progress: Mutex<Progress>,
 }
 
 /// Values for /status.
 #[derive(Default)]
-struct Shown {
+struct Progress {
     /// Log entry of the last change that this node has delivered.
     index: u64,
     /// Why the last attempt has failed.
     error: Option<String>,
-    /// What was logged about that.
-    reasons: Reasons,
+    log_limiter: LogLimiter,
 }
 
-/// What a leader works with.
-struct Term {
+/// The state of delivery while this node leads.
+struct LeaderTerm {
     envelopes: Lane<Envelopes>,
     /// Tells how many changes are committed. It is closed when the changes are recorded in another queue.
     committed: watch::Receiver<u64>,
@@ -81,9 +80,10 @@ struct Term {
     position: changes::Position,
     /// The most transactions in the next request: fewer than the settings allow after the endpoint has refused a request as too
     /// large.
-    most: usize,
-    /// The number of changes that the replicated state has as delivered, and when that was set.
-    marked: (u64, Instant),
+    transactions_max: usize,
+    /// The number of delivered changes in the replicated state, and when it was set.
+    watermark: u64,
+    watermark_at: Instant,
 }
 
 impl Delivery {
@@ -95,7 +95,7 @@ impl Delivery {
             client: cdc.client,
             node_id: node_id.into(),
             metrics: metrics.clone(),
-            shown: Mutex::default(),
+            progress: Mutex::default(),
         }
     }
 
@@ -109,7 +109,7 @@ impl Delivery {
                 {
                     self.report(&format!("cannot read the recorded changes: {error}"));
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         })
     }
@@ -121,72 +121,80 @@ impl Delivery {
         let envelopes = Envelopes::new(reader, self.settings.clone(), &self.node_id);
         let envelopes = Lane::start(&*self.world.lanes, "cdc", envelopes);
         let position = envelopes.call(move |envelopes| envelopes.find(delivered)).await?;
-        let (most, marked) = (self.settings.batch_size, (delivered, Instant::now()));
-        let mut term = Term { envelopes, committed, position, most, marked };
+        let mut term = LeaderTerm {
+            envelopes,
+            committed,
+            position,
+            transactions_max: self.settings.batch_size,
+            watermark: delivered,
+            watermark_at: Instant::now(),
+        };
         while self.leads(&term) {
             let before = term.position;
             if *term.committed.borrow_and_update() > before.number {
                 self.deliver(&mut term).await?;
             }
             if term.position == before {
-                let _ = timeout(LOOK, term.committed.changed()).await;
+                let _ = timeout(POLL_INTERVAL, term.committed.changed()).await;
             }
-            self.mark(&mut term).await;
+            self.replicate_watermark(&mut term).await;
         }
         Ok(())
     }
 
-    /// Tells the other nodes what is delivered, if it is time for that.
-    async fn mark(&self, term: &mut Term) {
-        let (marked, at) = term.marked;
-        if term.position.number > marked && at.elapsed() >= self.settings.mark_interval {
+    /// Replicates the number of delivered changes, if that is due.
+    async fn replicate_watermark(&self, term: &mut LeaderTerm) {
+        if term.position.number > term.watermark && term.watermark_at.elapsed() >= self.settings.watermark_interval {
             match self.store.set_delivered(term.position.number).await {
-                Ok(()) => term.marked = (term.position.number, Instant::now()),
+                Ok(()) => {
+                    term.watermark = term.position.number;
+                    term.watermark_at = Instant::now();
+                }
                 Err(error) => tracing::debug!(%error, "could not tell the other nodes what is delivered"),
             }
         }
     }
 
-    fn leads(&self, term: &Term) -> bool {
+    fn leads(&self, term: &LeaderTerm) -> bool {
         self.store.is_leader() && term.committed.has_changed().is_ok()
     }
 
-    /// Waits, but only while this node leads. Returns whether it still does. A node that led before must not send changes
-    /// again which its successor has delivered. And that one must know what is delivered, even if the endpoint has taken nothing
-    /// more for a long time.
-    async fn wait(&self, term: &mut Term, pause: Duration) -> bool {
-        let end = Instant::now() + pause;
+    /// Waits, but only while this node leads, and returns whether it still does. A former leader must not resend
+    /// changes that its successor has delivered. The watermark is replicated meanwhile, so that a successor knows it
+    /// even if the endpoint is down for long.
+    async fn wait(&self, term: &mut LeaderTerm, delay: Duration) -> bool {
+        let end = Instant::now() + delay;
         while self.leads(term) {
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return true;
             }
-            // This may take until another node leads, so the loop looks again.
-            self.mark(term).await;
-            sleep(left.min(LOOK)).await;
+            // This may block until another node leads, so the loop checks again.
+            self.replicate_watermark(term).await;
+            sleep(left.min(POLL_INTERVAL)).await;
         }
         false
     }
 
     /// Delivers the next batch.
-    async fn deliver(&self, term: &mut Term) -> io::Result<()> {
+    async fn deliver(&self, term: &mut LeaderTerm) -> io::Result<()> {
         let (start, envelopes) = (term.position, term.envelopes.clone());
-        let next = async |most| envelopes.call(move |envelopes| envelopes.batch(start, most)).await;
-        let mut batch = next(term.most).await?;
-        if batch.is_open && batch.changes > 0 {
+        let next = async |max| envelopes.call(move |envelopes| envelopes.batch(start, max)).await;
+        let mut batch = next(term.transactions_max).await?;
+        if batch.is_partial && batch.changes > 0 {
             if !self.wait(term, self.settings.batch_delay).await {
                 return Ok(());
             }
-            batch = next(term.most).await?;
+            batch = next(term.transactions_max).await?;
         }
         let counters = &self.metrics.cdc_service;
-        let (mut pause, mut retries) = (self.settings.pause, 0);
+        let (mut backoff, mut retries) = (self.settings.backoff, 0);
         while batch.changes > 0 {
             let Err(error) = self.send(&envelopes, batch).await else {
                 counters.num_events_tx_ok.add(batch.changes);
                 counters.num_bytes_tx.add(batch.length as usize);
                 self.report_success(batch.last_entry);
-                term.most = (term.most + 1).min(self.settings.batch_size);
+                term.transactions_max = (term.transactions_max + 1).min(self.settings.batch_size);
                 break;
             };
             counters.num_events_tx_failed.add(batch.changes);
@@ -194,8 +202,8 @@ impl Delivery {
                 return Ok(());
             }
             if matches!(error, Error::TooLarge { .. }) {
-                term.most = (batch.transactions / 2).max(1);
-                let smaller = next(term.most).await?;
+                term.transactions_max = (batch.transactions / 2).max(1);
+                let smaller = next(term.transactions_max).await?;
                 if smaller.end.number < batch.end.number {
                     batch = smaller;
                     continue;
@@ -211,14 +219,14 @@ impl Delivery {
                 break;
             }
             self.report(&error.to_string());
-            if !self.wait(term, pause.max(error.retry_after())).await {
+            if !self.wait(term, backoff.max(error.retry_after())).await {
                 return Ok(());
             }
             retries += 1;
             // Some changes may have been removed meanwhile.
-            batch = next(term.most).await?;
+            batch = next(term.transactions_max).await?;
             counters.retries.increment();
-            pause = if self.settings.pauses_grow { (pause * 2).min(self.settings.longest_pause) } else { pause };
+            backoff = if self.settings.is_exponential { (backoff * 2).min(self.settings.backoff_max) } else { backoff };
         }
         term.position = batch.end;
         Ok(())
@@ -226,8 +234,8 @@ impl Delivery {
 
     async fn send(&self, envelopes: &Lane<Envelopes>, batch: Batch) -> Result<(), Error> {
         if let Sink::Endpoint(address) = &self.settings.sink {
-            let (patience, now) = (self.settings.timeout, self.world.clock.unix_now());
-            return endpoint::send(&self.client, address.reveal(), envelopes, batch, patience, now).await;
+            let (time_limit, now) = (self.settings.timeout, self.world.clock.unix_now());
+            return endpoint::send(&self.client, address.reveal(), envelopes, batch, time_limit, now).await;
         }
         // Whoever reads the standard output may be slow, or stand still. Only the lane waits for it.
         let host = self.world.host.clone();
@@ -242,32 +250,32 @@ impl Delivery {
     }
 
     fn report_success(&self, last_entry: u64) {
-        let mut shown = self.shown.lock();
-        (shown.index, shown.error) = (last_entry, None);
-        if shown.reasons.end() {
+        let mut progress = self.progress.lock();
+        (progress.index, progress.error) = (last_entry, None);
+        if progress.log_limiter.reset() {
             tracing::info!("changes are delivered to {} again", self.settings.sink.shown());
         }
     }
 
     /// Logs why changes can't be delivered, unless that is known.
-    fn report(&self, why: &str) {
-        let mut shown = self.shown.lock();
-        shown.error = Some(why.into());
-        if shown.reasons.is_new(why) {
-            tracing::error!("cannot deliver changes to {}, trying again: {why}", self.settings.sink.shown());
+    fn report(&self, error: &str) {
+        let mut progress = self.progress.lock();
+        progress.error = Some(error.into());
+        if progress.log_limiter.should_log(error) {
+            tracing::error!("cannot deliver changes to {}, trying again: {error}", self.settings.sink.shown());
         }
     }
 
     /// Returns `cdc` in /status.
     pub fn status(&self) -> Value {
         let (recorded, delivered) = self.store.recorded_and_delivered();
-        let shown = self.shown.lock();
+        let progress = self.progress.lock();
         let mut status = json!({
             "dir": self.store.changes_directory(),
             "fifo": {"has_next": recorded > delivered, "length": recorded - delivered},
-            "highwater_mark": shown.index,
+            "highwater_mark": progress.index,
             "is_leader": self.store.is_leader(),
-            "last_error": shown.error.as_deref().unwrap_or_default(),
+            "last_error": progress.error.as_deref().unwrap_or_default(),
             "node_id": self.node_id,
             "sink": self.settings.sink.shown(),
         });

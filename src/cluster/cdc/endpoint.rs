@@ -16,7 +16,7 @@ use super::envelope::{Batch, Envelopes};
 use rqlite_base::world::Lane;
 use rqlite_net::web;
 use rqlite_net::web::address::{Address, RedirectError};
-use rqlite_net::web::refusal::{self, StatusError};
+use rqlite_net::web::response::{self, StatusError};
 
 /// Slowest upload that doesn't time out, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 50_000;
@@ -70,16 +70,15 @@ pub(crate) async fn send(
     address: &Address,
     envelopes: &Lane<Envelopes>,
     batch: Batch,
-    patience: Duration,
+    time_limit: Duration,
     now: Duration,
 ) -> Result<(), Error> {
     let mut address = address.clone();
     for _ in 0..=REDIRECTS_MAX {
-        let answer = post(client, &address, envelopes, batch, patience).await?;
-        let (head, body) = answer.into_parts();
+        let (head, body) = post(client, &address, envelopes, batch, time_limit).await?.into_parts();
         let status = head.status.as_u16();
-        let source = StatusError::new(status, &refusal::rest(body).await);
-        let retry_after = refusal::wanted_wait(&head.headers, now).unwrap_or_default();
+        let source = StatusError::new(status, &response::drain(body).await);
+        let retry_after = response::retry_after(&head.headers, now).unwrap_or_default();
         let location = head.headers.get(LOCATION).and_then(|location| location.to_str().ok());
         match (status, location) {
             (200 | 202, _) => return Ok(()),
@@ -101,7 +100,7 @@ async fn post(
     address: &Address,
     envelopes: &Lane<Envelopes>,
     batch: Batch,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<Response<Incoming>, web::Error> {
     let number = envelopes.call(move |envelopes| envelopes.begin(batch.start, usize::MAX)).await;
     let end = batch.end.number;
@@ -117,6 +116,6 @@ async fn post(
         request = request.header(AUTHORIZATION, credentials);
     }
     let request = request.body(StreamBody::new(pieces).boxed_unsync())?;
-    let patience = patience + Duration::from_secs(batch.length / UPLOAD_RATE_MIN);
-    Ok(timeout(patience, client.request(request)).await??)
+    let time_limit = time_limit + Duration::from_secs(batch.length / UPLOAD_RATE_MIN);
+    Ok(timeout(time_limit, client.request(request)).await??)
 }

@@ -6,8 +6,7 @@
 //!     {"op":"INSERT","table":"foo","new_row_id":1,"after":{"id":1,"name":"fiona"}} ]} ]}
 //! ```
 //!
-//! A transaction can have changed any number of rows. So the text is made piece by piece, and its length is found out
-//! by making it once before.
+//! A transaction can change any number of rows, so the JSON is streamed in pieces. A first pass computes its length.
 //!
 //! Source: `docs/reference/server.md`.
 
@@ -19,8 +18,8 @@ use super::config::Settings;
 use rqlite_base::go::json_writer::Json;
 use rqlite_storage::changes::{Change, Kind, Operation, Position, Reader, Value};
 
-/// Number of bytes from which on a piece is returned.
-const PIECE: usize = 64 << 10;
+/// A piece is returned once it has this size.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// What one request contains.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,8 +32,8 @@ pub(crate) struct Batch {
     /// Log entry of the last change.
     pub last_entry: u64,
     pub transactions: usize,
-    /// Whether there is room for more transactions.
-    pub is_open: bool,
+    /// Whether more transactions would fit.
+    pub is_partial: bool,
 }
 
 /// Makes the JSON of batches.
@@ -45,7 +44,7 @@ pub(crate) struct Envelopes {
     /// The number of the envelope that is being made.
     current: u64,
     /// The most transactions that it may contain.
-    most: usize,
+    transactions_max: usize,
     json: Json,
     position: Position,
     /// Log entry and number of the transaction that is being written.
@@ -63,7 +62,7 @@ impl Envelopes {
             settings,
             node_id: node_id.into(),
             current: 0,
-            most: 0,
+            transactions_max: 0,
             json: Json::new(false),
             position: Position::default(),
             transaction: None,
@@ -79,10 +78,10 @@ impl Envelopes {
         self.reader.find(delivered)
     }
 
-    /// Returns the next batch from `start` on, with `most` transactions at most. All changes of a log entry are in the same
+    /// Returns the next batch from `start` on, with `transactions_max` transactions at most. All changes of a log entry are in the same
     /// batch, even if these are more.
-    pub(crate) fn batch(&mut self, start: Position, most: usize) -> io::Result<Batch> {
-        let number = self.begin(start, most);
+    pub(crate) fn batch(&mut self, start: Position, transactions_max: usize) -> io::Result<Batch> {
+        let number = self.begin(start, transactions_max);
         let mut length = 0;
         while let Some(piece) = self.piece(number, u64::MAX)? {
             length += piece.len() as u64;
@@ -94,15 +93,15 @@ impl Envelopes {
             changes: self.changes,
             last_entry: self.last_entry,
             transactions: self.transactions,
-            is_open: self.transactions < most,
+            is_partial: self.transactions < transactions_max,
         })
     }
 
-    /// Begins to make an envelope with `most` transactions at most. Returns its number.
-    pub(crate) fn begin(&mut self, start: Position, most: usize) -> u64 {
+    /// Begins to make an envelope with `transactions_max` transactions at most. Returns its number.
+    pub(crate) fn begin(&mut self, start: Position, transactions_max: usize) -> u64 {
         self.current += 1;
         (self.position, self.transaction, self.has_ended) = (start, None, false);
-        (self.transactions, self.changes, self.most) = (0, 0, most);
+        (self.transactions, self.changes, self.transactions_max) = (0, 0, transactions_max);
         self.json = Json::new(false);
         self.json.open(b'{');
         if !self.settings.service_id.is_empty() {
@@ -125,14 +124,14 @@ impl Envelopes {
         if number != self.current {
             return Err(io::Error::other("this request was given up"));
         }
-        while self.json.buffered() < PIECE && !self.has_ended {
+        while self.json.buffered() < PIECE_BYTES && !self.has_ended {
             let before = self.position;
             let next = self.reader.next(&mut self.position)?.filter(|change| change.number < end);
             // All changes of an entry come in one request, so that the endpoint can tell by the index whether it knows
             // them.
             let is_full = |change: &Change| {
                 let is_other = self.transaction.is_some_and(|(index, _)| index != change.index);
-                is_other && self.is_wanted(change) && self.transactions >= self.most
+                is_other && self.is_wanted(change) && self.transactions >= self.transactions_max
             };
             match next.filter(|change| !is_full(change)) {
                 Some(change) if self.is_wanted(&change) => self.add(&change),

@@ -8,16 +8,16 @@ use hyper::Request;
 use hyper::header::HeaderName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::caller::{Answer, Caller};
 use super::consul_settings::{Settings, header};
 use super::error::{ConfigError, ServiceError};
+use super::http::{HttpClient, Response};
 use rqlite_base::world::World;
 use rqlite_net::web;
 
 /// What is encoded in the path of a key.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// Consul sends this with each answer to a read, also if there is no such key.
+/// Consul sends this with each response to a read, also if there is no such key.
 const INDEX: &str = "x-consul-index";
 
 /// A key in Consul.
@@ -26,33 +26,33 @@ pub(crate) struct Consul {
     /// Parameters of each request, each with `&` before it.
     query: String,
     settings: Settings,
-    pub(crate) caller: Caller,
+    pub(crate) http: HttpClient,
 }
 
 impl Consul {
     /// Reads the settings, and the variables of the environment that Consul's own clients have.
     pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, ConfigError> {
         let settings = Settings::read(world, config)?;
-        let places = [("dc", &settings.datacenter), ("ns", &settings.namespace), ("partition", &settings.partition)];
-        let places = places.iter().filter(|(_, place)| !place.is_empty());
-        let query = places.map(|(name, place)| format!("&{name}={}", utf8_percent_encode(place, NON_ALPHANUMERIC)));
+        let scopes = [("dc", &settings.datacenter), ("ns", &settings.namespace), ("partition", &settings.partition)];
+        let scopes = scopes.iter().filter(|(_, value)| !value.is_empty());
+        let query = scopes.map(|(name, value)| format!("&{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
         let url = format!("{}/v1/kv/{}", settings.url, utf8_percent_encode(key, ENCODED));
-        let caller = Caller::new(world, settings.tls.client(world)?, settings.tls.server_name());
-        Ok(Self { url, query: query.collect(), settings, caller })
+        let http = HttpClient::new(world, settings.tls.client(world)?, settings.tls.server_name());
+        Ok(Self { url, query: query.collect(), settings, http })
     }
 
-    pub(crate) fn place(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.url
     }
 
     /// Returns the value of the key; `None` if there is no such key.
     pub(crate) async fn read(&self) -> Result<Option<Bytes>, ServiceError> {
-        let answer = self.call(Request::get(format!("{}?raw{}", self.url, self.query)), Bytes::new()).await?;
-        match answer.status {
-            200 if answer.headers.contains_key(INDEX) || answer.body.starts_with(b"{") => Ok(Some(answer.body)),
-            404 if answer.headers.contains_key(INDEX) || answer.body.is_empty() => Ok(None),
-            200 | 404 => Err(answer.wrong_service("Consul")),
-            _ => Err(answer.error()),
+        let response = self.call(Request::get(format!("{}?raw{}", self.url, self.query)), Bytes::new()).await?;
+        match response.status {
+            200 if response.headers.contains_key(INDEX) || response.body.starts_with(b"{") => Ok(Some(response.body)),
+            404 if response.headers.contains_key(INDEX) || response.body.is_empty() => Ok(None),
+            200 | 404 => Err(response.wrong_service("Consul")),
+            _ => Err(response.error()),
         }
     }
 
@@ -69,16 +69,16 @@ impl Consul {
 
     /// Returns whether Consul has stored the key.
     async fn put(&self, query: &str, value: String) -> Result<bool, ServiceError> {
-        let answer = self.call(Request::put(format!("{}{query}", self.url)), value.into()).await?;
-        match (answer.status, answer.body.trim_ascii()) {
+        let response = self.call(Request::put(format!("{}{query}", self.url)), value.into()).await?;
+        match (response.status, response.body.trim_ascii()) {
             (200, b"true") => Ok(true),
             (200, b"false") => Ok(false),
-            (200 | 404 | 405, _) => Err(answer.wrong_service("Consul")),
-            _ => Err(answer.error()),
+            (200 | 404 | 405, _) => Err(response.wrong_service("Consul")),
+            _ => Err(response.error()),
         }
     }
 
-    async fn call(&self, mut request: hyper::http::request::Builder, body: Bytes) -> Result<Answer, ServiceError> {
+    async fn call(&self, mut request: hyper::http::request::Builder, body: Bytes) -> Result<Response, ServiceError> {
         let Settings { token, user, .. } = &self.settings;
         if !token.is_empty() {
             request = request.header(HeaderName::from_static("x-consul-token"), header(token.reveal())?);
@@ -86,6 +86,6 @@ impl Consul {
         if let Some(user) = user {
             request = request.header(hyper::header::AUTHORIZATION, user);
         }
-        Ok(self.caller.call(request.body(Full::new(body)).map_err(web::Error::InvalidRequest)?).await?)
+        Ok(self.http.call(request.body(Full::new(body)).map_err(web::Error::InvalidRequest)?).await?)
     }
 }

@@ -1,4 +1,4 @@
-//! How Consul is reached: `-disco-config`, and what it leaves out from the environment, as in Consul's own clients.
+//! How to reach Consul: `-disco-config`, with defaults from the environment as in Consul's own clients.
 //!
 //! Source: <https://developer.hashicorp.com/consul/commands/logout>, under "API Options".
 
@@ -19,10 +19,9 @@ use rqlite_base::secret::Secret;
 use rqlite_base::trust::{self, Identity};
 use rqlite_base::world::World;
 
-/// How many directories in directories [`authorities`] looks into. A link can lead back to where it is.
+/// How deep [`authorities`] searches. Symbolic links can form a cycle.
 const DEPTH_MAX: usize = 4;
 
-/// The settings with which Consul is asked.
 #[derive(Debug)]
 pub(crate) struct Settings {
     /// Begins all URLs, such as `http://127.0.0.1:8500`.
@@ -86,7 +85,7 @@ impl Settings {
         if config.address.starts_with("http") {
             return Err(ConfigError::Invalid("create Consul config: address should not contain HTTP or HTTPS".into()));
         }
-        let scheme = match (config.scheme.as_str(), switch(&env, "CONSUL_HTTP_SSL")) {
+        let scheme = match (config.scheme.as_str(), env_bool(&env, "CONSUL_HTTP_SSL")) {
             ("", Some(true)) => "https",
             ("", _) => "http",
             (scheme, _) => scheme,
@@ -107,7 +106,7 @@ impl Settings {
             partition: or_env(config.partition, "CONSUL_PARTITION"),
             token: token(world, config.token_file, config.token, &env)?,
             user: (!username.is_empty()).then(|| header(&user)).transpose().map_err(ConfigError::credentials)?,
-            tls: config.tls_config.completed(&env),
+            tls: config.tls_config.with_env(&env),
         })
     }
 }
@@ -115,7 +114,7 @@ impl Settings {
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Returns the value of a variable that is true or false. Any other value is ignored.
-fn switch(env: Env<'_>, name: &str) -> Option<bool> {
+fn env_bool(env: Env<'_>, name: &str) -> Option<bool> {
     match env(name)?.as_str() {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -141,16 +140,16 @@ fn url(scheme: &str, address: &str) -> Result<String, ConfigError> {
     Ok(format!("{scheme}://{}", address.trim_end_matches('/')))
 }
 
-/// Returns the token. What the configuration says counts more than the environment, and a file more than a text.
+/// Returns the token. The configuration overrides the environment, and a file overrides a literal token.
 fn token(world: &World, file: Option<PathBuf>, text: Secret, env: Env<'_>) -> Result<Secret, ConfigError> {
-    let of_env = || env("CONSUL_HTTP_TOKEN").unwrap_or_default().into();
+    let from_env = || env("CONSUL_HTTP_TOKEN").unwrap_or_default().into();
     let (file, otherwise) = match (file, text.is_empty()) {
-        (Some(file), true) => (file, of_env()),
+        (Some(file), true) => (file, from_env()),
         (Some(file), false) => (file, text),
         (None, false) => return Ok(text),
         (None, true) => match env("CONSUL_HTTP_TOKEN_FILE") {
-            Some(file) => (file.into(), of_env()),
-            None => return Ok(of_env()),
+            Some(file) => (file.into(), from_env()),
+            None => return Ok(from_env()),
         },
     };
     let found = Secret::from(String::from_utf8_lossy(&read_file(world, &file)?).trim());
@@ -158,8 +157,9 @@ fn token(world: &World, file: Option<PathBuf>, text: Secret, env: Env<'_>) -> Re
 }
 
 impl Tls {
-    /// Adds what the environment says. It replaces neither a part of the authorities nor a part of the certificate.
-    fn completed(mut self, env: Env<'_>) -> Self {
+    /// Fills in settings from the environment. The authorities, and the certificate with its key, each come from one
+    /// source only.
+    fn with_env(mut self, env: Env<'_>) -> Self {
         let path = |name: &str| env(name).map(PathBuf::from);
         self.address = self.address.or_else(|| env("CONSUL_TLS_SERVER_NAME"));
         if self.ca_pem.is_empty() && self.ca_file.is_none() && self.ca_path.is_none() {
@@ -168,12 +168,11 @@ impl Tls {
         if self.cert_pem.is_empty() && self.cert_file.is_none() {
             (self.cert_file, self.key_file) = (path("CONSUL_CLIENT_CERT"), path("CONSUL_CLIENT_KEY"));
         }
-        self.insecure_skip_verify |= switch(env, "CONSUL_HTTP_SSL_VERIFY") == Some(false);
+        self.insecure_skip_verify |= env_bool(env, "CONSUL_HTTP_SSL_VERIFY") == Some(false);
         self
     }
 
-    /// Returns the name that the server's certificate must have, if it isn't that in the address. A port behind it has no
-    /// meaning.
+    /// Returns the name that the server's certificate must have, if it isn't the one in the address. A port is ignored.
     pub(crate) fn server_name(&self) -> Option<String> {
         let address = self.address.as_deref()?;
         let name = split_host_port(address).map_or(address, |(name, _)| name);
@@ -233,7 +232,7 @@ fn read_file(world: &World, path: &Path) -> Result<Vec<u8>, ConfigError> {
     reload::content(&*world.disk, path).map_err(ConfigError::credentials)
 }
 
-/// Returns a header that isn't shown anywhere.
+/// Returns a header value that debug output hides.
 pub(crate) fn header(value: &str) -> Result<HeaderValue, InvalidHeaderValue> {
     let mut value = HeaderValue::from_str(value)?;
     value.set_sensitive(true);
@@ -287,6 +286,8 @@ mod tests {
         check(&[("CONSUL_HTTP_SSL", "maybe")], "{}", "http://127.0.0.1:8500");
         check(&[("CONSUL_HTTP_ADDR", "a"), ("CONSUL_HTTP_SSL", "1")], r#"{"address":"b","scheme":"http"}"#, "http://b");
 
+        assert!(matches!(read(&[], "{"), Err(ConfigError::Json(_))));
+        assert!(matches!(read(&[], r#"{"token_file":"/nowhere"}"#), Err(ConfigError::Credentials(_))));
         let error = read(&[("CONSUL_HTTP_ADDR", "unix:///run/consul")], "{}").unwrap_err().to_string();
         assert_eq!(error, "cannot reach Consul at unix:///run/consul: Unix sockets aren't supported, only TCP");
         assert_eq!(
@@ -308,15 +309,15 @@ mod tests {
             replace_small(&*os::world().disk, &path, content.as_bytes()).unwrap();
             path.display().to_string()
         };
-        let (of_env, of_config) = (file("a", "from-file\n"), file("b", "from-config-file"));
+        let (from_env, from_config) = (file("a", "from-file\n"), file("b", "from-config-file"));
         let token = |env, config: String| read(env, &config).unwrap().token.reveal().clone();
         let text = [("CONSUL_HTTP_TOKEN", "from-env")];
-        let both = [text[0], ("CONSUL_HTTP_TOKEN_FILE", of_env.as_str())];
+        let both = [text[0], ("CONSUL_HTTP_TOKEN_FILE", from_env.as_str())];
         assert_eq!(token(&text, "{}".into()), "from-env");
         assert_eq!(token(&both, "{}".into()), "from-file");
         assert_eq!(token(&both, r#"{"token":"from-config"}"#.into()), "from-config");
         assert_eq!(
-            token(&both, format!(r#"{{"token":"from-config","token_file":"{of_config}"}}"#)),
+            token(&both, format!(r#"{{"token":"from-config","token_file":"{from_config}"}}"#)),
             "from-config-file"
         );
 

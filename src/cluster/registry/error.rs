@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use hyper::header::InvalidHeaderValue;
 
-use rqlite_net::web::refusal::StatusError;
+use rqlite_net::web::response::StatusError;
 use rqlite_net::{BoxError, web};
 
 /// Why `-disco-config` can't be used.

@@ -11,8 +11,8 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::caller::Caller;
 use super::error::{ConfigError, ServiceError};
+use super::http::HttpClient;
 use rqlite_base::go::json::parse_ignoring;
 use rqlite_base::secret::Secret;
 use rqlite_base::trust;
@@ -43,7 +43,7 @@ pub(crate) struct Etcd {
     password: Secret,
     /// In base64.
     key: String,
-    pub(crate) caller: Caller,
+    pub(crate) http: HttpClient,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -67,18 +67,18 @@ impl Etcd {
             *endpoint = format!("{scheme}{}", endpoint.trim_end_matches('/'));
         }
         let tls = trust::client(world.host.authorities(), false, None).map_err(ConfigError::credentials)?;
-        let caller = Caller::new(world, tls, None);
-        Ok(Self { endpoints, username, password, key: STANDARD.encode(key), caller })
+        let http = HttpClient::new(world, tls, None);
+        Ok(Self { endpoints, username, password, key: STANDARD.encode(key), http })
     }
 
-    pub(crate) fn place(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         self.endpoints.join(", ")
     }
 
     /// Returns the value of the key; `None` if there is no such key.
     pub(crate) async fn read(&self) -> Result<Option<Vec<u8>>, ServiceError> {
-        let answer = self.call("kv/range", json!({"key": self.key})).await?;
-        let Some(value) = answer["kvs"][0]["value"].as_str() else { return Ok(None) };
+        let response = self.call("kv/range", json!({"key": self.key})).await?;
+        let Some(value) = response["kvs"][0]["value"].as_str() else { return Ok(None) };
         Ok(Some(STANDARD.decode(value)?))
     }
 
@@ -86,8 +86,8 @@ impl Etcd {
     pub(crate) async fn create(&self, value: &str) -> Result<bool, ServiceError> {
         let absent = json!({"key": self.key, "target": "VERSION", "version": "0", "result": "EQUAL"});
         let put = json!({"requestPut": {"key": self.key, "value": STANDARD.encode(value)}});
-        let answer = self.call("kv/txn", json!({"compare": [absent], "success": [put]})).await?;
-        Ok(answer["succeeded"] == true)
+        let response = self.call("kv/txn", json!({"compare": [absent], "success": [put]})).await?;
+        Ok(response["succeeded"] == true)
     }
 
     /// Writes the key.
@@ -99,8 +99,8 @@ impl Etcd {
     async fn call(&self, path: &str, body: Value) -> Result<Value, ServiceError> {
         let (last, others) = self.endpoints.split_last().expect("there is a default endpoint");
         for endpoint in others {
-            if let Ok(answer) = self.call_endpoint(endpoint, path, &body).await {
-                return Ok(answer);
+            if let Ok(response) = self.call_endpoint(endpoint, path, &body).await {
+                return Ok(response);
             }
         }
         self.call_endpoint(last, path, &body).await
@@ -111,8 +111,8 @@ impl Etcd {
             return self.post(endpoint, path, body, "").await;
         }
         let login = json!({"name": self.username, "password": self.password.reveal()});
-        let answer = self.post(endpoint, "auth/authenticate", &login, "").await?;
-        self.post(endpoint, path, body, answer["token"].as_str().unwrap_or_default()).await
+        let response = self.post(endpoint, "auth/authenticate", &login, "").await?;
+        self.post(endpoint, path, body, response["token"].as_str().unwrap_or_default()).await
     }
 
     async fn post(&self, endpoint: &str, path: &str, body: &Value, token: &str) -> Result<Value, ServiceError> {
@@ -121,12 +121,12 @@ impl Etcd {
             request = request.header(AUTHORIZATION, token);
         }
         let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(web::Error::InvalidRequest)?;
-        let answer = self.caller.call(request).await?;
-        if answer.status != 200 {
-            return Err(answer.error());
+        let response = self.http.call(request).await?;
+        if response.status != 200 {
+            return Err(response.error());
         }
-        // Each answer of etcd says which member of its cluster has given it. Fields with a default value are missing.
-        let content = serde_json::from_slice::<Value>(&answer.body).ok();
-        content.filter(|content| content["header"].is_object()).ok_or_else(|| answer.wrong_service("etcd"))
+        // Each response of etcd says which member of its cluster has given it. Fields with a default value are missing.
+        let content = serde_json::from_slice::<Value>(&response.body).ok();
+        content.filter(|content| content["header"].is_object()).ok_or_else(|| response.wrong_service("etcd"))
     }
 }

@@ -29,7 +29,7 @@ impl Hash {
     }
 
     /// Whether this is the hash of `password`.
-    pub(crate) fn is_of(&self, password: &str) -> bool {
+    pub(crate) fn matches(&self, password: &str) -> bool {
         match PasswordHash::new(&self.0) {
             Ok(hash) => Argon2::default().verify_password(password.as_bytes(), &hash).is_ok(),
             Err(_) => bcrypt::verify(password, &self.0).unwrap_or(false),
@@ -71,7 +71,7 @@ mod tests {
         assert_ne!(ours, hash("sécret", &*os::world().entropy), "the salt must differ");
         for text in [ours, bcrypt::hash("sécret", 4).unwrap()] {
             let hash = Hash::parse(&text).unwrap().unwrap();
-            assert!(hash.is_of("sécret") && !hash.is_of("secret") && !hash.is_of(""), "{text}");
+            assert!(hash.matches("sécret") && !hash.matches("secret") && !hash.matches(""), "{text}");
         }
     }
 }

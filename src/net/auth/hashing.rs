@@ -10,32 +10,32 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
-use super::proofs::Digest;
+use super::cache::Digest;
 use super::users::Users;
 use super::{Credentials, Denied};
 use rqlite_base::world::{Lane, World};
 
 /// Number of different passwords that may wait: for one user from one address, for one user, and in all.
-const SAME_MAX: usize = 4;
-const USER_MAX: usize = 16;
+const PER_ADDRESS_MAX: usize = 4;
+const PER_USER_MAX: usize = 16;
 const WAITING_MAX: usize = 256;
 
 /// The passwords that wait for their hash. Cloning is cheap.
 #[derive(Clone)]
-pub(crate) struct Hashing {
+pub(crate) struct HashQueue {
     lane: Lane<()>,
     waiting: Arc<Mutex<Waiting>>,
 }
 
 /// By user and password.
-type Waiting = BTreeMap<(String, Digest), Password>;
+type Waiting = BTreeMap<(String, Digest), PendingHash>;
 
-struct Password {
+struct PendingHash {
     from: Option<IpAddr>,
     is_right: Arc<SetOnce<bool>>,
 }
 
-impl Hashing {
+impl HashQueue {
     pub(crate) fn new(world: &World) -> Self {
         Self { lane: Lane::start(&*world.lanes, "passwords", ()), waiting: Arc::default() }
     }
@@ -66,11 +66,11 @@ impl Hashing {
         }
         let of_user = || waiting.iter().filter(|((username, _), _)| *username == given.username);
         let same = of_user().filter(|(_, password)| password.from == from).count();
-        if waiting.len() >= WAITING_MAX || of_user().count() >= USER_MAX || same >= SAME_MAX {
+        if waiting.len() >= WAITING_MAX || of_user().count() >= PER_USER_MAX || same >= PER_ADDRESS_MAX {
             return Err(Denied::Busy);
         }
         let is_right = Arc::<SetOnce<bool>>::default();
-        waiting.insert(key.clone(), Password { from, is_right: is_right.clone() });
+        waiting.insert(key.clone(), PendingHash { from, is_right: is_right.clone() });
         // The hash is computed even if the client disconnects before that. Otherwise it could let more of them wait.
         let (all, users, given, found) = (self.waiting.clone(), users.clone(), given.clone(), is_right.clone());
         self.lane.submit(move |()| {

@@ -1,29 +1,29 @@
 //! Checks users, their passwords and their permissions. They are in the `-auth` file.
 //!
 //! ```text
-//!  http: requests of clients, and those that other nodes forward ─┐                    ┌─► users, proofs
+//!  http: requests of clients, and those that other nodes forward ─┐                    ┌─► users, cache
 //!                                                                 ├─► Auth::check_from ┼─► hashing ─► hash
-//!  cluster: nodes that join or leave, and queued writes ──────────┘                    └─► guesses
+//!  cluster: nodes that join or leave, and queued writes ──────────┘                    └─► throttle
 //! ```
 //!
 //! Source: `docs/reference/permissions.md`.
 
 pub mod hash;
-pub(crate) mod proofs;
 pub mod users;
 
-mod guesses;
+mod cache;
 mod hashing;
+mod throttle;
 
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use guesses::Guesses;
-use hashing::Hashing;
-use proofs::{Known, Proofs};
+use cache::{PasswordCache, Verdict};
+use hashing::HashQueue;
 use serde::{Deserialize, Serialize};
+use throttle::Throttle;
 use users::Users;
 
 use crate::BoxError;
@@ -50,9 +50,9 @@ pub enum Permission {
     #[serde(alias = "join-read-replica")]
     JoinReadOnly,
     Ui,
-    /// To see what was in the database before, and what was written.
+    /// Time-travel queries, and listing past writes.
     History,
-    /// To take the database back to an earlier state.
+    /// Undo: reverting the database to an earlier state.
     Restore,
 }
 
@@ -77,7 +77,7 @@ impl std::fmt::Debug for Credentials {
 pub enum Denied {
     /// The credentials are missing or wrong, or the user lacks a permission.
     Unauthorized,
-    /// The password is wrong, and so were many others. The answer has to wait for this long.
+    /// The password is wrong, like many before it. The response must be delayed for this long.
     Slowly(Duration),
     /// Too many passwords wait to be checked, or too many were wrong.
     Busy,
@@ -97,43 +97,43 @@ pub enum NoPassword {
 /// Checks credentials and permissions. Without an `-auth` file, everybody may do everything. Cloning is cheap.
 #[derive(Clone)]
 pub struct Auth {
-    guard: Option<Guard>,
+    authenticator: Option<Authenticator>,
     metrics: Arc<Metrics>,
 }
 
 #[derive(Clone)]
-struct Guard {
+struct Authenticator {
     users: Reloaded<Users>,
-    hashing: Hashing,
-    guesses: Arc<Guesses>,
+    hash_queue: HashQueue,
+    throttle: Arc<Throttle>,
 }
 
 impl Auth {
     /// Reads the file at `path`, and again whenever it changes.
     pub fn open(world: &World, path: Option<&Path>, metrics: Arc<Metrics>) -> Result<Self, BoxError> {
-        let Some(path) = path else { return Ok(Self { guard: None, metrics }) };
+        let Some(path) = path else { return Ok(Self { authenticator: None, metrics }) };
         let mut key = [0; 32];
         world.entropy.fill(&mut key);
-        let proofs = Arc::new(Proofs::new(key));
-        let parse = move |contents: &[Vec<u8>]| Users::parse(&contents[0], &proofs).map_err(|error| error.to_string());
+        let cache = Arc::new(PasswordCache::new(key));
+        let parse = move |contents: &[Vec<u8>]| Users::parse(&contents[0], &cache).map_err(|error| error.to_string());
         let users = Reloaded::read(&*world.disk, vec![path.into()], parse)?;
         spawn(users.clone().watch(world.clone()));
-        let guard = Guard { users, hashing: Hashing::new(world), guesses: Arc::default() };
-        Ok(Self { guard: Some(guard), metrics })
+        let authenticator = Authenticator { users, hash_queue: HashQueue::new(world), throttle: Arc::default() };
+        Ok(Self { authenticator: Some(authenticator), metrics })
     }
 
     /// Whether there is an `-auth` file.
     pub fn is_on(&self) -> bool {
-        self.guard.is_some()
+        self.authenticator.is_some()
     }
 
-    /// Checks that somebody with these credentials has all of `permissions`. For requests that come through another node, which
-    /// has checked them too.
+    /// Checks that the credentials have all `permissions`, without throttling. For requests that another node has
+    /// checked already.
     pub async fn check(&self, given: Option<&Credentials>, permissions: &[Permission]) -> Result<(), Denied> {
         self.check_from(None, given, permissions).await
     }
 
-    /// Does the same for a request that a client sends `from` this address.
+    /// Does the same for a client at the address `from`, and throttles its wrong passwords.
     pub async fn check_from(
         &self,
         from: Option<IpAddr>,
@@ -141,8 +141,8 @@ impl Auth {
         permissions: &[Permission],
     ) -> Result<(), Denied> {
         for permission in permissions {
-            let checked = match &self.guard {
-                Some(guard) => guard.check(from, given, *permission).await,
+            let checked = match &self.authenticator {
+                Some(authenticator) => authenticator.check(from, given, *permission).await,
                 None => Ok(()),
             };
             let counters = &self.metrics.http;
@@ -152,22 +152,22 @@ impl Auth {
         Ok(())
     }
 
-    /// Returns the name of somebody who has passed the check of `permissions`, unless that hasn't needed a password. Then anybody can
-    /// have sent any name.
+    /// Returns the user name of a request that has passed the check of `permissions`. Returns `None` if the check
+    /// needed no password, because the name is unverified then.
     pub fn user<'a>(&self, given: Option<&'a Credentials>, permissions: &[Permission]) -> Option<&'a str> {
-        let users = self.guard.as_ref()?.users.get();
+        let users = self.authenticator.as_ref()?.users.get();
         let is_checked = !permissions.iter().all(|permission| users.everybody_may(*permission));
         given.filter(|_| is_checked).map(|given| given.username.as_str())
     }
 
     /// Returns the credentials of a user, for `-join-as`.
     pub fn credentials(&self, username: &str) -> Result<Credentials, NoPassword> {
-        let guard = self.guard.as_ref().ok_or(NoPassword::NoFile)?;
-        Ok(Credentials { username: username.into(), password: guard.users.get().password(username)? })
+        let authenticator = self.authenticator.as_ref().ok_or(NoPassword::NoFile)?;
+        Ok(Credentials { username: username.into(), password: authenticator.users.get().password(username)? })
     }
 }
 
-impl Guard {
+impl Authenticator {
     async fn check(
         &self,
         from: Option<IpAddr>,
@@ -183,25 +183,25 @@ impl Guard {
         if is_user && !users.may(&given.username, permission) {
             return Err(Denied::Unauthorized);
         }
-        // Otherwise somebody could fill the memory with names.
+        // All unknown names count as one, so that they can't fill the memory.
         let username = if is_user { &given.username } else { "" };
-        let is_known = from.is_none_or(|from| users.knows(username, from));
-        if let Some(from) = from.filter(|from| !is_known && !self.guesses.may_try(*from, username)) {
+        let is_known = from.is_none_or(|from| users.has_logged_in_from(username, from));
+        if let Some(from) = from.filter(|from| !is_known && !self.throttle.may_try(*from, username)) {
             tracing::debug!("{from} has sent too many wrong passwords for the user {username:?}");
             return Err(Denied::Busy);
         }
         let digest = users.digest(&given.password);
         let is_right = match users.check(username, &digest) {
-            Known::Right => true,
-            Known::Wrong => false,
-            Known::Not => self.hashing.verify(&users, given, digest, from).await?,
+            Verdict::Right => true,
+            Verdict::Wrong => false,
+            Verdict::Unknown => self.hash_queue.verify(&users, given, digest, from).await?,
         };
         if !is_right {
-            let wait = from.map(|from| self.guesses.note(from, username, digest));
+            let wait = from.map(|from| self.throttle.record(from, username, digest));
             return Err(wait.filter(|wait| !wait.is_zero()).map_or(Denied::Unauthorized, Denied::Slowly));
         }
         if let Some(from) = from.filter(|_| !is_known) {
-            users.note_address(username, from);
+            users.record_login(username, from);
         }
         Ok(())
     }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde::de::{IntoDeserializer, value};
 
+use super::cache::{CacheEntry, Digest, PasswordCache, Verdict};
 use super::hash::{self, Hash};
-use super::proofs::{Digest, Known, Proof, Proofs};
 use super::{Credentials, NoPassword, Permission};
 use crate::BoxError;
 use rqlite_base::go;
@@ -19,13 +19,13 @@ const EVERYBODY: &str = "*";
 /// All users of the file.
 pub struct Users {
     by_name: BTreeMap<String, User>,
-    proofs: Arc<Proofs>,
+    cache: Arc<PasswordCache>,
 }
 
 struct User {
     secret: Secret,
     permissions: BTreeSet<Permission>,
-    proof: Arc<Proof>,
+    cached: Arc<CacheEntry>,
 }
 
 enum Secret {
@@ -56,8 +56,8 @@ pub enum Error {
 }
 
 impl Users {
-    /// Parses the file. `proofs` knows what was found out before the file changed.
-    pub fn parse(text: &[u8], proofs: &Arc<Proofs>) -> Result<Self, Error> {
+    /// Parses the file. `cache` keeps the results of earlier checks across reloads.
+    pub fn parse(text: &[u8], cache: &Arc<PasswordCache>) -> Result<Self, Error> {
         let text = String::from_utf8_lossy(text);
         let value = serde_json::from_str(&text).map_err(|error| syntax_error(&text, error))?;
         let records: Vec<Record> = go::json::decode(value).map_err(|error| Error::Field(error.into()))?;
@@ -66,24 +66,25 @@ impl Users {
             let hash = Hash::parse(password).transpose();
             hashes.push(hash.map_err(|source| Error::Hash { username: username.clone(), source })?);
         }
-        let known = proofs.of(records.iter().map(|record| (record.username.as_str(), record.password.as_str())));
+        let known =
+            cache.entries_for(records.iter().map(|record| (record.username.as_str(), record.password.as_str())));
         let mut by_name = BTreeMap::new();
-        for ((Record { username, password, perms }, hash), proof) in records.into_iter().zip(hashes).zip(known) {
+        for ((Record { username, password, perms }, hash), cached) in records.into_iter().zip(hashes).zip(known) {
             if password.is_empty() && username != EVERYBODY {
                 tracing::warn!("user {username:?} has no password, so everybody can log in as this user");
             }
             let secret = match hash {
                 Some(hash) => Secret::Hashed(hash),
                 None => {
-                    proof.note(proofs.digest(&password), true);
+                    cached.record(cache.digest(&password), true);
                     Secret::Plain(password)
                 }
             };
             let permissions = perms.iter().filter_map(|name| permission(&username, name)).collect();
             // As in rqlite, the last one of several records with the same name counts.
-            by_name.insert(username, User { secret, permissions, proof });
+            by_name.insert(username, User { secret, permissions, cached });
         }
-        Ok(Self { by_name, proofs: proofs.clone() })
+        Ok(Self { by_name, cache: cache.clone() })
     }
 
     /// Whether everybody has `permission`, even without credentials.
@@ -104,13 +105,13 @@ impl Users {
 
     /// Returns the digest of a password, for [`Users::check`].
     pub(crate) fn digest(&self, password: &str) -> Digest {
-        self.proofs.digest(password)
+        self.cache.digest(password)
     }
 
     /// Checks the password with this digest without computing its hash. This works as soon as the right password was given
     /// once, so few hashes are ever computed.
-    pub(crate) fn check(&self, username: &str, digest: &Digest) -> Known {
-        self.user(username).map_or(Known::Wrong, |user| user.proof.check(digest))
+    pub(crate) fn check(&self, username: &str, digest: &Digest) -> Verdict {
+        self.user(username).map_or(Verdict::Wrong, |user| user.cached.check(digest))
     }
 
     /// Whether the password is right. This may take tens of milliseconds.
@@ -118,25 +119,23 @@ impl Users {
         let digest = self.digest(&given.password);
         match (self.check(&given.username, &digest), self.user(&given.username)) {
             // While this request waited, another one may have given the same password.
-            (Known::Not, Some(User { secret: Secret::Hashed(hash), proof, .. })) => {
-                let is_right = hash.is_of(&given.password);
-                proof.note(digest, is_right);
+            (Verdict::Unknown, Some(User { secret: Secret::Hashed(hash), cached, .. })) => {
+                let is_right = hash.matches(&given.password);
+                cached.record(digest, is_right);
                 is_right
             }
-            (known, _) => known == Known::Right,
+            (known, _) => known == Verdict::Right,
         }
     }
 
-    /// Notes that a user has logged in from `address`.
-    pub(crate) fn note_address(&self, username: &str, address: IpAddr) {
+    pub(crate) fn record_login(&self, username: &str, address: IpAddr) {
         if let Some(user) = self.user(username) {
-            user.proof.note_address(address);
+            user.cached.record_login(address);
         }
     }
 
-    /// Whether a user has logged in from `address` before.
-    pub(crate) fn knows(&self, username: &str, address: IpAddr) -> bool {
-        self.user(username).is_some_and(|user| user.proof.knows(address))
+    pub(crate) fn has_logged_in_from(&self, username: &str, address: IpAddr) -> bool {
+        self.user(username).is_some_and(|user| user.cached.has_logged_in_from(address))
     }
 
     pub(crate) fn password(&self, username: &str) -> Result<String, NoPassword> {
@@ -209,24 +208,24 @@ mod tests {
 
     #[test]
     fn passwords_are_checked() {
-        check("admin", "secret", Known::Right, true);
-        check("admin", "Secret", Known::Wrong, false);
-        check("admin", "", Known::Wrong, false);
-        check("none", "", Known::Right, true);
-        check("replica", "a:b", Known::Right, true);
-        check("nobody", "", Known::Wrong, false);
-        check("", "", Known::Wrong, false);
-        check("*", "", Known::Wrong, false);
-        check("app", "hashed", Known::Not, true);
-        check("app", "wrong", Known::Not, false);
+        check("admin", "secret", Verdict::Right, true);
+        check("admin", "Secret", Verdict::Wrong, false);
+        check("admin", "", Verdict::Wrong, false);
+        check("none", "", Verdict::Right, true);
+        check("replica", "a:b", Verdict::Right, true);
+        check("nobody", "", Verdict::Wrong, false);
+        check("", "", Verdict::Wrong, false);
+        check("*", "", Verdict::Wrong, false);
+        check("app", "hashed", Verdict::Unknown, true);
+        check("app", "wrong", Verdict::Unknown, false);
 
         #[track_caller]
-        fn check(username: &str, password: &str, known: Known, is_right: bool) {
+        fn check(username: &str, password: &str, known: Verdict, is_right: bool) {
             let given = Credentials { username: username.into(), password: password.into() };
             let users = users();
             let found = users.check(username, &users.digest(password));
             assert_eq!((found, users.verify(&given)), (known, is_right), "{given:?}");
-            let again = if is_right { Known::Right } else { Known::Wrong };
+            let again = if is_right { Verdict::Right } else { Verdict::Wrong };
             assert_eq!(users.check(username, &users.digest(password)), again, "{given:?}");
         }
     }
@@ -235,28 +234,28 @@ mod tests {
     fn no_hash_is_computed_once_the_password_is_known() {
         let users = users();
         let check = |password: &str| users.check("app", &users.digest(password));
-        assert_eq!((check("hashed"), check("wrong")), (Known::Not, Known::Not));
+        assert_eq!((check("hashed"), check("wrong")), (Verdict::Unknown, Verdict::Unknown));
         assert!(users.verify(&Credentials { username: "app".into(), password: "hashed".into() }));
-        assert_eq!((check("hashed"), check("wrong")), (Known::Right, Known::Wrong));
+        assert_eq!((check("hashed"), check("wrong")), (Verdict::Right, Verdict::Wrong));
     }
 
     #[test]
     fn a_new_file_forgets_only_passwords_that_have_changed() {
-        let proofs = Arc::new(Proofs::new([7; 32]));
+        let cache = Arc::new(PasswordCache::new([7; 32]));
         let hashes = [1, 2].map(|_| bcrypt::hash("secret", 4).unwrap());
         let parse = |[one, other]: [&str; 2]| {
             let user = |name, hash| format!(r#"{{"username": "{name}", "password": "{hash}", "perms": ["all"]}}"#);
-            Users::parse(format!("[{}, {}]", user("a", one), user("b", other)).as_bytes(), &proofs).unwrap()
+            Users::parse(format!("[{}, {}]", user("a", one), user("b", other)).as_bytes(), &cache).unwrap()
         };
         let known = |users: &Users| ["a", "b"].map(|name| users.check(name, &users.digest("secret")));
         let users = parse([&hashes[0], &hashes[0]]);
         for name in ["a", "b"] {
             assert!(users.verify(&Credentials { username: name.into(), password: "secret".into() }));
         }
-        assert_eq!(known(&users), [Known::Right; 2]);
-        assert_eq!(known(&parse([&hashes[0], &hashes[1]])), [Known::Right, Known::Not]);
+        assert_eq!(known(&users), [Verdict::Right; 2]);
+        assert_eq!(known(&parse([&hashes[0], &hashes[1]])), [Verdict::Right, Verdict::Unknown]);
         // The users have changed their hashes.
-        assert_eq!(known(&parse([&hashes[1], &hashes[0]])), [Known::Not; 2]);
+        assert_eq!(known(&parse([&hashes[1], &hashes[0]])), [Verdict::Unknown; 2]);
     }
 
     #[test]

@@ -25,8 +25,8 @@ const CREDENTIALS: &[&[(&str, Key)]] = &[
     ],
 ];
 
-/// Those of the machine, which are used if there are no others.
-const MACHINE: &[(&str, Key)] = &[
+/// Credentials of the instance or container, which are used if there are no others.
+const INSTANCE_CREDENTIALS: &[(&str, Key)] = &[
     ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Key::ContainerCredentialsRelativeUri),
     ("AWS_CONTAINER_CREDENTIALS_FULL_URI", Key::ContainerCredentialsFullUri),
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Key::ContainerAuthorizationTokenFile),
@@ -134,7 +134,7 @@ impl<'a> Aws<'a> {
                  another one, set access_key_id and secret_access_key"
             ));
         }
-        add(builder, MACHINE)
+        add(builder, INSTANCE_CREDENTIALS)
     }
 }
 
@@ -164,37 +164,12 @@ fn non_empty(value: Option<String>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-    use std::sync::Arc;
-
     use super::*;
-    use rqlite_base::world::host::{Facts, Host};
-    use rqlite_os as os;
-
-    /// A container that has an account.
-    struct Container;
-
-    impl Host for Container {
-        fn facts(&self) -> Facts {
-            Facts::default()
-        }
-
-        fn descriptors(&self) -> usize {
-            0
-        }
-
-        fn env(&self, name: &str) -> Option<String> {
-            (name == "AWS_CONTAINER_CREDENTIALS_FULL_URI").then(|| "http://localhost/account".into())
-        }
-
-        fn print(&self, _text: &[u8]) -> io::Result<()> {
-            Ok(())
-        }
-    }
+    use crate::test_host::world_with;
 
     #[test]
     fn a_profile_without_usable_credentials_leaves_the_account_of_the_machine() {
-        let world = World { host: Arc::new(Container), ..os::world() };
+        let world = world_with(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://localhost/account")]);
         let profile = Profile { unsupported: Some("role_arn"), ..Profile::default() };
         let builder = Aws { world: &world, profile }.credentials(AmazonS3Builder::new(), "us-east-1");
         let used = builder.get_config_value(&Key::ContainerCredentialsFullUri);

@@ -8,7 +8,7 @@
 //! Standard ─► Bare (only If-Match) ─► Omitted
 //! ```
 //!
-//! The test of a store goes this way with its test object. For an account that may not write that object, the backups do.
+//! The probe of a store does this with its test object. If the account may not write that object, the backups do it.
 
 use std::collections::BTreeMap;
 
@@ -37,10 +37,10 @@ pub enum Form {
 
 /// What is known about one store.
 #[derive(Default)]
-pub struct Dialect(Mutex<BTreeMap<Kind, Known>>);
+pub struct Dialect(Mutex<BTreeMap<Kind, Learned>>);
 
 #[derive(Clone, Copy, Default)]
-struct Known {
+struct Learned {
     form: Form,
     /// Whether a write in this form has succeeded. From then on, a refusal fails the write, and only a series of them
     /// puts the form in doubt again.
@@ -50,66 +50,66 @@ struct Known {
 
 impl Dialect {
     pub fn form(&self, kind: Kind) -> Form {
-        self.known(kind).form
+        self.learned(kind).form
     }
 
-    /// Whether some writes go without their conditions.
+    /// Whether some writes are sent unconditionally.
     pub fn omits_conditions(&self) -> bool {
-        self.0.lock().values().any(|known| known.form == Form::Omitted)
+        self.0.lock().values().any(|learned| learned.form == Form::Omitted)
     }
 
     pub(super) fn is_proven(&self, kind: Kind) -> bool {
-        self.known(kind).is_proven
+        self.learned(kind).is_proven
     }
 
     pub(super) fn note_success(&self, kind: Kind, form: Form) {
-        self.update(kind, form, |known| *known = Known { form, is_proven: true, refusals: 0 });
+        self.update(kind, form, |learned| *learned = Learned { form, is_proven: true, refusals: 0 });
     }
 
     /// Notes that the store has refused a condition that holds, or doesn't understand it.
     pub(super) fn note_refusal(&self, kind: Kind, form: Form) {
-        self.update(kind, form, |known| {
-            known.refusals += 1;
-            if known.refusals >= REFUSALS_MAX {
-                *known = if known.is_proven { Known { form, ..Known::default() } } else { next(kind, form) };
+        self.update(kind, form, |learned| {
+            learned.refusals += 1;
+            if learned.refusals >= REFUSALS_MAX {
+                *learned = if learned.is_proven { Learned { form, ..Learned::default() } } else { next(kind, form) };
             }
         });
     }
 
     /// Notes that the store has said that it doesn't implement this form.
     pub(super) fn note_unsupported(&self, kind: Kind, form: Form) {
-        self.update(kind, form, |known| *known = next(kind, form));
+        self.update(kind, form, |learned| *learned = next(kind, form));
     }
 
     /// Notes that a write without its condition was refused too. If no such write has succeeded, the condition wasn't the cause.
     pub(super) fn note_other_cause(&self, kind: Kind) {
-        self.update(kind, Form::Omitted, |known| {
-            if !known.is_proven {
-                *known = Known::default();
+        self.update(kind, Form::Omitted, |learned| {
+            if !learned.is_proven {
+                *learned = Learned::default();
             }
         });
     }
 
-    fn known(&self, kind: Kind) -> Known {
+    fn learned(&self, kind: Kind) -> Learned {
         self.0.lock().get(&kind).copied().unwrap_or_default()
     }
 
     /// Changes what is known, unless another write has gone on to another form meanwhile.
-    fn update(&self, kind: Kind, form: Form, change: impl FnOnce(&mut Known)) {
+    fn update(&self, kind: Kind, form: Form, change: impl FnOnce(&mut Learned)) {
         let mut all = self.0.lock();
-        let known = all.entry(kind).or_default();
-        if known.form == form {
-            change(known);
+        let learned = all.entry(kind).or_default();
+        if learned.form == form {
+            change(learned);
         }
     }
 }
 
-fn next(kind: Kind, form: Form) -> Known {
+fn next(kind: Kind, form: Form) -> Learned {
     let form = if kind.replaces && form == Form::Standard { Form::Bare } else { Form::Omitted };
-    Known { form, ..Known::default() }
+    Learned { form, ..Learned::default() }
 }
 
-/// Returns an ETag without its quotes, and without the mark of a weak one, which proxies add.
-pub(super) fn bare(etag: &str) -> &str {
+/// Returns an ETag without its quotes, and without the `W/` that proxies add.
+pub(super) fn unquoted(etag: &str) -> &str {
     etag.trim_start_matches("W/").trim_matches('"')
 }

@@ -1,8 +1,8 @@
-//! Reads an object although connections break, and a large one through several connections at once.
+//! Downloads an object: resumes after a broken connection, and reads a large one in parallel ranges.
 //!
 //! ```text
 //! first connection  ████······················  stays open, in case ranges fail
-//! ranges                ████ ████ ████ …        AT_ONCE of them ahead of the reader
+//! ranges                ████ ████ ████ …        RANGES_IN_FLIGHT ahead of the reader
 //! ```
 //!
 //! Ranges begin only when the reader has taken the first bytes, because many readers want no more than the head of an object.
@@ -16,21 +16,21 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
-use super::retry::{Backoff, Failed, InFlight, Retries, Transfer};
+use super::retry::{AttemptError, Backoff, InFlight, Retries, Transfer};
 use super::{Content, Error};
 
 /// Size of a range, and the number of ranges in flight. With the one that the reader has, a download holds 28 MiB.
-const RANGE: u64 = 4 << 20;
-const AT_ONCE: usize = 6;
+const RANGE_BYTES: u64 = 4 << 20;
+const RANGES_IN_FLIGHT: usize = 6;
 
 /// An object up to this size is read through one connection.
-const SMALL: u64 = 3 * RANGE;
+const SERIAL_BYTES_MAX: u64 = 3 * RANGE_BYTES;
 
-/// Most bytes of a range that the reader gets at once.
-const PIECE: usize = 256 << 10;
+/// Maximum size of a chunk that the reader gets.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Makes one attempt to read a range of the same version of the object. Fails with [`Error::Changed`] if that version is gone.
-pub(super) type Open = Arc<dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Content, Failed>> + Send + Sync>;
+pub(super) type OpenRange = Arc<dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Content, AttemptError>> + Send + Sync>;
 
 /// Returns the `size` bytes of an object, of which `content` has the first ones at least.
 ///
@@ -39,28 +39,28 @@ pub(super) type Open = Arc<dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Conte
 pub(super) fn download(
     size: u64,
     content: Content,
-    open: Open,
+    open: OpenRange,
     retries: &Retries,
     is_serial: &Arc<AtomicBool>,
 ) -> Content {
     let download = Download {
-        first: Connection { left: 0..size, content: Some(content), open, backoff: retries.backoff() },
-        left: 0..size,
+        first: Connection { remaining: 0..size, content: Some(content), open, backoff: retries.backoff() },
+        remaining: 0..size,
         requested: 0,
         ranges: VecDeque::new(),
         ready: Bytes::new(),
-        uses_ranges: size > SMALL && !is_serial.load(Ordering::Relaxed),
+        uses_ranges: size > SERIAL_BYTES_MAX && !is_serial.load(Ordering::Relaxed),
         is_serial: is_serial.clone(),
         retries: retries.clone(),
-        _transfer: (size > SMALL).then(|| retries.begin_transfer()),
+        _transfer: (size > SERIAL_BYTES_MAX).then(|| retries.begin_transfer()),
     };
     stream::try_unfold(download, async |mut download| Ok(download.next().await?.map(|bytes| (bytes, download)))).boxed()
 }
 
 struct Download {
     first: Connection,
-    /// What the reader hasn't got yet.
-    left: Range<u64>,
+    /// The bytes that the reader hasn't received yet.
+    remaining: Range<u64>,
     /// End of the last range that was requested.
     requested: u64,
     ranges: VecDeque<InFlight<Bytes>>,
@@ -74,31 +74,31 @@ struct Download {
 
 impl Download {
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        if self.left.is_empty() {
+        if self.remaining.is_empty() {
             return Ok(None);
         }
-        if self.ready.is_empty() && self.uses_ranges && self.left.start >= RANGE {
+        if self.ready.is_empty() && self.uses_ranges && self.remaining.start >= RANGE_BYTES {
             self.take_range().await?;
         }
-        let mut bytes = self.ready.split_to(self.ready.len().min(PIECE));
+        let mut bytes = self.ready.split_to(self.ready.len().min(CHUNK_BYTES));
         while bytes.is_empty() {
-            // Ranges may have brought what the first connection brings now.
-            let known = self.left.start - self.first.left.start;
+            // Skip what ranges have delivered already.
+            let known = self.remaining.start - self.first.remaining.start;
             bytes = self.first.next().await?;
             bytes = bytes.slice(known.min(bytes.len() as u64) as usize..);
         }
-        self.left.start += bytes.len() as u64;
+        self.remaining.start += bytes.len() as u64;
         Ok(Some(bytes))
     }
 
     /// Waits for the next range. If the store refuses it, the first connection has to bring the rest.
     async fn take_range(&mut self) -> Result<(), Error> {
-        self.requested = self.requested.max(self.left.start);
-        while self.ranges.len() < AT_ONCE && self.requested < self.left.end {
-            let left = self.requested..self.left.end.min(self.requested + RANGE);
-            self.requested = left.end;
+        self.requested = self.requested.max(self.remaining.start);
+        while self.ranges.len() < RANGES_IN_FLIGHT && self.requested < self.remaining.end {
+            let remaining = self.requested..self.remaining.end.min(self.requested + RANGE_BYTES);
+            self.requested = remaining.end;
             let connection =
-                Connection { left, content: None, open: self.first.open.clone(), backoff: self.retries.backoff() };
+                Connection { remaining, content: None, open: self.first.open.clone(), backoff: self.retries.backoff() };
             self.ranges.push_back(InFlight::start(connection.collect()));
         }
         match self.ranges.pop_front().expect("bytes are left").outcome().await {
@@ -114,30 +114,30 @@ impl Download {
     }
 }
 
-/// Reads a range, and goes on where a connection broke.
+/// Reads a range, and resumes where a connection broke.
 struct Connection {
-    left: Range<u64>,
+    remaining: Range<u64>,
     content: Option<Content>,
-    open: Open,
+    open: OpenRange,
     backoff: Backoff,
 }
 
 impl Connection {
-    async fn collect(mut self) -> Result<Bytes, Failed> {
-        let mut bytes = BytesMut::with_capacity((self.left.end - self.left.start) as usize);
-        while !self.left.is_empty() {
+    async fn collect(mut self) -> Result<Bytes, AttemptError> {
+        let mut bytes = BytesMut::with_capacity((self.remaining.end - self.remaining.start) as usize);
+        while !self.remaining.is_empty() {
             bytes.extend_from_slice(&self.next().await?);
         }
         Ok(bytes.freeze())
     }
 
     /// Returns the next bytes. Some must be left.
-    async fn next(&mut self) -> Result<Bytes, Failed> {
+    async fn next(&mut self) -> Result<Bytes, AttemptError> {
         loop {
             match self.attempt().await {
                 Ok(mut bytes) => {
-                    bytes.truncate((self.left.end - self.left.start).min(bytes.len() as u64) as usize);
-                    self.left.start += bytes.len() as u64;
+                    bytes.truncate((self.remaining.end - self.remaining.start).min(bytes.len() as u64) as usize);
+                    self.remaining.start += bytes.len() as u64;
                     self.backoff.reset();
                     return Ok(bytes);
                 }
@@ -147,13 +147,13 @@ impl Connection {
         }
     }
 
-    async fn attempt(&mut self) -> Result<Bytes, Failed> {
+    async fn attempt(&mut self) -> Result<Bytes, AttemptError> {
         let mut content = match self.content.take() {
             Some(content) => content,
-            None => (self.open)(self.left.clone()).await?,
+            None => (self.open)(self.remaining.clone()).await?,
         };
         let bytes = content.next().await.unwrap_or_else(|| Err(Error::Failed("the object ends too early".into())));
-        let bytes = bytes.map_err(|error| Failed { error, status: None })?;
+        let bytes = bytes.map_err(|error| AttemptError { error, status: None })?;
         self.content = Some(content);
         Ok(bytes)
     }
@@ -184,17 +184,17 @@ mod tests {
     fn start(
         object: &Bytes,
         first: usize,
-        open: impl Fn(Bytes, u64) -> Result<Content, Failed> + Send + Sync + 'static,
+        open: impl Fn(Bytes, u64) -> Result<Content, AttemptError> + Send + Sync + 'static,
     ) -> (Content, Arc<AtomicBool>) {
         let (shared, is_serial) = (object.clone(), Arc::default());
-        let open: Open = Arc::new(move |range| {
+        let open: OpenRange = Arc::new(move |range| {
             std::future::ready(open(shared.slice(range.start as usize..range.end as usize), range.end)).boxed()
         });
         let retries = Retries::new(Arc::new(Duration::from_secs(60)));
         (download(object.len() as u64, connection(object, first), open, &retries, &is_serial), is_serial)
     }
 
-    async fn whole(content: Content) -> Result<Vec<u8>, Error> {
+    async fn read_all(content: Content) -> Result<Vec<u8>, Error> {
         Ok(scope(1, content.try_collect::<Vec<_>>()).await?.concat())
     }
 
@@ -202,7 +202,7 @@ mod tests {
     async fn an_object_is_whole_although_connections_break() {
         for object in [object(), object().slice(..3_000_000), Bytes::new()] {
             let (content, _) = start(&object, 10, |bytes, _| Ok(connection(&bytes, 1_000_000)));
-            assert!(whole(content).await.unwrap() == object);
+            assert!(read_all(content).await.unwrap() == object);
         }
     }
 
@@ -218,30 +218,34 @@ mod tests {
         while let Some(bytes) = scope(1, content.try_next()).await.unwrap() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             lead = lead.max(furthest.load(Ordering::Relaxed).saturating_sub(read));
-            assert!(read >= RANGE || lead == 0, "the head of an object costs no range");
+            assert!(read >= RANGE_BYTES || lead == 0, "the head of an object costs no range");
             read += bytes.len() as u64;
         }
-        assert_eq!(lead, AT_ONCE as u64 * RANGE);
+        assert_eq!(lead, RANGES_IN_FLIGHT as u64 * RANGE_BYTES);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_first_connection_goes_on_if_the_object_is_replaced() {
         let replaced = |bytes, end| {
-            if end > 4 * RANGE { Err(Failed::lasting(Error::Changed)) } else { Ok(connection(&bytes, usize::MAX)) }
+            if end > 4 * RANGE_BYTES {
+                Err(AttemptError::permanent(Error::Changed))
+            } else {
+                Ok(connection(&bytes, usize::MAX))
+            }
         };
         let (content, _) = start(&object(), usize::MAX, replaced);
-        assert!(whole(content).await.unwrap() == object());
+        assert!(read_all(content).await.unwrap() == object());
 
-        let (content, is_serial) = start(&object(), 2 * RANGE as usize, replaced);
-        assert_eq!(whole(content).await.err(), Some(Error::Changed));
+        let (content, is_serial) = start(&object(), 2 * RANGE_BYTES as usize, replaced);
+        assert_eq!(read_all(content).await.err(), Some(Error::Changed));
         assert!(is_serial.load(Ordering::Relaxed));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_store_that_stays_away_ends_the_read() {
-        for first in [3, 2 * RANGE as usize] {
-            let (content, _) = start(&object(), first, |_, _| Err(Failed::unanswered("no route".into())));
-            assert_eq!(whole(content).await.err(), Some(Error::Failed("no route".into())));
+        for first in [3, 2 * RANGE_BYTES as usize] {
+            let (content, _) = start(&object(), first, |_, _| Err(AttemptError::no_response("no route".into())));
+            assert_eq!(read_all(content).await.err(), Some(Error::Failed("no route".into())));
         }
     }
 }

@@ -22,14 +22,13 @@ use rqlite_base::world::disk::read_small;
 /// First bytes of an encrypted object.
 const MAGIC: &[u8] = b"age-encryption.org/";
 
-/// What is wrong with an encrypted object for those who don't have the key.
+/// The error for an encrypted object if no key is configured.
 pub const NO_KEY: &str = "it is encrypted, and decrypt_with isn't set";
 
-/// Bytes that are decrypted at once.
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// Most bytes that the header of an encrypted object has for each key.
-const HEADER: u64 = 1 << 10;
+/// Upper limit of what each key adds to the header.
+const HEADER_BYTES_PER_KEY: u64 = 1 << 10;
 
 /// Whether an object that begins with these three or more bytes is encrypted.
 pub fn is_encrypted(head: &[u8]) -> bool {
@@ -52,7 +51,7 @@ pub struct Encrypted {
     keys: Keys,
 }
 
-struct Encrypting {
+struct EncryptedUpload {
     upload: Box<dyn Upload>,
     /// `None` after the end.
     writer: Option<StreamWriter<Output>>,
@@ -111,7 +110,7 @@ impl Encrypted {
 }
 
 /// Returns the error of the store behind `error`. Otherwise the object is damaged.
-fn broken(name: &str, error: io::Error) -> Error {
+fn stream_error(name: &str, error: io::Error) -> Error {
     error.downcast().unwrap_or_else(|error| Error::Damaged(format!("{name} can't be decrypted: {error}")))
 }
 
@@ -139,8 +138,8 @@ impl Bucket for Encrypted {
             return Ok((found, content));
         }
         let failed = |error| match error {
-            DecryptError::Io(error) => broken(name, error),
-            error => broken(name, io::Error::other(error.to_string())),
+            DecryptError::Io(error) => stream_error(name, error),
+            error => stream_error(name, io::Error::other(error.to_string())),
         };
         let encrypted = content.map_err(io::Error::other).into_async_read();
         let decryptor = Decryptor::new_async_buffered(encrypted).await.map_err(failed)?;
@@ -148,8 +147,8 @@ impl Bucket for Encrypted {
         let identities = identities.iter().map(|identity| identity as &dyn age::Identity);
         let reader = decryptor.decrypt_async(identities).map_err(failed)?;
         let content = stream::try_unfold((reader, name.to_string()), async |(mut reader, name)| {
-            let mut bytes = vec![0; PIECE];
-            let length = reader.read(&mut bytes).await.map_err(|error| broken(&name, error))?;
+            let mut bytes = vec![0; CHUNK_BYTES];
+            let length = reader.read(&mut bytes).await.map_err(|error| stream_error(&name, error))?;
             bytes.truncate(length);
             Ok((length > 0).then(|| (Bytes::from(bytes), (reader, name))))
         });
@@ -171,11 +170,11 @@ impl Bucket for Encrypted {
         let all = recipients.iter().map(|recipient| recipient as &dyn age::Recipient);
         let encryptor = Encryptor::with_recipients(all).map_err(|error| Error::Failed(error.to_string()))?;
         let (output, encrypted) = channel();
-        let writer = encryptor.wrap_output(Output(output)).map_err(|error| broken(name, error))?;
-        // Each piece gets a checksum of 16 bytes.
-        let most = size + size / 4096 + HEADER * (1 + recipients.len() as u64);
+        let writer = encryptor.wrap_output(Output(output)).map_err(|error| stream_error(name, error))?;
+        // Each chunk gets an authentication tag of 16 bytes.
+        let most = size + size / 4096 + HEADER_BYTES_PER_KEY * (1 + recipients.len() as u64);
         let upload = self.bucket.write(name, labels, condition, most).await?;
-        Ok(Box::new(Encrypting { upload, writer: Some(writer), encrypted }))
+        Ok(Box::new(EncryptedUpload { upload, writer: Some(writer), encrypted }))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -195,7 +194,7 @@ impl Bucket for Encrypted {
     }
 }
 
-impl Encrypting {
+impl EncryptedUpload {
     async fn send(&mut self) -> Result<(), Error> {
         while let Ok(bytes) = self.encrypted.try_recv() {
             self.upload.push(bytes).await?;
@@ -205,7 +204,7 @@ impl Encrypting {
 }
 
 #[async_trait]
-impl Upload for Encrypting {
+impl Upload for EncryptedUpload {
     async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
         let writer = self.writer.as_mut().expect("nothing is pushed after the end");
         writer.write_all(&bytes).map_err(|error| Error::Failed(error.to_string()))?;

@@ -16,30 +16,29 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
 use super::metadata::{Entry, METADATA, Metadata};
-use super::{ABANDONED, Bucket, Condition, Content, Error, Found, Labels, Listed, Listing, Upload, split};
+use super::{ABANDONED_AFTER, Bucket, Condition, Content, Error, Found, Labels, Listed, Listing, Upload, split};
 use rqlite_base::world::{Disk, File, Lane, Open, Stat, World};
 
-/// Name of the file whose lock belongs to the one who changes the directory. It stays there, because a file that is removed could
-/// still be locked by another program.
+/// The file that a writer locks. It is never removed, because another program could still hold a lock on the removed
+/// file.
 const LOCK: &str = ".lock";
 
-/// How often a directory that is locked is tried again, and the pauses between. Nobody locks it for longer than a small write takes.
+/// Attempts to lock the directory. Nobody holds the lock for longer than a small write takes.
 const LOCK_TRIES: u32 = 600;
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often an object is opened again that is replaced just then.
+/// Attempts to open an object that is being replaced.
 const OPEN_TRIES: u32 = 20;
 
 /// Prefix of the names of incomplete files; 16 hexadecimal digits follow.
-const UPLOAD: &str = ".upload-";
+const UPLOAD_PREFIX: &str = ".upload-";
 
-/// Objects that are listed at once.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
-/// Bytes that are read at once.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// An open directory.
+#[derive(Clone)]
 pub struct Folder {
     world: World,
     path: PathBuf,
@@ -47,14 +46,14 @@ pub struct Folder {
 }
 
 /// A file that is being written. It has a temporary name until it is complete.
-struct Written {
+struct FileUpload {
     folder: Folder,
     name: String,
     labels: Labels,
     condition: Condition,
     temporary: PathBuf,
     /// The directories that were created for it, the innermost first.
-    made: Vec<PathBuf>,
+    created_dirs: Vec<PathBuf>,
     lane: Lane<Output>,
 }
 
@@ -95,16 +94,12 @@ impl Folder {
     async fn lock(&self) -> Result<Option<Box<dyn Any + Send + Sync>>, Error> {
         for _ in 0..LOCK_TRIES {
             match self.on_disk(|disk, path| Ok(disk.lock(&path.join(LOCK)))).await? {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(LOCK_PAUSE).await,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(LOCK_RETRY_INTERVAL).await,
                 Err(error) if has_no_locks(&error) => return Ok(None),
                 locked => return locked.map(Some).map_err(|error| failed(&self.path.join(LOCK), &error)),
             }
         }
         Err(Error::Failed(format!("{}: another program keeps {LOCK} locked", self.path.display())))
-    }
-
-    fn share(&self) -> Self {
-        Self { world: self.world.clone(), path: self.path.clone(), lane: self.lane.clone() }
     }
 
     /// Returns the directory of the object `name`, and the name of its file there.
@@ -115,7 +110,7 @@ impl Folder {
             return Err(Error::Failed(format!("{}: {name:?} can't be the name of a file", self.path.display())));
         }
         let path = if directory.is_empty() { self.path.clone() } else { self.path.join(directory) };
-        Ok((Self { path, ..self.share() }, file.into()))
+        Ok((Self { path, ..self.clone() }, file.into()))
     }
 }
 
@@ -140,15 +135,15 @@ fn create(disk: &dyn Disk, directory: &Path, missing: &[PathBuf]) -> io::Result<
 
 /// Opens an object. Returns `None` if there is none.
 fn open(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<(Found, Box<dyn File>)>> {
-    let (mut looked, mut tries) = (look_at_one(disk, directory, name)?, 1);
-    while let Some(found) = looked {
+    let (mut info, mut tries) = (head_file(disk, directory, name)?, 1);
+    while let Some(found) = info {
         let file = match disk.open(&directory.join(name), Open::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             file => file?,
         };
         // If it was replaced meanwhile, the checksum in these labels is that of another file.
-        looked = look_at_one(disk, directory, name)?;
-        if looked.as_ref() == Some(&found) || tries == OPEN_TRIES {
+        info = head_file(disk, directory, name)?;
+        if info.as_ref() == Some(&found) || tries == OPEN_TRIES {
             return Ok(Some((found, file)));
         }
         tries += 1;
@@ -157,8 +152,8 @@ fn open(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<(Fou
 }
 
 /// Removes directories that were created for a file that isn't there. One that has another file by now stays.
-fn remove_empty(disk: &dyn Disk, made: &[PathBuf]) {
-    for directory in made {
+fn remove_empty(disk: &dyn Disk, created_dirs: &[PathBuf]) {
+    for directory in created_dirs {
         if disk.remove_dir(directory).is_err() {
             break;
         }
@@ -169,8 +164,8 @@ fn failed(path: &Path, error: &io::Error) -> Error {
     Error::Failed(format!("{}: {error}", path.display()))
 }
 
-/// Looks at several files of a directory.
-fn look(disk: &dyn Disk, directory: &Path, names: &[String]) -> io::Result<Vec<Option<Found>>> {
+/// Returns the properties of several files in one directory.
+fn head_files(disk: &dyn Disk, directory: &Path, names: &[String]) -> io::Result<Vec<Option<Found>>> {
     let stat = |name: &String| match disk.stat(&directory.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         stat => stat.map(Some),
@@ -187,17 +182,17 @@ fn look(disk: &dyn Disk, directory: &Path, names: &[String]) -> io::Result<Vec<O
     Ok(names.iter().zip(stats).map(found).collect())
 }
 
-fn look_at_one(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<Found>> {
-    Ok(look(disk, directory, &[name.into()])?.remove(0))
+fn head_file(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<Found>> {
+    Ok(head_files(disk, directory, &[name.into()])?.remove(0))
 }
 
-/// Whether a file is an object, and not one of ours beside them.
+/// Whether a file is an object, and not metadata, the lock or an unfinished upload.
 fn is_object(name: &str) -> bool {
     name != METADATA && name != LOCK && !is_upload(name)
 }
 
 fn is_upload(name: &str) -> bool {
-    let digits = name.strip_prefix(UPLOAD).unwrap_or_default();
+    let digits = name.strip_prefix(UPLOAD_PREFIX).unwrap_or_default();
     digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
@@ -205,7 +200,7 @@ fn is_upload(name: &str) -> bool {
 impl Bucket for Folder {
     async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
         let (folder, name) = self.find(name)?;
-        folder.on_disk(move |disk, path| look_at_one(&**disk, path, &name)).await
+        folder.on_disk(move |disk, path| head_file(&**disk, path, &name)).await
     }
 
     async fn look_at(&self, names: &[String]) -> Result<Vec<Option<Found>>, Error> {
@@ -216,7 +211,7 @@ impl Bucket for Folder {
             return Err(Error::Failed(format!("{}: these objects aren't in one directory", self.path.display())));
         };
         let (folder, _) = self.find(first)?;
-        folder.on_disk(move |disk, path| look(&**disk, path, &files)).await
+        folder.on_disk(move |disk, path| head_files(&**disk, path, &files)).await
     }
 
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
@@ -227,7 +222,7 @@ impl Bucket for Folder {
         let reader = (Lane::start(&*self.world.lanes, "folder", file), 0, self.path.clone());
         let pieces = stream::try_unfold(reader, |(lane, offset, path)| async move {
             let read = lane.call(move |file| {
-                let mut bytes = vec![0; PIECE];
+                let mut bytes = vec![0; CHUNK_BYTES];
                 let count = file.read_at(&mut bytes, offset)?;
                 bytes.truncate(count);
                 Ok::<_, io::Error>(bytes)
@@ -247,23 +242,17 @@ impl Bucket for Folder {
         _size: u64,
     ) -> Result<Box<dyn Upload>, Error> {
         let (folder, name) = self.find(name)?;
-        let temporary = folder.path.join(format!("{UPLOAD}{:016x}", self.world.entropy.next_u64()));
+        let temporary = folder.path.join(format!("{UPLOAD_PREFIX}{:016x}", self.world.entropy.next_u64()));
         let path = temporary.clone();
-        let (file, made) = folder
+        let (file, created_dirs) = folder
             .on_disk(move |disk, directory| {
-                let made = missing(&**disk, directory);
-                let opened = create(&**disk, directory, &made).and_then(|()| disk.open(&path, Open::CreateNew));
-                match opened {
-                    Ok(file) => Ok((file, made)),
-                    Err(error) => {
-                        remove_empty(&**disk, &made);
-                        Err(error)
-                    }
-                }
+                let created_dirs = missing(&**disk, directory);
+                let opened = create(&**disk, directory, &created_dirs).and_then(|()| disk.open(&path, Open::CreateNew));
+                Ok((opened.inspect_err(|_| remove_empty(&**disk, &created_dirs))?, created_dirs))
             })
             .await?;
         let lane = Lane::start(&*self.world.lanes, "folder", Output { file, length: 0 });
-        Ok(Box::new(Written { folder, name, labels: labels.clone(), condition, temporary, made, lane }))
+        Ok(Box::new(FileUpload { folder, name, labels: labels.clone(), condition, temporary, created_dirs, lane }))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -274,16 +263,17 @@ impl Bucket for Folder {
     }
 
     fn below(&self, directory: &str, after: &str) -> Listing {
-        let (after, left) = (after.to_string(), vec![directory.trim_end_matches('/').to_string()]);
-        let pages = stream::try_unfold((self.share(), left), move |(folder, mut left)| {
+        let (after, pending) = (after.to_string(), vec![directory.trim_end_matches('/').to_string()]);
+        let pages = stream::try_unfold((self.clone(), pending), move |(folder, mut pending)| {
             let after = after.clone();
             async move {
-                if left.is_empty() {
+                if pending.is_empty() {
                     return Ok::<_, Error>(None);
                 }
-                let page = folder.on_disk(move |disk, path| Ok((list_some(disk, path, &mut left, &after)?, left)));
-                let (page, left) = page.await?;
-                Ok(Some((stream::iter(page.into_iter().map(Ok)), (folder, left))))
+                let page =
+                    folder.on_disk(move |disk, path| Ok((list_some(disk, path, &mut pending, &after)?, pending)));
+                let (page, pending) = page.await?;
+                Ok(Some((stream::iter(page.into_iter().map(Ok)), (folder, pending))))
             }
         });
         pages.try_flatten().boxed()
@@ -317,7 +307,7 @@ impl Bucket for Folder {
                     let written = Duration::from_nanos(u64::try_from(stat.mtime_ns).unwrap_or(0));
                     if stat.is_dir {
                         directories.push(path);
-                    } else if is_upload(&name) && written + ABANDONED < now {
+                    } else if is_upload(&name) && written + ABANDONED_AFTER < now {
                         disk.remove(&path)?;
                     }
                 }
@@ -328,11 +318,11 @@ impl Bucket for Folder {
     }
 }
 
-/// Returns some of the objects that are `left`: files and directories, the next one last. Takes them out of there.
-fn list_some(disk: &Arc<dyn Disk>, path: &Path, left: &mut Vec<String>, after: &str) -> io::Result<Vec<Listed>> {
+/// Returns the next page of objects. `pending` is a stack of the files and directories that aren't listed yet.
+fn list_some(disk: &Arc<dyn Disk>, path: &Path, pending: &mut Vec<String>, after: &str) -> io::Result<Vec<Listed>> {
     let mut listed = Vec::new();
-    while listed.len() < PAGE
-        && let Some(name) = left.pop()
+    while listed.len() < PAGE_SIZE
+        && let Some(name) = pending.pop()
     {
         let at = path.join(&name);
         let stat = match disk.stat(&at) {
@@ -346,8 +336,8 @@ fn list_some(disk: &Arc<dyn Disk>, path: &Path, left: &mut Vec<String>, after: &
             continue;
         }
         if !listed.is_empty() {
-            // Nobody may want to know what is in there.
-            left.push(name);
+            // List the directory only if the caller asks for another page.
+            pending.push(name);
             break;
         }
         let mut names = match disk.list(&at) {
@@ -359,14 +349,14 @@ fn list_some(disk: &Arc<dyn Disk>, path: &Path, left: &mut Vec<String>, after: &
         names.sort_by(|one, other| other.bytes().chain([b'/']).cmp(one.bytes().chain([b'/'])));
         // `0` follows the slash, so it comes after everything in a directory.
         let names = names.into_iter().map(|inside| format!("{name}/{inside}"));
-        left.extend(names.filter(|name| format!("{name}0").as_str() > after));
+        pending.extend(names.filter(|name| format!("{name}0").as_str() > after));
     }
     listed.retain(|object| object.name.as_str() > after);
     Ok(listed)
 }
 
 #[async_trait]
-impl Upload for Written {
+impl Upload for FileUpload {
     async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
         let written = self.lane.call(move |output| {
             output.file.write_at(&bytes, output.length)?;
@@ -386,7 +376,7 @@ impl Upload for Written {
         let lock = self.folder.lock().await?;
         let placed = self.folder.on_disk(move |disk, path| {
             let (disk, _lock) = (&**disk, lock);
-            let found = look_at_one(disk, path, &name)?;
+            let found = head_file(disk, path, &name)?;
             if condition != Condition::None && condition != Condition::unchanged(found.as_ref()) {
                 return Ok(Err(Error::Changed));
             }
@@ -424,10 +414,10 @@ impl Upload for Written {
     }
 
     async fn abort(&mut self) {
-        let (temporary, made) = (self.temporary.clone(), mem::take(&mut self.made));
+        let (temporary, created_dirs) = (self.temporary.clone(), mem::take(&mut self.created_dirs));
         let removed = self.folder.on_disk(move |disk, _| {
             disk.remove(&temporary)?;
-            remove_empty(&**disk, &made);
+            remove_empty(&**disk, &created_dirs);
             Ok(())
         });
         // If this fails, a later upload removes the file.

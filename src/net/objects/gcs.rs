@@ -20,9 +20,9 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::download::Open;
-use super::http::{collected, reason};
-use super::retry::{Failed, PAUSE, TRIES, Transfer, is_transient};
+use super::download::OpenRange;
+use super::http::{describe, read_body};
+use super::retry::{ATTEMPTS_MIN, AttemptError, BACKOFF_MIN, Transfer, is_transient};
 use super::rules::{self, Rules};
 use super::{Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, warn_once, with_scheme};
 use rqlite_base::secret::Secret;
@@ -30,10 +30,10 @@ use rqlite_base::world::disk::read_small;
 
 const GOOGLE: &str = "https://storage.googleapis.com";
 
-/// Bytes that are sent at once. Google wants a multiple of 256 KiB, except for the last piece.
-const PIECE: usize = 8 << 20;
+/// Google wants a multiple of 256 KiB, except for the last chunk.
+const CHUNK_BYTES: usize = 8 << 20;
 
-/// Status of an answer that asks for the rest of an upload.
+/// Status of a response that asks for the rest of an upload.
 const INCOMPLETE: StatusCode = StatusCode::PERMANENT_REDIRECT;
 
 /// Characters that must be escaped in a path or a query.
@@ -64,14 +64,14 @@ pub struct Gcs {
     bucket: String,
 }
 
-/// A resumable upload, which sends an object in pieces.
-struct Pieces {
+/// An upload that sends an object in chunks.
+struct ResumableUpload {
     gcs: Gcs,
     /// URL that the bytes are sent to.
     session: String,
     /// Number of bytes that the store has taken.
     sent: u64,
-    waiting: BytesMut,
+    buffered: BytesMut,
     /// `None` as long as the upload is small.
     transfer: Option<Transfer>,
 }
@@ -97,7 +97,7 @@ struct List {
 
 impl Gcs {
     pub(crate) fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
-        let failed = |error: object_store::Error| Error::Failed(reason(&error));
+        let failed = |error: object_store::Error| Error::Failed(describe(&error));
         let builder =
             || GoogleCloudStorageBuilder::new().with_bucket_name(&settings.bucket).with_http_connector(http.clone());
         let with_key = |path: &Path| -> Result<GoogleCloudStorage, Error> {
@@ -138,7 +138,7 @@ impl Gcs {
     }
 
     /// Sends a request. Tries again if the store doesn't answer, or answers that it has a temporary problem.
-    async fn ask(
+    async fn request(
         &self,
         method: Method,
         url: &str,
@@ -148,52 +148,55 @@ impl Gcs {
         Ok(self.http.retries.run(|| self.attempt(method.clone(), url, headers, body.clone())).await?)
     }
 
-    /// Sends a request once. Fails if the store has a temporary problem; the caller judges all other answers.
+    /// Sends a request once. Fails only for a transient error; the caller checks all other statuses.
     async fn attempt(
         &self,
         method: Method,
         url: &str,
         headers: &[(HeaderName, String)],
         body: Bytes,
-    ) -> Result<HttpResponse, Failed> {
-        let invalid = |why| Failed::lasting(Error::Failed(why));
+    ) -> Result<HttpResponse, AttemptError> {
+        let invalid = |why| AttemptError::permanent(Error::Failed(why));
         let uri = url.parse::<Uri>().map_err(|error| invalid(format!("{url}: {error}")))?;
         let credential = self.credentials.get_credential().await;
-        let credential = credential.map_err(|error| Failed { error: Error::Failed(reason(&error)), ..error.into() })?;
+        let credential =
+            credential.map_err(|error| AttemptError { error: Error::Failed(describe(&error)), ..error.into() })?;
         let mut request = HttpRequest::new(HttpRequestBody::from(body));
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
         for (name, value) in headers.iter().chain([&(AUTHORIZATION, format!("Bearer {}", credential.bearer))]) {
             let value = value.parse().map_err(|_| invalid(format!("the header {name} has an invalid value")))?;
             request.headers_mut().insert(name, value);
         }
-        let answer = self.http.call(request).await.map_err(|error| Failed::unanswered(reason(&error)))?;
-        let status = answer.status();
+        let response = self.http.call(request).await.map_err(|error| AttemptError::no_response(describe(&error)))?;
+        let status = response.status();
         if is_transient(status.as_u16()) {
-            return Err(Failed { error: Error::Failed(status.to_string()), status: Some(status.as_u16()) });
+            return Err(AttemptError { error: Error::Failed(status.to_string()), status: Some(status.as_u16()) });
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn media(&self, name: &str, generation: &str) -> String {
         format!("{}?alt=media&generation={generation}", self.object(name))
     }
 
-    /// Returns what reads ranges of one `generation` of an object.
-    fn ranges(&self, name: &str, generation: &str) -> Open {
+    /// Returns a function that reads ranges of one `generation` of an object.
+    fn ranges(&self, name: &str, generation: &str) -> OpenRange {
         let (gcs, url) = (self.clone(), self.media(name, generation));
         Arc::new(move |range| {
             let (gcs, url) = (gcs.clone(), url.clone());
             let reading = async move {
                 let headers = [(RANGE, format!("bytes={}-{}", range.start, range.end - 1))];
-                let answer = gcs.attempt(Method::GET, &url, &headers, Bytes::new()).await?;
-                if answer.status() == StatusCode::NOT_FOUND {
-                    return Err(Failed::lasting(Error::Changed));
+                let response = gcs.attempt(Method::GET, &url, &headers, Bytes::new()).await?;
+                if response.status() == StatusCode::NOT_FOUND {
+                    return Err(AttemptError::permanent(Error::Changed));
                 }
-                let answer = succeeded(answer).await.map_err(Failed::lasting)?;
-                if range.start > 0 && answer.status() != StatusCode::PARTIAL_CONTENT {
-                    return Err(Failed::lasting(Error::Failed("the store can't send a part of an object".into())));
+                let response = check_status(response).await.map_err(AttemptError::permanent)?;
+                if range.start > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
+                    return Err(AttemptError::permanent(Error::Failed(
+                        "the store can't send a part of an object".into(),
+                    )));
                 }
-                Ok(stream_of(answer))
+                Ok(stream_of(response))
             };
             reading.boxed()
         })
@@ -224,11 +227,11 @@ impl Gcs {
 
     /// Gets JSON. Returns `None` if the store answers 404.
     async fn get<T: for<'a> Deserialize<'a>>(&self, url: &str) -> Result<Option<T>, Error> {
-        let answer = self.ask(Method::GET, url, &[], Bytes::new()).await?;
-        if answer.status() == StatusCode::NOT_FOUND {
+        let response = self.request(Method::GET, url, &[], Bytes::new()).await?;
+        if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        let body = collected(succeeded(answer).await?.into_body()).await?;
+        let body = read_body(check_status(response).await?.into_body()).await?;
         serde_json::from_slice(&body).map(Some).map_err(|error| Error::Failed(error.to_string()))
     }
 }
@@ -247,21 +250,21 @@ fn service_account(path: &Path, content: &[u8]) -> Result<String, Error> {
     }
 }
 
-fn stream_of(answer: HttpResponse) -> Content {
-    answer.into_body().bytes_stream().map_err(|error| Error::Failed(reason(&error))).boxed()
+fn stream_of(response: HttpResponse) -> Content {
+    response.into_body().bytes_stream().map_err(|error| Error::Failed(describe(&error))).boxed()
 }
 
-async fn succeeded(answer: HttpResponse) -> Result<HttpResponse, Error> {
-    let status = answer.status();
+async fn check_status(response: HttpResponse) -> Result<HttpResponse, Error> {
+    let status = response.status();
     if status.is_success() {
-        return Ok(answer);
+        return Ok(response);
     }
     if status == StatusCode::PRECONDITION_FAILED {
         return Err(Error::Changed);
     }
-    let body = collected(answer.into_body()).await.unwrap_or_default();
-    let said: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let message = said["error"]["message"].as_str().map_or_else(String::new, |message| format!(": {message}"));
+    let body = read_body(response.into_body()).await.unwrap_or_default();
+    let text: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let message = text["error"]["message"].as_str().map_or_else(String::new, |message| format!(": {message}"));
     let text = format!("{status}{message}");
     Err(if status == StatusCode::FORBIDDEN { Error::Forbidden(text) } else { Error::Failed(text) })
 }
@@ -279,8 +282,8 @@ impl Bucket for Gcs {
 
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
         let found = self.look(name).await?.ok_or_else(|| Error::Missing(format!("there is no object {name}")))?;
-        let answer = self.ask(Method::GET, &self.media(name, &found.version), &[], Bytes::new()).await?;
-        let content = stream_of(succeeded(answer).await?);
+        let response = self.request(Method::GET, &self.media(name, &found.version), &[], Bytes::new()).await?;
+        let content = stream_of(check_status(response).await?);
         let content = self.http.download(found.size, content, self.ranges(name, &found.version));
         Ok((found, content))
     }
@@ -292,7 +295,7 @@ impl Bucket for Gcs {
 
     async fn rules(&self) -> Option<Rules> {
         let bucket = self.get(&format!("{}/storage/v1/b/{}", self.endpoint, self.bucket)).await;
-        Some(bucket.ok().flatten().map_or_else(Rules::default, |bucket| rules::of_google(&bucket)))
+        Some(bucket.ok().flatten().map_or_else(Rules::default, |bucket| rules::parse_gcs(&bucket)))
     }
 
     async fn write(
@@ -302,7 +305,7 @@ impl Bucket for Gcs {
         condition: Condition,
         size: u64,
     ) -> Result<Box<dyn Upload>, Error> {
-        let transfer = (size > 2 * PIECE as u64).then(|| self.http.retries.begin_transfer());
+        let transfer = (size > 2 * CHUNK_BYTES as u64).then(|| self.http.retries.begin_transfer());
         let condition = match condition {
             Condition::None => String::new(),
             Condition::Absent => "&ifGenerationMatch=0".into(),
@@ -312,10 +315,16 @@ impl Bucket for Gcs {
         let url = format!("{endpoint}/upload/storage/v1/b/{bucket}/o?uploadType=resumable&name={encoded}{condition}");
         let about = json!({"name": name, "metadata": labels, "contentType": "application/octet-stream"}).to_string();
         let headers = [(CONTENT_TYPE, "application/json".into())];
-        let answer = succeeded(self.ask(Method::POST, &url, &headers, about.into()).await?).await?;
-        let session = answer.headers().get(LOCATION).and_then(|session| session.to_str().ok());
+        let response = check_status(self.request(Method::POST, &url, &headers, about.into()).await?).await?;
+        let session = response.headers().get(LOCATION).and_then(|session| session.to_str().ok());
         let session = session.ok_or_else(|| Error::Failed("the store didn't say where to upload to".into()))?;
-        Ok(Box::new(Pieces { gcs: self.clone(), session: session.into(), sent: 0, waiting: BytesMut::new(), transfer }))
+        Ok(Box::new(ResumableUpload {
+            gcs: self.clone(),
+            session: session.into(),
+            sent: 0,
+            buffered: BytesMut::new(),
+            transfer,
+        }))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -325,13 +334,13 @@ impl Bucket for Gcs {
     fn below(&self, directory: &str, after: &str) -> Listing {
         let from = format!("&startOffset={}", utf8_percent_encode(after, ENCODED));
         let after = after.to_string();
-        // The store begins with this name, not behind it.
+        // `startOffset` is inclusive.
         self.list(directory, &from).try_filter(move |object| ready(object.name > after)).boxed()
     }
 
     async fn remove(&self, name: &str) -> Result<(), Error> {
-        let answer = self.ask(Method::DELETE, &self.object(name), &[], Bytes::new()).await?;
-        if answer.status() == StatusCode::NOT_FOUND { Ok(()) } else { succeeded(answer).await.map(drop) }
+        let response = self.request(Method::DELETE, &self.object(name), &[], Bytes::new()).await?;
+        if response.status() == StatusCode::NOT_FOUND { Ok(()) } else { check_status(response).await.map(drop) }
     }
 
     /// Does nothing, because the store removes unfinished uploads itself.
@@ -340,36 +349,37 @@ impl Bucket for Gcs {
     }
 }
 
-impl Pieces {
-    /// Sends the first `length` waiting bytes. `total` is the size of the object, if these are its last bytes.
+impl ResumableUpload {
+    /// Sends the first `length` buffered bytes. `total` is the size of the object, if these are its last bytes.
     async fn send(&mut self, length: usize, total: Option<u64>) -> Result<(), Error> {
-        let mut piece = self.waiting.split_to(length).freeze();
+        let mut chunk = self.buffered.split_to(length).freeze();
         let total = total.map_or_else(|| "*".into(), |total| total.to_string());
         let mut tries = 0;
         loop {
-            let range = match piece.len() as u64 {
+            let range = match chunk.len() as u64 {
                 0 => format!("bytes */{total}"),
                 length => format!("bytes {}-{}/{total}", self.sent, self.sent + length - 1),
             };
-            let answer = self.gcs.ask(Method::PUT, &self.session, &[(CONTENT_RANGE, range)], piece.clone()).await?;
-            if answer.status() != INCOMPLETE {
-                self.sent += piece.len() as u64;
-                return succeeded(answer).await.map(drop);
+            let response =
+                self.gcs.request(Method::PUT, &self.session, &[(CONTENT_RANGE, range)], chunk.clone()).await?;
+            if response.status() != INCOMPLETE {
+                self.sent += chunk.len() as u64;
+                return check_status(response).await.map(drop);
             }
-            // The store may have taken only a part of the piece.
-            let taken = answer.headers().get(RANGE).and_then(|range| range.to_str().ok()?.rsplit_once('-'));
+            // The store may have taken only a part of the chunk.
+            let taken = response.headers().get(RANGE).and_then(|range| range.to_str().ok()?.rsplit_once('-'));
             let taken = taken.and_then(|(_, last)| last.parse::<u64>().ok()).map_or(0, |last| last + 1);
-            let new = taken.checked_sub(self.sent).filter(|new| *new <= piece.len() as u64 && tries < TRIES);
+            let new = taken.checked_sub(self.sent).filter(|new| *new <= chunk.len() as u64 && tries < ATTEMPTS_MIN);
             let new = new.ok_or_else(|| Error::Failed("the store has lost a part of the upload".into()))?;
             if new == 0 {
                 // It has taken nothing, and wants all of it again.
                 tries += 1;
-                sleep(PAUSE * 2_u32.pow(tries)).await;
+                sleep(BACKOFF_MIN * 2_u32.pow(tries)).await;
                 continue;
             }
             self.sent = taken;
-            piece = piece.split_off(new as usize);
-            if piece.is_empty() && total == "*" {
+            chunk = chunk.split_off(new as usize);
+            if chunk.is_empty() && total == "*" {
                 return Ok(());
             }
         }
@@ -377,19 +387,19 @@ impl Pieces {
 }
 
 #[async_trait]
-impl Upload for Pieces {
+impl Upload for ResumableUpload {
     async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
-        self.waiting.extend_from_slice(&bytes);
-        // Keep at least one byte for `finish`: the last piece may have any length, but mustn't be empty.
-        while self.waiting.len() > PIECE {
+        self.buffered.extend_from_slice(&bytes);
+        // Keep at least one byte for `finish`: the last chunk may have any length, but mustn't be empty.
+        while self.buffered.len() > CHUNK_BYTES {
             self.transfer.get_or_insert_with(|| self.gcs.http.retries.begin_transfer());
-            self.send(PIECE, None).await?;
+            self.send(CHUNK_BYTES, None).await?;
         }
         Ok(())
     }
 
     async fn finish(&mut self) -> Result<(), Error> {
-        let length = self.waiting.len();
+        let length = self.buffered.len();
         self.send(length, Some(self.sent + length as u64)).await
     }
 

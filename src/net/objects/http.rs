@@ -22,20 +22,20 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::dialect::Dialect;
-use super::download::{Open, download};
-use super::retry::{Failed, Retries, RetryPolicy, Transfer};
+use super::download::{OpenRange, download};
+use super::retry::{AttemptError, Retries, RetryPolicy, Transfer};
 use super::{Content, Error};
 use crate::{tls, web};
 use rqlite_base::trust;
 use rqlite_base::world::World;
 
-/// Longest wait for an answer, and between two parts of its body.
+/// Longest wait for a response, and between two parts of its body.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Slowest upload that doesn't time out, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 50_000;
 
-/// For how long a transfer waits for the store if nobody sets a policy.
+/// How long a transfer is retried without a [`RetryPolicy`].
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
 /// The client. Clones share its connections.
@@ -78,7 +78,7 @@ impl Http {
         })
     }
 
-    /// Returns a client whose transfers get through outages as `policy` says.
+    /// Returns a client that retries transfers as `policy` says.
     pub fn with_policy(&self, policy: Arc<dyn RetryPolicy>) -> Self {
         Self { retries: Retries::new(policy), ..self.clone() }
     }
@@ -92,7 +92,7 @@ impl Http {
     }
 
     /// Returns the `size` bytes of an object, of which `content` has the first ones at least.
-    pub(super) fn download(&self, size: u64, content: Content, open: Open) -> Content {
+    pub(super) fn download(&self, size: u64, content: Content, open: OpenRange) -> Content {
         if let Some(restore) = &self.restore {
             restore.get_or_init(|| self.retries.begin_transfer());
         }
@@ -133,21 +133,23 @@ impl HttpService for Http {
         if let Some((name, value)) = condition.filter(|_| ends_upload) {
             request.headers_mut().insert(name, value);
         }
-        // Every answer but an object's content is read into memory as a whole, so its size is limited.
+        // Every response but an object's content is read into memory as a whole, so its size is limited.
         let query = request.uri().query().unwrap_or_default();
-        let is_object = request.method() == hyper::Method::GET && !LISTS.iter().any(|list| query.contains(list));
-        let patience = RESPONSE_TIMEOUT + Duration::from_secs(request.body().content_length() as u64 / UPLOAD_RATE_MIN);
-        let answer = timeout(patience, self.client.request(request)).await.map_err(|_| silent())?;
-        let answer = answer.map_err(|error| {
+        let is_object =
+            request.method() == hyper::Method::GET && !LIST_PARAMETERS.iter().any(|list| query.contains(list));
+        let time_limit =
+            RESPONSE_TIMEOUT + Duration::from_secs(request.body().content_length() as u64 / UPLOAD_RATE_MIN);
+        let response = timeout(time_limit, self.client.request(request)).await.map_err(|_| timed_out())?;
+        let response = response.map_err(|error| {
             let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
             HttpError::new(kind, error)
         })?;
-        let (head, body) = answer.into_parts();
-        let most = if is_object && head.status.is_success() { usize::MAX } else { SHORT_MAX };
+        let (head, body) = response.into_parts();
+        let most = if is_object && head.status.is_success() { usize::MAX } else { BUFFERED_BYTES_MAX };
         let frames = stream::unfold((body, most), |(mut body, mut most): (Incoming, usize)| async move {
             let frame = match timeout(RESPONSE_TIMEOUT, body.frame()).await {
                 Ok(frame) => frame?.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)),
-                Err(_) => Err(silent()),
+                Err(_) => Err(timed_out()),
             };
             let length = frame.as_ref().ok().and_then(|frame| frame.data_ref()).map_or(0, Bytes::len);
             let too_long = || HttpError::new(HttpErrorKind::Decode, io::Error::other("the store's answer is too long"));
@@ -160,7 +162,7 @@ impl HttpService for Http {
     }
 }
 
-fn silent() -> HttpError {
+fn timed_out() -> HttpError {
     HttpError::new(HttpErrorKind::Timeout, io::Error::new(io::ErrorKind::TimedOut, "the store does not answer"))
 }
 
@@ -178,39 +180,39 @@ impl std::fmt::Debug for Http {
 
 /// Returns the HTTP status behind an error. `object_store` only has it in the error's text.
 pub(super) fn status(error: &(dyn StdError + 'static)) -> Option<u16> {
-    web::root_cause(error).split_once(ANSWERED)?.1.get(..3)?.parse().ok()
+    web::root_cause(error).split_once(STATUS_PREFIX)?.1.get(..3)?.parse().ok()
 }
 
-/// Maximum size of an answer that isn't an object's content, in bytes. A list of a thousand objects is much shorter.
-const SHORT_MAX: usize = 16 << 20;
+/// Maximum size of a response that isn't an object's content, in bytes. A list of a thousand objects is much shorter.
+const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
 /// Parameters of GET requests whose answer is a list, or the settings of the bucket.
-const LISTS: [&str; 4] = ["list-type=", "uploads", "versioning", "lifecycle"];
+const LIST_PARAMETERS: [&str; 4] = ["list-type=", "uploads", "versioning", "lifecycle"];
 
 /// Text that `object_store` writes before the status.
-const ANSWERED: &str = "status code: ";
+const STATUS_PREFIX: &str = "status code: ";
 
-/// Returns the original cause of an error in short, such as `403 Forbidden: SignatureDoesNotMatch: …`.
-pub(super) fn reason(error: &(dyn StdError + 'static)) -> String {
-    let said = web::root_cause(error);
-    if said.contains("InvalidContentType") {
+/// Returns the root cause of an error in short, such as `403 Forbidden: SignatureDoesNotMatch: …`.
+pub(super) fn describe(error: &(dyn StdError + 'static)) -> String {
+    let text = web::root_cause(error);
+    if text.contains("InvalidContentType") {
         // The text of the TLS library: `received corrupt message of type InvalidContentType`.
         return "the store doesn't speak TLS; if it is meant to be without encryption, begin the endpoint with http://"
             .into();
     }
-    let Some((_, answer)) = said.split_once(ANSWERED) else { return said };
-    let status = answer.split_once(": ").map_or(answer, |(status, _)| status);
+    let Some((_, response)) = text.split_once(STATUS_PREFIX) else { return text };
+    let status = response.split_once(": ").map_or(response, |(status, _)| status);
     let between = |tag: &str| {
-        let (_, text) = answer.split_once(&format!("<{tag}>"))?;
+        let (_, text) = response.split_once(&format!("<{tag}>"))?;
         text.split_once(&format!("</{tag}>")).map(|(text, _)| text)
     };
     let parts = [Some(status.trim_end_matches(':')), between("Code"), between("Message")];
     parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
 }
 
-/// Reads the whole body of a short answer.
-pub(super) async fn collected(body: HttpResponseBody) -> Result<Bytes, Failed> {
-    body.bytes().await.map_err(|error| Failed::unanswered(reason(&error)))
+/// Reads the whole body of a short response.
+pub(super) async fn read_body(body: HttpResponseBody) -> Result<Bytes, AttemptError> {
+    body.bytes().await.map_err(|error| AttemptError::no_response(describe(&error)))
 }
 
 #[cfg(test)]
@@ -233,7 +235,7 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: &str) {
-            assert_eq!(reason(&Outer(io::Error::other(text.to_string()))), want);
+            assert_eq!(describe(&Outer(io::Error::other(text.to_string()))), want);
         }
     }
 }

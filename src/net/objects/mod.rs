@@ -6,10 +6,10 @@
 //!         └─ folder ──► World's disk
 //! ```
 //!
-//! [`encrypted`] can be around each of them.
+//! [`encrypted`] can wrap each of them.
 //!
-//! An object is replaced whole or not at all, and only if a condition is met. Stores differ in how they want conditions ([`dialect`]).
-//! Large uploads and downloads outlast outages ([`retry`]).
+//! An object is replaced atomically, by a conditional write. Stores differ in how they expect conditions ([`dialect`]).
+//! Large uploads and downloads are retried through outages ([`retry`]).
 
 pub(crate) mod aws;
 pub mod dialect;
@@ -46,13 +46,13 @@ use rqlite_base::secret;
 pub type Labels = BTreeMap<String, String>;
 
 /// An unfinished upload that was begun this long ago will never be finished.
-const ABANDONED: Duration = Duration::from_secs(24 * 3600);
+const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// Number of digits of a time in a name: `20261122215447_db.gz`.
 pub const TIME_DIGITS: usize = 14;
 
-/// Number of objects that are looked at together.
-const AT_ONCE: usize = 16;
+/// Number of concurrent HEAD requests.
+const HEAD_CONCURRENCY: usize = 16;
 
 /// The bytes of an object, as a stream.
 pub type Content = BoxStream<'static, Result<Bytes, Error>>;
@@ -113,7 +113,7 @@ pub struct Listed {
     pub written: Duration,
 }
 
-/// Condition for writing an object. Some stores ignore it, or can't be told.
+/// Condition for writing an object. Some stores ignore it, or don't support it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// No object has this name.
@@ -159,9 +159,9 @@ pub trait Bucket: Send + Sync {
     /// Returns the properties of several objects, in the same order.
     async fn look_at(&self, names: &[String]) -> Result<Vec<Option<Found>>, Error> {
         let mut found = Vec::with_capacity(names.len());
-        for names in names.chunks(AT_ONCE) {
-            for looked in join_all(names.iter().map(|name| self.look(name))).await {
-                found.push(looked?);
+        for names in names.chunks(HEAD_CONCURRENCY) {
+            for result in join_all(names.iter().map(|name| self.look(name))).await {
+                found.push(result?);
             }
         }
         Ok(found)
@@ -170,13 +170,13 @@ pub trait Bucket: Send + Sync {
     /// Reads an object. Also returns the properties of the version that is read.
     async fn read(&self, name: &str) -> Result<(Found, Content), Error>;
 
-    /// Reads a range of this `version` as downloads do, but without decrypting it. Returns `None` if the store has no use for ranges.
-    /// Fails with [`Error::Changed`] if the version is gone.
+    /// Reads a range of this `version` as downloads do, but without decrypting it. Returns `None` if the store doesn't
+    /// use ranges. Fails with [`Error::Changed`] if the version is gone.
     async fn read_range(&self, _name: &str, _version: &str, _range: Range<u64>) -> Result<Option<Content>, Error> {
         Ok(None)
     }
 
-    /// Returns what the store does to objects by itself, or `None` if it has no such settings.
+    /// Returns the bucket's versioning and lifecycle rules, or `None` if the store has no such settings.
     async fn rules(&self) -> Option<Rules> {
         None
     }
@@ -193,15 +193,14 @@ pub trait Bucket: Send + Sync {
     /// Returns the names of all objects that begin with `prefix`, sorted.
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error>;
 
-    /// Returns the objects below `directory`, which ends with a slash, sorted by name. Begins behind the name `after`.
+    /// Lists the objects under `directory`, which ends with a slash, sorted by name. Starts after the name `after`.
     fn below(&self, directory: &str, after: &str) -> Listing;
 
     /// Removes an object. Succeeds if it doesn't exist.
     async fn remove(&self, name: &str) -> Result<(), Error>;
 
-    /// Removes what is left of unfinished uploads to `name`. Also removes what is left of uploads to `name` with a time
-    /// in it, if they began more than a day ago. `now` is the time since 1970. If `name` ends with a slash, all uploads below it
-    /// count that began more than a day ago.
+    /// Removes unfinished uploads to `name`, and those older than a day to `name` with a timestamp. If `name` ends with
+    /// a slash, removes all below it that are older than a day. `now` is the time since 1970.
     async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error>;
 }
 
@@ -240,12 +239,12 @@ pub trait Upload: Send {
         false
     }
 
-    /// Makes this upload go the way of large objects, whatever its size, to test that way. Returns false if there is only one way.
+    /// Forces a multipart upload whatever the size, to test it. Returns false if the store has only one kind of upload.
     fn force_multipart(&mut self) -> bool {
         false
     }
 
-    /// Gives the upload up, and removes what the store has received.
+    /// Aborts the upload, and removes what the store has received.
     async fn abort(&mut self);
 }
 

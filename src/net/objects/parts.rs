@@ -1,4 +1,4 @@
-//! An upload to S3: in one request, or in parts if the object is large.
+//! An upload to S3: one request, or a multipart upload if the object is large.
 
 use std::collections::VecDeque;
 
@@ -12,61 +12,60 @@ use object_store::path::Path;
 use object_store::{Attributes, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, UpdateVersion};
 use tokio::time::sleep;
 
-use super::dialect::{Form, Kind, bare};
+use super::dialect::{Form, Kind, unquoted};
 use super::http::Http;
-use super::retry::{Backoff, Failed, InFlight, PAUSE, Transfer};
+use super::retry::{AttemptError, BACKOFF_MIN, Backoff, InFlight, Transfer};
 use super::{Bucket, Condition, Error, Upload};
 
 /// Smallest size of a part, except for the last one. S3 wants at least 5 MiB.
-const PART: u64 = 8 << 20;
+const PART_BYTES_MIN: u64 = 8 << 20;
 
 /// Largest number of parts to plan for. S3 allows 10,000, but gzip may make data a little larger if it can't compress
 /// it.
 const PARTS_MAX: u64 = 9_000;
 
-/// Number of parts that are sent at the same time.
-const SENDING: usize = 2;
+const PARTS_IN_FLIGHT: usize = 2;
 
 /// An upload. Bytes are collected until there are enough for a part. An object that is shorter than one part is sent in
 /// one request.
-pub(crate) struct Parts {
+pub(crate) struct S3Upload {
     http: Http,
     store: AmazonS3,
-    /// Is asked what is there if the store has refused the condition.
+    /// Used to check the object after the store has refused the condition.
     bucket: Box<dyn Bucket>,
     name: Path,
     attributes: Attributes,
     condition: Condition,
-    part: usize,
-    waiting: VecDeque<Bytes>,
+    part_bytes: usize,
+    buffered: VecDeque<Bytes>,
     length: usize,
     is_multipart: bool,
     multipart: Option<Multipart>,
     /// Why the last call of `finish` has failed, if the store has an outage.
-    outage: Option<Failed>,
+    outage: Option<AttemptError>,
     backoff: Backoff,
 }
 
-/// An upload in parts that has begun.
+/// A multipart upload that has been created.
 struct Multipart {
     id: String,
-    arrived: Vec<PartId>,
-    sending: VecDeque<InFlight<PartId>>,
+    uploaded: Vec<PartId>,
+    in_flight: VecDeque<InFlight<PartId>>,
     _transfer: Option<Transfer>,
 }
 
 impl Multipart {
     /// Waits until no more than `most` parts are being sent.
-    async fn wait_for_parts(&mut self, most: usize) -> Result<(), Failed> {
-        while self.sending.len() > most {
-            let oldest = self.sending.pop_front().expect("parts are being sent");
-            self.arrived.push(oldest.outcome().await?);
+    async fn wait_for_parts(&mut self, most: usize) -> Result<(), AttemptError> {
+        while self.in_flight.len() > most {
+            let oldest = self.in_flight.pop_front().expect("parts are being sent");
+            self.uploaded.push(oldest.outcome().await?);
         }
         Ok(())
     }
 }
 
-impl Parts {
+impl S3Upload {
     pub(crate) fn new(
         http: Http,
         store: AmazonS3,
@@ -84,8 +83,8 @@ impl Parts {
             name,
             attributes,
             condition,
-            part: PART.max((size / PARTS_MAX).next_multiple_of(1 << 20)) as usize,
-            waiting: VecDeque::new(),
+            part_bytes: PART_BYTES_MIN.max((size / PARTS_MAX).next_multiple_of(1 << 20)) as usize,
+            buffered: VecDeque::new(),
             length: 0,
             is_multipart: false,
             multipart: None,
@@ -93,14 +92,14 @@ impl Parts {
         }
     }
 
-    /// Takes the first `length` waiting bytes.
+    /// Takes the first `length` buffered bytes.
     fn take(&mut self, length: usize) -> PutPayload {
         let mut payload = Vec::new();
         let mut left = length;
         while left > 0 {
-            let mut bytes = self.waiting.pop_front().expect("`length` bytes are waiting");
+            let mut bytes = self.buffered.pop_front().expect("`length` bytes are waiting");
             if bytes.len() > left {
-                self.waiting.push_front(bytes.split_off(left));
+                self.buffered.push_front(bytes.split_off(left));
             }
             left -= bytes.len();
             payload.push(bytes);
@@ -109,35 +108,35 @@ impl Parts {
         payload.into_iter().collect()
     }
 
-    async fn begin(&self) -> Result<Multipart, Failed> {
+    async fn begin(&self) -> Result<Multipart, AttemptError> {
         let Self { http, store, .. } = self;
-        // A test of the store has nothing to lose.
-        let transfer = (self.length >= self.part).then(|| http.retries.begin_transfer());
+        // A forced multipart upload only tests the store, so it doesn't wait through outages.
+        let transfer = (self.length >= self.part_bytes).then(|| http.retries.begin_transfer());
         let options = PutMultipartOptions { attributes: self.attributes.clone(), ..PutMultipartOptions::default() };
         let id = http.retries.run(|| store.create_multipart_opts(&self.name, options.clone()).err_into()).await?;
-        Ok(Multipart { id, arrived: Vec::new(), sending: VecDeque::new(), _transfer: transfer })
+        Ok(Multipart { id, uploaded: Vec::new(), in_flight: VecDeque::new(), _transfer: transfer })
     }
 
-    /// Sends the first `length` waiting bytes as a part.
-    async fn send(&mut self, length: usize) -> Result<(), Failed> {
+    /// Sends the first `length` buffered bytes as a part.
+    async fn send(&mut self, length: usize) -> Result<(), AttemptError> {
         if self.multipart.is_none() {
             self.multipart = Some(self.begin().await?);
             self.is_multipart = true;
         }
         let payload = self.take(length);
         let multipart = self.multipart.as_mut().expect("begun above");
-        multipart.wait_for_parts(SENDING - 1).await?;
-        let index = multipart.arrived.len() + multipart.sending.len();
+        multipart.wait_for_parts(PARTS_IN_FLIGHT - 1).await?;
+        let index = multipart.uploaded.len() + multipart.in_flight.len();
         let (http, store) = (self.http.clone(), self.store.clone());
         let (name, id) = (self.name.clone(), multipart.id.clone());
-        multipart.sending.push_back(InFlight::start(async move {
+        multipart.in_flight.push_back(InFlight::start(async move {
             http.retries.run(|| store.put_part(&name, &id, index, payload.clone()).err_into()).await
         }));
         Ok(())
     }
 
     /// Sends all parts that haven't arrived yet.
-    async fn send_rest(&mut self) -> Result<(), Failed> {
+    async fn send_rest(&mut self) -> Result<(), AttemptError> {
         if self.length > 0 {
             self.send(self.length).await?;
         }
@@ -148,7 +147,7 @@ impl Parts {
     }
 
     /// Makes the object visible, with its condition in a form that the store takes.
-    async fn publish(&self) -> Result<(), Failed> {
+    async fn publish(&self) -> Result<(), AttemptError> {
         if self.condition == Condition::None {
             return self.commit(Form::Omitted).await;
         }
@@ -176,19 +175,21 @@ impl Parts {
                 Some(304 | 412) if self.condition_holds().await => {
                     dialect.note_refusal(kind, form);
                     if is_proven {
-                        return Err(Failed::lasting(Error::Changed));
+                        return Err(AttemptError::permanent(Error::Changed));
                     }
                 }
-                Some(304 | 409 | 412) => return Err(Failed::lasting(Error::Changed)),
+                Some(304 | 409 | 412) => return Err(AttemptError::permanent(Error::Changed)),
                 // S3 answers this to `If-Match` if the object is gone.
-                Some(404) if kind.replaces && !kind.is_multipart => return Err(Failed::lasting(Error::Changed)),
+                Some(404) if kind.replaces && !kind.is_multipart => {
+                    return Err(AttemptError::permanent(Error::Changed));
+                }
                 _ => return Err(failed),
             }
-            sleep(PAUSE / 2).await;
+            sleep(BACKOFF_MIN / 2).await;
         }
     }
 
-    /// Whether a look at the object shows that the condition is met.
+    /// Whether a HEAD request shows that the condition is met.
     async fn condition_holds(&self) -> bool {
         let found = self.bucket.look(self.name.as_ref()).await;
         found.is_ok_and(|found| Condition::unchanged(found.as_ref()) == self.condition)
@@ -196,23 +197,23 @@ impl Parts {
 
     /// Sends the request that makes the object visible. It doesn't wait for the end of an outage: a store that ignores the
     /// condition could get a newer object meanwhile.
-    async fn commit(&self, form: Form) -> Result<(), Failed> {
+    async fn commit(&self, form: Form) -> Result<(), AttemptError> {
         let Self { http, store, .. } = self;
         let retries = http.retries.separate();
         let condition = match (&self.condition, form) {
             (_, Form::Omitted) => Condition::None,
-            (Condition::Still(etag), Form::Standard) => Condition::Still(format!("\"{}\"", bare(etag))),
-            (Condition::Still(etag), Form::Bare) => Condition::Still(bare(etag).into()),
+            (Condition::Still(etag), Form::Standard) => Condition::Still(format!("\"{}\"", unquoted(etag))),
+            (Condition::Still(etag), Form::Bare) => Condition::Still(unquoted(etag).into()),
             (condition, _) => condition.clone(),
         };
-        let Some(Multipart { id, arrived, .. }) = &self.multipart else {
+        let Some(Multipart { id, uploaded, .. }) = &self.multipart else {
             let mode = match condition {
                 Condition::None => PutMode::Overwrite,
                 Condition::Absent => PutMode::Create,
                 Condition::Still(etag) => PutMode::Update(UpdateVersion { e_tag: Some(etag), version: None }),
             };
             let options = PutOptions { mode, attributes: self.attributes.clone(), ..PutOptions::default() };
-            let payload: PutPayload = self.waiting.iter().cloned().collect();
+            let payload: PutPayload = self.buffered.iter().cloned().collect();
             return retries
                 .run(|| store.put_opts(&self.name, payload.clone(), options.clone()).err_into())
                 .await
@@ -222,17 +223,18 @@ impl Parts {
             Condition::None => None,
             Condition::Absent => Some((IF_NONE_MATCH, HeaderValue::from_static("*"))),
             Condition::Still(etag) => {
-                let invalid = |_| Failed::lasting(Error::Failed(format!("the store has sent the invalid ETag {etag}")));
+                let invalid =
+                    |_| AttemptError::permanent(Error::Failed(format!("the store has sent the invalid ETag {etag}")));
                 Some((IF_MATCH, HeaderValue::from_str(&etag).map_err(invalid)?))
             }
         });
-        let completed = retries.run(|| store.complete_multipart(&self.name, id, arrived.clone()).err_into()).await;
+        let completed = retries.run(|| store.complete_multipart(&self.name, id, uploaded.clone()).err_into()).await;
         http.set_condition(None);
         completed.map(drop)
     }
 
     /// Returns the error of a write. If the store wants a checksum, the next write has one.
-    fn refused(&self, failed: Failed) -> Error {
+    fn refused(&self, failed: AttemptError) -> Error {
         if wants_checksum(&failed) {
             self.http.want_checksums();
         }
@@ -240,19 +242,19 @@ impl Parts {
     }
 }
 
-fn wants_checksum(failed: &Failed) -> bool {
+fn wants_checksum(failed: &AttemptError) -> bool {
     failed.error.to_string().contains("Content-MD5")
 }
 
 #[async_trait]
-impl Upload for Parts {
+impl Upload for S3Upload {
     async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
         if !bytes.is_empty() {
             self.length += bytes.len();
-            self.waiting.push_back(bytes);
+            self.buffered.push_back(bytes);
         }
-        while self.length >= self.part {
-            self.send(self.part).await.map_err(|failed| self.refused(failed))?;
+        while self.length >= self.part_bytes {
+            self.send(self.part_bytes).await.map_err(|failed| self.refused(failed))?;
         }
         Ok(())
     }

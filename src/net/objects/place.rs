@@ -10,7 +10,7 @@ use super::gcs::{self, Gcs};
 use super::s3::{self, S3};
 use super::{Bucket, Error, Http};
 
-/// The store and the name of one object.
+/// A location in an object store: the store, and the name of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     S3(s3::Settings),
@@ -19,7 +19,7 @@ pub enum Place {
         directory: PathBuf,
         name: String,
     },
-    /// Another place, whose objects are encrypted.
+    /// Another location, whose objects are encrypted.
     Encrypted(Box<Place>, Keys),
 }
 
@@ -30,23 +30,23 @@ impl Place {
             Self::S3(settings) => &settings.path,
             Self::Gcs(settings) => &settings.name,
             Self::Folder { name, .. } => name,
-            Self::Encrypted(place, _) => place.name(),
+            Self::Encrypted(inner, _) => inner.name(),
         }
     }
 
-    /// Returns the same place without encryption.
+    /// Returns the same location without encryption.
     pub fn unencrypted(&self) -> &Self {
-        if let Self::Encrypted(place, _) = self { place } else { self }
+        if let Self::Encrypted(inner, _) = self { inner } else { self }
     }
 
-    /// Returns the place for a restore, which gives up when the store has been unavailable for `timeout`.
+    /// Returns the location for a restore, which gives up when the store has been unavailable for `timeout`.
     pub fn for_restore(self, timeout: Duration) -> Self {
         let restore_timeout = Some(timeout);
         match self {
             Self::S3(settings) => Self::S3(s3::Settings { restore_timeout, ..settings }),
             Self::Gcs(settings) => Self::Gcs(gcs::Settings { restore_timeout, ..settings }),
             Self::Folder { .. } => self,
-            Self::Encrypted(place, keys) => Self::Encrypted(Box::new(place.for_restore(timeout)), keys),
+            Self::Encrypted(inner, keys) => Self::Encrypted(Box::new(inner.for_restore(timeout)), keys),
         }
     }
 
@@ -57,8 +57,8 @@ impl Place {
             Self::S3(settings) => Box::new(S3::open(http, settings)?),
             Self::Gcs(settings) => Box::new(Gcs::open(http, settings)?),
             Self::Folder { directory, .. } => Box::new(Folder::open(http.world(), directory)),
-            Self::Encrypted(place, keys) => {
-                Box::new(Encrypted::new(http.world().disk.clone(), place.open(http)?, keys))
+            Self::Encrypted(inner, keys) => {
+                Box::new(Encrypted::new(http.world().disk.clone(), inner.open(http)?, keys))
             }
         })
     }
@@ -67,9 +67,9 @@ impl Place {
     pub fn prepare(&self, http: &Http) -> Result<(), Error> {
         match self {
             Self::Folder { directory, .. } => Folder::prepare(&*http.world().disk, directory),
-            Self::Encrypted(place, keys) => {
-                place.prepare(http)?;
-                Encrypted::new(http.world().disk.clone(), place.open(http)?, keys).check()
+            Self::Encrypted(inner, keys) => {
+                inner.prepare(http)?;
+                Encrypted::new(http.world().disk.clone(), inner.open(http)?, keys).check()
             }
             _ => self.open(http).map(drop),
         }
@@ -81,12 +81,12 @@ impl Place {
             Self::S3(_) => "x-rqlite-auto-backup-id",
             Self::Gcs(_) => "rqlite-auto-backup-id",
             Self::Folder { .. } => "id",
-            Self::Encrypted(place, _) => place.index_label(),
+            Self::Encrypted(inner, _) => inner.index_label(),
         }
     }
 }
 
-/// Writes the place as rqlite does in /status and in the log.
+/// Formats the location as rqlite does in /status and in the log.
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -98,7 +98,7 @@ impl fmt::Display for Place {
             }
             Self::Gcs(gcs::Settings { bucket, name, .. }) => write!(f, "gs://{bucket}/{name}"),
             Self::Folder { directory, name } => write!(f, "dir:{}, file:{name}", directory.display()),
-            Self::Encrypted(place, _) => write!(f, "{place}"),
+            Self::Encrypted(inner, _) => write!(f, "{inner}"),
         }
     }
 }

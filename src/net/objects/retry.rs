@@ -1,7 +1,7 @@
 //! Decides whether a failed request is sent again.
 //!
-//! A request is tried for a few seconds. After that it is cheaper for the caller to begin anew. But while a large transfer is under way,
-//! every request of that bucket waits for the end of an outage, for as long as the [`RetryPolicy`] says.
+//! A request is retried for a few seconds; after that it is cheaper for the caller to start again. But while a large
+//! transfer is in progress, every request to that bucket is retried for as long as the [`RetryPolicy`] says.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,15 +15,15 @@ use super::Error;
 use rqlite_base::go;
 use rqlite_base::world::spawn;
 
-/// Number of attempts that every request gets. The pauses between them begin at [`PAUSE`] and double up to [`PAUSE_MAX`].
-pub(super) const TRIES: u32 = 5;
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Number of attempts that every request gets. The delay between them doubles from [`BACKOFF_MIN`] to [`BACKOFF_MAX`].
+pub(super) const ATTEMPTS_MIN: u32 = 5;
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 /// Failures that last this long are an outage.
-const OUTAGE: Duration = Duration::from_secs(3);
+const OUTAGE_AFTER: Duration = Duration::from_secs(3);
 
-/// How a transfer gets through an outage of the store.
+/// How long a transfer is retried during an outage of the store, and who is told about it.
 pub trait RetryPolicy: Send + Sync {
     /// Returns for how long one request may fail.
     fn limit(&self) -> Duration;
@@ -33,7 +33,7 @@ pub trait RetryPolicy: Send + Sync {
         true
     }
 
-    /// Reports an outage. It is called after each failed attempt, and `is_first` unless the outage was reported before.
+    /// Reports an outage, after each failed attempt. `is_first` is false if the outage was reported before.
     fn waiting(&self, error: &Error, is_first: bool) {
         if is_first {
             let limit = go::Duration::from_std(self.limit());
@@ -53,19 +53,19 @@ impl RetryPolicy for Duration {
 
 /// The failure of one attempt.
 #[derive(Debug)]
-pub(super) struct Failed {
+pub(super) struct AttemptError {
     pub error: Error,
-    /// HTTP status of the answer. `None` if no whole answer came.
+    /// HTTP status of the response. `None` if no whole response came.
     pub status: Option<u16>,
 }
 
-impl Failed {
-    pub(crate) fn unanswered(why: String) -> Self {
+impl AttemptError {
+    pub(crate) fn no_response(why: String) -> Self {
         Self { error: Error::Failed(why), status: None }
     }
 
-    /// Returns a failure that another attempt doesn't mend, although the store's status doesn't say so.
-    pub(crate) fn lasting(error: Error) -> Self {
+    /// Returns an error that is never retried, whatever status the store has sent.
+    pub(crate) fn permanent(error: Error) -> Self {
         Self { error, status: Some(200) }
     }
 
@@ -77,8 +77,8 @@ impl Failed {
     }
 }
 
-impl From<Failed> for Error {
-    fn from(failed: Failed) -> Self {
+impl From<AttemptError> for Error {
+    fn from(failed: AttemptError) -> Self {
         failed.error
     }
 }
@@ -125,9 +125,9 @@ impl Retries {
     }
 
     /// Makes an `attempt` until it succeeds, fails for good, or has failed for too long.
-    pub(crate) async fn run<T, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T, Failed>
+    pub(crate) async fn run<T, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T, AttemptError>
     where
-        F: Future<Output = Result<T, Failed>>,
+        F: Future<Output = Result<T, AttemptError>>,
     {
         let mut backoff = self.backoff();
         loop {
@@ -153,28 +153,28 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Waits until the next attempt is due. Returns the failure if there is none.
-    pub(crate) async fn wait(&mut self, failed: Failed) -> Result<(), Failed> {
+    pub(crate) async fn wait(&mut self, failed: AttemptError) -> Result<(), AttemptError> {
         let failing = self.since.get_or_insert_with(Instant::now).elapsed();
         let policy = &self.retries.policy;
         let has_transfer = self.retries.transfers.load(Ordering::Relaxed) > 0;
         self.tries += 1;
-        if self.tries >= TRIES && (!has_transfer || failing >= policy.limit()) {
+        if self.tries >= ATTEMPTS_MIN && (!has_transfer || failing >= policy.limit()) {
             return Err(failed);
         }
-        let is_outage = has_transfer && (self.tries >= TRIES || failing >= OUTAGE);
+        let is_outage = has_transfer && (self.tries >= ATTEMPTS_MIN || failing >= OUTAGE_AFTER);
         if is_outage {
             let mut shared = self.retries.outage.lock();
             let known = shared.upgrade();
             policy.waiting(&failed.error, known.is_none());
             *shared = Arc::downgrade(self.outage.insert(known.unwrap_or_default()));
         }
-        sleep(PAUSE_MAX.min(PAUSE * (1 << self.tries.min(TRIES + 1)) / 2)).await;
+        sleep(BACKOFF_MAX.min(BACKOFF_MIN * (1 << self.tries.min(ATTEMPTS_MIN + 1)) / 2)).await;
         if is_outage && !policy.is_wanted() { Err(failed) } else { Ok(()) }
     }
 
-    /// Does the same for a request that has had its first [`TRIES`] elsewhere.
-    pub(crate) async fn wait_longer(&mut self, failed: Failed) -> Result<(), Failed> {
-        self.tries = self.tries.max(TRIES);
+    /// Does the same for a request that has had its first [`ATTEMPTS_MIN`] elsewhere.
+    pub(crate) async fn wait_longer(&mut self, failed: AttemptError) -> Result<(), AttemptError> {
+        self.tries = self.tries.max(ATTEMPTS_MIN);
         self.wait(failed).await
     }
 
@@ -187,16 +187,16 @@ impl Backoff {
     }
 }
 
-/// A request that goes on in the background. It ends when this is dropped, because its retries could take a day.
-pub(super) struct InFlight<T>(JoinHandle<Result<T, Failed>>);
+/// A request in a background task. Dropping it aborts the task, because its retries could take a day.
+pub(super) struct InFlight<T>(JoinHandle<Result<T, AttemptError>>);
 
 impl<T: Send + 'static> InFlight<T> {
-    pub(crate) fn start(request: impl Future<Output = Result<T, Failed>> + Send + 'static) -> Self {
+    pub(crate) fn start(request: impl Future<Output = Result<T, AttemptError>> + Send + 'static) -> Self {
         Self(spawn(request))
     }
 
-    pub(crate) async fn outcome(mut self) -> Result<T, Failed> {
-        (&mut self.0).await.unwrap_or_else(|_| Err(Failed::unanswered("the node is stopping".into())))
+    pub(crate) async fn outcome(mut self) -> Result<T, AttemptError> {
+        (&mut self.0).await.unwrap_or_else(|_| Err(AttemptError::no_response("the node is stopping".into())))
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
         let retries = Retries::new(Arc::new(Duration::from_secs(3600)));
         let seconds = async |status| {
             let began = Instant::now();
-            let failing = retries.run(|| async { Err::<(), _>(Failed { error: Error::Changed, status }) });
+            let failing = retries.run(|| async { Err::<(), _>(AttemptError { error: Error::Changed, status }) });
             assert!(failing.await.is_err());
             began.elapsed().as_secs()
         };

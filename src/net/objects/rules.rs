@@ -14,7 +14,7 @@ pub struct Rules {
 /// A lifecycle rule that is in force for objects without tags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Names the rule for people.
+    /// The name that messages show.
     pub id: String,
     pub prefix: String,
     pub action: Action,
@@ -28,14 +28,14 @@ pub enum Action {
     ExpireNoncurrent,
 }
 
-/// S3's answer to `GET /?versioning`.
+/// S3's response to `GET /?versioning`.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct S3Versioning {
     pub status: String,
 }
 
-/// S3's answer to `GET /?lifecycle`.
+/// S3's response to `GET /?lifecycle`.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct S3Lifecycle {
@@ -96,7 +96,7 @@ impl S3Lifecycle {
 }
 
 /// Reads Google's description of a bucket. All of Google's storage classes can be read at once.
-pub(super) fn of_google(bucket: &Value) -> Rules {
+pub(super) fn parse_gcs(bucket: &Value) -> Rules {
     let mut rules = Vec::new();
     for (index, rule) in bucket["lifecycle"]["rule"].as_array().into_iter().flatten().enumerate() {
         let condition = &rule["condition"];
@@ -160,7 +160,7 @@ mod tests {
             delete(json!({"numNewerVersions": 2})),
             json!({"action": {"type": "SetStorageClass", "storageClass": "ARCHIVE"}, "condition": {"age": 1}}),
         ];
-        let found = of_google(&json!({"versioning": {"enabled": true}, "lifecycle": {"rule": rules}}));
+        let found = parse_gcs(&json!({"versioning": {"enabled": true}, "lifecycle": {"rule": rules}}));
         let lifecycle = Some(vec![rule("1", "x/", Action::Expire), rule("2", "", Action::ExpireNoncurrent)]);
         assert_eq!(found, Rules { is_versioned: Some(true), lifecycle });
     }

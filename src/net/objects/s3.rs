@@ -21,14 +21,14 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::aws::{Aws, partition};
-use super::dialect::bare;
-use super::download::Open;
-use super::http::{collected, reason, status};
-use super::parts::Parts;
-use super::retry::Failed;
+use super::dialect::unquoted;
+use super::download::OpenRange;
+use super::http::{describe, read_body, status};
+use super::parts::S3Upload;
+use super::retry::AttemptError;
 use super::rules::{Rules, S3Lifecycle, S3Versioning};
 use super::{
-    ABANDONED, Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, has_time, split,
+    ABANDONED_AFTER, Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, has_time, split,
     with_scheme,
 };
 use rqlite_base::secret::Secret;
@@ -61,7 +61,7 @@ pub struct S3 {
     url: String,
 }
 
-/// The answer to `GET /?uploads`, reduced to the fields that are needed.
+/// The response to `GET /?uploads`, reduced to the fields that are needed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Unfinished {
@@ -69,17 +69,17 @@ struct Unfinished {
     uploads: Vec<UnfinishedUpload>,
 }
 
-/// A page of the answer to `GET /?list-type=2`.
+/// A page of the response to `GET /?list-type=2`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Page {
-    contents: Vec<ListedObject>,
+    contents: Vec<ListEntry>,
     next_continuation_token: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct ListedObject {
+struct ListEntry {
     key: String,
     size: u64,
     last_modified: DateTime<Utc>,
@@ -112,7 +112,7 @@ impl S3 {
             .with_allow_http(true)
             // Some stores can't remove several objects with one request.
             .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true")
-            // The module `retry` decides that.
+            // The module `retry` does the retries.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_http_connector(http.clone());
         if http.wants_checksums() {
@@ -129,46 +129,49 @@ impl S3 {
     /// Asks the store for a list, with these parameters. `object_store` has no call for some lists, and its others end at the first
     /// name that it doesn't understand, such as `a//b`.
     async fn list<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Error> {
-        self.ask(parameters).await.map_err(|failed| match failed.error {
+        self.request(parameters).await.map_err(|failed| match failed.error {
             Error::Forbidden(why) => Error::Forbidden(format!("{why}: the account may not list objects")),
             error => error,
         })
     }
 
-    /// Sends a GET request with these parameters to the bucket, and reads the answer.
-    async fn ask<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Failed> {
-        let invalid = |why: String| Failed::lasting(Error::Failed(why));
+    /// Sends a GET request with these parameters to the bucket, and reads the response.
+    async fn request<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, AttemptError> {
+        let invalid = |why: String| AttemptError::permanent(Error::Failed(why));
         let uri = format!("{}/?{parameters}", self.url).parse::<Uri>().map_err(|error| invalid(error.to_string()))?;
-        let asking = self.http.retries.run(|| async {
+        let body = self.http.retries.run(|| async {
             let mut request = HttpRequest::new(HttpRequestBody::empty());
             (*request.method_mut(), *request.uri_mut()) = (Method::GET, uri.clone());
             let credential = self.store.credentials().get_credential().await?;
             AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
-            let answer = self.http.call(request).await.map_err(|error| Failed::unanswered(reason(&error)))?;
-            let error = match answer.status() {
-                status if status.is_success() => return collected(answer.into_body()).await,
+            let response =
+                self.http.call(request).await.map_err(|error| AttemptError::no_response(describe(&error)))?;
+            let error = match response.status() {
+                status if status.is_success() => return read_body(response.into_body()).await,
                 status @ StatusCode::FORBIDDEN => Error::Forbidden(status.to_string()),
                 status => Error::Failed(status.to_string()),
             };
-            Err(Failed { error, status: Some(answer.status().as_u16()) })
+            Err(AttemptError { error, status: Some(response.status().as_u16()) })
         });
-        quick_xml::de::from_reader(&asking.await?[..]).map_err(|error| invalid(error.to_string()))
+        quick_xml::de::from_reader(&body.await?[..]).map_err(|error| invalid(error.to_string()))
     }
 
-    /// Returns what reads ranges of one `version` of an object. It compares the ETag of each answer: stores differ in how they want
-    /// `If-Match`, and some ignore it.
-    fn ranges(&self, path: Path, version: &str) -> Open {
-        let (store, version) = (self.store.clone(), bare(version).to_string());
+    /// Returns a function that reads ranges of one `version` of an object. It compares the ETag of each response,
+    /// because stores differ in how they want `If-Match`, and some ignore it.
+    fn ranges(&self, path: Path, version: &str) -> OpenRange {
+        let (store, version) = (self.store.clone(), unquoted(version).to_string());
         Arc::new(move |range| {
             let (store, path, version) = (store.clone(), path.clone(), version.clone());
             let reading = async move {
                 let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
-                match store.get_opts(&path, options).await.map_err(Failed::from) {
-                    Ok(answer) if bare(&found(&answer).version) == version => Ok(stream_of(answer)),
-                    Ok(_) | Err(Failed { status: Some(404 | 416), .. }) => Err(Failed::lasting(Error::Changed)),
+                match store.get_opts(&path, options).await.map_err(AttemptError::from) {
+                    Ok(response) if unquoted(&found(&response).version) == version => Ok(stream_of(response)),
+                    Ok(_) | Err(AttemptError { status: Some(404 | 416), .. }) => {
+                        Err(AttemptError::permanent(Error::Changed))
+                    }
                     // `object_store` says so only in its text.
                     Err(failed) if failed.error.to_string().contains("non-partial response") => {
-                        Err(Failed::lasting(Error::Failed("the store can't send a part of an object".into())))
+                        Err(AttemptError::permanent(Error::Failed("the store can't send a part of an object".into())))
                     }
                     Err(failed) => Err(failed),
                 }
@@ -190,14 +193,14 @@ impl S3 {
             async move {
                 let Some(parameters) = parameters else { return Ok::<_, Error>(None) };
                 let Page { contents, next_continuation_token } = s3.list(&parameters).await?;
-                // Some stores end with an empty one.
+                // Some stores end with an empty token.
                 let next = next_continuation_token
                     .filter(|next| !next.is_empty())
                     .map(|next| format!("&continuation-token={}", utf8_percent_encode(&next, NON_ALPHANUMERIC)));
                 Ok(Some((stream::iter(contents.into_iter().map(Ok)), (s3, next))))
             }
         });
-        let listed = pages.try_flatten().map_ok(|object: ListedObject| Listed {
+        let listed = pages.try_flatten().map_ok(|object: ListEntry| Listed {
             name: object.key,
             size: object.size,
             written: object.last_modified.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
@@ -224,17 +227,17 @@ fn address(endpoint: Option<&str>, region: &str, bucket: &str, force_path_style:
     Ok(format!("{scheme}://{bucket}.{authority}{}", uri.path().trim_end_matches('/')))
 }
 
-fn found(answer: &GetResult) -> Found {
+fn found(response: &GetResult) -> Found {
     let label = |(key, value): (&Attribute, &AttributeValue)| match key {
         Attribute::Metadata(name) => Some((name.to_lowercase(), value.to_string())),
         _ => None,
     };
-    let labels = answer.attributes.iter().filter_map(label).collect();
-    Found { size: answer.meta.size, labels, version: answer.meta.e_tag.clone().unwrap_or_default() }
+    let labels = response.attributes.iter().filter_map(label).collect();
+    Found { size: response.meta.size, labels, version: response.meta.e_tag.clone().unwrap_or_default() }
 }
 
-fn stream_of(answer: GetResult) -> Content {
-    answer.into_stream().map_err(|error| failed(&error)).boxed()
+fn stream_of(response: GetResult) -> Content {
+    response.into_stream().map_err(|error| failed(&error)).boxed()
 }
 
 fn path(name: &str) -> Result<Path, Error> {
@@ -243,12 +246,12 @@ fn path(name: &str) -> Result<Path, Error> {
 
 fn failed(error: &object_store::Error) -> Error {
     match status(error) {
-        Some(403) => Error::Forbidden(reason(error)),
-        _ => Error::Failed(reason(error)),
+        Some(403) => Error::Forbidden(describe(error)),
+        _ => Error::Failed(describe(error)),
     }
 }
 
-impl From<object_store::Error> for Failed {
+impl From<object_store::Error> for AttemptError {
     fn from(error: object_store::Error) -> Self {
         Self { error: failed(&error), status: status(&error) }
     }
@@ -259,20 +262,20 @@ impl Bucket for S3 {
     async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
         let (path, options) = (path(name)?, GetOptions { head: true, ..GetOptions::default() });
         match self.http.retries.run(|| self.store.get_opts(&path, options.clone()).err_into()).await {
-            Ok(answer) => Ok(Some(found(&answer))),
-            Err(Failed { status: Some(404), .. }) => Ok(None),
+            Ok(response) => Ok(Some(found(&response))),
+            Err(AttemptError { status: Some(404), .. }) => Ok(None),
             Err(failed) => Err(failed.error),
         }
     }
 
     async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
         let path = path(name)?;
-        let answer = match self.http.retries.run(|| self.store.get(&path).err_into()).await {
-            Err(Failed { error, status: Some(404) }) => return Err(Error::Missing(error.to_string())),
-            answer => answer?,
+        let response = match self.http.retries.run(|| self.store.get(&path).err_into()).await {
+            Err(AttemptError { error, status: Some(404) }) => return Err(Error::Missing(error.to_string())),
+            response => response?,
         };
-        let found = found(&answer);
-        let content = self.http.download(found.size, stream_of(answer), self.ranges(path, &found.version));
+        let found = found(&response);
+        let content = self.http.download(found.size, stream_of(response), self.ranges(path, &found.version));
         Ok((found, content))
     }
 
@@ -282,10 +285,10 @@ impl Bucket for S3 {
     }
 
     async fn rules(&self) -> Option<Rules> {
-        let versioning = self.ask::<S3Versioning>("versioning=").await;
-        let lifecycle = match self.ask::<S3Lifecycle>("lifecycle=").await {
+        let versioning = self.request::<S3Versioning>("versioning=").await;
+        let lifecycle = match self.request::<S3Lifecycle>("lifecycle=").await {
             Ok(lifecycle) => Some(lifecycle.rules()),
-            Err(Failed { status: Some(404), .. }) => Some(Vec::new()),
+            Err(AttemptError { status: Some(404), .. }) => Some(Vec::new()),
             Err(_) => None,
         };
         Some(Rules { is_versioned: versioning.ok().map(|versioning| versioning.status == "Enabled"), lifecycle })
@@ -304,7 +307,7 @@ impl Bucket for S3 {
             attributes.insert(Attribute::Metadata(name.clone().into()), value.clone().into());
         }
         let (http, store) = (self.http.clone(), self.store.clone());
-        Ok(Box::new(Parts::new(http, store, Box::new(self.clone()), path(name)?, attributes, condition, size)))
+        Ok(Box::new(S3Upload::new(http, store, Box::new(self.clone()), path(name)?, attributes, condition, size)))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -317,7 +320,7 @@ impl Bucket for S3 {
     fn below(&self, directory: &str, after: &str) -> Listing {
         let (after, mut last) = (after.to_string(), String::new());
         let listed = self.objects(directory, &after, "");
-        // Some stores list everything.
+        // Some stores ignore `start-after`.
         let listed = listed.try_filter(move |object| ready(object.name > after));
         let listed = listed.map(move |object| {
             let object = object?;
@@ -342,7 +345,7 @@ impl Bucket for S3 {
         let prefix = utf8_percent_encode(split(name).0, NON_ALPHANUMERIC);
         let Unfinished { uploads } = self.list(&format!("prefix={prefix}&uploads=")).await?;
         for UnfinishedUpload { key, upload_id, initiated } in uploads {
-            let is_old = (now.as_secs() as i64) > initiated.timestamp() + ABANDONED.as_secs() as i64;
+            let is_old = (now.as_secs() as i64) > initiated.timestamp() + ABANDONED_AFTER.as_secs() as i64;
             // Anything else belongs to other programs. `name` may be a directory of ours.
             let is_ours = has_time(name, &key) || name.ends_with('/') && key.starts_with(name);
             if key == name || is_old && is_ours {

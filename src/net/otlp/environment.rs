@@ -13,13 +13,12 @@ use percent_encoding::percent_decode_str;
 
 use rqlite_base::world::World;
 
-/// How long a report may take.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the variables say.
+/// The settings in the `OTEL_*` variables.
 #[derive(Debug)]
 pub(crate) struct Environment {
-    /// Hosted collectors know their customers by these. Their values are secret.
+    /// Hosted collectors authenticate their customers by these headers, so the values are secret.
     pub headers: HeaderMap,
     pub timeout: Duration,
     /// Whether to compress reports with gzip.
@@ -34,27 +33,27 @@ pub(crate) struct Environment {
 impl Environment {
     pub(crate) fn read(world: &World) -> Self {
         let env = |name: &str| world.host.env(name).filter(|value| !value.is_empty());
-        // A variable for metrics counts more than the one for everything.
-        let of = |name: &str| {
+        // A variable for metrics overrides the general one.
+        let setting = |name: &str| {
             let names = [format!("OTEL_EXPORTER_OTLP_METRICS_{name}"), format!("OTEL_EXPORTER_OTLP_{name}")];
             names.into_iter().find_map(|name| env(&name).map(|value| (name, value)))
         };
-        let path = |name| of(name).map(|(_, path)| PathBuf::from(path));
-        if let Some((name, value)) = of("PROTOCOL").filter(|(_, value)| value != "grpc") {
+        let path = |name| setting(name).map(|(_, path)| PathBuf::from(path));
+        if let Some((name, value)) = setting("PROTOCOL").filter(|(_, value)| value != "grpc") {
             tracing::warn!("{name} has no effect: metrics are sent by grpc, never by {value}");
         }
-        let compression = of("COMPRESSION").filter(|(_, value)| value != "none");
+        let compression = setting("COMPRESSION").filter(|(_, value)| value != "none");
         if let Some((name, value)) = compression.as_ref().filter(|(_, value)| value != "gzip") {
             tracing::warn!("{name} has no effect: there is no compression {value}, only gzip");
         }
-        let timeout = of("TIMEOUT").and_then(|(name, value)| match value.parse() {
+        let timeout = setting("TIMEOUT").and_then(|(name, value)| match value.parse() {
             Ok(milliseconds) if milliseconds > 0 => Some(Duration::from_millis(milliseconds)),
             _ => {
                 tracing::warn!("{name} has no effect: {value} isn't a number of milliseconds");
                 None
             }
         });
-        let (name, value) = of("HEADERS").unwrap_or_default();
+        let (name, value) = setting("HEADERS").unwrap_or_default();
         let mut headers = HeaderMap::new();
         for (key, value) in pairs(&name, &value) {
             let header = HeaderName::try_from(&key).ok().zip(HeaderValue::try_from(&value).ok());
@@ -70,7 +69,7 @@ impl Environment {
         attributes.extend(env("OTEL_SERVICE_NAME").map(|name| ("service.name".into(), name)));
         Self {
             headers,
-            timeout: timeout.unwrap_or(TIMEOUT),
+            timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
             compresses: compression.is_some_and(|(_, value)| value == "gzip"),
             authorities: path("CERTIFICATE"),
             certificate: path("CLIENT_CERTIFICATE"),
@@ -87,7 +86,7 @@ fn pairs(variable: &str, list: &str) -> impl Iterator<Item = (String, String)> {
     items.filter_map(move |(at, item)| {
         let pair = item.split_once('=').filter(|(name, _)| !name.trim().is_empty());
         if pair.is_none() {
-            // The item itself may be a key.
+            // The item isn't logged, because it may be a secret.
             tracing::warn!("{variable}: item {} is ignored, because it isn't name=value", at + 1);
         }
         pair.map(|(name, value)| (decoded(name), decoded(value)))
@@ -96,48 +95,19 @@ fn pairs(variable: &str, list: &str) -> impl Iterator<Item = (String, String)> {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-    use std::sync::Arc;
-
     use super::*;
-    use rqlite_base::world::host::{Facts, Host};
-    use rqlite_os as os;
-
-    /// A machine with these variables.
-    struct Machine(&'static [(&'static str, &'static str)]);
-
-    impl Host for Machine {
-        fn facts(&self) -> Facts {
-            Facts::default()
-        }
-
-        fn descriptors(&self) -> usize {
-            0
-        }
-
-        fn env(&self, name: &str) -> Option<String> {
-            self.0.iter().find(|(known, _)| *known == name).map(|(_, value)| value.to_string())
-        }
-
-        fn print(&self, _text: &[u8]) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    fn read(env: &'static [(&'static str, &'static str)]) -> Environment {
-        Environment::read(&World { host: Arc::new(Machine(env)), ..os::world() })
-    }
+    use crate::test_host::world_with;
 
     #[test]
     fn variables_for_metrics_count_more_than_general_ones() {
-        let read = read(&[
+        let read = Environment::read(&world_with(&[
             ("OTEL_EXPORTER_OTLP_HEADERS", "api-key=general"),
             ("OTEL_EXPORTER_OTLP_METRICS_HEADERS", " Api-Key = a%2Cb%3D , authorization=Basic%20dTpw==,nonsense,x y=1"),
             ("OTEL_EXPORTER_OTLP_TIMEOUT", "2500"),
             ("OTEL_EXPORTER_OTLP_METRICS_TIMEOUT", ""),
             ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
             ("OTEL_EXPORTER_OTLP_CERTIFICATE", "/ca.pem"),
-        ]);
+        ]));
         let header = |name: &str| read.headers[name].to_str().unwrap();
         assert_eq!((header("api-key"), header("authorization")), ("a,b=", "Basic dTpw=="));
         assert_eq!(read.headers.len(), 2);
@@ -148,14 +118,14 @@ mod tests {
 
     #[test]
     fn what_cannot_be_used_is_ignored() {
-        let read = read(&[
+        let read = Environment::read(&world_with(&[
             ("OTEL_EXPORTER_OTLP_TIMEOUT", "10s"),
             ("OTEL_EXPORTER_OTLP_COMPRESSION", "zstd"),
             ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"),
             ("OTEL_RESOURCE_ATTRIBUTES", "deployment.environment=a%20b,service.name=x,=y"),
             ("OTEL_SERVICE_NAME", "shop"),
-        ]);
-        assert_eq!((read.timeout, read.compresses, read.headers.len()), (TIMEOUT, false, 0));
+        ]));
+        assert_eq!((read.timeout, read.compresses, read.headers.len()), (DEFAULT_TIMEOUT, false, 0));
         let attributes = [("deployment.environment", "a b"), ("service.name", "x"), ("service.name", "shop")];
         assert_eq!(read.attributes, attributes.map(|(name, value)| (name.to_string(), value.to_string())));
     }

@@ -5,8 +5,8 @@
 //!
 //! Source: `docs/reference/server.md`.
 
-mod answer;
 mod environment;
+mod response;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -23,9 +23,10 @@ use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, TE, USER_AGENT};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use self::answer::{Error, Rejected, Retry};
 use self::environment::Environment;
-use crate::web::refusal::{Reasons, WAIT_MAX};
+use self::response::{Error, Rejected, Retry};
+use crate::log_limit::LogLimiter;
+use crate::web::response::RETRY_AFTER_MAX;
 use crate::{BoxError, tls, web};
 use proto::metric::Data;
 use proto::{
@@ -44,21 +45,20 @@ mod proto {
     include!(concat!(env!("OUT_DIR"), "/rqlite.otlp.rs"));
 }
 
-const CALL: &str = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export";
+const EXPORT_PATH: &str = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export";
 
-/// The name that rqlite gives to the part of the program that makes the metrics.
+/// rqlite's name for the instrumentation scope.
 const SCOPE: &str = "github.com/rqlite/rqlite/v10/otlp";
 
-/// First pause before a report is repeated that has failed. It doubles with each failure, up to the usual interval.
-const PAUSE: Duration = Duration::from_secs(5);
+/// Delay before the first retry. It doubles with each failure, up to the usual interval.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
 
-/// How long the last report may take, while the node ends.
-const LAST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of the last report, while the node shuts down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum size of an answer in bytes.
-const ANSWER_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-/// What the flags say.
+/// The `-otlp` flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// `host:port`
@@ -90,7 +90,7 @@ impl Reporter {
             Some(path) => tls::read_authorities(world, path)?,
             None => {
                 let given = environment.authorities.as_ref().filter(|_| !options.insecure);
-                let given = given.and_then(|path| usable(tls::read_authorities(world, path)));
+                let given = given.and_then(|path| ok_or_warn(tls::read_authorities(world, path)));
                 given.unwrap_or_else(|| world.host.authorities())
             }
         };
@@ -99,7 +99,7 @@ impl Reporter {
             _ => {
                 let given =
                     environment.certificate.as_ref().zip(environment.key.as_ref()).filter(|_| !options.insecure);
-                given.and_then(|(certificate, key)| usable(tls::read_identity(world, certificate, key)))
+                given.and_then(|(certificate, key)| ok_or_warn(tls::read_identity(world, certificate, key)))
             }
         };
         let tls = trust::client(trusted, options.no_verify, identity)?;
@@ -118,43 +118,46 @@ impl Reporter {
     pub async fn watch(self: Arc<Self>) {
         let interval = go::Duration::from_std(self.options.interval);
         tracing::info!("reporting metrics to {} every {interval}", self.options.endpoint);
-        let (mut reasons, mut warnings, mut pause) = (Reasons::default(), Reasons::default(), PAUSE);
+        let (mut log_limiter, mut warning_limiter, mut backoff) =
+            (LogLimiter::default(), LogLimiter::default(), BACKOFF_MIN);
         let mut next = self.options.interval;
         loop {
             sleep(next).await;
             next = self.options.interval;
             match self.report().await {
-                Ok(Rejected { points, why }) => {
-                    pause = PAUSE;
-                    if reasons.end() {
+                Ok(Rejected { points, message }) => {
+                    backoff = BACKOFF_MIN;
+                    if log_limiter.reset() {
                         tracing::info!("metrics are reported to {} again", self.options.endpoint);
                     }
-                    if (points > 0 || !why.is_empty()) && warnings.is_new(&why) {
-                        tracing::warn!("{} has rejected {points} metrics of a report: {why}", self.options.endpoint);
+                    if (points > 0 || !message.is_empty()) && warning_limiter.should_log(&message) {
+                        tracing::warn!(
+                            "{} has rejected {points} metrics of a report: {message}",
+                            self.options.endpoint
+                        );
                     }
                 }
                 Err(error) => {
-                    if reasons.is_new(&error.to_string()) {
+                    if log_limiter.should_log(&error.to_string()) {
                         tracing::warn!("error exporting metrics: {error}");
                     }
                     // The next report has newer values of the same counters, so it takes the place of the failed one.
                     next = match error.retry() {
                         Retry::Never => next,
-                        Retry::Soon => next.min(pause),
-                        Retry::After(wait) => wait.clamp(PAUSE, WAIT_MAX),
+                        Retry::Soon => next.min(backoff),
+                        Retry::After(wait) => wait.clamp(BACKOFF_MIN, RETRY_AFTER_MAX),
                     };
-                    pause = (pause * 2).min(WAIT_MAX);
+                    backoff = (backoff * 2).min(RETRY_AFTER_MAX);
                 }
             }
         }
     }
 
-    /// Sends the last report. The node ends, so nobody needs to know whether it arrives.
+    /// Sends the last report. The node is shutting down, so a failure is ignored.
     pub async fn finish(&self) {
-        let _ = timeout(LAST_TIMEOUT, self.report()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.report()).await;
     }
 
-    /// Sends a report.
     async fn report(&self) -> Result<Rejected, Error> {
         let reported = timeout(self.environment.timeout, self.send()).await;
         let reported = reported.unwrap_or_else(|elapsed| Err(web::Error::Timeout(elapsed).into()));
@@ -183,7 +186,7 @@ impl Reporter {
         body.put_slice(&message);
         let scheme = if self.options.insecure { "http" } else { "https" };
         let request =
-            Request::post(format!("{scheme}://{}{CALL}", self.options.endpoint)).body(Full::new(body.freeze()));
+            Request::post(format!("{scheme}://{}{EXPORT_PATH}", self.options.endpoint)).body(Full::new(body.freeze()));
         let mut request = request.map_err(web::Error::InvalidRequest)?;
         let headers = request.headers_mut();
         headers.clone_from(&self.environment.headers);
@@ -193,12 +196,12 @@ impl Reporter {
         if self.environment.compresses {
             headers.insert(HeaderName::from_static("grpc-encoding"), HeaderValue::from_static("gzip"));
         }
-        let answer = self.client.request(request).await.map_err(web::Error::Transport)?;
-        let (head, body) = answer.into_parts();
-        let body = Limited::new(body, ANSWER_MAX).collect().await.map_err(web::Error::Body)?;
+        let response = self.client.request(request).await.map_err(web::Error::Transport)?;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(web::Error::Body)?;
         let trailers = body.trailers().cloned().unwrap_or_default();
         let now = self.world.clock.unix_now();
-        answer::read(head.status.as_u16(), &head.headers, &trailers, &body.to_bytes(), now)
+        self::response::read(head.status.as_u16(), &head.headers, &trailers, &body.to_bytes(), now)
     }
 
     fn message(&self) -> ExportMetricsServiceRequest {
@@ -225,20 +228,18 @@ impl Reporter {
     }
 }
 
-/// Returns what a variable of the environment gives. If that can't be used, the node does without it.
-fn usable<T>(given: Result<T, BoxError>) -> Option<T> {
-    given.map_err(|why| tracing::warn!("a certificate for OpenTelemetry has no effect: {why}")).ok()
+/// Other programs share the environment, so an unusable certificate there is only a warning.
+fn ok_or_warn<T>(given: Result<T, BoxError>) -> Option<T> {
+    given.map_err(|error| tracing::warn!("a certificate for OpenTelemetry has no effect: {error}")).ok()
 }
 
 fn metric(map: &str, key: &str, value: i64, start: u64, now: u64) -> Metric {
     let point = NumberDataPoint { start_time_unix_nano: start, time_unix_nano: now, as_int: value };
-    let data = match is_gauge(key) {
-        true => Data::Gauge(Gauge { data_points: vec![NumberDataPoint { start_time_unix_nano: 0, ..point }] }),
-        false => Data::Sum(Sum {
-            data_points: vec![point],
-            aggregation_temporality: AggregationTemporality::Cumulative.into(),
-            is_monotonic: true,
-        }),
+    let data = if is_gauge(key) {
+        Data::Gauge(Gauge { data_points: vec![NumberDataPoint { start_time_unix_nano: 0, ..point }] })
+    } else {
+        let aggregation_temporality = AggregationTemporality::Cumulative.into();
+        Data::Sum(Sum { data_points: vec![point], aggregation_temporality, is_monotonic: true })
     };
     Metric { name: format!("rqlite.{map}.{key}"), unit: unit(key).into(), data: Some(data) }
 }
@@ -246,13 +247,8 @@ fn metric(map: &str, key: &str, value: i64, start: u64, now: u64) -> Metric {
 /// Returns the unit of a counter, as UCUM writes it.
 fn unit(key: &str) -> &'static str {
     match key {
-        _ if key.contains("duration") => {
-            if key.ends_with("_us") {
-                "us"
-            } else {
-                "ms"
-            }
-        }
+        _ if key.contains("duration") && key.ends_with("_us") => "us",
+        _ if key.contains("duration") => "ms",
         _ if key.ends_with("_ratio") => "1",
         _ if key.ends_with("_bytes") || key.ends_with("wal_size") || key == "persist_size" => "By",
         _ => "",

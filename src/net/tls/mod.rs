@@ -5,13 +5,13 @@
 //!  peer::client ─► Encrypted::connect ─► handshake ═► other nodes
 //! ```
 
-mod clients;
+mod client_verifier;
 mod port;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clients::Clients;
+use client_verifier::ClientVerifier;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoClientAuth, VerifierBuilderError, WebPkiClientVerifier};
@@ -24,7 +24,7 @@ use rqlite_base::reload::{self, Reloaded};
 use rqlite_base::trust::{self, Identity};
 use rqlite_base::world::{World, spawn};
 
-/// The protocols that clients can choose, the best one first.
+/// The protocols offered by ALPN, the preferred one first.
 pub const PROTOCOLS: [&str; 2] = ["h2", "http/1.1"];
 
 /// TLS settings of a port, from the command line.
@@ -34,7 +34,7 @@ pub struct Options {
     pub key: PathBuf,
     /// File with the authorities that this node trusts. Without it, the node trusts those that the machine trusts.
     pub authorities: Option<PathBuf>,
-    /// Whether clients of the port have to show a certificate.
+    /// Whether clients must present a certificate (mutual TLS).
     pub verify_client: bool,
     /// The common name that a client's certificate must have.
     pub common_name: Option<String>,
@@ -100,7 +100,8 @@ fn configs(options: &Options, contents: &[Vec<u8>], system: &[CertificateDer<'st
     if options.verify_client {
         let roots = Arc::new(trust::roots(&trusted));
         let signed = WebPkiClientVerifier::builder_with_provider(roots, trust::provider()).build()?;
-        clients = Arc::new(Clients { signed, trusted: trusted.clone(), common_name: options.common_name.clone() });
+        clients =
+            Arc::new(ClientVerifier { signed, trusted: trusted.clone(), common_name: options.common_name.clone() });
     }
     let mut server = ServerConfig::builder_with_provider(trust::provider())
         .with_safe_default_protocol_versions()

@@ -1,6 +1,5 @@
 //! Encrypted ports and connections. They look like unencrypted ones to the code above.
 
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -11,30 +10,28 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::Configs;
+use crate::log_limit::LogLimiter;
 use rqlite_base::go::split_host_port;
 use rqlite_base::reload::Reloaded;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Listener, Net, Stream};
 
-/// How long the other side may take for the handshake.
-const HANDSHAKE: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Within this time, each reason for failed handshakes is logged only once, and at most [`REASONS_MAX`] reasons are
-/// logged.
-const QUIET: Duration = Duration::from_secs(60);
-const REASONS_MAX: usize = 8;
+/// Anybody can make handshakes fail, so each error is logged only once in this time.
+const LOG_WINDOW: Duration = Duration::from_secs(60);
 
 /// Maximum number of bytes to read after a handshake has failed.
 const LINGER_MAX: u64 = 1 << 20;
 
 /// The first byte of every TLS connection: it begins a record of the handshake.
-const TLS: u8 = 22;
+const TLS_HANDSHAKE_RECORD: u8 = 22;
 
 /// An open port with TLS.
 pub struct Port {
@@ -44,7 +41,7 @@ pub struct Port {
     plain_answer: Arc<[u8]>,
     /// Called for each handshake.
     count: Arc<dyn Fn() + Send + Sync>,
-    told: Arc<Mutex<Told>>,
+    log_limiter: Arc<Mutex<LogLimiter>>,
 }
 
 impl Port {
@@ -54,7 +51,8 @@ impl Port {
         plain_answer: &[u8],
         count: Arc<dyn Fn() + Send + Sync>,
     ) -> Self {
-        Self { port, configs, plain_answer: plain_answer.into(), count, told: Arc::default() }
+        let log_limiter = Arc::new(Mutex::new(LogLimiter::new(LOG_WINDOW)));
+        Self { port, configs, plain_answer: plain_answer.into(), count, log_limiter }
     }
 }
 
@@ -63,20 +61,22 @@ impl Listener for Port {
         Box::pin(async move {
             let (stream, from) = self.port.accept().await?;
             let (config, answer) = (self.configs.get().server.clone(), self.plain_answer.clone());
-            let (count, told) = (self.count.clone(), self.told.clone());
+            let (count, log_limiter) = (self.count.clone(), self.log_limiter.clone());
             // The handshake begins when the connection is used, so that it doesn't delay other connections.
-            let shaking = async move {
+            let pending = async move {
                 count();
-                let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake takes too long");
-                let shaken = timeout(HANDSHAKE, shake(stream, config, &answer)).await.map_err(late).flatten();
-                if let Err(error) = &shaken
+                let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake takes too long");
+                let result =
+                    timeout(HANDSHAKE_TIMEOUT, handshake(stream, config, &answer)).await.map_err(timed_out).flatten();
+                if let Err(error) = &result
                     && error.kind() == io::ErrorKind::InvalidData
+                    && log_limiter.lock().should_log(&error.to_string())
                 {
-                    tell(&told, from, error);
+                    tracing::warn!("refused a connection from {from}: {error}");
                 }
-                shaken
+                result
             };
-            Ok((Box::new(Shaking::During(Box::pin(shaking))) as Box<dyn Stream>, from))
+            Ok((Box::new(LazyTlsStream::Handshaking(Box::pin(pending))) as Box<dyn Stream>, from))
         })
     }
 
@@ -85,29 +85,10 @@ impl Listener for Port {
     }
 }
 
-/// What was logged about failed handshakes.
-#[derive(Default)]
-struct Told {
-    since: Option<Instant>,
-    reasons: BTreeSet<String>,
-}
-
-/// Logs why a handshake failed, within the limits of [`QUIET`]: anybody can make handshakes fail, and must not fill the
-/// log.
-fn tell(told: &Mutex<Told>, from: SocketAddr, error: &io::Error) {
-    let mut told = told.lock();
-    if told.since.is_none_or(|since| since.elapsed() > QUIET) {
-        *told = Told { since: Some(Instant::now()), reasons: BTreeSet::new() };
-    }
-    if told.reasons.len() < REASONS_MAX && told.reasons.insert(error.to_string()) {
-        tracing::warn!("refused a connection from {from}: {error}");
-    }
-}
-
-async fn shake(stream: Box<dyn Stream>, config: Arc<ServerConfig>, answer: &[u8]) -> io::Result<Box<dyn Stream>> {
+async fn handshake(stream: Box<dyn Stream>, config: Arc<ServerConfig>, answer: &[u8]) -> io::Result<Box<dyn Stream>> {
     let mut stream = BufReader::new(stream);
     match stream.fill_buf().await?.first() {
-        Some(&TLS) => match TlsAcceptor::from(config).accept(stream).into_fallible().await {
+        Some(&TLS_HANDSHAKE_RECORD) => match TlsAcceptor::from(config).accept(stream).into_fallible().await {
             Ok(stream) => Ok(Box::new(stream)),
             Err((error, stream)) => {
                 linger(stream).await;
@@ -132,22 +113,22 @@ async fn linger(mut stream: BufReader<Box<dyn Stream>>) {
     }
 }
 
-/// A running handshake, which returns the encrypted connection.
+/// A handshake in progress, which returns the encrypted connection.
 type Handshake = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + Sync>>;
 
 /// A connection whose handshake may not be complete yet.
-enum Shaking {
-    During(Handshake),
-    Done(Box<dyn Stream>),
+enum LazyTlsStream {
+    Handshaking(Handshake),
+    Established(Box<dyn Stream>),
     Failed,
 }
 
-impl Shaking {
+impl LazyTlsStream {
     /// Completes the handshake.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Stream>>> {
-        if let Self::During(shaking) = self {
-            *self = match ready!(shaking.as_mut().poll(cx)) {
-                Ok(stream) => Self::Done(stream),
+        if let Self::Handshaking(pending) = self {
+            *self = match ready!(pending.as_mut().poll(cx)) {
+                Ok(stream) => Self::Established(stream),
                 Err(error) => {
                     *self = Self::Failed;
                     return Poll::Ready(Err(error));
@@ -155,19 +136,19 @@ impl Shaking {
             };
         }
         Poll::Ready(match self {
-            Self::Done(stream) => Ok(Pin::new(&mut **stream)),
+            Self::Established(stream) => Ok(Pin::new(&mut **stream)),
             _ => Err(io::ErrorKind::BrokenPipe.into()),
         })
     }
 }
 
-impl AsyncRead for Shaking {
+impl AsyncRead for LazyTlsStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll(cx))?.poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Shaking {
+impl AsyncWrite for LazyTlsStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll(cx))?.poll_write(cx, bytes)
     }
@@ -191,8 +172,8 @@ impl AsyncWrite for Shaking {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
             // Nobody has used the connection yet, so the other side expects nothing.
-            Self::During(_) | Self::Failed => Poll::Ready(Ok(())),
-            Self::Done(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Handshaking(_) | Self::Failed => Poll::Ready(Ok(())),
+            Self::Established(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }
 }
@@ -241,7 +222,7 @@ impl Net for Encrypted {
     }
 }
 
-/// Says what a broken handshake probably means.
+/// Adds the probable cause to the error of a handshake.
 fn explain(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => {

@@ -1,4 +1,4 @@
-//! The URL of a server outside of the cluster, and who logs in there.
+//! The URL of a server outside of the cluster, with its credentials.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -57,7 +57,7 @@ impl Address {
         &self.url[..Position::AfterPath]
     }
 
-    /// Returns where a redirect from here leads. The credentials go along only if the host stays the same.
+    /// Returns the target of a redirect. The credentials are kept only if the host stays the same.
     pub fn redirected(&self, location: &str) -> Result<Self, RedirectError> {
         let mut next = Self::new(self.url.join(location).map_err(Error::Url)?)?;
         if self.url.scheme() == "https" && next.url.scheme() == "http" {

@@ -1,4 +1,4 @@
-//! What a collector answers to a report.
+//! Parses a collector's response to an export.
 //!
 //! Source: <https://opentelemetry.io/docs/specs/otlp/>, <https://grpc.github.io/grpc/core/status_8h_source.html>.
 
@@ -12,10 +12,10 @@ use percent_encoding::percent_decode_str;
 use prost::Message;
 
 use super::proto::{ExportMetricsServiceResponse, RetryInfo, Status};
-use crate::web::{self, refusal};
+use crate::web::{self, response::retry_after};
 
 /// The names of gRPC's status codes, from 0 on.
-const NAMES: [&str; 17] = [
+const STATUS_NAMES: [&str; 17] = [
     "OK",
     "CANCELLED",
     "UNKNOWN",
@@ -35,14 +35,14 @@ const NAMES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-/// After these, the same report may succeed. The first one is only among them if the collector says when.
+/// Statuses after which a retry may succeed. `EXHAUSTED` counts only if the collector names a delay.
 const EXHAUSTED: &str = "RESOURCE_EXHAUSTED";
-const PASSING: [&str; 6] = ["CANCELLED", "DEADLINE_EXCEEDED", "ABORTED", "OUT_OF_RANGE", "UNAVAILABLE", "DATA_LOSS"];
+const RETRYABLE: [&str; 6] = ["CANCELLED", "DEADLINE_EXCEEDED", "ABORTED", "OUT_OF_RANGE", "UNAVAILABLE", "DATA_LOSS"];
 
-/// HTTP statuses of a proxy before the collector which mean the same.
-const PASSING_OF_HTTP: [u16; 4] = [429, 502, 503, 504];
+/// The same for HTTP statuses, which come from a proxy in front of the collector.
+const RETRYABLE_HTTP: [u16; 4] = [429, 502, 503, 504];
 
-/// The engine for binary values among gRPC's headers, which may lack their padding.
+/// Decodes binary values in gRPC's headers, which may lack their padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -65,16 +65,16 @@ pub(crate) enum Error {
 pub(crate) enum Retry {
     Never,
     Soon,
-    /// The collector wants to be left alone for so long.
+    /// The collector asks for this delay.
     After(Duration),
 }
 
-/// What a collector has left out of a report that it took.
+/// The data points that a collector has dropped from an otherwise successful export.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Rejected {
     pub(crate) points: usize,
-    /// Why. A text without rejected points is a warning.
-    pub why: String,
+    /// A message without rejected points is a warning.
+    pub message: String,
 }
 
 impl Error {
@@ -87,7 +87,7 @@ impl Error {
     }
 }
 
-/// Reads an answer: its HTTP status, its headers and trailers, and its body. `now` is the time since 1970.
+/// Reads a response: its HTTP status, its headers and trailers, and its body. `now` is the time since 1970.
 pub(crate) fn read(
     status: u16,
     headers: &HeaderMap,
@@ -103,8 +103,8 @@ pub(crate) fn read(
         })
     };
     let Some(code) = text("grpc-status") else {
-        let retry = if PASSING_OF_HTTP.contains(&status) {
-            refusal::wanted_wait(headers, now).map_or(Retry::Soon, Retry::After)
+        let retry = if RETRYABLE_HTTP.contains(&status) {
+            retry_after(headers, now).map_or(Retry::Soon, Retry::After)
         } else {
             Retry::Never
         };
@@ -113,15 +113,15 @@ pub(crate) fn read(
     if code == "0" {
         return Ok(rejected(body));
     }
-    let name = code.parse().ok().and_then(|code: usize| NAMES.get(code)).copied().unwrap_or_default();
-    let wait = text("grpc-status-details-bin").and_then(|details| wanted_wait(&details));
+    let name = code.parse().ok().and_then(|code: usize| STATUS_NAMES.get(code)).copied().unwrap_or_default();
+    let wait = text("grpc-status-details-bin").and_then(|details| retry_delay(&details));
     let retry = match wait {
-        Some(wait) if name == EXHAUSTED || PASSING.contains(&name) => Retry::After(wait),
-        None if PASSING.contains(&name) => Retry::Soon,
+        Some(wait) if name == EXHAUSTED || RETRYABLE.contains(&name) => Retry::After(wait),
+        None if RETRYABLE.contains(&name) => Retry::Soon,
         _ => Retry::Never,
     };
     let message = text("grpc-message").filter(|message| !message.is_empty());
-    let message = message.map_or_else(String::new, |message| format!(": {message}"));
+    let message = message.map(|message| format!(": {message}")).unwrap_or_default();
     Err(Error::Grpc { status: format!("{code} {name}").trim_end().to_string() + &message, retry })
 }
 
@@ -129,11 +129,11 @@ pub(crate) fn read(
 fn rejected(body: &[u8]) -> Rejected {
     let message = body.get(5..).map(ExportMetricsServiceResponse::decode).and_then(Result::ok);
     let partial = message.and_then(|message| message.partial_success).unwrap_or_default();
-    Rejected { points: partial.rejected_data_points.try_into().unwrap_or(0), why: partial.error_message }
+    Rejected { points: partial.rejected_data_points.try_into().unwrap_or(0), message: partial.error_message }
 }
 
-/// Returns how long the details of an error ask to wait.
-fn wanted_wait(details: &str) -> Option<Duration> {
+/// Returns the delay that the details of an error ask for.
+fn retry_delay(details: &str) -> Option<Duration> {
     let status = Status::decode(&*BASE64.decode(details).ok()?).ok()?;
     let info = status.details.iter().find(|detail| detail.type_url.ends_with("/google.rpc.RetryInfo"))?;
     let delay = RetryInfo::decode(&*info.value).ok()?.retry_delay?;
@@ -170,10 +170,10 @@ mod tests {
         check(&[("grpc-status", "8"), ("grpc-status-details-bin", details)], "gRPC status 8 RESOURCE_EXHAUSTED", wait);
 
         #[track_caller]
-        fn check(headers: &[(&'static str, &str)], why: &str, retry: Retry) {
+        fn check(headers: &[(&'static str, &str)], message: &str, retry: Retry) {
             let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
             let got = read(503, &headers, &HeaderMap::new(), b"", Duration::ZERO).unwrap_err();
-            assert_eq!((got.to_string().as_str(), got.retry()), (why, retry));
+            assert_eq!((got.to_string().as_str(), got.retry()), (message, retry));
         }
     }
 
@@ -185,6 +185,6 @@ mod tests {
         let partial = ExportMetricsPartialSuccess { rejected_data_points: 3, error_message: "too old".into() };
         let message = ExportMetricsServiceResponse { partial_success: Some(partial) }.encode_to_vec();
         let body: Bytes = [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat().into();
-        assert_eq!(read(&body), Rejected { points: 3, why: "too old".into() });
+        assert_eq!(read(&body), Rejected { points: 3, message: "too old".into() });
     }
 }

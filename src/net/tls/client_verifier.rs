@@ -11,7 +11,7 @@ use rqlite_base::trust::{common_names, is_valid_at};
 
 /// Accepts certificates that one of `trusted` has signed, and those in `trusted` themselves.
 #[derive(Debug)]
-pub(crate) struct Clients {
+pub(crate) struct ClientVerifier {
     /// Checks certificates that an authority has signed.
     pub signed: Arc<dyn ClientCertVerifier>,
     pub trusted: Vec<CertificateDer<'static>>,
@@ -19,7 +19,7 @@ pub(crate) struct Clients {
     pub common_name: Option<String>,
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.signed.root_hint_subjects()
     }
