@@ -3,7 +3,7 @@
 /** Integers that a JavaScript number can't hold are a bigint. */
 export type Value = null | boolean | number | bigint | string;
 
-/** What the node answers to a statement. */
+/** The result of a statement. */
 export interface Result {
   columns?: string[];
   types?: string[];
@@ -12,7 +12,7 @@ export interface Result {
   rows_affected?: number;
   time?: number;
   error?: string;
-  /** Whether dates or booleans may differ from what is stored, because an older node has answered. */
+  /** Whether dates or booleans may differ from the stored values, because an older node has answered. */
   isConverted?: boolean;
 }
 
@@ -40,9 +40,9 @@ export interface Status {
   };
   node: { uptime: string };
   store: {
-    /** Whether all nodes have the same data. Nodes with an older version don't say. */
+    /** Whether all nodes have the same data. Older nodes omit it. */
     attestation?: { different: string[]; equal_at: string; equal_index: number; inspected_at: string };
-    /** How the node's flags differ from those of the cluster. Nodes with an older version don't say. */
+    /** How the node's flags differ from those of the cluster. Older nodes omit it. */
     differences?: string[];
     followers: Record<string, { entries_behind: number; last_contact: string }>;
     raft: { state: string; term: number };
@@ -50,93 +50,93 @@ export interface Status {
   };
 }
 
-/** What the user may not do: names of endpoints, each with the permissions that it also needs. */
-export type Lacks = Record<string, string[]>;
+/** The endpoints that the user may not use, each with the missing permissions. */
+export type MissingPermissions = Record<string, string[]>;
 
-/** The longest answer that is read. The browser would need many times as much memory to show it. */
-const LONGEST = 64 << 20;
+/** Maximum size of a response. The browser needs many times as much memory to show it. */
+const RESPONSE_BYTES_MAX = 64 << 20;
 
-/** Hears how far a node is with restoring the past. */
-export type Tell = (progress: string) => void;
+/** Receives the node's progress in restoring a recovery point. */
+export type OnProgress = (progress: string) => void;
 
-/** How long to wait until a node is asked again whether it has restored the past, in milliseconds. */
-const AGAIN = 1000;
+/** Delay between two requests for a recovery point that is being restored. */
+const RETRY_DELAY_MS = 1000;
 
 /**
  * Sends a request. The path is relative to the API, which may be behind a proxy that adds a path of its own.
  *
- * With `tell`, the request is sent again as long as the node is restoring the past. It has done nothing else then.
+ * With `onProgress`, the request is retried while the node restores a recovery point. That is safe: it has no other effect yet.
  */
-export async function send(path: string, options?: RequestInit, tell?: Tell): Promise<Response> {
-  // A type that no form has shows the node that this isn't another site, also behind a proxy.
+export async function send(path: string, options?: RequestInit, onProgress?: OnProgress): Promise<Response> {
+  // No form can have this type, so the node's CSRF check passes, even behind a proxy.
   const headers = { 'Content-Type': 'application/octet-stream', ...options?.headers };
   const response = await fetch(`../${path}`, { ...options, headers }).catch((error: Error) => {
-    throw error.name === 'AbortError' ? error : new Error("This node doesn't answer.");
+    throw error.name === 'AbortError' ? error : new Error("This node is unreachable.");
   });
   if (response.status === 401) throw new Error('Your user lacks the permission for this.');
-  if (tell && response.status === 503 && response.headers.has('Retry-After')) {
-    // What follows is advice for programs.
-    tell((await response.text()).trim().replace(/;.*/s, '').replace(/^./, (first) => first.toUpperCase()));
-    await new Promise((resolve) => setTimeout(resolve, AGAIN));
-    return send(path, options, tell);
+  if (onProgress && response.status === 503 && response.headers.has('Retry-After')) {
+    // The part after the semicolon is advice for programs.
+    onProgress((await response.text()).trim().replace(/;.*/s, '').replace(/^./, (first) => first.toUpperCase()));
+    await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
+    return send(path, options, onProgress);
   }
   if (!response.ok) throw new Error((await response.text()).trim() || `${response.status} ${response.statusText}`);
   return response;
 }
 
 /** Requests a JSON document. */
-export async function get<T>(path: string, options?: RequestInit, tell?: Tell): Promise<T> {
-  return parse(await read(await send(path, options, tell))) as T;
+export async function get<T>(path: string, options?: RequestInit, onProgress?: OnProgress): Promise<T> {
+  return parse(await read(await send(path, options, onProgress))) as T;
 }
 
 /** Types of columns whose values older nodes convert. */
-const CONVERTED = /^(boolean|date|datetime|timestamp)$/;
+const CONVERTED_TYPES = /^(boolean|date|datetime|timestamp)$/;
 
 /** Runs SQL statements, and returns a result for each. `options` is a query string. */
 export function run(statements: string[], options = '', signal?: AbortSignal): Promise<Result[]> {
   // Some users may only read.
   const isRead = statements.every((statement) => /^(SELECT|VALUES|EXPLAIN)\b/i.test(statement));
-  return ask(isRead ? 'db/query' : 'db/request', statements, options, signal);
+  return post(isRead ? 'db/query' : 'db/request', statements, options, signal);
 }
 
-/** Runs reads on the database as it was at a moment, such as a time. */
-export async function runAt(at: string, statements: string[], tell: Tell, signal?: AbortSignal): Promise<Result[]> {
+/** Runs time-travel queries at the recovery point `at`. */
+export async function runAt(at: string, statements: string[], onProgress: OnProgress, signal?: AbortSignal): Promise<Result[]> {
   const options = new URLSearchParams({ at });
-  // With a short timeout, the node says every moment how far it is. If that fails, the reads themselves say why.
-  await send(`db/query?${options}&q=SELECT+1&timeout=1s`, { signal }, tell).catch(() => undefined);
-  return ask('db/query', statements, options.toString(), signal, tell);
+  // A short timeout makes the node report its progress every second. If this fails, the queries report why.
+  await send(`db/query?${options}&q=SELECT+1&timeout=1s`, { signal }, onProgress).catch(() => undefined);
+  return post('db/query', statements, options.toString(), signal, onProgress);
 }
 
-async function ask(
+async function post(
   path: string,
   statements: string[],
   options: string,
   signal?: AbortSignal,
-  tell?: Tell,
+  onProgress?: OnProgress,
 ): Promise<Result[]> {
   const body = JSON.stringify(statements);
   const headers = { 'Content-Type': 'application/json' };
-  const response = await send(`${path}?timings&stored&${options}`, { method: 'POST', headers, body, signal }, tell);
-  const { results, error, stored } = parse(await read(response)) as Answer;
+  const response = await send(`${path}?timings&stored&${options}`, { method: 'POST', headers, body, signal }, onProgress);
+  const { results, error, stored } = parse(await read(response)) as Results;
   if (error) throw new Error(error);
-  const isConverted = ({ types = [] }: Result) => !stored && types.some((type) => CONVERTED.test(type));
+  const isConverted = ({ types = [] }: Result) => !stored && types.some((type) => CONVERTED_TYPES.test(type));
   return results.map((result) => ({ ...result, isConverted: isConverted(result) }));
 }
 
-interface Answer {
+interface Results {
   results: Result[];
   error?: string;
-  /** Whether the values are as they are stored. Older nodes ignore this wish. */
+  /** Whether the values are as stored. Older nodes ignore the parameter `stored`. */
   stored?: true;
 }
 
-/** Runs reads. If there is no leader, this node answers (`isOwn`), and its data may be old. */
-export async function look(statements: string[]): Promise<{ results: Result[]; isOwn: boolean }> {
+/** Runs reads. Without a leader, this node answers (`isLocal`), and its data may be stale. */
+export async function query(statements: string[]): Promise<{ results: Result[]; isLocal: boolean }> {
   try {
-    return { results: await ask('db/query', statements, 'timeout=5s'), isOwn: false };
+    return { results: await post('db/query', statements, 'timeout=5s'), isLocal: false };
   } catch (error) {
-    const results = await ask('db/query', statements, 'level=none').catch(() => Promise.reject(error));
-    return { results, isOwn: true };
+    const results = await post('db/query', statements, 'level=none').catch(() => Promise.reject(error));
+    return { results, isLocal: true };
   }
 }
 
@@ -151,21 +151,21 @@ export function quote(name: string): string {
   return `"${name.replaceAll('"', '""')}"`;
 }
 
-/** Writes a text for SQL. */
+/** Returns an SQL string literal. */
 export function literal(text: string): string {
   return `'${text.replaceAll("'", "''")}'`;
 }
 
 async function read(response: Response): Promise<string> {
-  const [pieces, reader] = [[] as string[], response.body!.pipeThrough(new TextDecoderStream()).getReader()];
+  const [chunks, reader] = [[] as string[], response.body!.pipeThrough(new TextDecoderStream()).getReader()];
   for (let length = 0; ; ) {
     const { value, done } = await reader.read();
-    if (done) return pieces.join('');
-    pieces.push(value);
+    if (done) return chunks.join('');
+    chunks.push(value);
     length += value.length;
-    if (length > LONGEST) {
+    if (length > RESPONSE_BYTES_MAX) {
       await reader.cancel();
-      throw new Error(`The result has more than ${LONGEST >> 20} MB. Add a LIMIT.`);
+      throw new Error(`The result has more than ${RESPONSE_BYTES_MAX >> 20} MB. Add a LIMIT.`);
     }
   }
 }

@@ -1,11 +1,11 @@
 import { useEffect, useLayoutEffect, useState } from 'preact/hooks';
-import { get, type Lacks } from './api';
+import { get, type MissingPermissions } from './api';
 import { Backup } from './backup';
 import { Theme } from './chart';
-import { Badge, Cluster, lookAround, role } from './cluster';
+import { Badge, Cluster, fetchMembers, role } from './cluster';
 import { usePath, usePolled, useStored } from './hooks';
-import type { View } from './moment';
-import { Past } from './past';
+import type { QueryTarget } from './recovery-point';
+import { WriteList } from './write-list';
 import { Query } from './query';
 import { Schema } from './schema';
 import { Status } from './status';
@@ -14,20 +14,20 @@ const PAGES = {
   '': 'Cluster',
   query: 'Query',
   schema: 'Schema',
-  past: 'What happened',
+  past: 'Recent writes',
   backup: 'Backup',
   status: 'Status',
 };
 
-/** The frame around all pages. */
+/** The layout around all pages. */
 export function App() {
   const path = usePath();
   const [page = '', ...rest] = path.split('/');
-  const cluster = usePolled(lookAround, 3);
+  const cluster = usePolled(fetchMembers, 3);
   const { value: own } = usePolled(() => get<string>('status?key=store.node_id'), 60);
-  const permissions = usePolled(() => get<Lacks>('console/lacks'), 60);
-  const lacks = permissions.value ?? (permissions.error ? {} : undefined);
-  const [view, setView] = useState<View>({});
+  const permissions = usePolled(() => get<MissingPermissions>('console/lacks'), 60);
+  const missing = permissions.value ?? (permissions.error ? {} : undefined);
+  const [view, setView] = useState<QueryTarget>({});
   const members = cluster.value ?? [];
   const self = members.find((member) => member.id === own);
   const prefersDark = matchMedia('(prefers-color-scheme: dark)').matches;
@@ -78,18 +78,18 @@ export function App() {
         </button>
       </header>
       <Theme.Provider value={theme}>{title === 'Cluster' && <Cluster {...cluster} />}</Theme.Provider>
-      <Query hidden={title !== 'Query'} view={view} onView={setView} mayLookBack={!!lacks && !lacks['/db/query/past']} />
+      <Query hidden={title !== 'Query'} view={view} onView={setView} mayTimeTravel={!!missing && !missing['/db/query/past']} />
       {title === 'Schema' && <Schema path={rest.join('/')} />}
-      <Past
-        hidden={title !== 'What happened'}
+      <WriteList
+        hidden={title !== 'Recent writes'}
         chosen={page === 'past' ? rest.join('/') : ''}
-        lacks={lacks}
-        onLook={(view) => {
+        missing={missing}
+        onTimeTravel={(view) => {
           setView(view);
           location.hash = '#/query';
         }}
       />
-      {title === 'Backup' && <Backup members={members} dropped={dropped} mayCompare={!!lacks && !lacks['/db/open']} />}
+      {title === 'Backup' && <Backup members={members} dropped={dropped} mayCompare={!!missing && !missing['/db/open']} />}
       {title === 'Status' && <Status members={members} />}
     </>
   );

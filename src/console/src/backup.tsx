@@ -4,7 +4,7 @@ import type { Member } from './cluster';
 import { bytes } from './format';
 import { useEffectEvent } from './hooks';
 import { Import, isTable } from './import';
-import { wayTo } from './moment';
+import { restoreUrl } from './recovery-point';
 import { type Progress, ProgressView, upload } from './upload';
 
 /** Formats of a backup, with the extension of the file. */
@@ -22,14 +22,14 @@ interface Props {
   mayCompare: boolean;
 }
 
-/** Downloads a backup, or takes in a file. */
+/** Downloads a backup, or restores or imports a file. */
 export function Backup({ members, dropped, mayCompare }: Props) {
   return (
     <main>
       <h1>Backup and restore</h1>
       <Download />
-      <Restore isAlone={members.length === 1} dropped={dropped} mayCompare={mayCompare} />
-      {mayCompare && members.some(({ status }) => status?.auto_backups) && <Automatic />}
+      <Restore isSingleNode={members.length === 1} dropped={dropped} mayCompare={mayCompare} />
+      {mayCompare && members.some(({ status }) => status?.auto_backups) && <AutomaticBackup />}
     </main>
   );
 }
@@ -42,7 +42,7 @@ function Download() {
   if (format) query.set('fmt', format);
   if (format === 'sql' && tables.trim()) query.set('tables', tables.replace(/\s*,\s*/g, ',').trim());
   for (const [name, isOn] of Object.entries(options)) if (isOn) query.set(name, '');
-  const texts = { vacuum: 'Without unused space', compress: 'Compressed', noleader: 'From this node, as it has the data' };
+  const texts = { vacuum: 'Vacuumed', compress: 'Compressed', noleader: 'From this node, even if stale' };
   return (
     <section>
       <h2>Download a backup</h2>
@@ -87,16 +87,16 @@ function Download() {
 }
 
 /** Whether a file is compressed: with gzip, bzip2, xz, zstd or zip. */
-function isPacked([first, second]: Uint8Array): boolean {
+function isCompressed([first, second]: Uint8Array): boolean {
   return [0x1f8b, 0x425a, 0xfd37, 0x28b5, 0x504b].includes((first! << 8) | second!);
 }
 
 /** Goes to the comparison with what `/db/open` has opened. */
 function compare({ at }: { at: string }): void {
-  location.hash = wayTo({ at });
+  location.hash = restoreUrl({ at });
 }
 
-function Automatic() {
+function AutomaticBackup() {
   const [progress, setProgress] = useState<Progress>();
   const open = () => {
     setProgress({ sent: 1 });
@@ -105,7 +105,7 @@ function Automatic() {
   return (
     <section>
       <h2>The newest automatic backup</h2>
-      <p>See how it differs from the database, and take back some tables or all of them. Nothing changes before you confirm it.</p>
+      <p>See how it differs from the database, and restore some or all tables. Nothing changes until you confirm.</p>
       <p>
         <button type="button" disabled={!!progress && 'sent' in progress} onClick={open}>
           Compare with the backup …
@@ -116,7 +116,7 @@ function Automatic() {
   );
 }
 
-function Restore({ isAlone, dropped, mayCompare }: Omit<Props, 'members'> & { isAlone: boolean }) {
+function Restore({ isSingleNode, dropped, mayCompare }: Omit<Props, 'members'> & { isSingleNode: boolean }) {
   const [file, setFile] = useState<File>();
   const [hasTable, setTable] = useState(false);
   const [progress, setProgress] = useState<Progress>();
@@ -135,12 +135,12 @@ function Restore({ isAlone, dropped, mayCompare }: Omit<Props, 'members'> & { is
     const beginning = new Uint8Array(await file.slice(0, 16).arrayBuffer());
     const isSqlite = new TextDecoder().decode(beginning) === 'SQLite format 3\0';
     const question = isSqlite
-      ? `Replace the whole database of the cluster with ${file.name}? The data that it has now is lost.`
-      : isPacked(beginning)
-        ? `Load ${file.name}? If there is a database in it, that replaces the whole database of the cluster, and the data is lost.`
+      ? `Replace the whole database of the cluster with ${file.name}? Its current data will be lost.`
+      : isCompressed(beginning)
+        ? `Load ${file.name}? If it contains a database, that replaces the cluster's, and the current data will be lost.`
         : `Run the SQL in ${file.name}? It changes the database of the cluster.`;
     if (!confirm(question)) return;
-    const path = isSqlite && isAlone ? '../boot' : '../db/load';
+    const path = isSqlite && isSingleNode ? '../boot' : '../db/load';
     const type = isSqlite ? 'application/octet-stream' : 'application/sql';
     setProgress({ sent: 0 });
     setProgress(await upload(path, type, file, (sent) => setProgress({ sent })));
@@ -155,12 +155,11 @@ function Restore({ isAlone, dropped, mayCompare }: Omit<Props, 'members'> & { is
     <section>
       <h2>Restore or import</h2>
       <p>
-        To take back a single mistake, such as a wrong DELETE, look at <a href="#/past">what happened</a>. Everything else stays
-        then.
+        To undo a single mistake, such as a wrong DELETE, and keep everything else, see <a href="#/past">recent writes</a>.
       </p>
       <p>
-        A SQLite file replaces the whole database. SQL text is run in the present one. The rows of a CSV, TSV, JSON or Excel file
-        go to a table. Each of them may be compressed.
+        An SQLite file replaces the whole database. SQL text runs in the current one. The rows of a CSV, TSV, JSON or Excel file
+        are imported into a table. Any of these may be compressed.
       </p>
       <label class="drop">
         <input type="file" disabled={isRunning} onChange={(event) => choose(event.currentTarget.files?.[0])} />
@@ -177,7 +176,7 @@ function Restore({ isAlone, dropped, mayCompare }: Omit<Props, 'members'> & { is
               </button>
             )}
             <button type="button" class="danger" disabled={!file || isRunning} onClick={() => restore(file!)}>
-              {mayCompare ? 'Restore at once' : 'Restore'}
+              {mayCompare ? 'Restore without comparing' : 'Restore'}
             </button>
           </p>
           <ProgressView progress={progress} />

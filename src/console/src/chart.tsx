@@ -16,8 +16,8 @@ interface Props {
   format: (value: number) => string;
 }
 
-/** Writes the times of an axis, with seconds if they are close to each other. */
-function clock(times: number[]): string[] {
+/** Formats the labels of the time axis, with seconds if they are less than a minute apart. */
+function timeLabels(times: number[]): string[] {
   const second = times.length > 1 && times[1]! - times[0]! < 60 ? '2-digit' : undefined;
   const format = new Intl.DateTimeFormat('en-GB', { hour: '2-digit', minute: '2-digit', second });
   return times.map((time) => format.format(time * 1000));
@@ -34,10 +34,10 @@ export function Chart({ title, times, lines, format }: Props) {
     return `${name} ${value === undefined || value === null ? '–' : format(value)}`;
   });
   const draw = useEffectEvent(() => {
-    // Canvases know nothing of the page's colours. The legend has the right ones, also after a change of the theme.
+    // A canvas can't use CSS colours, so they are read from the legend, which follows the theme.
     const colour = (element: Element) => getComputedStyle(element).color;
-    const place = box.current!;
-    const axis = { stroke: colour(place), grid: { stroke: '#8883', width: 1 }, ticks: { show: false } };
+    const container = box.current!;
+    const axis = { stroke: colour(container), grid: { stroke: '#8883', width: 1 }, ticks: { show: false } };
     const series = Object.keys(lines).map((label, at) => ({
       label,
       stroke: colour(legend.current!.children[at]!),
@@ -46,22 +46,22 @@ export function Chart({ title, times, lines, format }: Props) {
     }));
     const plot = new uPlot(
       {
-        width: place.clientWidth,
+        width: container.clientWidth,
         height: 150,
         legend: { show: false },
         cursor: { show: false },
         scales: {
           x: { range: () => [times[0]!, Math.max(times.at(-1)!, times[0]! + 60)] },
-          y: { range: (_, _least, most) => [0, most * 1.1 || 1] },
+          y: { range: (_, _min, max) => [0, max * 1.1 || 1] },
         },
-        axes: [{ ...axis, space: 70, size: 30, values: (_, values) => clock(values) }, { ...axis, size: 70, values: (_, values) => values.map(format) }],
+        axes: [{ ...axis, space: 70, size: 30, values: (_, values) => timeLabels(values) }, { ...axis, size: 70, values: (_, values) => values.map(format) }],
         series: [{}, ...series],
       },
       [times, ...Object.values(lines)],
-      place,
+      container,
     );
-    const observer = new ResizeObserver(() => plot.setSize({ width: place.clientWidth, height: 150 }));
-    observer.observe(place);
+    const observer = new ResizeObserver(() => plot.setSize({ width: container.clientWidth, height: 150 }));
+    observer.observe(container);
     return () => {
       observer.disconnect();
       plot.destroy();

@@ -5,22 +5,22 @@ import { bytes, duration } from './format';
 import { type Polled, usePolled } from './hooks';
 import { plain, Table } from './table';
 
-/** A node, and what it says about itself if it answers. */
+/** A node, with its status if it is reachable. */
 export interface Member extends Node {
   status?: Status;
 }
 
-/** Asks the node that serves this page about all nodes. */
-export async function lookAround(): Promise<Member[]> {
+/** Fetches the status of all nodes, through the node that serves this page. */
+export async function fetchMembers(): Promise<Member[]> {
   const { nodes } = await get<{ nodes: Node[] }>('nodes?nonvoters&ver=2&timeout=2s');
-  const look = async (node: Node) => {
+  const withStatus = async (node: Node) => {
     const status = node.reachable && (await get<Status>(`status?node=${encodeURIComponent(node.id)}`).catch(() => null));
     return { ...node, status: status || undefined };
   };
-  return Promise.all(nodes.map(look));
+  return Promise.all(nodes.map(withStatus));
 }
 
-/** Shows how the cluster is now, and how it was during the last hour. */
+/** Shows the cluster's health, and charts of the last hour. */
 export function Cluster({ value: members = [], error }: Polled<Member[]>) {
   const leader = members.find((member) => member.leader);
   const lag = (member: Member) => leader?.status?.store.followers[member.id]?.entries_behind;
@@ -33,7 +33,7 @@ export function Cluster({ value: members = [], error }: Polled<Member[]>) {
     member.api_addr ?? null,
     member.addr,
   ];
-  const columns = ['Node', 'Role', 'Entries behind', 'Database', 'Up for', 'API', 'Raft'];
+  const columns = ['Node', 'Role', 'Lag (entries)', 'Database', 'Uptime', 'API', 'Raft'];
   return (
     <main>
       <h1>Cluster</h1>
@@ -56,18 +56,18 @@ export function Cluster({ value: members = [], error }: Polled<Member[]>) {
           return plain(value);
         }}
       />
-      {members.length > 1 && <Equality attestation={leader?.status?.store.attestation} />}
+      {members.length > 1 && <Attestation attestation={leader?.status?.store.attestation} />}
       {leader?.status && <Backups status={leader.status.auto_backups} />}
       <LastHour members={members.filter((member) => member.reachable)} />
     </main>
   );
 }
 
-/** What a node does for the cluster. */
+/** Returns the name of a node's role. */
 export function role(member: Member): string {
   if (!member.reachable) return 'Unreachable';
   if (member.leader) return 'Leader';
-  return member.voter ? (member.status?.store.raft.state ?? 'Follower') : 'Read-only';
+  return member.voter ? (member.status?.store.raft.state ?? 'Follower') : 'Read replica';
 }
 
 /** A role with its colour. */
@@ -77,28 +77,28 @@ export function Badge({ role }: { role: string }) {
 
 function Health({ members, leader }: { members: Member[]; leader?: Member }) {
   const voters = members.filter((member) => member.voter);
-  const answering = voters.filter((member) => member.reachable).length;
-  const isWhole = answering === voters.length;
-  const spare = answering - Math.floor(voters.length / 2) - 1;
+  const reachableCount = voters.filter((member) => member.reachable).length;
+  const isHealthy = reachableCount === voters.length;
+  const spare = reachableCount - Math.floor(voters.length / 2) - 1;
   const sentences = [
-    leader ? `${leader.id} leads.` : members.length ? 'There is no leader, so nothing can be written.' : '',
-    voters.length > 1 && `${answering} of ${voters.length} voters answer.`,
-    !isWhole && leader && (spare ? `${spare} more may fail.` : 'If one more fails, nothing can be written.'),
+    leader ? `${leader.id} is the leader.` : members.length ? 'There is no leader, so writes fail.' : '',
+    voters.length > 1 && `${reachableCount} of ${voters.length} voters are reachable.`,
+    !isHealthy && leader && (spare ? `The cluster can lose ${spare} more.` : 'If one more fails, the quorum is lost.'),
   ];
   return (
-    <p role="status" class={!members.length ? '' : !leader ? 'bad' : isWhole ? 'good' : 'warning'}>
+    <p role="status" class={!members.length ? '' : !leader ? 'bad' : isHealthy ? 'good' : 'warning'}>
       {sentences.filter(Boolean).join(' ')}
     </p>
   );
 }
 
 /** Says whether all nodes have the same data. */
-function Equality({ attestation }: { attestation?: Status['store']['attestation'] }) {
+function Attestation({ attestation }: { attestation?: Status['store']['attestation'] }) {
   if (!attestation) return null;
   const { different, equal_at, equal_index, inspected_at } = attestation;
   if (different.length) return <p class="bad">The data of {different.join(', ')} differs from that of other nodes.</p>;
   if (!isKnown(equal_at)) return null;
-  const files = isKnown(inspected_at) && ` Their whole content was compared at ${local(inspected_at)}.`;
+  const files = isKnown(inspected_at) && ` Their databases were compared in full at ${local(inspected_at)}.`;
   return (
     <p>
       All nodes had the same results at {local(equal_at)}, up to log entry {equal_index}.{files}
@@ -113,36 +113,36 @@ const local = (time: string) => new Date(time).toLocaleString();
 function Backups({ status }: { status: Status['auto_backups'] }) {
   if (!status) return <p>Automatic backups are off. The flag -auto-backup turns them on.</p>;
   const ago = (age: string) => (age === 'never' ? 'never' : `${duration(age)} ago`);
-  const { history } = status;
+  const archive = status.history;
   return (
     <>
       <h2>Automatic backups</h2>
       <dl>
         <dt>Last upload</dt>
         <dd>{ago(status.last_upload_age)}</dd>
-        <dt>Last check of a backup</dt>
+        <dt>Last verification</dt>
         <dd>{ago(status.last_verified_age)}</dd>
-        <dt>Place</dt>
+        <dt>Destination</dt>
         <dd>{status.upload_destination}</dd>
         <dt>Interval</dt>
         <dd>{duration(status.upload_interval)}</dd>
-        {history && isKnown(history.restorable_from) && (
+        {archive && isKnown(archive.restorable_from) && (
           <>
-            <dt>Any moment can be restored</dt>
+            <dt>Point-in-time recovery</dt>
             <dd>
-              from {local(history.restorable_from)} to {local(history.restorable_to)}
+              from {local(archive.restorable_from)} to {local(archive.restorable_to)}
             </dd>
           </>
         )}
-        {history && isKnown(history.proved_up_to) && (
+        {archive && isKnown(archive.proved_up_to) && (
           <>
-            <dt>History proved up to</dt>
-            <dd>{local(history.proved_up_to)}</dd>
+            <dt>Log archive verified up to</dt>
+            <dd>{local(archive.proved_up_to)}</dd>
           </>
         )}
       </dl>
       {status.last_error && <p class="bad">{status.last_error}</p>}
-      {history?.last_error && <p class="bad">{history.last_error}</p>}
+      {archive?.last_error && <p class="bad">{archive.last_error}</p>}
     </>
   );
 }
@@ -166,12 +166,12 @@ function LastHour({ members }: { members: Member[] }) {
   const { value: hour, error } = usePolled(async () => (node ? get<Hour>(path) : undefined), 10, path);
   if (error) return <p class="bad">{error}</p>;
   if (!node || !hour) return null;
-  const grown = (values: number[]) => values.map((value, at) => (at ? value - values[at - 1]! : null));
-  const seconds = grown(hour.time);
-  const rate = (counts: number[]) => grown(counts).map((more, at) => more && more / seconds[at]!);
+  const deltas = (values: number[]) => values.map((value, at) => (at ? value - values[at - 1]! : null));
+  const seconds = deltas(hour.time);
+  const rate = (counts: number[]) => deltas(counts).map((delta, at) => delta && delta / seconds[at]!);
   const mean = (sums: number[], counts: number[]) => {
-    const count = grown(counts);
-    return grown(sums).map((more, at) => (count[at] ? more! / count[at]! : null));
+    const count = deltas(counts);
+    return deltas(sums).map((delta, at) => (count[at] ? delta! / count[at]! : null));
   };
   const count = (value: number) => value.toLocaleString('en', { maximumSignificantDigits: 3 });
   const milliseconds = (value: number) => `${count(value * 1000)} ms`;
@@ -189,24 +189,24 @@ function LastHour({ members }: { members: Member[] }) {
       </h2>
       <div class="charts">
         <Chart
-          title="Requests a second"
+          title="Requests per second"
           times={hour.time}
           lines={{ reads: rate(hour.reads), writes: rate(hour.writes) }}
           format={count}
         />
         <Chart
-          title="Time for a request"
+          title="Mean request latency"
           times={hour.time}
           lines={{ reads: mean(hour.read_seconds, hour.reads), writes: mean(hour.write_seconds, hour.writes) }}
           format={milliseconds}
         />
         <Chart
-          title="Time until the disk has a write"
+          title="Mean fsync latency"
           times={hour.time}
           lines={{ syncs: mean(hour.log_sync_seconds, hour.log_syncs) }}
           format={milliseconds}
         />
-        <Chart title="Database" times={hour.time} lines={{ size: hour.db_size }} format={bytes} />
+        <Chart title="Database size" times={hour.time} lines={{ size: hour.db_size }} format={bytes} />
       </div>
     </>
   );

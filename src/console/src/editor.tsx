@@ -13,17 +13,17 @@ import { statements } from './statements';
 export type Names = Record<string, string[]>;
 
 interface Props {
-  /** The text at the beginning. To replace it later, render the editor with another `key`. */
+  /** The initial text. To replace it later, render the editor with another `key`. */
   text: string;
   names: Names;
   onChange: (text: string) => void;
   /** Called for Ctrl+Enter, with the statements that are selected, or all. */
   onRun: (statements: string[]) => void;
-  /** It is set as long as the editor can be seen. */
+  /** Set while the editor is mounted. */
   editorRef: { current: Editor | null };
 }
 
-/** What the buttons beside an editor need to know. */
+/** The handle through which buttons use the editor. */
 export interface Editor {
   statements: () => string[];
   focus: () => void;
@@ -44,8 +44,8 @@ const language = (names: Names) => sql({ dialect: SQLite, schema: names, upperCa
 export function SqlEditor({ text, names, onChange, onRun, editorRef }: Props) {
   const box = useRef<HTMLDivElement>(null);
   const viewRef = useRef<EditorView | null>(null);
-  const tellChange = useEffectEvent(onChange);
-  const tellRun = useEffectEvent(onRun);
+  const notifyChange = useEffectEvent(onChange);
+  const notifyRun = useEffectEvent(onRun);
   const open = useEffectEvent(() => {
     const read = () => {
       const { state } = viewRef.current!;
@@ -54,9 +54,9 @@ export function SqlEditor({ text, names, onChange, onRun, editorRef }: Props) {
       return empty ? statements(state, 0, state.doc.length) : statements(state, from, to);
     };
     const run = () => {
-      // Otherwise the list of words covers the result.
+      // Otherwise the completion list covers the result.
       closeCompletion(viewRef.current!);
-      tellRun(read());
+      notifyRun(read());
       return true;
     };
     viewRef.current = new EditorView({
@@ -76,7 +76,7 @@ export function SqlEditor({ text, names, onChange, onRun, editorRef }: Props) {
           EditorView.lineWrapping,
           EditorView.contentAttributes.of({ 'aria-label': 'SQL' }),
           EditorView.updateListener.of((update) => {
-            if (update.docChanged) tellChange(update.state.doc.toString());
+            if (update.docChanged) notifyChange(update.state.doc.toString());
           }),
         ],
       }),

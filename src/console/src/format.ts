@@ -1,4 +1,4 @@
-/** Writes numbers and durations for people. */
+/** Formats numbers and durations for display. */
 
 /** Formats a number of bytes. */
 export function bytes(count: number): string {
@@ -7,7 +7,7 @@ export function bytes(count: number): string {
   return `${(count / 1000 ** power).toLocaleString('en', { maximumSignificantDigits: 3 })} ${units[power]}`;
 }
 
-/** Writes a number of things, such as `1 row` or `2,000 rows`. */
+/** Formats a count, such as `1 row` or `2,000 rows`. */
 export function plural(count: number, thing: string): string {
   return `${count.toLocaleString('en')} ${thing}${count === 1 ? '' : 's'}`;
 }

@@ -18,12 +18,12 @@ export interface Polled<T> {
   error?: string;
 }
 
-/** Calls `load` at once and then every `seconds`, as long as the page can be seen. `key` says what is loaded. */
+/** Calls `load` at once and then every `seconds`, while the page is visible. A change of `key` restarts it. */
 export function usePolled<T>(load: () => Promise<T>, seconds: number, key = ''): Polled<T> {
   const [polled, setPolled] = useState<Polled<T>>({});
   const loadNow = useEffectEvent(load);
   useEffect(() => {
-    let isOver = false;
+    let isCancelled = false;
     let timer: ReturnType<typeof setTimeout>;
     const next = async () => {
       if (!document.hidden) {
@@ -31,14 +31,14 @@ export function usePolled<T>(load: () => Promise<T>, seconds: number, key = ''):
           (value) => ({ value, error: undefined }),
           (error: Error) => ({ error: error.message }),
         );
-        if (isOver) return;
+        if (isCancelled) return;
         setPolled((before) => ({ ...before, ...update }));
       }
       timer = setTimeout(next, seconds * 1000);
     };
     next();
     return () => {
-      isOver = true;
+      isCancelled = true;
       clearTimeout(timer);
     };
   }, [key, seconds]);
@@ -69,7 +69,7 @@ export function useStored<T>(name: string, first: T, storage = localStorage): [T
   return [value, store];
 }
 
-/** The part of the URL behind `#`, without the slash at its beginning. */
+/** Returns the URL's fragment, without its leading slash. */
 export function usePath(): string {
   const read = () => decodeURIComponent(location.hash.replace(/^#\/?/, ''));
   const [path, setPath] = useState(read);

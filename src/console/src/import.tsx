@@ -1,5 +1,6 @@
 import { useEffect, useState } from 'preact/hooks';
-import { get, literal, look, rows, type Value } from './api';
+import { get, literal, query, rows, type Value } from './api';
+import { plural } from './format';
 import { Table } from './table';
 import { type Progress, ProgressView, upload } from './upload';
 
@@ -12,14 +13,14 @@ interface Preview {
   rows: (Value | object)[][];
 }
 
-/** The node looks into a file of up to this many bytes if its name doesn't tell what is in it. */
-const LOOK_MAX = 64 << 20;
+/** Maximum size of a file that the node inspects if the file's name doesn't show its type. */
+const INSPECT_BYTES_MAX = 64 << 20;
 
 /** Whether a file has a table, and neither a database nor SQL text. */
 export async function isTable(file: File): Promise<boolean> {
   const name = file.name.replace(/\.(gz|bz2|xz|zst|zip)$/i, '');
   if (/\.(csv|tsv|tab|json|jsonl|ndjson|xls[xmb]?|ods)$/i.test(name)) return true;
-  if (/\.(sql|dump|db3?|sqlite3?)$/i.test(name) || file.size > LOOK_MAX) return false;
+  if (/\.(sql|dump|db3?|sqlite3?)$/i.test(name) || file.size > INSPECT_BYTES_MAX) return false;
   const answer = await fetch('../console/table', content(file)).catch(() => undefined);
   return !!answer && answer.status !== 415;
 }
@@ -32,36 +33,35 @@ export function Import({ file }: { file: File }) {
   const [progress, setProgress] = useState<Progress>();
   const failed = ({ message }: Error) => setProgress({ error: message });
   useEffect(() => {
-    let isOver = false;
+    let isCancelled = false;
     setPreview(undefined);
     setProgress(undefined);
     get<Preview>(`console/table?${new URLSearchParams({ options })}`, content(file)).then(
-      (preview) => isOver || setPreview(preview),
-      (error) => isOver || failed(error),
+      (preview) => isCancelled || setPreview(preview),
+      (error) => isCancelled || failed(error),
     );
     return () => {
-      isOver = true;
+      isCancelled = true;
     };
   }, [file, options]);
 
   const write = async ({ count }: Preview) => {
-    const { results } = await look([`SELECT lower(name), type FROM pragma_table_info(${literal(table)})`]);
+    const { results } = await query([`SELECT lower(name), type FROM pragma_table_info(${literal(table)})`]);
     const known = rows(results[0]);
-    const plural = `${count.toLocaleString('en')} row${count === 1 ? '' : 's'}`;
-    if (known.length && !confirm(`There is a table ${table}. Add ${plural} to it?`)) return;
-    // In columns for texts, a number keeps its zeros.
+    if (known.length && !confirm(`The table ${table} exists. Add ${plural(count, 'row')} to it?`)) return;
+    // A number keeps its leading zeros in a text column.
     const isText = (type: Value) => /CHAR|CLOB|TEXT/i.test(String(type)) && !/INT/i.test(String(type));
     const texts = known.map(([name, type]) => (isText(type!) ? name : ''));
-    const query = new URLSearchParams({ options, table, texts: JSON.stringify(texts) });
+    const params = new URLSearchParams({ options, table, texts: JSON.stringify(texts) });
     setProgress({ sent: 0 });
-    const ended = await upload(`../console/table?${query}`, 'application/octet-stream', file, (sent) => setProgress({ sent }));
-    setProgress('done' in ended ? { done: `Done. The table ${table} has ${plural} more.` } : ended);
+    const ended = await upload(`../console/table?${params}`, 'application/octet-stream', file, (sent) => setProgress({ sent }));
+    setProgress('done' in ended ? { done: `Done. Imported ${plural(count, 'row')} into ${table}.` } : ended);
   };
 
-  // They aren't part of the form: Enter shows what they change, and doesn't import yet.
+  // The options aren't part of the form, so Enter updates the preview and doesn't import.
   const choices = (
     <p>
-      <label title="The same as for the command .import of the shell">
+      <label title="The same options as for the shell's .import">
         Options{' '}
         <input placeholder="--dates dmy" value={options} onChange={(event) => setOptions(event.currentTarget.value)} />
       </label>
@@ -96,11 +96,11 @@ export function Import({ file }: { file: File }) {
         }}
       >
         <label>
-          To the table{' '}
+          Into the table{' '}
           <input required value={table} onInput={(event) => setTable(event.currentTarget.value)} />
         </label>
         <button class="main" disabled={!!progress && !('error' in progress)}>
-          Import {count.toLocaleString('en')} row{count === 1 ? '' : 's'}
+          Import {plural(count, 'row')}
         </button>
       </form>
       <ProgressView progress={progress} />
@@ -108,7 +108,7 @@ export function Import({ file }: { file: File }) {
   );
 }
 
-/** A request with the content of a file. Nodes distrust the types that a form can have. */
+/** Returns a request that uploads a file. A form's content type could fail the node's CSRF check. */
 function content(file: File): RequestInit {
   return { method: 'POST', headers: { 'Content-Type': 'application/octet-stream' }, body: file };
 }

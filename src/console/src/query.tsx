@@ -1,44 +1,44 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
-import { look, quote, type Result, rows, run, runAt } from './api';
+import { query, quote, type Result, rows, run, runAt } from './api';
 import { type Editor, type Names, SqlEditor } from './editor';
 import { type Polled, useEffectEvent, useStored } from './hooks';
-import { Banner, type Moment, MomentPicker, type View } from './moment';
+import { Banner, type RecoveryPoint, PointPicker, type QueryTarget } from './recovery-point';
 import { ResultView } from './results';
 import { TableList, type Tables } from './tables';
 
-/** What a click on Run has led to. Without a `moment`, it is about the database as it is now. */
-type Outcome = { moment?: Moment } & ({ statements: string[]; results: Result[] } | { error: string });
+/** The outcome of a click on Run. Without a `point`, it comes from the current database. */
+type Outcome = { point?: RecoveryPoint } & ({ statements: string[]; results: Result[] } | { error: string });
 
-/** Number of texts in the history. */
-const HISTORY = 100;
+/** Number of entries in the query history. */
+const HISTORY_MAX = 100;
 
 /** Number of rows that a click on a table shows. */
-const FIRST = 100;
+const PREVIEW_ROWS = 100;
 
-/** How long to wait until somebody has typed the whole time, in milliseconds. Restoring a moment is much work. */
-const TYPING = 1000;
+/** Delay between typing a time and restoring it, which is expensive. */
+const DEBOUNCE_MS = 1000;
 
 /** Matches devices with a keyboard. On others, the focus would open one that hides half of the page. */
 const HAS_KEYBOARD = '(hover: hover) and (pointer: fine)';
 
 const LEVELS = {
-  weak: 'as the leader has it',
-  linearizable: 'as the leader has it, confirmed by a majority',
-  strong: 'as written to the log',
-  none: 'as this node has it',
+  weak: 'from the leader',
+  linearizable: 'from the leader, confirmed by a quorum',
+  strong: 'through the Raft log',
+  none: 'from this node, possibly stale',
 };
 
 interface Props {
   hidden: boolean;
-  view: View;
-  onView: (view: View) => void;
-  /** Whether the user may see the database as it was. */
-  mayLookBack: boolean;
+  view: QueryTarget;
+  onView: (view: QueryTarget) => void;
+  /** Whether the user may run time-travel queries. */
+  mayTimeTravel: boolean;
 }
 
-/** Runs SQL and shows the results. It stays on the page while another one is shown, and so keeps them. */
-export function Query({ hidden, view, onView, mayLookBack }: Props) {
-  const { moment } = view;
+/** Runs SQL and shows the results. It stays mounted while another page is shown, and so keeps them. */
+export function Query({ hidden, view, onView, mayTimeTravel }: Props) {
+  const { point } = view;
   const [progress, setProgress] = useState('');
   const editorRef = useRef<Editor | null>(null);
   // Statements may contain personal data, and others may use the same computer.
@@ -52,40 +52,40 @@ export function Query({ hidden, view, onView, mayLookBack }: Props) {
   const [isTransaction, setTransaction] = useStored('transaction', false);
   const [restored, setRestored] = useState(0);
   const [schema, setSchema] = useState<Polled<Schema> & { at?: string }>({});
-  const known = schema.at === moment?.at ? schema : {};
+  const known = schema.at === point?.at ? schema : {};
   const [running, setRunning] = useState<AbortController>();
-  /** The same controller, and the moment that the statements see. */
+  /** The controller in `running`, and the recovery point that its statements read. */
   const jobRef = useRef<{ controller: AbortController; at?: string }>(undefined);
   const [latest, setOutcome] = useState<Outcome>();
-  // Nobody may take rows of the past for those of now.
-  const outcome = latest?.moment?.at === moment?.at ? latest : undefined;
+  // Rows from a recovery point must never be shown as current ones.
+  const outcome = latest?.point?.at === point?.at ? latest : undefined;
 
   const results = useRef<HTMLDivElement>(null);
   useEffect(() => {
     if (hidden) return;
-    let isOver = false;
-    const at = moment?.at;
+    let isCancelled = false;
+    const at = point?.at;
     const failed = ({ message: error }: Error) =>
       setSchema((before) => ({ value: before.at === at ? before.value : undefined, at, error }));
     const read = () =>
-      readSchema(at === undefined ? look : async (sql) => ({ results: await runAt(at, sql, setProgress), isOwn: false }))
-        .then((value) => isOver || setSchema({ value, at }))
-        .catch((error) => isOver || failed(error))
+      readSchema(at === undefined ? query : async (sql) => ({ results: await runAt(at, sql, setProgress), isLocal: false }))
+        .then((value) => isCancelled || setSchema({ value, at }))
+        .catch((error) => isCancelled || failed(error))
         .finally(() => setProgress(''));
-    const timer = setTimeout(read, at === undefined ? 0 : TYPING);
+    const timer = setTimeout(read, at === undefined ? 0 : DEBOUNCE_MS);
     return () => {
-      isOver = true;
+      isCancelled = true;
       clearTimeout(timer);
     };
-  }, [hidden, outcome, moment?.at]);
+  }, [hidden, outcome, point?.at]);
   useEffect(() => {
-    // Nobody waits for a read of another moment any more. What runs on the database of now goes on.
+    // Cancel a query of the previous recovery point. Statements on the current database keep running.
     const { controller, at } = jobRef.current ?? {};
-    if (at === undefined || at === moment?.at) return;
+    if (at === undefined || at === point?.at) return;
     controller?.abort();
     jobRef.current = undefined;
     setRunning(undefined);
-  }, [moment?.at]);
+  }, [point?.at]);
   useEffect(() => {
     if (!hidden && matchMedia(HAS_KEYBOARD).matches) editorRef.current?.focus();
   }, [hidden, restored]);
@@ -97,18 +97,18 @@ export function Query({ hidden, view, onView, mayLookBack }: Props) {
   const execute = async (statements: string[], source = text) => {
     if (!statements.length || jobRef.current) return;
     const controller = new AbortController();
-    const own = { controller, at: moment?.at };
+    const own = { controller, at: point?.at };
     jobRef.current = own;
     setRunning(controller);
-    setHistory([source, ...history.filter((before) => before !== source)].slice(0, HISTORY));
+    setHistory([source, ...history.filter((before) => before !== source)].slice(0, HISTORY_MAX));
     const options = new URLSearchParams({ level });
     if (level === 'none' && freshness) options.set('freshness', freshness);
     if (level === 'none' && freshness && isStrict) options.set('freshness_strict', '');
     if (isTransaction) options.set('transaction', '');
     const { signal } = controller;
-    const sent = moment ? runAt(moment.at, statements, setProgress, signal) : run(statements, options.toString(), signal);
-    const failed = (error: Error) => ({ moment, error: error.name === 'AbortError' ? 'Cancelled.' : error.message });
-    const outcome = await sent.then((results) => ({ moment, statements, results }), failed);
+    const sent = point ? runAt(point.at, statements, setProgress, signal) : run(statements, options.toString(), signal);
+    const failed = (error: Error) => ({ point, error: error.name === 'AbortError' ? 'Cancelled.' : error.message });
+    const outcome = await sent.then((results) => ({ point, statements, results }), failed);
     if (jobRef.current !== own) return;
     jobRef.current = undefined;
     setOutcome(outcome);
@@ -121,7 +121,7 @@ export function Query({ hidden, view, onView, mayLookBack }: Props) {
     execute(all.map((statement) => (isExplained(statement) ? statement : `EXPLAIN QUERY PLAN ${statement}`)));
   };
   const open = (table: string) => {
-    const statement = `SELECT * FROM ${quote(table)} LIMIT ${FIRST}`;
+    const statement = `SELECT * FROM ${quote(table)} LIMIT ${PREVIEW_ROWS}`;
     execute([statement], `${statement};`);
   };
   const openFirst = useEffectEvent(open);
@@ -134,13 +134,13 @@ export function Query({ hidden, view, onView, mayLookBack }: Props) {
   };
 
   return (
-    <main hidden={hidden} class={moment && 'past'}>
+    <main hidden={hidden} class={point && 'time-travel'}>
       <h1>Query</h1>
-      {moment && <Banner moment={moment} progress={progress} onEnd={() => onView({})} />}
-      <div class="split beside">
+      {point && <Banner point={point} progress={progress} onEnd={() => onView({})} />}
+      <div class="split sidebar">
         <TableList polled={known}>
           {({ name }) => (
-            <button type="button" title={`Show the first ${FIRST} rows`} onClick={() => open(name)}>
+            <button type="button" title={`Show the first ${PREVIEW_ROWS} rows`} onClick={() => open(name)}>
               {name}
             </button>
           )}
@@ -172,11 +172,11 @@ export function Query({ hidden, view, onView, mayLookBack }: Props) {
                 Cancel
               </button>
             )}
-            {mayLookBack && <MomentPicker moment={moment} onPick={(moment) => onView({ moment })} />}
-            {!moment && (
+            {mayTimeTravel && <PointPicker point={point} onPick={(point) => onView({ point })} />}
+            {!point && (
               <>
                 <label>
-                  Read{' '}
+                  Consistency level{' '}
                   <select value={level} onChange={(event) => setLevel(event.currentTarget.value)}>
                     {Object.entries(LEVELS).map(([level, meaning]) => (
                       <option key={level} value={level}>
@@ -188,7 +188,7 @@ export function Query({ hidden, view, onView, mayLookBack }: Props) {
                 {level === 'none' && (
                   <>
                     <label>
-                      not older than{' '}
+                      Freshness{' '}
                       <input
                         size={6}
                         placeholder="5s"
@@ -197,13 +197,12 @@ export function Query({ hidden, view, onView, mayLookBack }: Props) {
                       />
                     </label>
                     <label>
-                      <input type="checkbox" checked={isStrict} onChange={() => setStrict(!isStrict)} /> strictly
+                      <input type="checkbox" checked={isStrict} onChange={() => setStrict(!isStrict)} /> strict
                     </label>
                   </>
                 )}
                 <label>
-                  <input type="checkbox" checked={isTransaction} onChange={() => setTransaction(!isTransaction)} /> All or
-                  nothing
+                  <input type="checkbox" checked={isTransaction} onChange={() => setTransaction(!isTransaction)} /> Transaction
                 </label>
               </>
             )}
@@ -248,10 +247,10 @@ type Schema = Tables<{ name: string }> & { names: Names };
 /** The same object each time, so that the editor doesn't configure itself again. */
 const NO_NAMES: Names = {};
 
-/** Reads the schema with `ask`, which runs statements on the database as it is or as it was. */
-async function readSchema(ask: typeof look): Promise<Schema> {
+/** Reads the schema with `ask`, which queries the current database or a recovery point. */
+async function readSchema(ask: typeof query): Promise<Schema> {
   const isListed = "type IN ('table', 'view') AND m.name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
-  const { results, isOwn } = await ask([
+  const { results, isLocal } = await ask([
     `SELECT name FROM sqlite_schema m WHERE ${isListed} ORDER BY name`,
     // This fails if a virtual table can't be opened. Then only the names of tables are known.
     `SELECT m.name, c.name FROM sqlite_schema m, pragma_table_xinfo(m.name) c WHERE m.${isListed}`,
@@ -259,5 +258,5 @@ async function readSchema(ask: typeof look): Promise<Schema> {
   const tables = rows(results[0]).map(([name]) => ({ name: String(name) }));
   const names: Names = Object.fromEntries(tables.map(({ name }) => [name, []]));
   for (const [table, column] of results[1]?.values ?? []) names[String(table)]?.push(String(column));
-  return { tables, names, isOwn };
+  return { tables, names, isLocal };
 }

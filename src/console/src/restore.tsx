@@ -1,9 +1,9 @@
 import type { ComponentChildren } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
-import { get, type Tell, type Value } from './api';
+import { get, type OnProgress, type Value } from './api';
 import { plural } from './format';
 import { useEffectEvent } from './hooks';
-import { local, wayTo } from './moment';
+import { local, restoreUrl } from './recovery-point';
 import { plain, Table } from './table';
 import { Sql } from './write';
 import type { Write } from './writes';
@@ -11,11 +11,11 @@ import type { Write } from './writes';
 /** How many rows of a table a restore changes. */
 interface Counts {
   name: string;
-  /** Rows that come back. */
+  /** Rows that are inserted again. */
   added: number;
   removed: number;
   changed: number;
-  /** Rows that stay as they are now, because somebody has changed them since, or has used their key for another row. */
+  /** Rows that are skipped, because a later write has changed them or reused their key. */
   kept: number;
 }
 
@@ -28,7 +28,7 @@ interface Sample {
 
 /** What a restore would change. */
 interface Comparison {
-  /** A file has none. */
+  /** The time of the recovery point. A file has none. */
   time: string | null;
   seconds: number;
   schema: { type: string; name: string; change: Change }[];
@@ -38,57 +38,57 @@ interface Comparison {
 /** What a restore has changed. */
 interface Restored {
   tables: Counts[];
-  /** The path of the request that takes it back, if it has changed something. */
+  /** The path of the request that undoes the restore, if it has changed something. */
   undo?: string;
 }
 
 type Change = 'added' | 'removed' | 'changed';
 
-/** What happens to a row or a table: before the restore, and after it. */
-const WORDS: Record<Change | 'kept', [string, string]> = {
+/** Describes a change, before the restore and after it. */
+const CHANGE_TEXTS: Record<Change | 'kept', [string, string]> = {
   added: ['will come back', 'came back'],
   removed: ['will be removed', 'removed'],
   changed: ['will change back', 'changed back'],
-  kept: ['will be left out, because of later changes', 'left out, because of later changes'],
+  kept: ['will be skipped, because of later writes', 'skipped, because of later writes'],
 };
 
-type State =
+type RestoreState =
   | { is: 'busy'; progress: string }
   | { is: 'failed'; error: string }
   | { is: 'compared'; comparison: Comparison }
   | { is: 'done'; restored: Restored };
 
 interface Props {
-  /** What to take back, as a query string of `/db/restore`. */
+  /** What to undo or restore, as a query string of `/db/restore`. */
   target: string;
-  /** The write that is taken back, if it is known. */
+  /** The write to undo, if it is known. */
   write?: Write;
 }
 
 /** Shows what a restore would change, does it, and offers to undo it. */
 export function Restore({ target, write }: Props) {
-  const [state, setState] = useState<State>({ is: 'busy', progress: '' });
-  const [left] = useState(() => new AbortController());
-  const run = async (work: (tell: Tell) => Promise<State>) => {
+  const [state, setState] = useState<RestoreState>({ is: 'busy', progress: '' });
+  const [onLeave] = useState(() => new AbortController());
+  const run = async (work: (onProgress: OnProgress) => Promise<RestoreState>) => {
     setState({ is: 'busy', progress: '' });
-    const failed = ({ message }: Error): State => ({ is: 'failed', error: message });
+    const failed = ({ message }: Error): RestoreState => ({ is: 'failed', error: message });
     setState(await work((progress) => setState({ is: 'busy', progress })).catch(failed));
   };
   const compare = () =>
-    run(async (tell) => ({ is: 'compared', comparison: await get(`db/compare?${target}`, { signal: left.signal }, tell) }));
+    run(async (onProgress) => ({ is: 'compared', comparison: await get(`db/compare?${target}`, { signal: onLeave.signal }, onProgress) }));
   const restore = (path: string) =>
-    run(async (tell) => ({ is: 'done', restored: await get(path.replace(/^\//, ''), { method: 'POST' }, tell) }));
+    run(async (onProgress) => ({ is: 'done', restored: await get(path.replace(/^\//, ''), { method: 'POST' }, onProgress) }));
   const undo = (path: string) => {
-    // The whole database would go back, with what others have written in the meantime.
+    // Restoring a recovery point discards later writes, so it needs a preview and a confirmation.
     const at = new URLSearchParams(path.replace(/.*\?/, '')).get('at');
-    if (at) location.hash = wayTo({ at });
+    if (at) location.hash = restoreUrl({ at });
     else restore(path);
   };
   const begin = useEffectEvent(compare);
   useEffect(() => {
     begin();
-    return () => left.abort();
-  }, [left]);
+    return () => onLeave.abort();
+  }, [onLeave]);
   return (
     <>
       <p>
@@ -98,7 +98,7 @@ export function Restore({ target, write }: Props) {
       <div role="status">
         {state.is === 'busy' && (
           <p>
-            <progress aria-label="Progress" /> {state.progress || 'Looking at the database as it was …'}
+            <progress aria-label="Progress" /> {state.progress || 'Comparing with the recovery point …'}
           </p>
         )}
         {state.is === 'failed' && (
@@ -109,8 +109,8 @@ export function Restore({ target, write }: Props) {
                 Compare again
               </button>
               {write?.before && (
-                <a class="button" href={wayTo({ at: write.before })}>
-                  Go back to the moment before it …
+                <a class="button" href={restoreUrl({ at: write.before })}>
+                  Restore to the point before it …
                 </a>
               )}
             </p>
@@ -118,7 +118,7 @@ export function Restore({ target, write }: Props) {
         )}
         {state.is === 'done' && <Done restored={state.restored} onUndo={undo} />}
       </div>
-      {state.is === 'compared' && <Choice target={target} comparison={state.comparison} onRestore={restore} />}
+      {state.is === 'compared' && <RestoreForm target={target} comparison={state.comparison} onRestore={restore} />}
     </>
   );
 }
@@ -130,7 +130,7 @@ function Done({ restored: { tables, undo }, onUndo }: { restored: Restored; onUn
       <ul>
         {tables.map((table) => (
           <li key={table.name}>
-            <a href={`#/schema/${encodeURIComponent(table.name)}`}>{table.name}</a>: {sum(table, 1)}
+            <a href={`#/schema/${encodeURIComponent(table.name)}`}>{table.name}</a>: {summary(table, 1)}
           </li>
         ))}
       </ul>
@@ -143,30 +143,30 @@ function Done({ restored: { tables, undo }, onUndo }: { restored: Restored; onUn
   );
 }
 
-interface ChoiceProps {
+interface FormProps {
   target: string;
   comparison: Comparison;
   onRestore: (path: string) => void;
 }
 
-/** Shows the comparison, and asks what to take back. */
-function Choice({ target, comparison, onRestore }: ChoiceProps) {
+/** Shows the comparison, and asks what to restore. */
+function RestoreForm({ target, comparison, onRestore }: FormProps) {
   const { time, seconds } = comparison;
   const query = new URLSearchParams(target);
-  const isMoment = query.has('at');
+  const isPoint = query.has('at');
   const changes = ({ added, removed, changed }: Counts) => added + removed + changed > 0;
   const isInSchema = (table: Counts) => comparison.schema.some(({ name }) => name === table.name);
   const tables = comparison.tables.filter((table) => changes(table) || table.kept || isInSchema(table));
-  // At first nothing is chosen: a moment takes back whole tables, with everything that others have written since.
+  // Nothing is preselected, because restoring a table discards all later writes to it.
   const [names, setNames] = useState<string[]>([]);
   const [isWhole, setWhole] = useState(false);
   const [typed, setTyped] = useState('');
-  const chosen = isMoment && !isWhole ? tables.filter(({ name }) => names.includes(name)) : tables;
-  const schema = comparison.schema.filter(({ name }) => !isMoment || isWhole || names.includes(name));
+  const chosen = isPoint && !isWhole ? tables.filter(({ name }) => names.includes(name)) : tables;
+  const schema = comparison.schema.filter(({ name }) => !isPoint || isWhole || names.includes(name));
   const isNothing = !comparison.schema.length && !tables.length;
-  if (isMoment && !isWhole) for (const { name } of chosen) query.append('table', name);
-  const isChosen = isMoment ? isWhole || chosen.length > 0 : !isNothing;
-  const word = !isMoment ? '' : isWhole ? 'database' : chosen.length === 1 ? chosen[0]!.name : `${chosen.length} tables`;
+  if (isPoint && !isWhole) for (const { name } of chosen) query.append('table', name);
+  const isChosen = isPoint ? isWhole || chosen.length > 0 : !isNothing;
+  const confirmation = !isPoint ? '' : isWhole ? 'database' : chosen.length === 1 ? chosen[0]!.name : `${chosen.length} tables`;
   return (
     <form
       onSubmit={(event) => {
@@ -174,16 +174,16 @@ function Choice({ target, comparison, onRestore }: ChoiceProps) {
         onRestore(`db/restore?${query}`);
       }}
     >
-      {isNothing && <p>There is nothing to take back: everything is as it was.</p>}
+      {isNothing && <p>There is nothing to restore: no data differs.</p>}
       {schema.map(({ type, name, change }) => (
         <p key={`${type} ${name} ${change}`}>
-          The {type} <b>{name}</b> {WORDS[change][0]}.
+          The {type} <b>{name}</b> {CHANGE_TEXTS[change][0]}.
         </p>
       ))}
       <ul class="plain">
         {tables.map((table) => (
           <li key={table.name}>
-            {isMoment ? (
+            {isPoint ? (
               <label>
                 <input
                   type="checkbox"
@@ -198,10 +198,10 @@ function Choice({ target, comparison, onRestore }: ChoiceProps) {
             ) : (
               <b>{table.name}</b>
             )}
-            : {sum(table, 0)}
+            : {summary(table, 0)}
           </li>
         ))}
-        {isMoment && (
+        {isPoint && (
           <li>
             <label>
               <input type="checkbox" checked={isWhole} onChange={() => setWhole(!isWhole)} /> The whole database, also its indexes,
@@ -210,19 +210,19 @@ function Choice({ target, comparison, onRestore }: ChoiceProps) {
           </li>
         )}
       </ul>
-      {isMoment && !isNothing && !isChosen && <p>Choose what to take back.</p>}
-      {word && isChosen && (
+      {isPoint && !isNothing && !isChosen && <p>Choose what to restore.</p>}
+      {confirmation && isChosen && (
         <p class="warning">
           <label>
-            {isWhole ? 'The whole database' : 'What you have chosen'} will be as it {time ? `was at ${local(time)}` : 'is in the file'}. What
-            others have written there since is lost. Type <b>{word}</b> to confirm this:{' '}
+            {isWhole ? 'The whole database' : 'Your selection'} will be as it {time ? `was at ${local(time)}` : 'is in the file'}. Later
+            writes to it will be lost. Type <b>{confirmation}</b> to confirm this:{' '}
             <input required autocapitalize="off" value={typed} onInput={(event) => setTyped(event.currentTarget.value)} />
           </label>
         </p>
       )}
       <p class="bar">
-        <button class="main" disabled={!isChosen || typed.trim().toLowerCase() !== word.toLowerCase()}>
-          Take it back
+        <button class="main" disabled={!isChosen || typed.trim().toLowerCase() !== confirmation.toLowerCase()}>
+          {isPoint ? 'Restore' : 'Undo the write'}
         </button>
         {isChosen && <small>This takes about {plural(Math.max(1, Math.round(seconds)), 'second')}, and can be undone.</small>}
       </p>
@@ -234,15 +234,15 @@ function Choice({ target, comparison, onRestore }: ChoiceProps) {
 }
 
 /** Says how many rows of a table change. `tense` is 0 before it, and 1 after. */
-function sum(table: Counts, tense: 0 | 1): string {
-  const changes = (Object.keys(WORDS) as (keyof typeof WORDS)[]).filter((change) => table[change]);
-  const parts = changes.map((change) => `${plural(table[change], 'row')} ${WORDS[change][tense]}`);
+function summary(table: Counts, tense: 0 | 1): string {
+  const changes = (Object.keys(CHANGE_TEXTS) as (keyof typeof CHANGE_TEXTS)[]).filter((change) => table[change]);
+  const parts = changes.map((change) => `${plural(table[change], 'row')} ${CHANGE_TEXTS[change][tense]}`);
   return parts.length ? `${parts.join('. ')}.` : 'no row has changed.';
 }
 
 function Samples({ name, columns, samples }: { name: string; columns: string[]; samples: Sample[] }) {
   if (!samples.length) return null;
-  const rows = samples.map(({ change, row }) => [WORDS[change][0], ...row]);
+  const rows = samples.map(({ change, row }) => [CHANGE_TEXTS[change][0], ...row]);
   const show = (value: Value, column: number, row: Value[]): ComponentChildren => {
     const { change, now } = samples[rows.indexOf(row)]!;
     if (!column) return <span class={`change ${change}`}>{value}</span>;

@@ -22,7 +22,7 @@ export function ResultView({ statement, result }: { statement: string; result: R
             </button>
             <button
               type="button"
-              title="CSV in which no text is a formula. A spreadsheet would run texts that begin with ="
+              title="CSV with formulas escaped, so that a spreadsheet doesn't run texts that begin with ="
               onClick={() => save('result.csv', 'text/csv', csv(columns, values.map((row) => row.map(withoutFormula))))}
             >
               CSV for spreadsheets
@@ -42,7 +42,7 @@ export function ResultView({ statement, result }: { statement: string; result: R
           {changesRows && last_insert_id ? `, last row id ${last_insert_id}` : ''}
           {changesRows && !!rows_affected && (
             <>
-              . <a href="#/past">Take it back …</a>
+              . <a href="#/past">Undo …</a>
             </>
           )}
         </p>
@@ -58,7 +58,7 @@ export function ResultView({ statement, result }: { statement: string; result: R
 
 /** Warns of values that aren't those in the database. */
 export function Converted() {
-  return <p class="warning">Dates and booleans may differ from what is stored: the node that answered is an older one.</p>;
+  return <p class="warning">Dates and booleans may differ from what is stored: the node that answered runs an older version.</p>;
 }
 
 /** Shows the steps of a query plan as a tree. Each has an id, the id of the step that it belongs to, and a text. */
@@ -68,7 +68,7 @@ function Plan({ steps, parent }: { steps: Value[][]; parent: Value }) {
     <ul class="plan">
       {own.map(([id, , , text]) => (
         <li key={String(id)}>
-          {/^SCAN (?!CONSTANT)/.test(String(text)) ? <b title="Reads all rows">{text}</b> : text}
+          {/^SCAN (?!CONSTANT)/.test(String(text)) ? <b title="Full table scan">{text}</b> : text}
           <Plan steps={steps} parent={id!} />
         </li>
       ))}
@@ -76,7 +76,7 @@ function Plan({ steps, parent }: { steps: Value[][]; parent: Value }) {
   ) : null;
 }
 
-/** Offers a text as a file. */
+/** Downloads a text as a file. */
 function save(name: string, type: string, text: string) {
   const link = document.createElement('a');
   link.href = URL.createObjectURL(new Blob([text], { type }));
@@ -85,7 +85,7 @@ function save(name: string, type: string, text: string) {
   URL.revokeObjectURL(link.href);
 }
 
-/** Makes a spreadsheet take a text for a text: see `cell` in `src/base/escape.rs`. */
+/** Escapes a text that a spreadsheet would run as a formula: see `cell` in `src/base/escape.rs`. */
 function withoutFormula(value: Value): Value {
   return typeof value === 'string' && /^[=+\-@\t\r＝＋－＠]/.test(value) ? `'${value}` : value;
 }

@@ -1,5 +1,5 @@
 import { useState } from 'preact/hooks';
-import { literal, look, quote, type Result, rows, run } from './api';
+import { literal, query, quote, type Result, rows, run } from './api';
 import { usePolled } from './hooks';
 import { Converted } from './results';
 import { type Order, Table } from './table';
@@ -20,7 +20,7 @@ interface Details {
 }
 
 /** Number of rows that are shown of a table. */
-const PREVIEW = 100;
+const PREVIEW_ROWS = 100;
 
 /** Shows the tables of the database. `path` is the name of the one that is open. */
 export function Schema({ path }: { path: string }) {
@@ -40,7 +40,7 @@ export function Schema({ path }: { path: string }) {
           )}
         </TableList>
         {open && (
-          <Open
+          <TableDetails
             key={`${open.name} ${changes}`}
             item={open}
             parts={items.filter((item) => item.table === open.name && item !== open)}
@@ -52,20 +52,20 @@ export function Schema({ path }: { path: string }) {
   );
 }
 
-function Open({ item, parts, onChange }: { item: Item; parts: Item[]; onChange: () => void }) {
+function TableDetails({ item, parts, onChange }: { item: Item; parts: Item[]; onChange: () => void }) {
   const [order, setOrder] = useState<Order>();
   const { value: details, error } = usePolled(() => readDetails(item.name, order), 30, JSON.stringify(order));
   const [count, setCount] = useState('');
   const [failure, setFailure] = useState('');
   const report = (error: Error) => setFailure(error.message);
   const drop = async ({ type, name }: Item) => {
-    if (!confirm(`Delete the ${type} ${name}? Without a history, this can't be undone.`)) return;
+    if (!confirm(`Drop the ${type} ${name}? Without point-in-time recovery, this can't be undone.`)) return;
     const [result] = await run([`DROP ${type.toUpperCase()} ${quote(name)}`]);
     if (result?.error) throw new Error(result.error);
     onChange();
   };
   const countRows = async () => {
-    const { results } = await look([`SELECT COUNT(*) FROM ${quote(item.name)}`]);
+    const { results } = await query([`SELECT COUNT(*) FROM ${quote(item.name)}`]);
     setCount(`${Number(rows(results[0])[0]![0]).toLocaleString('en')} rows`);
   };
   return (
@@ -80,7 +80,7 @@ function Open({ item, parts, onChange }: { item: Item; parts: Item[]; onChange: 
         </button>
         <output>{count}</output>
         <button type="button" class="danger" onClick={() => drop(item).catch(report)}>
-          Delete this {item.type}
+          Drop this {item.type}
         </button>
       </p>
       {(failure || error) && <p class="bad">{failure || error}</p>}
@@ -95,15 +95,15 @@ function Open({ item, parts, onChange }: { item: Item; parts: Item[]; onChange: 
             <>
               <pre>{part.sql}</pre>
               <button type="button" class="danger" onClick={() => drop(part).catch(report)}>
-                Delete this {part.type}
+                Drop this {part.type}
               </button>
             </>
           ) : (
-            <p>SQLite made it for a constraint of the table.</p>
+            <p>SQLite created this index for a constraint of the table.</p>
           )}
         </details>
       ))}
-      <h3>First {PREVIEW} rows</h3>
+      <h3>First {PREVIEW_ROWS} rows</h3>
       {details && <ResultTable result={details.preview} sorting={{ order, onSort: setOrder }} />}
     </article>
   );
@@ -121,7 +121,7 @@ function ResultTable({ result, sorting }: { result: Result; sorting?: Parameters
 }
 
 async function readItems(): Promise<Tables<Item> & { items: Item[] }> {
-  const { results, isOwn } = await look([
+  const { results, isLocal } = await query([
     "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE name NOT LIKE 'sqlite\\_%' ESCAPE '\\' " +
       "OR type = 'index' ORDER BY name",
   ]);
@@ -129,7 +129,7 @@ async function readItems(): Promise<Tables<Item> & { items: Item[] }> {
     const [type, name, table, sql] = row.map((value) => String(value ?? ''));
     return { type: type!, name: name!, table: table!, sql: sql! };
   });
-  return { tables: items.filter(({ type }) => type === 'table' || type === 'view'), items, isOwn };
+  return { tables: items.filter(({ type }) => type === 'table' || type === 'view'), items, isLocal };
 }
 
 async function readDetails(name: string, order?: Order): Promise<Details> {
@@ -137,6 +137,6 @@ async function readDetails(name: string, order?: Order): Promise<Details> {
     `SELECT name, type, iif("notnull", 'yes', '') AS "not null", coalesce(dflt_value, '') AS "default", ` +
     `iif(pk, 'yes', '') AS "primary key" FROM pragma_table_xinfo(${literal(name)})`;
   const sorted = order ? ` ORDER BY ${order.column + 1}${order.isUp ? '' : ' DESC'}` : '';
-  const { results } = await look([columns, `SELECT * FROM ${quote(name)}${sorted} LIMIT ${PREVIEW}`]);
+  const { results } = await query([columns, `SELECT * FROM ${quote(name)}${sorted} LIMIT ${PREVIEW_ROWS}`]);
   return { columns: results[0]!, preview: results[1]! };
 }

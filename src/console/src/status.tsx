@@ -5,7 +5,7 @@ import { usePolled, useStored } from './hooks';
 
 type Tree = { [key: string]: Tree } | Tree[] | string | number | boolean | null;
 
-/** Shows everything that a node tells about itself. */
+/** Shows a node's `/status`. */
 export function Status({ members }: { members: Member[] }) {
   const [node, setNode] = useState('');
   const [isRefreshed, setRefreshed] = useStored('refresh', true);
@@ -44,7 +44,7 @@ export function Status({ members }: { members: Member[] }) {
   );
 }
 
-/** Shows a part of the tree. What has parts of its own can be opened. */
+/** Shows a subtree. Objects and arrays can be expanded. */
 function Part({ name, tree }: { name: string; tree: Tree }) {
   if (typeof tree !== 'object' || tree === null) {
     return (

@@ -3,10 +3,10 @@ import { useState } from 'preact/hooks';
 import type { Value } from './api';
 
 /** Number of rows that are shown at first. Browsers are slow with very long tables. */
-const FIRST = 500;
+const INITIAL_ROWS = 500;
 
-/** Number of characters from which on a text may be cut off. */
-const LONG = 50;
+/** Texts with more characters may be truncated. */
+const LONG_TEXT_LENGTH = 50;
 
 /** By which column a table is sorted. */
 export interface Order {
@@ -21,7 +21,7 @@ interface Props {
   rows: Value[][];
   /** Decides how a cell looks. By default it is shown as it is. */
   show?: (value: Value, column: number, row: Value[]) => ComponentChildren;
-  /** If these are only some rows of a table, the caller has to sort them, because others may come first then. */
+  /** Set if `rows` are only a part of a table: then the caller sorts, because other rows may come first. */
   sorting?: { order?: Order; onSort: (order: Order) => void };
 }
 
@@ -37,8 +37,8 @@ export function Table({ columns, notes, rows, show = plain, sorting }: Props) {
     (sorting?.onSort ?? setOwnOrder)({ column, isUp: order?.column !== column || !order.isUp });
   const typical = (column: number) => rows.find((row) => row[column] !== null)?.[column] ?? null;
   const direction = (column: number) => (order?.column !== column ? 'none' : order.isUp ? 'ascending' : 'descending');
-  const shown = isWhole ? sorted : sorted.slice(0, FIRST);
-  const isLong = (value: Value) => typeof value === 'string' && (value.length > LONG || value.includes('\n'));
+  const shown = isWhole ? sorted : sorted.slice(0, INITIAL_ROWS);
+  const isLong = (value: Value) => typeof value === 'string' && (value.length > LONG_TEXT_LENGTH || value.includes('\n'));
   return (
     <>
       <div class={`scroll${hasLines ? ' lines' : ''}`} tabIndex={0} role="group" aria-label="Table">
@@ -75,10 +75,10 @@ export function Table({ columns, notes, rows, show = plain, sorting }: Props) {
       </div>
       {shown.some((row) => row.some(isLong)) && (
         <label class="below">
-          <input type="checkbox" checked={hasLines} onChange={() => setLines(!hasLines)} /> Show long texts whole
+          <input type="checkbox" checked={hasLines} onChange={() => setLines(!hasLines)} /> Show long texts in full
         </label>
       )}
-      {!isWhole && rows.length > FIRST && (
+      {!isWhole && rows.length > INITIAL_ROWS && (
         <button type="button" onClick={() => setWhole(true)}>
           Show all {rows.length.toLocaleString('en')} rows
         </button>

@@ -5,8 +5,8 @@ import type { Polled } from './hooks';
 /** What a node says about the tables of the database. */
 export interface Tables<T> {
   tables: T[];
-  /** Whether there is no leader, so that these are the tables that this node has. */
-  isOwn: boolean;
+  /** Whether these are the node's own tables, because there is no leader. */
+  isLocal: boolean;
 }
 
 interface Props<T> {
@@ -29,7 +29,7 @@ export function TableList<T extends { name: string }>({ polled: { value, error }
         onInput={(event) => setFilter(event.currentTarget.value)}
       />
       {error && <p class="bad">{error}</p>}
-      {value?.isOwn && <p class="warning">There is no leader. These are the tables that this node has.</p>}
+      {value?.isLocal && <p class="warning">There is no leader. These are this node's tables, which may be stale.</p>}
       <ul>
         {found?.map((table) => (
           <li key={table.name}>{children(table)}</li>

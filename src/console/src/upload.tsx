@@ -1,4 +1,4 @@
-/** How far a file is on its way. `sent` goes from 0 to 1. */
+/** The progress of an upload. `sent` goes from 0 to 1. */
 export type Progress = { sent: number } | { done: string; answer?: string } | { error: string };
 
 export function ProgressView({ progress }: { progress?: Progress }) {
@@ -6,7 +6,7 @@ export function ProgressView({ progress }: { progress?: Progress }) {
   return (
     <div role="status">
       {isRunning && <progress value={progress.sent < 1 ? progress.sent : undefined} aria-label="Upload" />}
-      {isRunning && (progress.sent < 1 ? ` ${Math.floor(progress.sent * 100)} % sent` : ' The nodes check the file')}
+      {isRunning && (progress.sent < 1 ? ` ${Math.floor(progress.sent * 100)} % sent` : ' Checking the file …')}
       {progress && 'done' in progress && <p class="good">{progress.done}</p>}
       {progress && 'done' in progress && warnings(progress.answer).map((warning) => <p key={warning} class="warning">{warning}</p>)}
       {progress && 'error' in progress && <p class="bad">{progress.error}</p>}
@@ -14,7 +14,7 @@ export function ProgressView({ progress }: { progress?: Progress }) {
   );
 }
 
-/** Sends a file. `fetch` can't tell how much of it is sent. `answer` is what the node has said to it. */
+/** Uploads a file. It uses XMLHttpRequest, because `fetch` reports no upload progress. */
 export function upload(path: string, type: string, file: Blob, onSent: (part: number) => void): Promise<Progress> {
   return new Promise((resolve) => {
     const request = new XMLHttpRequest();
@@ -22,7 +22,7 @@ export function upload(path: string, type: string, file: Blob, onSent: (part: nu
     request.setRequestHeader('Content-Type', type);
     request.upload.onprogress = ({ loaded, total }) => onSent(loaded / total);
     request.upload.onload = () => onSent(1);
-    request.onerror = () => resolve({ error: 'The connection to this node broke. Look at the data before you try again.' });
+    request.onerror = () => resolve({ error: 'The connection to this node was lost. The upload may have been applied: check the data before you retry.' });
     request.onload = () => {
       const { status, responseText } = request;
       const error = status === 200 ? failure(responseText) : responseText.trim() || `The node answered ${status}.`;
@@ -39,7 +39,7 @@ function failure(answer: string): string | undefined {
   return error ?? results.find((result) => result.error)?.error;
 }
 
-/** Returns what the node has rebuilt in a file of another SQLite version, and the constraints that don't hold here. */
+/** Returns the warnings of a load: what was rebuilt in a file of another SQLite version, and violated constraints. */
 function warnings(answer = ''): string[] {
   return answer.startsWith('{') ? ((JSON.parse(answer) as { warnings?: string[] }).warnings ?? []) : [];
 }

@@ -1,21 +1,21 @@
 import type { Value } from './api';
 import { bytes, plural } from './format';
-import { local, type View, wayTo } from './moment';
+import { local, type QueryTarget, restoreUrl } from './recovery-point';
 import { target, type Write } from './writes';
 
 interface Props {
   write: Write;
   onTable: (table: string) => void;
-  /** Shows the database as it was before it. It is missing if the user may not see that. */
-  onLook?: (view: View) => void;
-  /** Whether the user may take it back. */
-  isOffered: boolean;
+  /** Opens a time-travel query right before the write. It is missing if the user lacks the permission. */
+  onTimeTravel?: (view: QueryTarget) => void;
+  /** Whether the user may undo the write. */
+  mayUndo: boolean;
 }
 
 /** A write in the list, with its buttons. */
-export function Item({ write, onTable, onLook, isOffered }: Props) {
+export function Item({ write, onTable, onTimeTravel, mayUndo }: Props) {
   const { time, before, rows_changed, user, address, tables: names = [] } = write;
-  const wayBack = target(write);
+  const undoTarget = target(write);
   return (
     <li>
       <header>
@@ -31,16 +31,16 @@ export function Item({ write, onTable, onLook, isOffered }: Props) {
           </button>
         ))}
       </header>
-      {before && wayBack && (
+      {before && undoTarget && (
         <span>
-          {isOffered && (
-            <a class="button" href={wayTo(wayBack)}>
-              Take it back …
+          {mayUndo && (
+            <a class="button" href={restoreUrl(undoTarget)}>
+              Undo …
             </a>
           )}
-          {onLook && (
-            <button type="button" onClick={() => onLook({ moment: { at: before, time, isBefore: true }, table: names[0] })}>
-              Look at the database before it
+          {onTimeTravel && (
+            <button type="button" onClick={() => onTimeTravel({ point: { at: before, time, isBefore: true }, table: names[0] })}>
+              Query the database before it
             </button>
           )}
         </span>
@@ -51,20 +51,20 @@ export function Item({ write, onTable, onLook, isOffered }: Props) {
 }
 
 /** Number of characters that are shown of a long write at first. */
-const SHORT = 300;
+const PREVIEW_LENGTH = 300;
 
 /** Shows what a write has done, in SQL if it had some. */
 export function Sql({ write }: { write: Write }) {
   const { kind, statements = [], truncated } = write;
   if (kind === 'load') return <p>A file was loaded{write.bytes ? `, with ${bytes(write.bytes)}` : ''}.</p>;
   if (kind === 'boot') return <p>A file has replaced the whole database.</p>;
-  if (kind === 'vacuum') return <p>VACUUM has made the file smaller. No row has changed.</p>;
+  if (kind === 'vacuum') return <p>VACUUM compacted the database. No row changed.</p>;
   const text = statements.map(({ sql, parameters }) => sql + values(parameters)).join(';\n') + (truncated ? ' …' : '');
-  if (text.length <= SHORT) return <pre>{text}</pre>;
+  if (text.length <= PREVIEW_LENGTH) return <pre>{text}</pre>;
   return (
     <details>
       <summary>
-        <code>{text.slice(0, SHORT)} …</code>
+        <code>{text.slice(0, PREVIEW_LENGTH)} …</code>
       </summary>
       <pre>{text}</pre>
     </details>

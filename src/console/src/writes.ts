@@ -9,25 +9,25 @@ export interface Write {
   address?: string;
   /** The tables that it changes, as far as its SQL names them. */
   tables?: string[];
-  /** It may be unknown for writes before the start of the node. */
+  /** May be unknown for writes from before the node's start. */
   rows_changed?: number;
   failed?: true;
   /** Size of the file that was loaded. */
   bytes?: number;
-  /** The moment right before it, if there is a history. */
+  /** The recovery point right before the write, if it is in the log archive. */
   before?: string;
   statements?: { sql: string; parameters?: Value[] | Record<string, Value> }[];
   /** Whether it is longer than what is shown. */
   truncated?: true;
 }
 
-/** Which writes somebody looks for. Empty texts stand for any. */
-export interface Wish {
+/** Which writes to list. An empty text matches any write. */
+export interface Filter {
   text: string;
   table: string;
   from?: string;
   until?: string;
-  /** Only writes that have changed, or deleted, more rows. Those of which the node doesn't know it are found too. */
+  /** Only writes that changed, or deleted, more rows. Writes with an unknown row count match too. */
   rows: string;
   counted: 'changed' | 'deleted';
 }
@@ -35,27 +35,27 @@ export interface Wish {
 /** What was found so far. */
 export interface Found {
   writes: Write[];
-  /** Where older ones begin, if there may be more. */
+  /** The cursor for older writes, if there may be more. */
   next?: string;
   known_since?: string;
 }
 
-/** Returns what `/db/restore` needs to take a write back, as a query string, if there is a history of it. */
+/** Returns the query string of `/db/restore` that undoes a write, if the write can be undone. */
 export function target({ index, kind, before }: Write): string | undefined {
   if (!before || kind === 'vacuum') return undefined;
-  const line = before.slice(0, before.lastIndexOf('/'));
-  return new URLSearchParams({ write: `${line}/${index}` }).toString();
+  const timeline = before.slice(0, before.lastIndexOf('/'));
+  return new URLSearchParams({ write: `${timeline}/${index}` }).toString();
 }
 
 /** Number of writes after which a search pauses. */
-const ENOUGH = 50;
+const PAGE_SIZE = 50;
 
-/** Looks for writes from the newest to the oldest, behind those of `found`. Calls `onFound` whenever there are more. */
-export async function find(wish: Wish, found: Found, signal: AbortSignal, onFound: (found: Found) => void): Promise<void> {
+/** Searches for writes that are older than those in `found`. Calls `onFound` after each page. */
+export async function find(filter: Filter, found: Found, signal: AbortSignal, onFound: (found: Found) => void): Promise<void> {
   const query = new URLSearchParams();
-  for (const name of ['text', 'table', 'from', 'until'] as const) if (wish[name]) query.set(name, wish[name]);
-  if (wish.rows) query.set(wish.counted, wish.rows);
-  const enough = found.writes.length + ENOUGH;
+  for (const name of ['text', 'table', 'from', 'until'] as const) if (filter[name]) query.set(name, filter[name]);
+  if (filter.rows) query.set(filter.counted, filter.rows);
+  const enough = found.writes.length + PAGE_SIZE;
   do {
     if (found.next) query.set('next', found.next);
     const answer = await get<Found>(`db/log?${query}`, { signal });

@@ -17,9 +17,9 @@ export async function start(program: string): Promise<{ nodes: Node[]; stop: () 
   const directory = mkdtempSync(join(tmpdir(), 'rqlite-console-'));
   const backups = join(directory, 'backups.json');
   const history = { every: '1s' };
-  const place = { dir: join(directory, 'backups'), name: 'shop.sqlite.gz' };
-  writeFileSync(backups, JSON.stringify({ version: 1, type: 'file', interval: '2s', history, sub: place }));
-  const addresses = await Promise.all(['n1', 'n2', 'n3'].map(async (id) => ({ id, http: await free(), raft: await free() })));
+  const location = { dir: join(directory, 'backups'), name: 'shop.sqlite.gz' };
+  writeFileSync(backups, JSON.stringify({ version: 1, type: 'file', interval: '2s', history, sub: location }));
+  const addresses = await Promise.all(['n1', 'n2', 'n3'].map(async (id) => ({ id, http: await freeAddress(), raft: await freeAddress() })));
   const all = addresses.map(({ raft }) => raft).join(',');
   const nodes = addresses.map(({ id, http, raft }) => {
     const flags = ['-node-id', id, '-http-addr', http, '-raft-addr', raft, '-bootstrap-expect', '3', '-join', all];
@@ -41,14 +41,14 @@ export async function start(program: string): Promise<{ nodes: Node[]; stop: () 
 }
 
 /** Starts a single node with these users. The first one may do everything. */
-export async function alone(
+export async function startSingleNode(
   program: string,
   users: { username: string; password: string; perms: string[] }[],
 ): Promise<{ url: string; stop: () => Promise<void> }> {
   const directory = mkdtempSync(join(tmpdir(), 'rqlite-console-'));
   const [file, log] = [join(directory, 'users.json'), openSync(join(directory, 'log'), 'w')];
   writeFileSync(file, JSON.stringify(users));
-  const [http, raft] = [await free(), await free()];
+  const [http, raft] = [await freeAddress(), await freeAddress()];
   const flags = ['-http-addr', http, '-raft-addr', raft, '-auth', file, join(directory, 'data')];
   const node = spawn(program, flags, { stdio: ['ignore', log, log] });
   process.on('exit', () => node.kill('SIGKILL'));
@@ -71,10 +71,10 @@ export async function kill(process: ChildProcess): Promise<void> {
   await ended;
 }
 
-/** Waits until `isSo` returns true, for a minute at most. */
-export async function until(what: string, isSo: () => Promise<unknown>): Promise<void> {
+/** Waits until `condition` returns true, for a minute at most. */
+export async function until(what: string, condition: () => Promise<unknown>): Promise<void> {
   const began = Date.now();
-  while (!(await isSo())) {
+  while (!(await condition())) {
     if (Date.now() - began > 60_000) throw new Error(`waited too long until ${what}`);
     await new Promise((resolve) => setTimeout(resolve, 50));
   }
@@ -91,7 +91,7 @@ export async function execute(url: string, ...statements: unknown[]): Promise<vo
   if (!answer.ok || text.includes('"error"')) throw new Error(text);
 }
 
-async function free(): Promise<string> {
+async function freeAddress(): Promise<string> {
   const server = createServer().listen(0, '127.0.0.1');
   await once(server, 'listening');
   const address = server.address();

@@ -62,9 +62,9 @@ async function run(sql: string): Promise<void> {
   await page.keyboard.press('Control+Enter');
 }
 
-await step('the cluster page shows who leads', async () => {
+await step('the cluster page shows the leader', async () => {
   await page.goto(`${follower.url}/`);
-  await page.getByText(`${leader.id} leads. 3 of 3 voters answer.`).waitFor();
+  await page.getByText(`${leader.id} is the leader. 3 of 3 voters are reachable.`).waitFor();
   assert.equal(await page.getByRole('row').filter({ hasText: 'Follower' }).count(), 2);
   await page.getByText(/^\d+m?s ago$/).first().waitFor();
 });
@@ -109,11 +109,11 @@ await step('a plan is a tree', async () => {
   );
   await page.getByRole('button', { name: 'Plan' }).click();
   await page.getByText('SEARCH orders USING INDEX orders_by_customer').waitFor();
-  await page.getByTitle('Reads all rows').waitFor();
+  await page.getByTitle('Full table scan').waitFor();
   await picture('query');
 });
 
-await step('the schema can be looked at', async () => {
+await step('the schema can be browsed', async () => {
   await open('Schema');
   await page.getByRole('link', { name: 'orders' }).click();
   await page.getByRole('button', { name: 'Count the rows' }).click();
@@ -137,32 +137,32 @@ async function orders(): Promise<Record<string, number>> {
 await step('deleted orders are back within two minutes, and nothing that others write is lost', async () => {
   const before = await orders();
   await execute(follower.url, ['DELETE FROM orders WHERE customer = ?', 1]);
-  let [isOver, written] = [false, 0];
+  let [isDone, written] = [false, 0];
   const others = (async () => {
-    while (!isOver) await execute(leader.url, ['INSERT INTO orders(customer, total) VALUES(2, ?)', ++written]);
+    while (!isDone) await execute(leader.url, ['INSERT INTO orders(customer, total) VALUES(2, ?)', ++written]);
   })();
   others.catch(() => undefined);
-  // From here on, somebody clicks who has read no guide.
+  // These are the clicks of a user who has read no guide.
   const began = Date.now();
   await page.goto(`${follower.url}/`);
-  await open('What happened');
+  await open('Recent writes');
   await page.getByRole('button', { name: 'DELETE' }).click();
   const mistake = page.getByRole('listitem').filter({ hasText: 'DELETE FROM orders' });
   await mistake.getByText(`${before[1]} rows changed`).waitFor();
   await mistake.getByText('from 127.0.0.1').waitFor();
   await page.getByText('INSERT INTO orders').first().waitFor({ state: 'detached' });
   await picture('writes');
-  await mistake.getByRole('link', { name: 'Take it back' }).click();
+  await mistake.getByRole('link', { name: 'Undo' }).click();
   await page.getByText(`${before[1]} rows will come back.`).waitFor();
   await picture('comparison');
-  await page.getByRole('button', { name: 'Take it back' }).click();
+  await page.getByRole('button', { name: 'Undo the write' }).click();
   await page.getByText(`${before[1]} rows came back.`).waitFor();
   assert.ok(Date.now() - began < 120_000, 'it took too long');
-  isOver = true;
+  isDone = true;
   await others;
   assert.deepEqual(await orders(), { ...before, 2: before[2]! + written });
 
-  // The way back has a way back too.
+  // An undo can itself be undone.
   await page.getByRole('button', { name: 'Undo this' }).click();
   await page.getByText(`${before[1]} rows removed.`).waitFor();
   await page.getByRole('button', { name: 'Undo this' }).click();
@@ -170,19 +170,19 @@ await step('deleted orders are back within two minutes, and nothing that others 
   assert.deepEqual(await orders(), { ...before, 2: before[2]! + written });
 });
 
-await step('the database can be looked at as it was, and a table restored', async () => {
+await step('a time-travel query shows old rows, and a table can be restored', async () => {
   await execute(follower.url, 'UPDATE films SET seen = 7');
-  await open('What happened');
+  await open('Recent writes');
   await page.getByRole('searchbox', { name: 'Find in the SQL' }).fill('update films');
   const write = page.getByRole('listitem').filter({ hasText: 'UPDATE films' });
-  await write.getByRole('button', { name: 'Look at the database before it' }).click();
-  await page.getByText('You are looking at the past').waitFor();
+  await write.getByRole('button', { name: 'Query the database before it' }).click();
+  await page.getByText('Time travel').waitFor();
   await page.getByRole('cell', { name: '5', exact: true }).waitFor();
   await run('DELETE FROM films');
   await page.getByText('attempt to change database via query operation').waitFor();
-  await page.getByRole('link', { name: 'Restore it' }).click();
+  await page.getByRole('link', { name: 'Restore to this point' }).click();
   await page.getByRole('checkbox', { name: 'films' }).check();
-  const button = page.getByRole('button', { name: 'Take it back' });
+  const button = page.getByRole('button', { name: 'Restore', exact: true });
   assert.equal(await button.isDisabled(), true);
   await page.getByRole('textbox', { name: 'Type films to confirm' }).fill('films');
   await button.click();
@@ -191,7 +191,7 @@ await step('the database can be looked at as it was, and a table restored', asyn
   await page.getByRole('button', { name: 'Back to now' }).click();
   await run('SELECT seen FROM films');
   await page.getByRole('cell', { name: '5', exact: true }).waitFor();
-  assert.equal(await page.getByText('the past').count(), 0);
+  assert.equal(await page.getByText('Time travel').count(), 0);
 });
 
 await step('the database is compared with its automatic backup', async () => {
@@ -210,7 +210,7 @@ await step('a killed leader is replaced', async () => {
   }
   await picture('cluster');
   await kill(leader.process);
-  await page.getByText(/leads\. 2 of 3 voters answer\. If one more fails, nothing can be written\./).waitFor();
+  await page.getByText(/is the leader\. 2 of 3 voters are reachable\. If one more fails, the quorum is lost\./).waitFor();
   await page.getByRole('row').filter({ hasText: leader.id }).getByText('Unreachable').waitFor();
   await picture('failure');
 });
@@ -230,13 +230,13 @@ await step('a backup can be restored', async () => {
   await page.getByText(`${count.toLocaleString('en')} rows will come back.`).waitFor();
   await page.getByRole('checkbox', { name: 'orders' }).check();
   await page.getByRole('textbox', { name: 'Type orders to confirm' }).fill('orders');
-  await page.getByRole('button', { name: 'Take it back' }).click();
+  await page.getByRole('button', { name: 'Restore', exact: true }).click();
   await page.getByText(`${count.toLocaleString('en')} rows came back.`).waitFor();
 
   await execute(follower.url, 'DELETE FROM orders');
   await open('Backup');
   await page.locator('input[type=file]').setInputFiles({ name: 'shop.sqlite', mimeType: '', buffer: backup });
-  await page.getByRole('button', { name: 'Restore at once' }).click();
+  await page.getByRole('button', { name: 'Restore without comparing' }).click();
   await page.getByText('Done. The cluster has the data of this file.').waitFor();
   await open('Query');
   await run('SELECT count(*) FROM orders');
@@ -250,7 +250,7 @@ await step('a dropped table is imported', async () => {
   await page.getByText('decimal commas').waitFor();
   await picture('import');
   await page.getByRole('button', { name: 'Import 2 rows' }).click();
-  await page.getByText('Done. The table products has 2 rows more.').waitFor();
+  await page.getByText('Done. Imported 2 rows into products.').waitFor();
   await open('Query');
   await run("SELECT price FROM products WHERE name = 'Käse'");
   await page.getByRole('cell', { name: '1.5', exact: true }).waitFor();
@@ -267,7 +267,7 @@ await step('the status of each node can be seen', async () => {
 await step('a phone shows every page without scrolling sideways', async () => {
   await page.setViewportSize({ width: 360, height: 740 });
   await page.getByRole('button', { name: 'Dark' }).click();
-  for (const name of ['Query', 'Schema', 'What happened', 'Backup', 'Status', 'Cluster']) {
+  for (const name of ['Query', 'Schema', 'Recent writes', 'Backup', 'Status', 'Cluster']) {
     await open(name);
     const width = await page.evaluate(() => document.documentElement.scrollWidth);
     assert.equal(width, 360, name);

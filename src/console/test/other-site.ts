@@ -9,12 +9,12 @@ import { once } from 'node:events';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { launch } from './browser.ts';
-import { alone } from './cluster.ts';
+import { startSingleNode } from './cluster.ts';
 
 const [program] = process.argv.slice(2);
 const password = { username: 'admin', password: 'geheim' };
 const reader = { username: 'reader', password: 'lesen' };
-const node = await alone(program!, [
+const node = await startSingleNode(program!, [
   { ...password, perms: ['all'] },
   { ...reader, perms: ['query', 'status', 'ui'] },
 ]);
@@ -36,7 +36,7 @@ const context = await browser.newContext({ httpCredentials: password });
 const page = await context.newPage();
 page.setDefaultTimeout(60_000);
 await page.goto(`${node.url}/console/`);
-await page.getByText(/leads\./).waitFor();
+await page.getByText(/is the leader\./).waitFor();
 
 for (const type of ['text/plain', 'multipart/form-data', 'application/x-www-form-urlencoded']) {
   await page.goto(evil);
@@ -82,7 +82,7 @@ await other.getByText('CREATE TABLE own(v)').waitFor();
 await other.getByText('your user also needs the permission').waitFor();
 await other.getByRole('navigation', { name: 'Pages' }).getByRole('link', { name: 'Query' }).click();
 await other.getByRole('button', { name: 'Run' }).waitFor();
-assert.equal(await other.getByText('The database as it').count(), 0);
+assert.equal(await other.getByText('Recovery point').count(), 0);
 // The first request is sent without a password.
 assert.deepEqual(refused.filter((url) => !url.endsWith('/console/')), []);
 console.log('ok: users are only offered what they may do');

@@ -1,38 +1,38 @@
 import { useState } from 'preact/hooks';
 
-/** A moment at which the database can be looked at. */
-export interface Moment {
-  /** The moment as `at` takes it: a time, or an entry of the log. */
+/** A state of the database that a time-travel query can read. */
+export interface RecoveryPoint {
+  /** The value of the parameter `at`: a time, or a log entry. */
   at: string;
-  /** When it was. */
+  /** The time to show for it. */
   time: string;
-  /** Whether it is the moment right before something was written at this time. */
+  /** Whether it is the state right before the write at `time`. */
   isBefore?: boolean;
 }
 
-/** What the page for queries shows: the database as it is now, or as it was. */
-export interface View {
-  moment?: Moment;
+/** What the query page reads: the current database, or a recovery point. */
+export interface QueryTarget {
+  point?: RecoveryPoint;
   /** The table that is opened at first. */
   table?: string;
 }
 
 /** Choices of the picker, each with its age in minutes. */
-const AGES = { 'was 5 minutes ago': 5, 'was an hour ago': 60, 'was a day ago': 24 * 60 };
+const AGES = { '5 minutes ago': 5, 'an hour ago': 60, 'a day ago': 24 * 60 };
 
-/** Returns the address of the page that takes something back. `target` has the parameters of `/db/restore`. */
-export function wayTo(target: string | { at: string }): string {
+/** Returns the URL of the page for a restore or an undo. `target` has the parameters of `/db/restore`. */
+export function restoreUrl(target: string | { at: string }): string {
   return `#/past/${encodeURIComponent(new URLSearchParams(target).toString())}`;
 }
 
-/** Writes a time for people. The day is left out if it is today. */
+/** Formats a time in the user's time zone, without the date if it is today. */
 export function local(time: string): string {
   const date = new Date(time);
   return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString() : date.toLocaleString();
 }
 
-/** Chooses the moment at which the database is looked at. Without one, that is now. */
-export function MomentPicker({ moment, onPick }: { moment?: Moment; onPick: (moment: Moment) => void }) {
+/** Chooses the recovery point for queries. Without one, they read the current database. */
+export function PointPicker({ point, onPick }: { point?: RecoveryPoint; onPick: (point: RecoveryPoint) => void }) {
   const [isTyping, setTyping] = useState(false);
   const pick = (time: string) => {
     setTyping(false);
@@ -40,42 +40,42 @@ export function MomentPicker({ moment, onPick }: { moment?: Moment; onPick: (mom
   };
   const choose = (minutes: string) =>
     minutes ? pick(new Date(Date.now() - Number(minutes) * 60_000).toISOString()) : setTyping(true);
-  if (moment || isTyping) {
+  if (point || isTyping) {
     return (
       <label onFocusOut={() => setTyping(false)}>
-        The database as it was at <TimeInput isFocused={isTyping} time={moment?.time} onPick={(time) => time && pick(time)} />
+        Recovery point <TimeInput isFocused={isTyping} time={point?.time} onPick={(time) => time && pick(time)} />
       </label>
     );
   }
   return (
     <label>
-      The database as it{' '}
+      Recovery point{' '}
       <select value="now" onChange={(event) => choose(event.currentTarget.value)}>
-        <option value="now">is now</option>
+        <option value="now">now</option>
         {Object.entries(AGES).map(([name, minutes]) => (
           <option key={name} value={minutes}>
             {name}
           </option>
         ))}
-        <option value="">was at …</option>
+        <option value="">another time …</option>
       </select>
     </label>
   );
 }
 
 interface BannerProps {
-  moment: Moment;
-  /** How far the node is with restoring the moment. */
+  point: RecoveryPoint;
+  /** The node's progress in restoring the recovery point. */
   progress: string;
   onEnd: () => void;
 }
 
-/** Says that the page shows the past, and leads out of it. */
-export function Banner({ moment, progress, onEnd }: BannerProps) {
+/** Shows that queries read a recovery point, and offers to leave or restore it. */
+export function Banner({ point, progress, onEnd }: BannerProps) {
   return (
     <div class="banner" role="status">
       <span>
-        You are looking at the past: <b>{moment.isBefore && 'right before the write of '}{local(moment.time)}</b>
+        Time travel: the database as of <b>{point.isBefore && 'right before the write at '}{local(point.time)}</b>
         {progress && (
           <small>
             <progress aria-label="Progress" /> {progress}
@@ -85,8 +85,8 @@ export function Banner({ moment, progress, onEnd }: BannerProps) {
       <button type="button" onClick={onEnd}>
         Back to now
       </button>
-      <a class="button" href={wayTo({ at: moment.at })}>
-        Restore it …
+      <a class="button" href={restoreUrl({ at: point.at })}>
+        Restore to this point …
       </a>
     </div>
   );
@@ -110,14 +110,14 @@ export function TimeInput({ time, isFocused, onPick }: TimeProps) {
       step="1"
       value={time ? inField(time) : ''}
       onChange={({ currentTarget: { validity, value } }) => {
-        // A time that is only typed in part is no value yet.
+        // A partly typed time is no value yet.
         if (!validity.badInput) onPick(value ? new Date(value).toISOString() : undefined);
       }}
     />
   );
 }
 
-/** Writes a time as such a field has it: in the time of the browser, without an offset. */
+/** Formats a time for a `datetime-local` field: in the browser's time zone, without an offset. */
 function inField(time: string): string {
   const date = new Date(time);
   return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);

@@ -1,0 +1,164 @@
+import { useEffect, useRef, useState } from 'preact/hooks';
+import type { MissingPermissions } from './api';
+import { useEffectEvent } from './hooks';
+import { local, TimeInput, type QueryTarget } from './recovery-point';
+import { Restore } from './restore';
+import { Item } from './write';
+import { find, type Found, target, type Filter } from './writes';
+
+const NO_FILTER: Filter = { text: '', table: '', rows: '', counted: 'changed' };
+
+/** Quick filters for the statements behind most mistakes. */
+const QUICK_FILTERS = ['DELETE', 'UPDATE', 'DROP'];
+
+/** Delay between typing and searching. */
+const DEBOUNCE_MS = 250;
+
+interface Props {
+  hidden: boolean;
+  /** What to undo or restore, as a query string of `/db/restore`. If it is empty, the page lists writes. */
+  chosen: string;
+  missing?: MissingPermissions;
+  onTimeTravel: (view: QueryTarget) => void;
+}
+
+/** Lists writes, and undoes them. It stays mounted while another page is shown, and so keeps its results. */
+export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
+  const [filter, setFilter] = useState(NO_FILTER);
+  const [found, setFound] = useState<Found>();
+  const [error, setError] = useState('');
+  const searchRef = useRef<AbortController>(undefined);
+  const [isSearching, setSearching] = useState(false);
+  const isList = !hidden && !chosen && !!missing && !missing['/db/log'];
+
+  const search = async (from: Found) => {
+    searchRef.current?.abort();
+    const { signal } = (searchRef.current = new AbortController());
+    setError('');
+    setSearching(true);
+    await find(filter, from, signal, setFound).catch(({ message }: Error) => signal.aborted || setError(message));
+    if (!signal.aborted) setSearching(false);
+  };
+  const refresh = () => search({ writes: [] });
+  const searchSoon = useEffectEvent(() => {
+    const timer = setTimeout(refresh, found ? DEBOUNCE_MS : 0);
+    return () => {
+      clearTimeout(timer);
+      searchRef.current?.abort();
+    };
+  });
+  // An equal filter starts no new search.
+  const filterKey = JSON.stringify(filter);
+  useEffect(() => (isList ? searchSoon() : undefined), [isList, filterKey]);
+
+  const change = (changes: Partial<Filter>) => setFilter({ ...filter, ...changes });
+  const needed = missing?.['/db/restore'];
+  return (
+    <main hidden={hidden}>
+      <h1>Recent writes</h1>
+      {needed && (
+        <p class="warning">
+          To undo a write, your user also needs the permission{needed.length > 1 && 's'} {needed.join(' and ')}.
+        </p>
+      )}
+      {missing && chosen && !needed && (
+        <Restore key={chosen} target={chosen} write={found?.writes.find((write) => target(write) === chosen)} />
+      )}
+      <div hidden={!isList}>
+        <p>
+          Writes, newest first. If data is wrong or missing, find the write that caused it, and undo it. Later writes are kept.
+        </p>
+        <FilterForm filter={filter} onChange={change} />
+        {found?.writes.some(({ before }) => !before) && <NoArchive />}
+        <ol class="writes" aria-busy={isSearching}>
+          {found?.writes.map((write) => (
+            <Item
+              key={write.index}
+              write={write}
+              onTable={(table) => change({ table })}
+              onTimeTravel={missing?.['/db/query/past'] ? undefined : onTimeTravel}
+              mayUndo={!needed}
+            />
+          ))}
+        </ol>
+        {error && <p class="bad">{error}</p>}
+        <p class="bar" role="status">
+          <button type="button" onClick={refresh}>
+            Refresh
+          </button>
+          {isSearching ? (
+            'Searching …'
+          ) : found?.next ? (
+            <button type="button" onClick={() => search(found)}>
+              Older writes
+            </button>
+          ) : (
+            found?.known_since && `${found.writes.length ? 'No more writes' : 'No matching writes'} since ${local(found.known_since)}.`
+          )}
+        </p>
+      </div>
+    </main>
+  );
+}
+
+function FilterForm({ filter, onChange }: { filter: Filter; onChange: (changes: Partial<Filter>) => void }) {
+  const { text, table, from, until, rows, counted } = filter;
+  return (
+    <form class="bar" role="search" onSubmit={(event) => event.preventDefault()}>
+      <input
+        type="search"
+        placeholder="Find in the SQL"
+        aria-label="Find in the SQL"
+        value={text}
+        onInput={(event) => onChange({ text: event.currentTarget.value })}
+      />
+      {QUICK_FILTERS.map((word) => (
+        <button key={word} type="button" aria-pressed={text === word} onClick={() => onChange({ text: text === word ? '' : word })}>
+          {word}
+        </button>
+      ))}
+      <details open={!!(table || rows || from || until) || matchMedia('(min-width: 40rem)').matches}>
+        <summary>Table, rows and time</summary>
+        <div class="bar">
+          <label>
+            Table <input size={12} value={table} onInput={(event) => onChange({ table: event.currentTarget.value })} />
+          </label>
+          <label>
+            More than{' '}
+            <input
+              type="number"
+              min="0"
+              class="count"
+              value={rows}
+              onInput={(event) => onChange({ rows: event.currentTarget.value })}
+            />{' '}
+            rows
+          </label>
+          <select
+            aria-label="Which rows count"
+            value={counted}
+            onChange={(event) => onChange({ counted: event.currentTarget.value as Filter['counted'] })}
+          >
+            <option>changed</option>
+            <option>deleted</option>
+          </select>
+          <label>
+            From <TimeInput time={from} onPick={(from) => onChange({ from })} />
+          </label>
+          <label>
+            until <TimeInput time={until} onPick={(until) => onChange({ until })} />
+          </label>
+        </div>
+      </details>
+    </form>
+  );
+}
+
+function NoArchive() {
+  return (
+    <p class="warning">
+      Undo needs point-in-time recovery, which was off for the writes that have no button. To turn it on, set{' '}
+      <code>history</code> in the file of <code>-auto-backup</code>.
+    </p>
+  );
+}
