@@ -14,6 +14,7 @@ use hyper::{StatusCode, Version};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::error::cause;
 use super::params::{self, Params};
 use super::proxy;
 use super::response;
@@ -91,9 +92,8 @@ async fn relay(call: &Call, response: Response) -> Result<Response, Failure> {
     }
     let transfer = call.transfer_permit()?;
     let (head, body) = response.into_parts();
-    let backup = warn_if_slow(call.store()?.spool_backup(body.into_pieces())).await.map_err(|error| {
-        Failure::Internal(format!("cannot store the leader's backup to find its length for HTTP/1.0: {error}"))
-    })?;
+    let spooled = warn_if_slow(call.store()?.spool_backup(body.into_pieces())).await;
+    let backup = spooled.map_err(|error| Failure::Spool(cause(error)))?;
     let size = backup.size;
     Ok(with_length(Response::from_parts(head, Body::from_stream(chunks(backup, transfer))), size))
 }

@@ -315,9 +315,8 @@ mod tests {
     #[test]
     fn a_request_that_grows_too_large_is_refused_while_it_is_parsed() {
         let body = format!("[{}", r#""SELECT 1","#.repeat(10_000));
-        let parsed = super::parse_json(body.as_bytes(), |statements| match statements.size() > 5_000 {
-            true => Err(Error::InvalidRequest),
-            false => Ok(()),
+        let parsed = super::parse_json(body.as_bytes(), |statements| {
+            if statements.size() > 5_000 { Err(Error::InvalidRequest) } else { Ok(()) }
         });
         assert_eq!(parsed, Err(Error::InvalidRequest), "the body was parsed to its invalid end");
     }

@@ -5,7 +5,7 @@ use hyper::StatusCode;
 use serde_json::json;
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::{compare, response};
+use super::response;
 
 pub(crate) const ROUTE: Route = Route {
     path: "/boot",
@@ -30,5 +30,5 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     if warnings.is_empty() {
         return Ok(response::empty(StatusCode::OK));
     }
-    Ok(compare::answer(&call, &json!({"warnings": warnings})))
+    Ok(response::json(&call, &json!({"warnings": warnings})))
 }

@@ -141,10 +141,10 @@ async fn check(
     if request.method() == Method::OPTIONS {
         return Ok(response::empty(StatusCode::OK));
     }
-    let (mut params, path, credentials) = match panics::contain(|| parse(request)) {
-        Ok((Ok(params), Some(path), credentials)) => (params, path, credentials),
-        Ok((Err(error), ..)) => return Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),
-        Ok((_, None, _)) => return Ok(response::empty(StatusCode::BAD_REQUEST)),
+    let Parsed { mut params, path, credentials } = match panics::contain(|| parse(request)) {
+        Ok(Ok(Some(parsed))) => parsed,
+        Ok(Ok(None)) => return Ok(response::empty(StatusCode::BAD_REQUEST)),
+        Ok(Err(error)) => return Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),
         Err(panicked) => return Ok(fail(api, Endpoint::Status, &panicked.into(), Options::default())),
     };
     let Some(route) = routes.iter().find(|route| (route.matches)(&path, &params)) else {
@@ -250,23 +250,31 @@ fn fail(api: &Api, endpoint: Endpoint, failure: &Failure, options: Options) -> R
     response::failed(endpoint, failure, options)
 }
 
-/// Returns what the checks need to know of a request. The path is missing if it isn't UTF-8.
-fn parse(request: &Request) -> (Result<Params, params::Error>, Option<Cow<'_, str>>, Option<Credentials>) {
-    let uri = request.uri();
+/// What the checks need to know of a request.
+struct Parsed<'a> {
+    params: Params,
+    path: Cow<'a, str>,
+    credentials: Option<Credentials>,
+}
+
+/// Returns `None` if the path isn't UTF-8.
+fn parse(request: &Request) -> Result<Option<Parsed<'_>>, params::Error> {
+    let params = Params::parse(request.uri().query().unwrap_or(""))?;
     let credentials = request.headers().get(AUTHORIZATION).and_then(credentials);
-    let path = percent_encoding::percent_decode_str(uri.path()).decode_utf8().ok();
-    (Params::parse(uri.query().unwrap_or("")), path, credentials)
+    let path = percent_encoding::percent_decode_str(request.uri().path()).decode_utf8().ok();
+    Ok(path.map(|path| Parsed { params, path, credentials }))
 }
 
 fn add_headers(api: &Api, response: &mut Response) {
     let headers = response.headers_mut();
-    let with_auth: &[_] = match api.auth.is_on() {
-        true => &[
+    let with_auth: &[_] = if api.auth.is_on() {
+        &[
             ("access-control-allow-headers", "Content-Type, Authorization"),
             ("access-control-allow-credentials", "true"),
             ("www-authenticate", "Basic realm=\"rqlite\""),
-        ],
-        false => &[("access-control-allow-headers", "Content-Type")],
+        ]
+    } else {
+        &[("access-control-allow-headers", "Content-Type")]
     };
     let common = [("x-rqlite-version", RQLITE_VERSION), ("access-control-allow-methods", "OPTIONS, GET, POST")];
     for (name, value) in common.into_iter().chain(with_auth.iter().copied()) {

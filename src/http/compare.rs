@@ -1,19 +1,17 @@
 //! GET /db/compare: previews what a restore or an undo would change.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use futures::future::join;
-use hyper::StatusCode;
+use futures::future::{OptionFuture, join};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::error::cause;
 use super::{params, response, time_travel};
 use rqlite_backup::history::restore::Moment;
-use rqlite_base::go::json_writer::Json;
 use rqlite_base::go::time::rfc3339;
 use rqlite_storage::db::difference::{self, Change, Counts, Difference, Sample, TableDifference};
 use rqlite_storage::db::value;
@@ -39,90 +37,66 @@ pub(crate) const ROUTE: Route = Route {
     }),
 };
 
-/// What the client wants to take back, or the answer if that isn't possible now.
-pub(crate) type Wanted = Result<Step, Response>;
-
 async fn handle(call: Call) -> Result<Response, Failure> {
     if let Some(response) = time_travel::forward(&call, Bytes::new()).await? {
         return Ok(response);
     }
-    let step = match wanted(&call).await? {
-        Ok(step) => step,
-        Err(response) => return Ok(response),
-    };
-    let (permit, began) = (call.transfer_permit()?, Instant::now());
-    let difference = match call.store()?.compare(&step, permit).await? {
-        Ok(difference) => difference,
-        Err(error) => return refused(error),
-    };
-    Ok(answer(&call, &describe(&step.before, &difference, began.elapsed())))
+    let step = requested_step(&call).await?;
+    let permit = call.transfer_permit()?;
+    let began = Instant::now();
+    let difference = call.store()?.compare(&step, permit).await??;
+    Ok(response::json(&call, &describe(&step.before, &difference, began.elapsed())))
 }
 
-/// Finds the states that the client names by `at` or `write`. This node leads.
-pub(crate) async fn wanted(call: &Call) -> Result<Wanted, Failure> {
-    let refuse = |why: &str| Ok(Err(response::plain(StatusCode::BAD_REQUEST, why)));
+/// Restores the databases that the client names by `at` or `write`. Only the leader may call this.
+pub(crate) async fn requested_step(call: &Call) -> Result<Step, Failure> {
+    let refuse = |why: &str| Err(Failure::invalid(why));
     // Without `table`, everything is restored. So a parameter that is misspelt or empty must not be ignored.
     if let Some(why) = call.uri.query().and_then(|query| params::check_strictly(query, PARAMETERS)) {
         return refuse(&why);
     }
     let tables = call.params.named_tables.clone();
     let (before, after) = match (&call.params.at, &call.params.write) {
-        (Some(at), None) => match time_travel::parse_point(call, at) {
-            Ok(moment) => (moment, None),
-            Err(why) => return refuse(&why),
-        },
+        (Some(at), None) => (time_travel::parse_point(call, at)?, None),
         (None, Some(_)) if !tables.is_empty() => return refuse("write and table exclude each other"),
         (None, Some(write)) => {
             let end = call.store()?.applied_end();
-            // An older line is named as in `before` of /db/log.
-            let (line, index) = write.split_once('/').unwrap_or((&end.line, write));
+            // A write of an older timeline is TIMELINE/INDEX, like `before` in /db/log.
+            let (timeline, index) = write.split_once('/').unwrap_or((&end.line, write));
             let index = match index.parse::<u64>() {
-                Ok(index) if index > 0 && (line != end.line || index < end.next) => index,
+                Ok(index) if index > 0 && (timeline != end.line || index < end.next) => index,
                 Ok(_) => return refuse(&format!("write: there is no entry {index} in the log")),
                 Err(_) => return refuse("write must be the index of a write, as in /db/log"),
             };
-            let entry = |index| Moment::Entry { line: line.into(), index };
+            let entry = |index| Moment::Entry { line: timeline.into(), index };
             (entry(index - 1), Some(entry(index)))
         }
         _ => return refuse("either at or write must say what to restore"),
     };
-    let after = async {
-        match after {
-            Some(after) => Ok::<_, Failure>(time_travel::database_at(call, after).await?.map(Some)),
-            None => Ok(Ok(None)),
-        }
-    };
+    let after = OptionFuture::from(after.map(|after| time_travel::database_at(call, after)));
     let (before, after) = join(time_travel::database_at(call, before), after).await;
-    Ok(match (before?, after?) {
-        (Ok(before), Ok(after)) => Ok(Step { before, after, tables }),
-        (Err(response), _) | (_, Err(response)) => Err(response),
-    })
+    Ok(Step { before: before?, after: after.transpose()?, tables })
 }
 
-/// Answers that there is nothing to show, or that nothing was done.
-pub(crate) fn refused(error: difference::Error) -> Result<Response, Failure> {
-    match error {
-        difference::Error::Refused(why) => Ok(response::plain(StatusCode::BAD_REQUEST, &why)),
-        error => Err(Failure::Internal(error.to_string())),
+impl From<difference::Error> for Failure {
+    fn from(error: difference::Error) -> Self {
+        match error {
+            difference::Error::Refused(_) => Failure::invalid(error),
+            error => Failure::Internal(cause(error)),
+        }
     }
-}
-
-pub(crate) fn answer(call: &Call, value: &Value) -> Response {
-    let mut json = Json::new(call.params.results.pretty);
-    json.value(value);
-    response::ok(response::JSON, json.take())
 }
 
 pub(crate) fn counts(name: &str, Counts { added, removed, changed, kept }: &Counts) -> Value {
     json!({"name": name, "added": added, "removed": removed, "changed": changed, "kept": kept})
 }
 
-fn describe(before: &Arc<PastDatabase>, difference: &Difference, took: Duration) -> Value {
-    let moment = &before.moment;
+fn describe(before: &PastDatabase, difference: &Difference, took: Duration) -> Value {
+    let point = &before.moment;
     let schema = difference.schema.iter();
     json!({
-        "at": moment.name(),
-        "time": moment.time.map(|time| rfc3339(Some(time))),
+        "at": point.name(),
+        "time": point.time.map(|time| rfc3339(Some(time))),
         // A restore compares again, which takes most of its time.
         "seconds": took.as_secs_f64().ceil() as u64,
         "schema": schema.map(|(change, kind, name)| json!({"type": kind, "name": name, "change": change_name(*change)})).collect::<Vec<_>>(),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -70,10 +70,7 @@ pub(crate) struct Idle {
 }
 
 /// Marks a connection as busy until this value is dropped.
-struct Busy {
-    all: Arc<Connections>,
-    activity: Arc<Activity>,
-}
+struct Busy(Idle);
 
 impl Connections {
     /// Allows `limit` connections at the same time.
@@ -91,7 +88,7 @@ impl Connections {
     pub(crate) async fn admit(self: &Arc<Self>) -> Connection {
         loop {
             {
-                let mut open = self.open();
+                let mut open = self.open.lock();
                 if open.len() < self.limit {
                     let number = self.next_number();
                     let activity = Arc::new(Activity { phase: AtomicU64::new(number), task: OnceLock::new() });
@@ -103,10 +100,6 @@ impl Connections {
             // An evicted connection frees its slot soon. If all were busy, one may be idle at the next try.
             let _ = timeout(POLL_INTERVAL, self.closed.notified()).await;
         }
-    }
-
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Activity>>> {
-        self.open.lock()
     }
 
     fn next_number(&self) -> u64 {
@@ -188,7 +181,7 @@ impl Connection {
     where
         F: Future<Output = Response>,
     {
-        let busy = self.activity.begin().then(|| Busy { all: self.all.clone(), activity: self.activity.clone() });
+        let busy = self.activity.begin().then(|| Busy(self.idle()));
         async move {
             let Some(busy) = busy else {
                 // The connection's task is about to be aborted, so the request must not start.
@@ -206,7 +199,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.all.open().remove(&self.number);
+        self.all.open.lock().remove(&self.number);
         self.all.closed.notify_one();
     }
 }
@@ -225,7 +218,7 @@ impl Idle {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        self.activity.end(self.all.next_number());
+        self.0.activity.end(self.0.all.next_number());
     }
 }
 
@@ -389,13 +382,13 @@ mod tests {
         assert!(tasks[0].1.begin());
         // Two requests at once, as with HTTP/2.
         assert!(tasks[1].1.begin() && tasks[1].1.begin());
-        drop(Busy { all: all.clone(), activity: tasks[1].1.clone() });
+        drop(Busy(Idle { all: all.clone(), activity: tasks[1].1.clone() }));
         assert!(tasks[1].1.is_busy());
         // While a request only waits for its client, the connection counts as idle.
         let idle = Idle { all: all.clone(), activity: tasks[1].1.clone() };
         idle.during(async { assert!(!tasks[1].1.is_busy()) }).await;
         assert!(tasks[1].1.is_busy());
-        drop(Busy { all: all.clone(), activity: tasks[1].1.clone() });
+        drop(Busy(Idle { all: all.clone(), activity: tasks[1].1.clone() }));
         assert!(!tasks[1].1.is_busy());
         let fourth = all.admit().await;
         assert!(tasks[2].0.is_finished() && !tasks[0].0.is_finished() && !tasks[1].0.is_finished());

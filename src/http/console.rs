@@ -2,15 +2,11 @@
 //! from `src/console`.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
+use hyper::StatusCode;
 use hyper::header::{
-    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, ETAG, HeaderValue, IF_NONE_MATCH,
-    LOCATION,
+    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION,
 };
-use hyper::{HeaderMap, StatusCode};
 use serde_json::json;
 
 use super::api::{Call, Endpoint, Failure, Method, Permission, Response, Route};
@@ -47,15 +43,15 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         return Ok(response::plain(StatusCode::NOT_FOUND, "404 page not found"));
     };
     let tag = format!("\"{:08x}\"", crc32c::crc32c(content));
-    let has = |name, value: &str| header_contains(&call.headers, name, value);
-    let mut response = match has(IF_NONE_MATCH, &tag) {
-        true => response::empty(StatusCode::NOT_MODIFIED),
-        false if has(ACCEPT_ENCODING, "gzip") => {
-            let mut response = response::ok(content_type, compress(content));
-            response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            response
-        }
-        false => response::ok(content_type, *content),
+    let has = |name, value: &str| {
+        call.headers.get(name).and_then(|header| header.to_str().ok()).is_some_and(|header| header.contains(value))
+    };
+    let mut response = if has(IF_NONE_MATCH, &tag) {
+        response::empty(StatusCode::NOT_MODIFIED)
+    } else if has(ACCEPT_ENCODING, "gzip") {
+        response::gzipped(content_type, content)
+    } else {
+        response::ok(content_type, *content)
     };
     let headers = response.headers_mut();
     headers.insert(ETAG, HeaderValue::try_from(tag).expect("the tag is ASCII"));
@@ -99,14 +95,4 @@ pub(crate) async fn add_slash(_: Call) -> Result<Response, Failure> {
     let mut response = response::empty(StatusCode::MOVED_PERMANENTLY);
     response.headers_mut().insert(LOCATION, HeaderValue::from_static("/console/"));
     Ok(response)
-}
-
-fn header_contains(headers: &HeaderMap, name: hyper::header::HeaderName, value: &str) -> bool {
-    headers.get(name).and_then(|header| header.to_str().ok()).is_some_and(|header| header.contains(value))
-}
-
-/// Compresses a small content with gzip.
-pub(crate) fn compress(content: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(content).and_then(|()| encoder.finish()).expect("writing to memory can't fail")
 }

@@ -4,36 +4,42 @@
 //! as in rqlite, the client gets `0001-01-01T00:00:00Z` for a text that isn't a valid date, and doesn't see the text
 //! itself.
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
 
 /// Go's zero time.
-const NEVER: &str = "0001-01-01T00:00:00Z";
+const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
+
+/// A time that RFC 3339 can't express. The texts are Go's.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("Time.MarshalText: year outside of range [0,9999]")]
+    Year,
+    #[error("Time.MarshalText: timezone hour outside of range [0,23]")]
+    Zone,
+}
 
 /// Converts a text of a date column.
 ///
-/// Errors: a message for the client, if RFC 3339 can't express the time zone.
 /// Source: go-sqlite3 `SQLiteTimestampFormats`, Go `time.Parse`.
-pub fn of_text(text: &[u8]) -> Result<String, String> {
+pub fn of_text(text: &[u8]) -> Result<String, Error> {
     let text = text.strip_suffix(b"Z").unwrap_or(text);
     match std::str::from_utf8(text).ok().and_then(parse) {
         Some((time, zone)) => format(time, zone),
-        None => Ok(NEVER.to_string()),
+        None => Ok(ZERO_TIME.to_string()),
     }
 }
 
 /// Converts an integer of a date column: seconds since 1970, or milliseconds if the number is too large for seconds.
-///
-/// Errors: a message for the client, if RFC 3339 can't express the year.
-pub(crate) fn of_integer(unix: i64) -> Result<String, String> {
+pub(crate) fn of_integer(unix: i64) -> Result<String, Error> {
     const SECONDS_MAX: i64 = 1_000_000_000_000;
     let time = if (-SECONDS_MAX..=SECONDS_MAX).contains(&unix) {
         DateTime::from_timestamp_secs(unix)
     } else {
         DateTime::from_timestamp_millis(unix)
     };
-    time.map_or_else(year_out_of_range, |time| format(time.naive_utc(), Zone::default()))
+    format(time.ok_or(Error::Year)?.naive_utc(), Zone::default())
 }
 
 /// Offset from UTC, as written in the text.
@@ -125,14 +131,14 @@ fn is_digits(text: &str) -> bool {
 }
 
 /// Formats a time as RFC 3339, without trailing zeros in the fraction.
-fn format(time: NaiveDateTime, zone: Zone) -> Result<String, String> {
+fn format(time: NaiveDateTime, zone: Zone) -> Result<String, Error> {
     if !(0..=9999).contains(&time.year()) {
-        return year_out_of_range();
+        return Err(Error::Year);
     }
     // Go accepts 60 minutes in a time zone and counts them as an hour, so 23:60 is 24 hours.
     let zone = Zone { hours: zone.hours + zone.minutes / 60, minutes: zone.minutes % 60, ..zone };
     if zone.hours > 23 {
-        return Err("Time.MarshalText: timezone hour outside of range [0,23]".to_string());
+        return Err(Error::Zone);
     }
 
     let mut text = time.format("%Y-%m-%dT%H:%M:%S").to_string();
@@ -140,13 +146,7 @@ fn format(time: NaiveDateTime, zone: Zone) -> Result<String, String> {
         let digits = format!(".{:09}", time.nanosecond());
         text.push_str(digits.trim_end_matches('0'));
     }
-    // Writing to a string can't fail.
-    let _ = write!(text, "{zone}");
-    Ok(text)
-}
-
-fn year_out_of_range() -> Result<String, String> {
-    Err("Time.MarshalText: year outside of range [0,9999]".to_string())
+    Ok(format!("{text}{zone}"))
 }
 
 #[cfg(test)]
@@ -218,12 +218,12 @@ mod tests {
 
         #[track_caller]
         fn check(unix: i64, want: &str) {
-            assert_eq!(of_integer(unix).unwrap_or_else(|error| error), want);
+            assert_eq!(of_integer(unix).unwrap_or_else(|error| error.to_string()), want);
         }
     }
 
     #[track_caller]
     fn check(text: &str, want: &str) {
-        assert_eq!(of_text(text.as_bytes()).unwrap_or_else(|error| error), want, "{text}");
+        assert_eq!(of_text(text.as_bytes()).unwrap_or_else(|error| error.to_string()), want, "{text}");
     }
 }

@@ -1,7 +1,5 @@
 //! GET /debug/vars: all counters, in the format of Go's `expvar` package.
 
-use std::fmt::Write;
-
 use serde_json::json;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Permission, Response, Route};
@@ -43,12 +41,6 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     vars.sort();
     vars.retain(|(key, _)| call.params.key.as_deref().is_none_or(|wanted| wanted == *key));
 
-    let mut text = String::from("{\n");
-    for (n, (key, value)) in vars.iter().enumerate() {
-        let comma = if n == 0 { "" } else { ",\n" };
-        // Writing to a string can't fail.
-        let _ = write!(text, "{comma}\"{key}\": {value}");
-    }
-    text.push_str("\n}\n");
-    Ok(response::ok(response::JSON, text))
+    let lines: Vec<_> = vars.iter().map(|(key, value)| format!("\"{key}\": {value}")).collect();
+    Ok(response::ok(response::JSON, format!("{{\n{}\n}}\n", lines.join(",\n"))))
 }

@@ -2,6 +2,9 @@
 //!
 //! rqlite answers the same error differently at different endpoints, so the response depends on both.
 
+use std::error::Error;
+use std::sync::Arc;
+
 use crate::{body, params};
 use rqlite_base::panics::Panicked;
 
@@ -35,13 +38,24 @@ impl Endpoint {
     }
 }
 
+/// The error behind a [`Failure`]. It is shared, because the retries of a COMMIT get the same failure.
+pub(crate) type Cause = Arc<dyn Error + Send + Sync>;
+
+/// Converts an error, or a message for the client, into a [`Cause`].
+pub(crate) fn cause(error: impl Into<Box<dyn Error + Send + Sync>>) -> Cause {
+    error.into().into()
+}
+
 /// Why a request failed. Errors of other modules are converted into this type.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Failure {
     #[error(transparent)]
     Params(#[from] params::Error),
     #[error(transparent)]
     Body(#[from] body::Error),
+    /// A parameter or an uploaded file that the endpoint can't use.
+    #[error("{0}")]
+    Invalid(#[source] Cause),
     #[error("query not specified")]
     QueryNotSpecified,
     #[error("request too large")]
@@ -66,7 +80,7 @@ pub(crate) enum Failure {
     LeaderNotFound,
     /// The leader couldn't be reached, or failed to answer.
     #[error("{0}")]
-    Transport(String),
+    Transport(#[source] Cause),
     /// The client asked for the state of a node that isn't in the cluster.
     #[error("no node has the id {0}")]
     NoSuchNode(String),
@@ -85,12 +99,18 @@ pub(crate) enum Failure {
     NotOpen,
     #[error("store not ready")]
     NotReady,
+    /// The operation may still have been done.
+    #[error("node is stopping")]
+    Stopping,
 
     #[error("disallowed pragma")]
     DisallowedPragma,
     /// SQLite's message for a request that failed as a whole, for example because its COMMIT failed.
     #[error("{0}")]
-    Sql(String),
+    Sql(#[source] Cause),
+    /// An interactive transaction has a conflict, was lost, or can't begin yet.
+    #[error("{0}")]
+    Transaction(#[source] Cause),
 
     #[error("queue wait timeout")]
     QueueWaitTimeout,
@@ -105,6 +125,15 @@ pub(crate) enum Failure {
     /// A backup waited for a load to end, but that took too long.
     #[error("load in progress")]
     BackupBlockedByLoad,
+    #[error("cannot store the leader's backup to find its length for HTTP/1.0: {0}")]
+    Spool(#[source] Cause),
+    #[error("cannot read the backup: {0}")]
+    Download(#[source] Cause),
+    #[error("cannot read the log archive: {0}")]
+    Archive(#[source] Cause),
+    /// The database at a recovery point isn't available yet.
+    #[error("{0}")]
+    RetryLater(#[source] Cause),
 
     #[error("load already in progress")]
     LoadInProgress,
@@ -124,16 +153,23 @@ pub(crate) enum Failure {
     #[error("not single-node")]
     NotSingleNode,
 
-    /// `/leader`: the body isn't valid JSON.
     #[error("invalid JSON: {0}")]
-    InvalidJson(String),
+    InvalidJson(#[source] Cause),
+    #[error("stepdown: {0}")]
+    Stepdown(#[source] Cause),
 
     /// A bug: there was a panic while the request was parsed, or its response rendered.
     #[error("internal error")]
     Panicked,
     /// Any other error.
     #[error("{0}")]
-    Internal(String),
+    Internal(#[source] Cause),
+}
+
+impl Failure {
+    pub(crate) fn invalid(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::Invalid(cause(error))
+    }
 }
 
 impl From<Panicked> for Failure {
@@ -161,7 +197,7 @@ pub(crate) enum Reply {
 pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
     use Failure as F;
     match failure {
-        F::Params(_) | F::Body(_) | F::QueryNotSpecified => plain(400, failure.to_string()),
+        F::Params(_) | F::Body(_) | F::Invalid(_) | F::QueryNotSpecified => plain(400, failure.to_string()),
         F::InvalidSqlite(_) | F::BootNotSqlite | F::InvalidJson(_) => plain(400, failure.to_string()),
         F::Unauthorized => plain(401, format!("remote {} not authorized", operation(endpoint))),
         F::NoSuchNode(_) => plain(404, failure.to_string()),
@@ -171,11 +207,13 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
 
         F::RedirectTargetUnknown | F::InvalidBackupFormat | F::Internal(_) => plain(500, failure.to_string()),
         F::Panicked | F::DiskTooSmall { .. } | F::LoadOutcomeUnknown(_) => plain(500, failure.to_string()),
+        F::Stopping | F::Spool(_) | F::Download(_) | F::Archive(_) | F::Stepdown(_) => plain(500, failure.to_string()),
         F::LeaderNotFound | F::TooBusy | F::LoadInProgress => plain(503, failure.to_string()),
         F::NotSingleNode | F::BootTooShort | F::OtherLeader(_) => plain(503, failure.to_string()),
         // rqlite answers with status 200, which some clients take for success: they lose writes, and see no rows.
         F::NotOpen | F::NotReady if endpoint.needs_store() => plain(503, failure.to_string()),
         F::BackupBlockedByLoad => Reply::Plain { status: 503, text: failure.to_string(), retry_after_secs: Some(1) },
+        F::RetryLater(_) => Reply::Plain { status: 503, text: failure.to_string(), retry_after_secs: Some(5) },
         F::DiskLow => plain(507, failure.to_string()),
 
         F::Transport(_)
@@ -186,7 +224,8 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
         | F::NotOpen
         | F::NotReady
         | F::DisallowedPragma
-        | F::Sql(_) => answer_request_error(endpoint, failure),
+        | F::Sql(_)
+        | F::Transaction(_) => answer_request_error(endpoint, failure),
     }
 }
 
@@ -196,8 +235,8 @@ fn answer_request_error(endpoint: Endpoint, failure: &Failure) -> Reply {
     match (endpoint, failure) {
         (E::Execute | E::Query | E::Request | E::Sql, _) => Reply::Envelope(failure.to_string()),
         (E::Queue | E::Load, Failure::DisallowedPragma) => Reply::Envelope(failure.to_string()),
-        // Only the load of a text fails with an error of SQL.
-        (E::Load, Failure::Sql(_)) => Reply::Envelope(failure.to_string()),
+        // Only a load of SQL text can fail with an SQL error.
+        (E::Load, Failure::Sql(_) | Failure::Transaction(_)) => Reply::Envelope(failure.to_string()),
         (E::Load, Failure::Transport(why)) => plain(500, format!("remote node failed to load: {why}")),
         (E::Leader, Failure::NotOpen) => plain(503, format!("stepdown: {failure}")),
         (E::Status, Failure::NotOpen) => plain(503, format!("store nodes: {failure}")),
@@ -229,7 +268,7 @@ fn plain(status: u16, text: String) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use super::{Endpoint, Failure, Reply, answer};
+    use super::{Endpoint, Failure, Reply, answer, cause};
     use crate::{body, params};
 
     const ENDPOINTS: [Endpoint; 13] = [
@@ -249,14 +288,15 @@ mod tests {
     ];
 
     #[test]
-    fn s06_every_failure_at_every_endpoint() {
+    fn s06_the_whole_map() {
         let failures = [
             Failure::Params(params::Error::Duration("timeout")),
             Failure::Body(body::Error::InvalidJson),
+            Failure::invalid("why"),
             Failure::QueryNotSpecified,
             Failure::InvalidSqlite("file is not a database".into()),
             Failure::BootNotSqlite,
-            Failure::InvalidJson("why".into()),
+            Failure::InvalidJson(cause("why")),
             Failure::NoSuchNode("n9".into()),
             Failure::QueueWaitTimeout,
             Failure::BodyTimeout,
@@ -265,7 +305,11 @@ mod tests {
             Failure::RedirectTargetUnknown,
             Failure::InvalidBackupFormat,
             Failure::Panicked,
-            Failure::Internal("why".into()),
+            Failure::Internal(cause("why")),
+            Failure::Stopping,
+            Failure::Stepdown(cause("why")),
+            Failure::Archive(cause("why")),
+            Failure::RetryLater(cause("why")),
             Failure::DiskTooSmall { need: 2, free: 1 },
             Failure::LoadOutcomeUnknown("why".into()),
             Failure::LeaderNotFound,
@@ -275,7 +319,7 @@ mod tests {
             Failure::BootTooShort,
             Failure::BackupBlockedByLoad,
             Failure::DiskLow,
-            Failure::Transport("read protobuf length: EOF".into()),
+            Failure::Transport(cause("read protobuf length: EOF")),
             Failure::NotLeader,
             Failure::LeadershipLost,
             Failure::EnqueueTimeout,
@@ -283,11 +327,12 @@ mod tests {
             Failure::NotOpen,
             Failure::NotReady,
             Failure::DisallowedPragma,
-            Failure::Sql("cannot commit - no transaction is active".into()),
+            Failure::Sql(cause("cannot commit - no transaction is active")),
         ];
         insta::assert_snapshot!(failures.iter().map(print).collect::<String>(), @r"
         Params | all | 400 timeout is not a valid duration
         Body | all | 400 invalid JSON body
+        Invalid | all | 400 why
         QueryNotSpecified | all | 400 query not specified
         InvalidSqlite | all | 400 invalid SQLite data: file is not a database
         BootNotSqlite | all | 400 invalid SQLite data
@@ -301,6 +346,10 @@ mod tests {
         InvalidBackupFormat | all | 500 invalid backup format
         Panicked | all | 500 internal error
         Internal | all | 500 why
+        Stopping | all | 500 node is stopping
+        Stepdown | all | 500 stepdown: why
+        Archive | all | 500 cannot read the log archive: why
+        RetryLater | all | 503 why (Retry-After: 5)
         DiskTooSmall | all | 500 insufficient disk space: need 2 bytes, 1 free
         LoadOutcomeUnknown | all | 500 load outcome unknown: why
         LeaderNotFound | all | 503 leader not found
@@ -339,6 +388,14 @@ mod tests {
         Sql | Queue Stream Backup Snapshot Leader Remove Status | 500 cannot commit - no transaction is active
         Sql | Boot | 503 cannot commit - no transaction is active
         ");
+    }
+
+    #[test]
+    fn a_failure_keeps_its_cause() {
+        let failure = Failure::from(rqlite_store::Error::ClientGone);
+        let Failure::Internal(cause) = &failure else { panic!("{failure:?}") };
+        assert!(cause.is::<rqlite_store::Error>());
+        assert!(std::error::Error::source(&failure).is_some());
     }
 
     /// Prints one line for each group of endpoints that give the same response.

@@ -6,6 +6,7 @@ use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::error::cause;
 use super::nodes::Node;
 use super::{proxy, receive, response};
 use rqlite_base::go::json_writer::Json;
@@ -14,7 +15,6 @@ use rqlite_store::members;
 
 #[derive(Default, Deserialize)]
 struct Stepdown {
-    #[serde(default)]
     id: Option<String>,
 }
 
@@ -56,26 +56,24 @@ async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
     // Quirk: as in rqlite, a body with any other Content-Type is ignored.
     let is_json = call.headers.get(CONTENT_TYPE).is_some_and(|content_type| content_type == "application/json");
     let is_empty = call.content_length().is_none_or(|length| length == 0);
-    let mut bytes = Bytes::new();
-    let Stepdown { id } = match is_json && !is_empty {
-        true => {
-            let (received, _held) = receive::collect(call, body).await?;
-            bytes = received;
-            serde_json::from_slice(&bytes).map_err(|error| Failure::InvalidJson(error.to_string()))?
-        }
-        false => Stepdown::default(),
+    let (bytes, Stepdown { id }) = if is_json && !is_empty {
+        let (bytes, _held) = receive::collect(call, body).await?;
+        let stepdown = serde_json::from_slice(&bytes).map_err(|error| Failure::InvalidJson(cause(error)))?;
+        (bytes, stepdown)
+    } else {
+        (Bytes::new(), Stepdown::default())
     };
     let id = id.filter(|id| !id.is_empty());
     let members = store.members();
     if let Some(id) = &id {
         let member = members.iter().find(|member| member.id == *id);
-        let member = member.ok_or_else(|| Failure::Internal("stepdown: node not found in cluster".into()))?;
+        let member = member.ok_or_else(|| Failure::Stepdown(cause("node not found in cluster")))?;
         if member.is_leader {
-            return Err(Failure::Internal("stepdown: cannot step down to the current Leader".into()));
+            return Err(Failure::Stepdown(cause("cannot step down to the current Leader")));
         }
         // rqlite accepts a non-voter. It can't be elected, so the old leader is elected again.
         if !member.is_voter {
-            return Err(Failure::Internal("stepdown: cannot step down to a non-voter".into()));
+            return Err(Failure::Stepdown(cause("cannot step down to a non-voter")));
         }
     }
     if !members.iter().any(|member| member.is_leader) {
@@ -97,8 +95,6 @@ async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
     if let Some(response) = proxy::forward(call, bytes).await? {
         return Ok(response);
     }
-    match store.step_down(id.as_deref(), timeout).await {
-        Ok(()) => Ok(response::empty(StatusCode::OK)),
-        Err(error) => Err(Failure::Internal(format!("stepdown: {error}"))),
-    }
+    store.step_down(id.as_deref(), timeout).await.map_err(|error| Failure::Stepdown(cause(error)))?;
+    Ok(response::empty(StatusCode::OK))
 }

@@ -12,19 +12,17 @@ mod redact;
 mod time;
 
 use std::collections::VecDeque;
-use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::StatusCode;
 use tokio::time::Instant;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::error::cause;
 use super::response;
 use page::{Filter, Page};
 use rqlite_backup::history::archiver::{Archiver, has_begun};
 use rqlite_backup::history::writes::Past;
-use rqlite_base::go::json_writer::Json;
 use rqlite_store::history::Archived;
 use rqlite_store::writes::End;
 
@@ -54,17 +52,11 @@ pub(crate) const ROUTE: Route = Route {
 };
 
 async fn handle(call: Call) -> Result<Response, Failure> {
-    let filter = match Filter::parse(&call.params, call.api.world.clock.unix_now()) {
-        Ok(filter) => filter,
-        Err(why) => return Ok(response::plain(StatusCode::BAD_REQUEST, &why)),
-    };
-    let mut held = call.api.memory.reservation();
-    call.api.memory.add(&mut held, MEMORY_BYTES)?;
+    let filter = Filter::parse(&call.params, call.api.world.clock.unix_now())?;
+    let _held = call.api.memory.reserve(MEMORY_BYTES)?;
     // The values may have been deleted from the database since, and their authors are just as private.
     let sees_values = call.has_permission(Permission::History).await?;
-    let mut json = Json::new(call.params.results.pretty);
-    json.value(&find(&call, filter, sees_values).await?.finish());
-    Ok(response::ok(response::JSON, json.take()))
+    Ok(response::json(&call, &find(&call, filter, sees_values).await?.finish()))
 }
 
 /// Searches until the page is full, no entries are left, or the search times out.
@@ -105,19 +97,18 @@ async fn find_in_archive(
     page: &mut Page,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let unreadable = |error: &dyn Display| Failure::Internal(format!("cannot read the log archive: {error}"));
     if !page.should_continue(deadline) {
         return Ok(());
     }
     let archive = Past::open(archiver, cluster_id, &page.timeline, page.end, page.filter.until).await;
-    let mut archive = archive.map_err(|error| unreadable(&error))?;
+    let mut archive = archive.map_err(|error| Failure::Archive(cause(error)))?;
     while page.should_continue(deadline)
-        && let Some(mut segment) = archive.older().await.map_err(|error| unreadable(&error))?
+        && let Some(mut segment) = archive.older().await.map_err(|error| Failure::Archive(cause(error)))?
     {
         page.timeline = archive.line().into();
         // The newest writes come last.
         let (mut found, mut bytes, mut is_truncated, mut time) = (VecDeque::new(), 0, false, None);
-        while let Some(entry) = segment.next().await.map_err(|error| unreadable(&error))? {
+        while let Some(entry) = segment.next().await.map_err(|error| Failure::Archive(cause(error)))? {
             time = time.or_else(|| entry.time());
             if !page.matches(&entry, segment.outcome()) {
                 continue;

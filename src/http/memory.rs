@@ -34,11 +34,17 @@ impl Memory {
         Reservation { free: self.free.clone(), bytes: 0 }
     }
 
+    /// Returns a reservation of `bytes`, or fails like [`Memory::add`].
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation, Failure> {
+        let mut held = self.reservation();
+        self.add(&mut held, bytes)?;
+        Ok(held)
+    }
+
     /// Reserves a quarter of the limit, for work whose need isn't known in advance. Also returns the number of bytes.
     pub(crate) fn quarter(&self) -> Result<(Reservation, usize), Failure> {
-        let (mut held, bytes) = (self.reservation(), self.limit / 4);
-        self.add(&mut held, bytes)?;
-        Ok((held, bytes))
+        let bytes = self.limit / 4;
+        Ok((self.reserve(bytes)?, bytes))
     }
 
     /// Adds `bytes` to a reservation, or fails at once. It never waits, because requests that already hold memory could
@@ -89,9 +95,9 @@ mod tests {
         memory.add(&mut first, 4).unwrap();
         memory.add(&mut first, 4).unwrap();
         let mut second = memory.reservation();
-        assert_eq!(memory.add(&mut second, 3), Err(Failure::TooBusy));
+        assert!(matches!(memory.add(&mut second, 3), Err(Failure::TooBusy)));
         let allocated = memory.reserve_allocated(100);
-        assert_eq!(memory.add(&mut second, 1), Err(Failure::TooBusy));
+        assert!(matches!(memory.add(&mut second, 1), Err(Failure::TooBusy)));
         drop((first, allocated));
         memory.grow(&mut second, 10).unwrap();
         memory.grow(&mut second, 5).unwrap();
@@ -100,6 +106,6 @@ mod tests {
         assert_eq!(memory.quarter().unwrap().1, 2);
         let mut second = memory.reservation();
         memory.grow(&mut second, 10).unwrap();
-        assert_eq!(memory.add(&mut second, 1), Err(Failure::TooLarge));
+        assert!(matches!(memory.add(&mut second, 1), Err(Failure::TooLarge)));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use hyper::HeaderMap;
-use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
+use hyper::header::{ACCEPT, ACCEPT_ENCODING, HeaderValue, VARY};
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
@@ -18,8 +18,8 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::accept::accepted;
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::response;
 use super::state::Api;
-use super::{console, response};
 use rqlite_base::metrics::is_gauge;
 use rqlite_base::version;
 use rqlite_store::members::Lag;
@@ -53,16 +53,12 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         _ => text::encode(&mut body, &registry),
     };
     written.expect("writing to a string can't fail");
-    let compresses = accepted(&call.headers, &ACCEPT_ENCODING).iter().any(|one| one.name == "gzip");
-    let mut response = match compresses {
-        true => response::ok(content_type, console::compress(body.as_bytes())),
-        false => response::ok(content_type, body),
+    let mut response = if accepted(&call.headers, &ACCEPT_ENCODING).iter().any(|one| one.name == "gzip") {
+        response::gzipped(content_type, body.as_bytes())
+    } else {
+        response::ok(content_type, body)
     };
-    let headers = response.headers_mut();
-    headers.insert(VARY, HeaderValue::from_static("accept, accept-encoding"));
-    if compresses {
-        headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    }
+    response.headers_mut().insert(VARY, HeaderValue::from_static("accept, accept-encoding"));
     Ok(response)
 }
 
@@ -114,7 +110,7 @@ fn describe(api: &Api, registry: &mut Registry) {
             ("nodes_equal_index", "Last log entry up to which all nodes had the same results", findings.equal_index),
             (
                 "nodes_inspected_index",
-                "Last log entry at which the database files were compared",
+                "Last log entry at which all nodes had the same database content",
                 findings.inspected_index,
             ),
         ] {
@@ -169,9 +165,10 @@ fn describe(api: &Api, registry: &mut Registry) {
         for (key, value) in counters {
             let name = format!("{map}_{key}").replace('.', "_");
             let help = format!("{map}.{key} in /debug/vars");
-            match is_gauge(key) {
-                true => registry.register(name, help, ConstGauge::new(value)),
-                false => registry.register(name.trim_end_matches("_total"), help, ConstCounter::new(value as u64)),
+            if is_gauge(key) {
+                registry.register(name, help, ConstGauge::new(value));
+            } else {
+                registry.register(name.trim_end_matches("_total"), help, ConstCounter::new(value as u64));
             }
         }
     }

@@ -42,11 +42,8 @@ impl Node {
         let latency = latency.map(|()| began.elapsed().max(std::time::Duration::from_nanos(1)));
         // What the member said about itself when a connection to it was opened.
         let hello = call.api.store().and_then(|store| store.peers().1.get(&member.id));
-        let version = match (is_self, hello) {
-            (true, _) => RQLITE_VERSION.to_string(),
-            (false, Some(hello)) => hello.version,
-            (false, None) => String::new(),
-        };
+        let version =
+            if is_self { RQLITE_VERSION.into() } else { hello.map(|hello| hello.version).unwrap_or_default() };
         let api_url = call.api.store().map_or_else(String::new, |store| store.api_url(&member));
         Self { member, latency, api_url, version }
     }

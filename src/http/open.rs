@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use http_body_util::BodyExt;
-use hyper::StatusCode;
 use serde_json::json;
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::{compare, proxy, response, time_travel};
+use super::error::cause;
+use super::{proxy, response};
 
 pub(crate) const ROUTE: Route = Route {
     path: "/db/open",
@@ -30,21 +30,16 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     if let Some(leader) = proxy::remote_leader(&call)? {
         return proxy::forward_stream(&call, leader, body).await;
     }
-    let refuse = |why: &str| Ok(response::plain(StatusCode::BAD_REQUEST, why));
     let (store, permit, mut json) = (call.store()?, call.transfer_permit()?, json!({}));
     let (copy, warnings) = match (&call.params.backup, call.api.backups()) {
         (None, _) => {
             let encoding = call.params.encoding.clone();
             store.open_upload(body.into_data_stream(), call.content_length(), encoding, permit).await?
         }
-        (Some(_), None) => return refuse("this cluster makes no automatic backups; see -auto-backup"),
+        (Some(_), None) => return Err(Failure::invalid("this cluster makes no automatic backups; see -auto-backup")),
         (Some(name), Some(backups)) => {
-            let downloaded = backups.download(name).await;
-            let backup =
-                match downloaded.map_err(|error| Failure::Internal(format!("cannot read the backup: {error}")))? {
-                    Ok(backup) => backup,
-                    Err(why) => return refuse(&why),
-                };
+            let found = backups.download(name).await.map_err(|error| Failure::Download(cause(error)))?;
+            let backup = found.map_err(Failure::invalid)?;
             json["backup"] = backup.description.into();
             store.open_file(backup.file, backup.time, Arc::new(permit)).await?
         }
@@ -53,8 +48,6 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     if !warnings.is_empty() {
         json["warnings"] = warnings.into();
     }
-    Ok(match call.api.moments.hold(store, copy) {
-        Ok(()) => compare::answer(&call, &json),
-        Err(error) => time_travel::missing(error)?,
-    })
+    call.api.moments.hold(store, copy)?;
+    Ok(response::json(&call, &json))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hyper::header::{CONTENT_LENGTH, HeaderValue};
 
 use super::api::{Body, Call, Response};
-use super::error::{Endpoint, Failure};
+use super::error::{Endpoint, Failure, cause};
 use super::results::SERVED_BY;
 use rqlite_base::metrics::{Counter, Metrics};
 use rqlite_cluster as cluster;
@@ -54,7 +54,7 @@ pub(crate) async fn forward_to_node(call: &Call, node: &str) -> Result<Response,
     let timeout = call.params.timeout.to_std();
     let limit = Patience { connecting: timeout, working: Some(timeout) };
     let response = client.forward(&address, request(call, Body::default()), limit, std::future::pending()).await;
-    Ok(fix_headers(call, response.map_err(|error| Failure::Transport(error.to_string()))?, &address))
+    Ok(fix_headers(call, response.map_err(|error| Failure::Transport(cause(error)))?, &address))
 }
 
 /// Returns the leader to forward the request to, or `None` if this node leads.
@@ -147,7 +147,7 @@ async fn try_send(
                 if !matches!(&error, Error::Peer(error) if error.is_unsent()) {
                     reached("writes: forwarded, then unknown");
                 }
-                return Err(Failure::Transport(error.to_string()));
+                return Err(Failure::Transport(cause(error)));
             }
         }
     }

@@ -34,10 +34,7 @@ pub(crate) const ROUTE: Route = Route {
 };
 
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let Received { statements, bytes, held } = match call.method == Method::GET {
-        true => from_url(&call),
-        false => receive::text_or_json(&call, body).await?,
-    };
+    let Received { statements, bytes, held } = receive(&call, body).await?;
     if is_local(&call) {
         if is_stale(&call) {
             return Err(Failure::StaleRead);
@@ -86,6 +83,11 @@ fn is_local(call: &Call) -> bool {
 pub(crate) fn is_stale(call: &Call) -> bool {
     let freshness = Freshness { most: call.params.freshness.to_std(), is_strict: call.params.freshness_strict };
     call.store().is_ok_and(|store| store.is_stale(freshness))
+}
+
+/// Receives the statements of a read: from the URL with GET, else from the body.
+pub(crate) async fn receive(call: &Call, body: Body) -> Result<Received, Failure> {
+    if call.method == Method::GET { Ok(from_url(call)) } else { receive::text_or_json(call, body).await }
 }
 
 /// Returns the statement in the URL. A missing `q` is an empty statement.

@@ -70,12 +70,12 @@ async fn push(call: &Call, body: Body) -> Result<i64, Failure> {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(error))) => {
                 return Err(match &*error {
-                    Error::Store(error) => Failure::from(error),
+                    Error::Store(inner) => Failure::from_store(inner, error.clone()),
                     Error::Remote(client::Error::Unauthorized) => Failure::Unauthorized,
-                    Error::Remote(error) => Failure::Transport(error.to_string()),
+                    Error::Remote(_) => Failure::Transport(error),
                 });
             }
-            Ok(Err(_)) => return Err(Failure::Internal("node is stopping".into())),
+            Ok(Err(_)) => return Err(Failure::Stopping),
         }
     }
     Ok(sequence_number)

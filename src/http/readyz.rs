@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::response;
+use rqlite_cluster::client;
 use rqlite_cluster::proto::Description;
 use rqlite_store::Store;
 
@@ -36,32 +37,23 @@ pub(crate) const ROUTE: Route = Route {
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let mut lines = vec!["[+]node ok"];
     if call.params.noleader {
-        return text(StatusCode::OK, &lines);
+        return Ok(response::ok(response::TEXT, lines[0]));
     }
-    let store = call.api.store().filter(|store| store.leader().is_some());
-    let Some(store) = store else {
-        lines.push("[+]leader does not exist");
-        let reason = call.api.obstacle.get().map(|why| format!("[+]store not open: {why}"));
-        lines.extend(reason.as_deref());
-        return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
+    let Some(store) = call.api.store().filter(|store| store.leader().is_some()) else {
+        let reason = call.api.obstacle.get().map(|why| format!("\n[+]store not open: {why}"));
+        return not_ready(&lines, &format!("[+]leader does not exist{}", reason.unwrap_or_default()));
     };
     if let Some(why) = call.api.obstacle.get() {
-        let line = format!("[+]store not ready: {why}");
-        lines.push(&line);
-        return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
+        return not_ready(&lines, &format!("[+]store not ready: {why}"));
     }
     let described = match describe(&call, store).await {
         Ok(described) => described,
-        Err(why) => {
-            let line = format!("[+]leader not contactable: {why}");
-            lines.push(&line);
-            return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
-        }
+        Err(error) => return not_ready(&lines, &format!("[+]leader not contactable: {error}")),
     };
     lines.push("[+]leader ok");
     if store.is_distrusted() {
-        lines.push("[+]store not ready: the data of this node differs from that of most voters, and is being replaced");
-        return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
+        let line = "[+]store not ready: the data of this node differs from that of most voters, and is being replaced";
+        return not_ready(&lines, line);
     }
     // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader. While the
     // cluster switches fingerprints, no node can serve them, and a rolling upgrade has to wait: only the old nodes have
@@ -69,25 +61,22 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let is_forwarding = store.is_waiting() && !store.is_leader();
     let is_upgrading = described.is_outvoted && !store.is_able();
     if !(store.is_ready() || is_forwarding) || store.is_recovering() || is_upgrading {
-        lines.push("[+]store not ready");
-        return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
+        return not_ready(&lines, "[+]store not ready");
     }
     lines.push("[+]store ok");
     if call.params.sync {
         let limit = call.params.timeout.to_std();
         let synced = timeout(limit, async { store.catch_up(confirmed_index(&call, store).await, limit).await });
         if synced.await != Ok(true) || store.is_waiting() {
-            lines.push("[+]sync timeout");
-            return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
+            return not_ready(&lines, "[+]sync timeout");
         }
         lines.push("[+]sync ok");
     }
     if !store.can_read().await {
-        lines.push("[+]db not ok: (the database can't be opened, [])");
-        return text(StatusCode::SERVICE_UNAVAILABLE, &lines);
+        return not_ready(&lines, "[+]db not ok: (the database can't be opened, [])");
     }
     lines.push("[+]db ok");
-    text(StatusCode::OK, &lines)
+    Ok(response::ok(response::TEXT, lines.join("\n")))
 }
 
 /// Returns the index of the last acknowledged write, once a leader has confirmed it.
@@ -108,16 +97,16 @@ async fn confirmed_index(call: &Call, store: &Store) -> u64 {
 }
 
 /// Asks the leader about its state.
-pub(crate) async fn describe(call: &Call, store: &Store) -> Result<Description, String> {
+pub(crate) async fn describe(call: &Call, store: &Store) -> Result<Description, client::Error> {
     let leader = store.leader().filter(|leader| leader.id != call.api.config.node_id);
     let (Some(leader), Some(open)) = (leader, call.api.open.get()) else {
         return Ok(Description { commit_index: store.acknowledged_index(), ..Description::default() });
     };
-    open.cluster.describe(&leader.node.raft_addr, call.params.timeout.to_std()).await.map_err(|error| error.to_string())
+    open.cluster.describe(&leader.node.raft_addr, call.params.timeout.to_std()).await
 }
 
-fn text(status: StatusCode, lines: &[&str]) -> Result<Response, Failure> {
-    let mut response = response::ok(response::TEXT, lines.join("\n"));
-    *response.status_mut() = status;
+fn not_ready(passed: &[&str], failed: &str) -> Result<Response, Failure> {
+    let mut response = response::ok(response::TEXT, format!("{}\n{failed}", passed.join("\n")));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     Ok(response)
 }

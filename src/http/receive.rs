@@ -7,7 +7,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 
 use super::api::{Body, Call};
 use super::body;
-use super::error::Failure;
+use super::error::{Failure, cause};
 use super::memory::Reservation;
 use super::pace::TooSlow;
 use rqlite_base::panics::contain;
@@ -69,9 +69,8 @@ pub(crate) async fn collect(call: &Call, mut body: Body) -> Result<(Bytes, Reser
         let Some(frame) = body.frame().await else {
             return Ok((bytes.freeze(), held));
         };
-        let frame = frame.map_err(|error| match error.is::<TooSlow>() {
-            true => Failure::BodyTimeout,
-            false => Failure::Internal(error.to_string()),
+        let frame = frame.map_err(|error| {
+            if error.is::<TooSlow>() { Failure::BodyTimeout } else { Failure::Internal(cause(error)) }
         })?;
         if let Ok(piece) = frame.into_data() {
             if bytes.len() + piece.len() > BODY_MAX {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use hyper::StatusCode;
 
 use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::error::cause;
 use super::results::served_by;
 use super::{proxy, receive, response};
 use rqlite_store::members;
@@ -38,7 +39,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     }
     call.store()?.remove(&id, call.params.timeout.to_std()).await.map_err(|error| match error {
         members::Error::NotLeader => Failure::LeaderNotFound,
-        error => Failure::Internal(error.to_string()),
+        error => Failure::Internal(cause(error)),
     })?;
     let mut response = response::empty(StatusCode::OK);
     served_by(&call, &mut response);

@@ -1,13 +1,19 @@
 //! Builds responses with the same headers and bodies as rqlite's.
 
-use bytes::Bytes;
-use hyper::StatusCode;
-use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
+use std::io::Write;
+use std::sync::Arc;
 
-use super::api::{Body, Response};
-use super::error::{Endpoint, Failure, Reply, answer};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use hyper::StatusCode;
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
+
+use super::api::{Body, Call, Response};
+use super::error::{Cause, Endpoint, Failure, Reply, answer};
 use super::params::Options;
 use super::render::{Broken, Render, Trailer};
+use rqlite_base::go::json_writer::Json;
 use rqlite_store as store;
 
 /// Content-Type of JSON.
@@ -22,6 +28,22 @@ pub(crate) fn ok(content_type: &'static str, body: impl Into<Body>) -> Response 
     let mut response = Response::new(body.into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
+}
+
+/// Builds a 200 with a small body, which is compressed with gzip.
+pub(crate) fn gzipped(content_type: &'static str, body: &[u8]) -> Response {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    let compressed = encoder.write_all(body).and_then(|()| encoder.finish());
+    let mut response = ok(content_type, compressed.expect("writing to memory can't fail"));
+    response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    response
+}
+
+/// Builds a 200 with a JSON body, which is indented if the client asks for `pretty`.
+pub(crate) fn json(call: &Call, value: &serde_json::Value) -> Response {
+    let mut json = Json::new(call.params.results.pretty);
+    json.value(value);
+    ok(JSON, json.take())
 }
 
 /// Builds a response without a body.
@@ -88,9 +110,9 @@ pub(crate) fn finished(body: Result<Bytes, Broken>) -> Result<Response, Failure>
     }
 }
 
-/// Converts errors of the store.
-impl From<&store::Error> for Failure {
-    fn from(error: &store::Error) -> Self {
+impl Failure {
+    /// Classifies an error of the store. `cause` is that error, or a transparent wrapper of it.
+    pub(crate) fn from_store(error: &store::Error, cause: Cause) -> Self {
         use store::Error as E;
         match error {
             E::NotReady => Failure::NotReady,
@@ -109,10 +131,10 @@ impl From<&store::Error> for Failure {
             E::NotLeader => Failure::NotLeader,
             E::NotSingleNode => Failure::NotSingleNode,
             E::LoadUnknown(why) => Failure::LoadOutcomeUnknown(why.clone()),
-            // Clients don't need the reason; it is in the node's log. The operation may still have been done.
-            E::Stopped(_) => Failure::Internal("node is stopping".into()),
-            E::Sql(error) => Failure::Sql(error.message.clone()),
-            E::Conflict | E::TransactionLost(_) | E::TransactionsNotReady => Failure::Sql(error.to_string()),
+            // Clients don't need the reason; it is in the node's log.
+            E::Stopped(_) => Failure::Stopping,
+            E::Sql(error) => Failure::Sql(Arc::new(error.clone())),
+            E::Conflict | E::TransactionLost(_) | E::TransactionsNotReady => Failure::Transaction(cause),
             E::ClientGone
             | E::Changed
             | E::Backup(_)
@@ -121,13 +143,14 @@ impl From<&store::Error> for Failure {
             | E::Start(_)
             | E::Recovery(_)
             | E::InUse { .. }
-            | E::Incomplete { .. } => Failure::Internal(error.to_string()),
+            | E::Incomplete { .. } => Failure::Internal(cause),
         }
     }
 }
 
 impl From<store::Error> for Failure {
     fn from(error: store::Error) -> Self {
-        Failure::from(&error)
+        let error = Arc::new(error);
+        Failure::from_store(&error, error.clone())
     }
 }

@@ -6,8 +6,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::compare::{PARAMETERS, answer, counts, refused, wanted};
-use super::time_travel;
+use super::compare::{PARAMETERS, counts, requested_step};
+use super::{response, time_travel};
 use rqlite_backup::history::archiver::has_begun;
 
 /// Larger restores are loaded as SQL text, not as one log entry.
@@ -36,10 +36,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
     if let Some(response) = time_travel::forward(&call, Bytes::new()).await? {
         return Ok(response);
     }
-    let step = match wanted(&call).await? {
-        Ok(step) => step,
-        Err(response) => return Ok(response),
-    };
+    let step = requested_step(&call).await?;
     let (store, permit) = (call.writer()?, call.transfer_permit()?);
     // Without a log archive, undoing the restore needs a copy of the current database.
     let has_archive = time_travel::has_log_archive(&call) && has_begun(&store.applied_end().line);
@@ -47,9 +44,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
     if !has_archive {
         let present = store.open_present().await?;
         undo_from_copy = Some(format!("/db/restore?at={}{}", present.moment.name(), table_parameters(&step.tables)));
-        if let Err(error) = call.api.moments.hold(&store, present) {
-            return time_travel::missing(error);
-        }
+        call.api.moments.hold(&store, present)?;
     }
     let (index, tables, undo) = if step.after.is_none() && step.tables.is_empty() {
         // The numbers are only for information, so nothing may depend on them.
@@ -58,12 +53,8 @@ async fn handle(call: Call) -> Result<Response, Failure> {
         let tables = difference.tables.into_iter().map(|table| (table.name, table.counts)).collect();
         (Some(index), tables, format!("/db/restore?at={}/{}", store.applied_end().line, index - 1))
     } else {
-        let mut held = call.api.memory.reservation();
-        call.api.memory.add(&mut held, MEMORY_FACTOR * ENTRY_BYTES_MAX)?;
-        let restored = match store.take_back(&step, ENTRY_BYTES_MAX, (permit, held)).await? {
-            Ok(restored) => restored,
-            Err(error) => return refused(error),
-        };
+        let held = call.api.memory.reserve(MEMORY_FACTOR * ENTRY_BYTES_MAX)?;
+        let restored = store.take_back(&step, ENTRY_BYTES_MAX, (permit, held)).await??;
         (restored.index, restored.tables, format!("/db/restore?write={}", restored.index.unwrap_or_default()))
     };
     let tables: Vec<Value> = tables.iter().map(|(name, counted)| counts(name, counted)).collect();
@@ -71,7 +62,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
         Some(index) => json!({"index": index, "tables": tables, "undo": undo_from_copy.unwrap_or(undo)}),
         None => json!({"tables": tables}),
     };
-    Ok(answer(&call, &json))
+    Ok(response::json(&call, &json))
 }
 
 /// Returns a `table` parameter for each table.

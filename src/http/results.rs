@@ -34,8 +34,12 @@ enum ResultSource {
     Executed(Results, Reservation),
 }
 
-/// The results that are left, the rendered part of the response, and whether it is complete.
-type Next = (ResultSource, Render, Progress);
+/// A response between two of its chunks.
+struct Pending {
+    source: ResultSource,
+    render: Render,
+    progress: Progress,
+}
 
 /// Results of a log entry, to be rendered row by row.
 struct Results {
@@ -54,7 +58,7 @@ pub(crate) async fn read(
     let (index, grounds) = (reads.index(), reads.grounds);
     let render = Render::with_slow_log(call.params.results, slow).with_memory(reads.reading.memory.clone());
     let first = ResultSource::Reading(reads.reading, held).next(render).await;
-    if first.1.refusal() == Some(Refusal::Busy) {
+    if first.render.refusal() == Some(Refusal::Busy) {
         return Err(Failure::TooBusy);
     }
     // One check is enough: rows that are read later can't show an older state of the database.
@@ -63,15 +67,14 @@ pub(crate) async fn read(
 }
 
 /// Builds the response, beginning with its first chunk. It shows `raft_index` only if the client asked for that.
-fn respond(call: &Call, first: Next, raft_index: Option<u64>) -> Result<Response, Failure> {
+fn respond(call: &Call, first: Pending, raft_index: Option<u64>) -> Result<Response, Failure> {
     let raft_index = raft_index.filter(|_| call.params.raft_index).unwrap_or(0);
     let began = call.began;
     let trailer = move || Trailer { elapsed: began.elapsed(), raft_index, ..Trailer::default() };
-    let (source, render, progress) = first;
-    let mut response = if progress == Progress::Finished || render.broken().is_some() {
-        response::finished(render.finish(trailer()))?
+    let mut response = if first.is_over() {
+        response::finished(first.render.finish(trailer()))?
     } else {
-        response::ok(response::JSON, Body::from_stream(remaining_chunks(source, render, trailer, call.api.clone())))
+        response::ok(response::JSON, Body::from_stream(remaining_chunks(first, trailer, call.api.clone())))
     };
     served_by(call, &mut response);
     Ok(response)
@@ -108,17 +111,16 @@ pub(crate) fn served_by(call: &Call, response: &mut Response) {
 /// Sends the response chunk by chunk. After an error the connection is closed, so that the client doesn't take the
 /// response for complete.
 fn remaining_chunks(
-    source: ResultSource,
-    render: Render,
+    first: Pending,
     trailer: impl Fn() -> Trailer<'static> + Send + 'static,
     api: Arc<Api>,
 ) -> impl Stream<Item = io::Result<bytes::Bytes>> {
-    stream::unfold(Some((source, render, Progress::Paused)), move |state| {
+    stream::unfold(Some(first), move |state| {
         let (end, api) = (trailer(), api.clone());
         async move {
-            let (source, mut render, progress) = state?;
-            if render.broken().is_some() || progress == Progress::Finished {
-                let last = render.finish(end).map_err(|broken| {
+            let mut pending = state?;
+            if pending.is_over() {
+                let last = pending.render.finish(end).map_err(|broken| {
                     if broken == Broken::Panicked {
                         api.metrics.http.num_panics.increment();
                     }
@@ -126,24 +128,30 @@ fn remaining_chunks(
                 });
                 return Some((last, None));
             }
-            let chunk = render.take();
-            let next = source.next(render).await;
+            let chunk = pending.render.take();
+            let next = pending.source.next(pending.render).await;
             Some((Ok(chunk), Some(next)))
         }
     })
 }
 
+impl Pending {
+    fn is_over(&self) -> bool {
+        self.progress == Progress::Finished || self.render.broken().is_some()
+    }
+}
+
 impl ResultSource {
     /// Renders results until there is enough for a chunk, or nothing is left.
-    async fn next(self, mut render: Render) -> Next {
+    async fn next(self, mut render: Render) -> Pending {
         match self {
             ResultSource::Reading(reading, held) => {
                 let (render, progress) = reading.next(render, CHUNK_BYTES).await;
-                (ResultSource::Reading(reading, held), render, progress)
+                Pending { source: ResultSource::Reading(reading, held), render, progress }
             }
             ResultSource::Executed(mut results, held) => {
                 let progress = results.advance(&mut render);
-                (ResultSource::Executed(results, held), render, progress)
+                Pending { source: ResultSource::Executed(results, held), render, progress }
             }
         }
     }

@@ -26,14 +26,8 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     counters.num_user_snapshots.increment();
     let kept = call.params.trailing_logs.and_then(|kept| u64::try_from(kept).ok()).filter(|kept| *kept > 0);
     let made = async { Ok::<_, Failure>(call.store()?.snapshot(kept).await?) };
-    match made.await {
-        Ok(true) => Ok(response::empty(StatusCode::OK)),
-        Ok(false) => Ok(response::empty(StatusCode::NO_CONTENT)),
-        Err(failure) => {
-            counters.num_user_snapshots_failed.increment();
-            Err(failure)
-        }
-    }
+    let is_made = made.await.inspect_err(|_| counters.num_user_snapshots_failed.increment())?;
+    Ok(response::empty(if is_made { StatusCode::OK } else { StatusCode::NO_CONTENT }))
 }
 
 pub(crate) const REAP: Route = Route {

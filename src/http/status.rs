@@ -234,9 +234,9 @@ fn sorted(tree: Value, ordered: &[&str]) -> Value {
         Value::Object(fields) => {
             let mut fields: Vec<_> = fields.into_iter().collect();
             fields.sort_by(|(one, _), (other, _)| one.cmp(other));
-            let field = |(key, value): (String, Value)| match ordered.contains(&key.as_str()) {
-                true => (key, value),
-                false => (key, sorted(value, ordered)),
+            let field = |(key, value): (String, Value)| {
+                let value = if ordered.contains(&key.as_str()) { value } else { sorted(value, ordered) };
+                (key, value)
             };
             Value::Object(fields.into_iter().map(field).collect())
         }

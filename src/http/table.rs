@@ -26,10 +26,7 @@ pub(crate) const ROUTE: Route = Route {
 };
 
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let options = match options(call.params.options.as_deref().unwrap_or_default()) {
-        Ok(options) => options,
-        Err(error) => return Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),
-    };
+    let options = options(call.params.options.as_deref().unwrap_or_default()).map_err(Failure::invalid)?;
     let action = match call.params.table.clone() {
         Some(table) => Wish::Import(Target { table, texts: texts(call.params.texts.as_deref()) }),
         None => Wish::Preview,
@@ -41,7 +38,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
         Ok(Answer::Sql(text)) => load(call, text).await,
         // The console offers to restore such a file.
         Err(error @ Error::NoTable(_)) => Ok(response::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, &error.to_string())),
-        Err(error) => Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),
+        Err(error) => Err(Failure::invalid(error)),
     }
 }
 

@@ -1,20 +1,17 @@
 //! GET and POST /db/query?at=: time-travel queries.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::StatusCode;
-use hyper::header::{HeaderValue, RETRY_AFTER};
 
 use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
+use super::error::cause;
 use super::receive::Received;
-use super::{proxy, query, readyz, receive, response, results};
+use super::{proxy, query, readyz, results};
 use rqlite_backup::history::restore::Moment;
 use rqlite_backup::moments::Error;
 use rqlite_store::past::{FILE, PastDatabase};
-
-/// After how many seconds clients may ask again.
-const RETRY_AFTER_SECS: u32 = 5;
 
 pub(crate) const ROUTE: Route = Route {
     path: "/db/query/past",
@@ -28,27 +25,17 @@ pub(crate) const ROUTE: Route = Route {
 };
 
 async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let point = match parse_point(&call, call.params.at.as_deref().unwrap_or_default()) {
-        Ok(point) => point,
-        Err(why) => return Ok(response::plain(StatusCode::BAD_REQUEST, &why)),
-    };
-    let Received { statements, bytes, held } = match call.method == Method::GET {
-        true => query::from_url(&call),
-        false => receive::text_or_json(&call, body).await?,
-    };
+    let point = parse_point(&call, call.params.at.as_deref().unwrap_or_default())?;
+    let Received { statements, bytes, held } = query::receive(&call, body).await?;
     // Some nodes, such as read replicas, have no access to the log archive. Only the leader has opened files.
     if (!has_log_archive(&call) || is_file(&point))
         && let Some(response) = forward(&call, bytes).await?
     {
         return Ok(response);
     }
-    match database_at(&call, point).await? {
-        Ok(copy) => {
-            let reads = copy.query(query::query(&call, statements, query::LINEARIZABLE_TIMEOUT)).await?;
-            results::read(&call, reads, held, None).await
-        }
-        Err(response) => Ok(response),
-    }
+    let database = database_at(&call, point).await?;
+    let reads = database.query(query::query(&call, statements, query::LINEARIZABLE_TIMEOUT)).await?;
+    results::read(&call, reads, held, None).await
 }
 
 fn is_file(point: &Moment) -> bool {
@@ -68,66 +55,60 @@ pub(crate) async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response
 }
 
 /// Parses the recovery point in the parameter `at`.
-pub(crate) fn parse_point(call: &Call, at: &str) -> Result<Moment, String> {
-    let point = at.parse::<Moment>().map_err(|why| format!("at: {why}"))?;
-    match &point {
-        Moment::Time { time, .. } if *time > call.api.world.clock.unix_now() => {
-            Err("at: this time is in the future".into())
+pub(crate) fn parse_point(call: &Call, at: &str) -> Result<Moment, Failure> {
+    match at.parse() {
+        Ok(Moment::Time { time, .. }) if time > call.api.world.clock.unix_now() => {
+            Err(Failure::invalid("at: this time is in the future"))
         }
-        _ => Ok(point),
+        Ok(point) => Ok(point),
+        Err(error) => Err(Failure::invalid(format!("at: {error}"))),
     }
 }
 
-/// Returns the database as it was at `point`, or the answer if there is no copy, or none yet.
-pub(crate) async fn database_at(call: &Call, point: Moment) -> Result<Result<Arc<PastDatabase>, Response>, Failure> {
-    let (backups, moments) = (call.api.backups(), &call.api.moments);
-    let copy = match backups.as_ref().and_then(|backups| backups.history()) {
-        _ if is_file(&point) => moments.held(&point),
-        None => Err(Error::Unknown("point-in-time recovery is off; set `history` in the file of -auto-backup".into())),
-        Some(archiver) => match catch_up(call, &point).await? {
-            Ok(()) => moments.get(archiver, point, call.params.timeout.to_std()).await,
-            Err(why) => return Ok(Err(later(&why))),
-        },
+/// Returns the database as it was at `point`.
+///
+/// Errors: [`Failure::RetryLater`] while it is being restored.
+pub(crate) async fn database_at(call: &Call, point: Moment) -> Result<Arc<PastDatabase>, Failure> {
+    if is_file(&point) {
+        return Ok(call.api.moments.held(&point)?);
+    }
+    let backups = call.api.backups();
+    let Some(archiver) = backups.as_ref().and_then(|backups| backups.history()) else {
+        return Err(Failure::invalid("point-in-time recovery is off; set `history` in the file of -auto-backup"));
     };
-    match copy {
-        Ok(copy) => Ok(Ok(copy)),
-        Err(error) => missing(error).map(Err),
+    if let Moment::Time { time, .. } = &point {
+        catch_up(call, *time).await?;
     }
+    Ok(call.api.moments.get(archiver, point, call.params.timeout.to_std()).await?)
 }
 
-/// Answers that there is no copy.
-pub(crate) fn missing(error: Error) -> Result<Response, Failure> {
-    match error {
-        Error::Unknown(why) => Ok(response::plain(StatusCode::BAD_REQUEST, &why)),
-        Error::Preparing(_) | Error::Busy => Ok(later(&error.to_string())),
-        Error::Failed(_) => Err(Failure::Internal(error.to_string())),
+/// Waits until this node has applied every write up to the Unix time `time`.
+async fn catch_up(call: &Call, time: Duration) -> Result<(), Failure> {
+    let store = call.store()?;
+    if store.applied_end().time.is_some_and(|last| last > time) {
+        return Ok(());
     }
-}
-
-/// Waits until this node has everything that was written up to a time. The inner error is for the client.
-async fn catch_up(call: &Call, point: &Moment) -> Result<Result<(), String>, Failure> {
-    let (store, timeout) = (call.store()?, call.params.timeout.to_std());
-    match point {
-        // Nothing is missing if this node has applied a later write.
-        Moment::Time { time, .. } if store.applied_end().time.is_none_or(|last| last <= *time) => {}
-        _ => return Ok(Ok(())),
-    }
+    let timeout = call.params.timeout.to_std();
+    let retry = |why: &str| Err(Failure::RetryLater(cause(why)));
     // A node that has just started knows no leader yet.
-    let Some(leader) = store.leader() else { return Ok(Err("there is no leader; retry later".into())) };
+    let Some(leader) = store.leader() else { return retry("there is no leader; retry later") };
     if leader.id == call.api.config.node_id {
         store.read_index(timeout).await?;
-        return Ok(Ok(()));
+        return Ok(());
     }
-    Ok(match readyz::describe(call, store).await {
+    match readyz::describe(call, store).await {
         Ok(leader) if store.catch_up(leader.commit_index, timeout).await => Ok(()),
-        Ok(_) => Err("this node doesn't have the latest writes yet; retry later".into()),
-        Err(why) => Err(format!("cannot ask the leader whether this node has the latest writes: {why}")),
-    })
+        Ok(_) => retry("this node doesn't have the latest writes yet; retry later"),
+        Err(error) => retry(&format!("cannot ask the leader whether this node has the latest writes: {error}")),
+    }
 }
 
-/// Answers that the client may ask again.
-fn later(why: &str) -> Response {
-    let mut response = response::plain(StatusCode::SERVICE_UNAVAILABLE, why);
-    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(RETRY_AFTER_SECS));
-    response
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Unknown(_) => Failure::invalid(error),
+            Error::Preparing(_) | Error::Busy => Failure::RetryLater(cause(error)),
+            Error::Failed(_) => Failure::Internal(cause(error)),
+        }
+    }
 }

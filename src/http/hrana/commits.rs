@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use sha2::{Digest, Sha256};
 
-use crate::error::Failure;
+use crate::error::{Failure, cause};
 use rqlite_base::world::spawn;
 
 /// Size of the cache. The oldest responses are evicted first.
@@ -59,7 +59,7 @@ impl CommitCache {
         work: impl Future<Output = Result<Bytes, Failure>> + Send + 'static,
     ) -> SharedResponse {
         let running = spawn(work);
-        let response = async { running.await.unwrap_or_else(|error| Err(Failure::Internal(error.to_string()))) };
+        let response = async { running.await.unwrap_or_else(|error| Err(Failure::Internal(cause(error)))) };
         let response = response.boxed().shared();
         self.responses.insert(baton, (request, response.clone()));
         response

@@ -59,7 +59,7 @@ impl From<store::Error> for Error {
             store::Error::LeadershipLost => OUTCOME_UNKNOWN,
             _ => "SQLITE_ERROR",
         };
-        let message = match &error {
+        let message = match error {
             store::Error::LeadershipLost => "leadership lost while committing: the outcome is unknown".into(),
             error => Failure::from(error).to_string(),
         };
@@ -69,7 +69,7 @@ impl From<store::Error> for Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
-        let code = if failure == Failure::TooBusy { RETRYABLE } else { "SQLITE_ERROR" };
+        let code = if matches!(failure, Failure::TooBusy) { RETRYABLE } else { "SQLITE_ERROR" };
         Self { message: failure.to_string(), code }
     }
 }

@@ -5,12 +5,11 @@
 
 use base64::Engine;
 use base64::alphabet::STANDARD;
-use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
-use base64::engine::{DecodePaddingMode, GeneralPurpose as Base64};
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Clients accept base64 without padding, and some send it that way.
-const BASE64: Base64 = GeneralPurpose::new(
+const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_encode_padding(false).with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
@@ -19,7 +18,6 @@ const BASE64: Base64 = GeneralPurpose::new(
 #[derive(Debug, Deserialize)]
 pub(crate) struct Pipeline {
     /// Names the stream. `None`: a new one.
-    #[serde(default)]
     pub baton: Option<String>,
     pub requests: Vec<Request>,
 }
@@ -27,7 +25,6 @@ pub(crate) struct Pipeline {
 /// A batch whose result the client wants line by line.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Cursor {
-    #[serde(default)]
     pub baton: Option<String>,
     pub batch: Batch,
 }
@@ -48,9 +45,7 @@ pub(crate) enum Request {
 /// SQL text, or the id of a stored one.
 #[derive(Debug, Deserialize)]
 pub(crate) struct SqlRef {
-    #[serde(default)]
     pub sql: Option<String>,
-    #[serde(default)]
     pub sql_id: Option<i32>,
 }
 
@@ -62,7 +57,6 @@ pub(crate) struct Statement {
     pub args: Vec<Value>,
     #[serde(default)]
     pub named_args: Vec<Named>,
-    #[serde(default)]
     pub want_rows: Option<bool>,
 }
 
@@ -79,7 +73,6 @@ pub(crate) struct Batch {
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Step {
-    #[serde(default)]
     pub condition: Option<Condition>,
     pub stmt: Statement,
 }

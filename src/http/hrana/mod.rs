@@ -20,6 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
+use super::error::cause;
 use super::memory::Reservation;
 use super::{proxy, receive, response, results};
 use messages::{Cursor, CursorHead, Pipeline, PipelineResponse, Request, Work};
@@ -28,6 +29,7 @@ use state::Stream;
 use stream::user;
 use streams::{Completed, Lookup};
 
+/// GET /v2 and /v3: tells a client that this server supports the protocol.
 pub(crate) const VERSION: Route = Route {
     path: "/v3",
     matches: |path, _| path == "/v2" || path == "/v3",
@@ -35,14 +37,9 @@ pub(crate) const VERSION: Route = Route {
     methods: &[Method::GET],
     permissions: &[],
     counter: None,
-    run: |_, _| Box::pin(version()),
+    run: |_, _| Box::pin(async { Ok(response::empty(StatusCode::OK)) }),
     about: None,
 };
-
-/// GET /v2 and /v3: tells a client that this server knows the protocol.
-pub(crate) async fn version() -> Result<Response, Failure> {
-    Ok(response::empty(StatusCode::OK))
-}
 
 pub(crate) const ROUTE: Route = Route {
     path: "/v3/pipeline",
@@ -102,7 +99,7 @@ async fn receive<T: DeserializeOwned>(call: &Call, body: Body) -> Result<Receive
     // The parsed statements take memory too.
     call.api.memory.grow(&mut held, 3 * bytes.len())?;
     let parsed = contain(|| serde_json::from_slice(&bytes))?;
-    let parsed = parsed.map_err(|error| Failure::InvalidJson(error.to_string()))?;
+    let parsed = parsed.map_err(|error| Failure::InvalidJson(cause(error)))?;
     Ok(Received::Local(parsed, RawRequest { bytes, _held: held }))
 }
 
@@ -165,5 +162,5 @@ async fn run(call: &Call, mut stream: Stream, work: Work) -> Result<Completed, F
 }
 
 fn write(message: &impl Serialize) -> Result<Vec<u8>, Failure> {
-    serde_json::to_vec(message).map_err(|error| Failure::Internal(error.to_string()))
+    serde_json::to_vec(message).map_err(|error| Failure::Internal(cause(error)))
 }

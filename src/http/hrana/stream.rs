@@ -46,14 +46,12 @@ impl Stream {
     /// Looks up the outcome of an in-doubt transaction, if `work` may have committed it.
     pub(crate) async fn resolve_transaction(&mut self, call: &Call, work: &Work) -> Result<(), Failure> {
         if let TransactionState::InDoubt(name) = self.state {
-            self.state = match self.may_commit(work) {
-                // Each response has a new baton, so a request without a COMMIT isn't the retry of one.
-                false => TransactionState::Lost(Error::gone()),
-                true => match call.store()?.fate(name).await? {
-                    Fate::Committed => TransactionState::Committed,
-                    Fate::Undone => TransactionState::Lost(Error::gone()),
-                    Fate::Unknown => TransactionState::Lost(Error::unknown()),
-                },
+            // Each response has a new baton, so a request without a COMMIT isn't the retry of one.
+            let fate = if self.may_commit(work) { call.store()?.fate(name).await? } else { Fate::Undone };
+            self.state = match fate {
+                Fate::Committed => TransactionState::Committed,
+                Fate::Undone => TransactionState::Lost(Error::gone()),
+                Fate::Unknown => TransactionState::Lost(Error::unknown()),
             };
         }
         Ok(())
@@ -84,8 +82,7 @@ impl Stream {
             }
             Request::Describe(text) => Response::Describe { result: self.describe(call, text).await? },
             Request::StoreSql { sql_id, sql } => {
-                let mut held = call.api.memory.reservation();
-                call.api.memory.add(&mut held, sql.len())?;
+                let held = call.api.memory.reserve(sql.len())?;
                 self.texts.insert(sql_id, (sql, held));
                 Response::StoreSql
             }
@@ -138,8 +135,8 @@ impl Stream {
         let mut done = BatchResult::default();
         for step in batch.steps {
             let runs = step.condition.is_none_or(|condition| self.is_met(&condition, &done));
-            let ran = if runs { Some(self.execute(call, step.stmt).await) } else { None };
-            let (result, error) = match ran {
+            let outcome = if runs { Some(self.execute(call, step.stmt).await) } else { None };
+            let (result, error) = match outcome {
                 Some(Ok(result)) => (Some(result), None),
                 Some(Err(error)) => (None, Some(error)),
                 None => (None, None),
@@ -191,9 +188,9 @@ impl Stream {
         if let TransactionState::Open(_) = self.state {
             return Err(Error::text("cannot start a transaction within a transaction"));
         }
-        let begun = match store(call) {
+        let begun = match call.store() {
             Ok(store) => store.begin().await.map_err(Error::from),
-            Err(error) => Err(error),
+            Err(failure) => Err(failure.into()),
         };
         let (state, done) = match begun {
             Ok(transaction) => {
@@ -280,7 +277,7 @@ impl Stream {
 
     async fn describe(&mut self, call: &Call, text: SqlRef) -> Outcome<Description> {
         let sql = self.text(text)?;
-        let store = store(call)?;
+        let store = call.store()?;
         let described = match &self.state {
             TransactionState::Open(Open { transaction, .. }) => transaction.describe(sql).await?,
             _ => store.begin().await?.describe(sql).await?,
@@ -292,10 +289,6 @@ impl Stream {
 /// Returns the client's user name.
 pub(crate) fn user(call: &Call) -> Option<String> {
     call.credentials.as_ref().map(|credentials| credentials.username.clone())
-}
-
-fn store(call: &Call) -> Outcome<&rqlite_store::Store> {
-    Ok(call.store()?)
 }
 
 /// Whether the client has the permission `execute`. The route has already checked `query`.
@@ -316,7 +309,7 @@ async fn autocommit(
     results: &mut Vec<Held>,
 ) -> Outcome<Rows> {
     let is_change = classify(&statement.sql).counts_rows();
-    let store = store(call)?;
+    let store = call.store()?;
     let Classified { statements, reads_only } = store.classify(Statements::from([statement])).await?;
     if !reads_only {
         if !may_write(call).await {
@@ -336,11 +329,5 @@ async fn autocommit(
             (None, Some(result)) => rows::result(result, 0, is_change, executed.counts[1], want_rows),
             (None, None) => Ok(Rows::default()),
         },
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        Failure::Sql(error.message)
     }
 }

@@ -56,7 +56,7 @@ impl Streams {
     /// continue it.
     pub(crate) fn take(&self, user: Option<String>, baton: Option<&str>, body: &[u8]) -> Lookup {
         let Some(baton) = baton else { return Lookup::Stream(Stream::new(user, None)) };
-        let mut registry = self.registry();
+        let mut registry = self.0.lock();
         if registry.streams.get(baton).is_some_and(|(_, stream)| stream.user == user) {
             return Lookup::Stream(registry.streams.remove(baton).expect("the stream was just found").1);
         }
@@ -80,10 +80,10 @@ impl Streams {
             let done = work.await;
             // If the outcome is unknown, a retry looks it up again.
             let known = done.as_ref().ok().filter(|done| done.is_outcome_known);
-            streams.registry().commits.completed(of, known.map(|done| done.body.len()));
+            streams.0.lock().commits.completed(of, known.map(|done| done.body.len()));
             done.map(|done| done.body)
         };
-        self.registry().commits.run(baton, request, work)
+        self.0.lock().commits.run(baton, request, work)
     }
 
     /// Keeps a stream until its next request, and returns its new baton. If there are too many streams, it is dropped
@@ -93,7 +93,7 @@ impl Streams {
             return baton.into();
         }
         let baton = stream.baton(world);
-        let mut registry = self.registry();
+        let mut registry = self.0.lock();
         if registry.streams.len() >= STREAMS_MAX {
             return baton;
         }
@@ -108,16 +108,12 @@ impl Streams {
     async fn reap_idle(self) {
         loop {
             sleep(IDLE_MAX / 10).await;
-            let mut registry = self.registry();
+            let mut registry = self.0.lock();
             registry.streams.retain(|_, (since, _)| since.elapsed() < IDLE_MAX);
             if registry.streams.is_empty() {
                 registry.is_reaping = false;
                 return;
             }
         }
-    }
-
-    fn registry(&self) -> parking_lot::MutexGuard<'_, Registry> {
-        self.0.lock()
     }
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::redact::redact;
 use super::time;
+use crate::error::Failure;
 use crate::params::Params;
 use rqlite_backup::history::archiver::has_begun;
 use rqlite_backup::history::writes::SKEW;
@@ -43,16 +44,17 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    /// Reads the parameters of a request. `now` is the time since 1970.
-    pub(crate) fn parse(params: &Params, now: Duration) -> Result<Self, String> {
+    /// Parses the parameters of a request. `now` is the Unix time.
+    pub(crate) fn parse(params: &Params, now: Duration) -> Result<Self, Failure> {
         let time = |name, text: &Option<String>| text.as_ref().map(|text| time::parse(name, text, now)).transpose();
         let rows = |name, text: &Option<String>| {
-            text.as_ref().map(|text| text.parse().map_err(|_| format!("{name} must be a number of rows"))).transpose()
+            let rows = text.as_deref().map(str::parse).transpose();
+            rows.map_err(|_| Failure::invalid(format!("{name} must be a number of rows")))
         };
         let limit = match params.limit.as_deref().map(str::parse::<usize>) {
             None => WRITES_DEFAULT,
             Some(Ok(limit @ 1..=WRITES_MAX)) => limit,
-            Some(_) => return Err(format!("limit must be a number from 1 to {WRITES_MAX}")),
+            Some(_) => return Err(Failure::invalid(format!("limit must be a number from 1 to {WRITES_MAX}"))),
         };
         let next = params.next.as_deref().map(|next| {
             let (timeline, index) = next.split_once('/').unwrap_or(("", next));
@@ -71,7 +73,7 @@ impl Filter {
             changed: rows("changed", &params.changed)?,
             deleted: rows("deleted", &params.deleted)?,
             limit,
-            next: next.transpose()?,
+            next: next.transpose().map_err(Failure::invalid)?,
         })
     }
 
@@ -308,9 +310,10 @@ impl Page {
                 }
             };
             budget.take(8);
-            match name.is_empty() {
-                true => values.push(value),
-                false => drop(named.insert(name, value)),
+            if name.is_empty() {
+                values.push(value);
+            } else {
+                named.insert(name, value);
             }
         }
         if !named.is_empty() {

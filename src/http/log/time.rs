@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use crate::error::Failure;
 use rqlite_backup::history::restore::Moment;
 use rqlite_base::go;
 
 /// Parses an absolute time, or an age such as `10m`. `now` and the result are Unix times.
-pub(crate) fn parse(name: &str, text: &str, now: Duration) -> Result<Duration, String> {
+pub(crate) fn parse(name: &str, text: &str, now: Duration) -> Result<Duration, Failure> {
     if let Ok(ago) = go::Duration::parse(text)
         && let Some(ago) = ago.positive()
     {
@@ -14,7 +15,9 @@ pub(crate) fn parse(name: &str, text: &str, now: Duration) -> Result<Duration, S
     }
     match text.parse() {
         Ok(Moment::Time { line: None, time }) => Ok(time),
-        _ => Err(format!("{name} must be a time such as 2026-12-21T14:03:00Z, or how long ago it was, such as 10m")),
+        _ => Err(Failure::invalid(format!(
+            "{name} must be a time such as 2026-12-21T14:03:00Z, or how long ago it was, such as 10m"
+        ))),
     }
 }
 
@@ -35,7 +38,8 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: Result<u64, String>) {
-            assert_eq!(parse("from", text, Duration::from_secs(3600)), want.map(Duration::from_secs), "{text}");
+            let parsed = parse("from", text, Duration::from_secs(3600));
+            assert_eq!(parsed.map_err(|error| error.to_string()), want.map(Duration::from_secs), "{text}");
         }
     }
 }

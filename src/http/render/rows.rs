@@ -40,9 +40,9 @@ pub(crate) enum RowError {
     Infinity(String),
 }
 
-impl From<String> for RowError {
-    fn from(message: String) -> Self {
-        Self::Value(message)
+impl From<date::Error> for RowError {
+    fn from(error: date::Error) -> Self {
+        Self::Value(error.to_string())
     }
 }
 
