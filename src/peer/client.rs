@@ -11,35 +11,33 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-use super::connection::Unknown;
+use super::connection::Handshake;
 use super::{Connection, Error, Hello, Identity, Peers, Purpose, identity};
 use rqlite_base::world::Net;
 
-/// A connection that was idle for this long is not used again. The other side closes it after [`super::server::IDLE`].
-const IDLE: Duration = Duration::from_secs(25);
+/// An older idle connection isn't reused. The other side closes it after [`super::server::IDLE`].
+const REUSE_AGE_MAX: Duration = Duration::from_secs(25);
 
 /// Maximum number of idle connections to one node.
 ///
 /// Source: `docs/reference/server.md`.
 pub const IDLE_MAX: usize = 64;
 
-/// Longest wait for a sign of life from the cluster service. While it works on a request, it sends keep-alives more
-/// often than this.
+/// Longest wait for a frame from the cluster service, which sends keep-alives while it works on a request.
 pub const SILENCE: Duration = Duration::from_secs(5);
 
-/// A connection that was used within this time is used again without a ping. The other node could only have gone within
-/// this short time, and it could just as well go right after it has answered the ping.
-const FRESH: Duration = Duration::from_secs(1);
+/// A connection that was used this recently is reused without a ping. The other node could just as well fail right
+/// after it has answered one.
+const PING_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a node may take to introduce itself, when another node checks whether it is still there.
-const ANSWER: Duration = Duration::from_secs(1);
+/// Timeout for checking whether a node is still at an address.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node may take to introduce itself on a new connection, before another one is opened. What a firewall or a
-/// broken route has swallowed may never arrive. A busy node needs longer, so each further connection has twice the time.
-const INTRODUCTION: Duration = Duration::from_secs(3);
+/// Timeout of the first handshake, after which another connection is opened: a firewall or a broken route may have
+/// dropped the packets. It doubles with each attempt, because a busy node needs longer.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long the other side of an idle connection may take to answer a ping.
-const PING: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Calls from one node to others. Cloning is cheap.
 #[derive(Clone)]
@@ -51,8 +49,7 @@ struct Shared {
     net: Arc<dyn Net>,
     identity: Arc<Identity>,
     peers: Arc<Peers>,
-    /// How long opening a connection may take.
-    dial: Duration,
+    dial_timeout: Duration,
     idle: Mutex<BTreeMap<String, Vec<(Instant, Connection)>>>,
     /// Number of connections that were opened because a reused one no longer worked.
     forced: AtomicU64,
@@ -62,16 +59,16 @@ struct Shared {
 pub(super) struct InUseAt(pub String);
 
 impl Client {
-    /// Creates a client that introduces this node as `identity`, and notes in `peers` whom it meets.
-    pub fn new(net: Arc<dyn Net>, identity: Arc<Identity>, peers: Arc<Peers>, dial: Duration) -> Self {
-        let shared = Shared { net, identity, peers, dial, idle: Mutex::default(), forced: AtomicU64::new(0) };
+    /// Creates a client that introduces this node as `identity`, and records the nodes that it reaches in `peers`.
+    pub fn new(net: Arc<dyn Net>, identity: Arc<Identity>, peers: Arc<Peers>, dial_timeout: Duration) -> Self {
+        let shared = Shared { net, identity, peers, dial_timeout, idle: Mutex::default(), forced: AtomicU64::new(0) };
         Self { shared: Arc::new(shared) }
     }
 
     /// Opens a new connection.
     pub async fn open(&self, purpose: Purpose, address: &str, timeout: Duration) -> Result<Connection, Error> {
-        let timeout = timeout.min(self.shared.dial);
-        match tokio::time::timeout(timeout, self.introduce(purpose, address)).await {
+        let timeout = timeout.min(self.shared.dial_timeout);
+        match tokio::time::timeout(timeout, self.handshake(purpose, address)).await {
             Ok(opened) => opened,
             Err(_) => Err(dial(address, io::ErrorKind::TimedOut.into())),
         }
@@ -99,7 +96,7 @@ impl Client {
         }
     }
 
-    /// Gives a connection back for later requests. Every request on it must have been answered completely.
+    /// Returns a connection to the pool. Every request on it must have been answered completely.
     pub fn release(&self, address: &str, connection: Connection) {
         let mut idle = self.shared.idle.lock();
         let idle = idle.entry(address.to_string()).or_default();
@@ -129,41 +126,40 @@ impl Client {
         &self.shared.identity
     }
 
-    /// Asks who is at `address`. Returns `None` if nobody answers in time. This node doesn't say who it is, so that the
-    /// other node doesn't check it in turn.
+    /// Returns the hello of the node at `address`, or `None` if none answers in time. This node sends an empty hello, so
+    /// that the other node doesn't check it in turn.
     pub async fn ask(&self, address: &str) -> Option<Hello> {
         let asked = async {
             let mut stream = self.shared.net.connect(address).await.ok()?;
             stream.write_all(&[Purpose::Cluster as u8]).await.ok()?;
-            let mut unknown = Unknown::new(stream);
-            unknown.send(&Hello::default()).await.ok()?;
-            unknown.receive().await.ok()
+            let mut handshake = Handshake::new(stream);
+            handshake.send(&Hello::default()).await.ok()?;
+            handshake.receive().await.ok()
         };
-        tokio::time::timeout(ANSWER, asked).await.ok().flatten()
+        tokio::time::timeout(PROBE_TIMEOUT, asked).await.ok().flatten()
     }
 
-    /// Whether somebody listens at `address`. A node that is starting does, but doesn't answer yet.
+    /// Whether a process listens at `address`. A node that is starting does, but doesn't answer yet.
     pub async fn is_listening(&self, address: &str) -> bool {
-        tokio::time::timeout(ANSWER, self.shared.net.is_listening(address)).await.unwrap_or(false)
+        tokio::time::timeout(PROBE_TIMEOUT, self.shared.net.is_listening(address)).await.unwrap_or(false)
     }
 
     /// Whether another process than `run` uses the node id `id` of this cluster at `address`.
     pub async fn is_in_use(&self, id: &str, run: &str, address: &str) -> bool {
         let ours = self.shared.identity.hello();
-        let is_rival =
+        let is_duplicate =
             |theirs: Hello| theirs.node_id == id && theirs.run != run && identity::check(&ours, &theirs).is_ok();
-        self.ask(address).await.is_some_and(is_rival)
+        self.ask(address).await.is_some_and(is_duplicate)
     }
 
-    /// Notes who is at the other end of a connection. If its node id was last used at another address, and the node
+    /// Records the node at the other end of a connection. If its node id was last used at another address, and the node
     /// there still answers, this fails. So this node talks to only one of two copies of a node.
-    pub(super) async fn meet(&self, theirs: &Hello) -> Result<(), InUseAt> {
-        let Some(address) = self.shared.peers.rival(theirs) else {
-            self.shared.peers.heard(theirs);
+    pub(super) async fn admit(&self, theirs: &Hello) -> Result<(), InUseAt> {
+        let Some(address) = self.shared.peers.other_address(theirs) else {
+            self.shared.peers.record(theirs);
             return Ok(());
         };
-        // A process never changes its address. So somebody else has copied its hello, and sends it with another
-        // address.
+        // A process never changes its address. So this hello is a forged copy with another address.
         if self.shared.peers.is_current(theirs) {
             return Err(InUseAt(address));
         }
@@ -174,32 +170,32 @@ impl Client {
             if client.is_in_use(&theirs.node_id, &theirs.run, &address).await {
                 return Err(InUseAt(address));
             }
-            client.shared.peers.heard(&theirs);
+            client.shared.peers.record(&theirs);
             Ok(())
         });
-        // The task only breaks off when this process ends.
+        // The task is only cancelled when this process ends.
         asked.await.unwrap_or(Ok(()))
     }
 
-    async fn introduce(&self, purpose: Purpose, address: &str) -> Result<Connection, Error> {
+    async fn handshake(&self, purpose: Purpose, address: &str) -> Result<Connection, Error> {
         let ours = self.shared.identity.hello();
-        let mut patience = INTRODUCTION;
+        let mut handshake_timeout = HANDSHAKE_TIMEOUT;
         let exchanged = loop {
             // With TLS, connecting already waits for an answer.
             let exchanged = async {
                 let mut stream = self.shared.net.connect(address).await.map_err(Error::Broken)?;
                 stream.write_all(&[purpose as u8]).await.map_err(Error::Broken)?;
-                let mut unknown = Unknown::new(stream);
-                unknown.send(&ours).await?;
-                let theirs: Hello = unknown.receive().await?;
-                Ok((unknown, theirs))
+                let mut handshake = Handshake::new(stream);
+                handshake.send(&ours).await?;
+                let theirs: Hello = handshake.receive().await?;
+                Ok((handshake, theirs))
             };
-            match tokio::time::timeout(patience, exchanged).await {
+            match tokio::time::timeout(handshake_timeout, exchanged).await {
                 Ok(exchanged) => break exchanged,
-                Err(_) => patience *= 2,
+                Err(_) => handshake_timeout *= 2,
             }
         };
-        let (unknown, theirs) = exchanged.map_err(|error| match error {
+        let (handshake, theirs) = exchanged.map_err(|error| match error {
             Error::Broken(source) => dial(address, source),
             other => Error::Refused { address: address.into(), reason: other.to_string() },
         })?;
@@ -213,12 +209,12 @@ impl Client {
         if self.shared.identity.is_claimed_by(&theirs) {
             return Err(Error::InUse { id: ours.node_id, address: theirs.raft_addr });
         }
-        if let Err(InUseAt(address)) = self.meet(&theirs).await {
+        if let Err(InUseAt(address)) = self.admit(&theirs).await {
             let reason = in_use(&theirs.node_id, &address);
             self.shared.peers.refused(&theirs.node_id, &reason);
             return Err(Error::Refused { address: theirs.raft_addr, reason });
         }
-        Ok(unknown.known(theirs, purpose))
+        Ok(handshake.complete(theirs, purpose))
     }
 
     /// Returns an idle connection that still works. If the one that was used last doesn't, all are closed.
@@ -228,9 +224,9 @@ impl Client {
             idle.get_mut(address)?.pop()?
         };
         let works = match used.elapsed() {
-            unused if unused < FRESH => connection.is_quiet(),
-            unused if unused < IDLE => {
-                matches!(tokio::time::timeout(timeout.min(PING), connection.ping()).await, Ok(Ok(())))
+            unused if unused < PING_AFTER => connection.is_quiet(),
+            unused if unused < REUSE_AGE_MAX => {
+                matches!(tokio::time::timeout(timeout.min(PING_TIMEOUT), connection.ping()).await, Ok(Ok(())))
             }
             _ => false,
         };

@@ -27,21 +27,21 @@ pub const FRAME_MAX: usize = (1 << 30) + (16 << 20);
 const CLUSTER_FRAME_MAX: usize = 2 << 20;
 
 /// How long the other side may leave an answer unread.
-const UNREAD: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between the keep-alives that are sent while a request is worked on.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A chunk of at least this many bytes is written directly, without copying it into a frame.
-const LARGE: usize = 64 << 10;
+const ZERO_COPY_BYTES_MIN: usize = 64 << 10;
 
 /// Field number of `chunk` in peer.proto.
 const CHUNK_TAG: u32 = 3;
 
-/// A connection on which both sides have said who they are.
+/// A connection whose handshake is complete.
 pub struct Connection {
     framed: Framed<Box<dyn Stream>, LengthDelimitedCodec>,
-    /// What the other side has said about itself.
+    /// The hello of the other side.
     pub peer: Hello,
     /// Number of the last request.
     id: u64,
@@ -62,10 +62,10 @@ pub fn refusal(reason: &str) -> Vec<u8> {
     [&(hello.len() as u32).to_be_bytes()[..], &hello].concat()
 }
 
-/// A connection on which the other side has not said yet who it is.
-pub(super) struct Unknown(Framed<Box<dyn Stream>, LengthDelimitedCodec>);
+/// A connection whose handshake isn't complete yet.
+pub(super) struct Handshake(Framed<Box<dyn Stream>, LengthDelimitedCodec>);
 
-impl Unknown {
+impl Handshake {
     pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
         let codec = LengthDelimitedCodec::builder().max_frame_length(HELLO_MAX).new_codec();
         Self(Framed::new(stream, codec))
@@ -86,7 +86,7 @@ impl Unknown {
         Ok(hello)
     }
 
-    pub(crate) fn known(mut self, peer: Hello, purpose: Purpose) -> Connection {
+    pub(crate) fn complete(mut self, peer: Hello, purpose: Purpose) -> Connection {
         self.0.codec_mut().set_max_frame_length(match purpose {
             Purpose::Raft => FRAME_MAX,
             Purpose::Cluster => CLUSTER_FRAME_MAX,
@@ -190,14 +190,14 @@ impl Connection {
     }
 
     /// Sends a keep-alive: the answer, or the rest of a stream, is still to come.
-    pub(crate) async fn working(&mut self) -> Result<(), Error> {
+    pub(crate) async fn send_keep_alive(&mut self) -> Result<(), Error> {
         self.send(Kind::Signal(Signal::Working.into())).await
     }
 
-    /// Sends a keep-alive to a side that may still be sending, and read nothing. If there is no room for the keep-alive, it
-    /// is left out: then the other side has enough of them to read.
+    /// Sends a keep-alive to a side that may be sending and not reading. If the buffers are full, the keep-alive is
+    /// dropped: the other side already has enough of them to read.
     pub fn try_working(&mut self) {
-        let _ = self.working().now_or_never();
+        let _ = self.send_keep_alive().now_or_never();
     }
 
     /// Sends keep-alives while `work` runs. Fails if the other side is gone.
@@ -206,7 +206,7 @@ impl Connection {
         loop {
             match timeout(KEEP_ALIVE_INTERVAL, work.as_mut()).await {
                 Ok(done) => return Ok(done),
-                Err(_) => self.working().await?,
+                Err(_) => self.send_keep_alive().await?,
             }
         }
     }
@@ -214,13 +214,13 @@ impl Connection {
     /// Server side: begins an answer that is followed by a stream. It is sent together with what follows, or by
     /// [`Connection::flush`].
     pub async fn begin_reply(&mut self, answer: Bytes) -> Result<(), Error> {
-        timeout(UNREAD, self.feed(Kind::Message(answer))).await.map_err(|_| Error::Timeout)?
+        timeout(SEND_TIMEOUT, self.feed(Kind::Message(answer))).await.map_err(|_| Error::Timeout)?
     }
 
     /// Sends a piece of a stream. A small piece is sent together with what follows, or by [`Connection::flush`]. A
     /// large one is sent at once, because it would be copied twice on the usual way: into a frame, and into the buffer.
     pub async fn chunk(&mut self, bytes: Bytes) -> Result<(), Error> {
-        if bytes.len() < LARGE {
+        if bytes.len() < ZERO_COPY_BYTES_MIN {
             return self.feed(Kind::Chunk(bytes)).await;
         }
         self.flush().await?;
@@ -243,7 +243,7 @@ impl Connection {
             self.feed(kind).await?;
             self.flush().await
         };
-        timeout(UNREAD, sending).await.map_err(|_| Error::Timeout)?
+        timeout(SEND_TIMEOUT, sending).await.map_err(|_| Error::Timeout)?
     }
 
     async fn feed(&mut self, kind: Kind) -> Result<(), Error> {

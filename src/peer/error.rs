@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// After the first three errors the request certainly did not arrive. After the others this is unknown.
+/// Why a call failed. Unless [`Error::is_unsent`], the request may have arrived.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("dial tcp {address}: {}", go_text(source))]

@@ -6,7 +6,7 @@
 //!
 //! A node id belongs to one process. Each process draws a random name, its *run*. A node remembers which run of every
 //! other node it heard from last, and at which address. If another run appears at another address, it is accepted only
-//! if the last one no longer answers ([`super::Client::meet`]).
+//! if the last one no longer answers ([`super::Client::admit`]).
 
 use std::sync::Arc;
 
@@ -17,36 +17,36 @@ use tokio::sync::watch;
 use super::proto::Hello;
 use rqlite_base::level::{self, LEVEL};
 
-/// The history that this node's data belongs to. It is part of the replicated state, and changes with it.
+/// The cluster that this node's data belongs to. It is part of the replicated state, and changes with it.
 #[derive(Debug, Default)]
-pub struct Cluster(Mutex<History>);
+pub struct Cluster(Mutex<ClusterInfo>);
 
-/// Identifies a history of the data; see [`Cluster`].
+/// What two nodes must agree on before they talk to each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
+pub struct ClusterInfo {
     pub cluster_id: String,
     pub incarnation: String,
     /// The log entries that an operator has chosen to skip (`-skip-entry`).
     pub skipped: Vec<u64>,
-    /// The cluster's level of format ([`rqlite_base::level`]).
+    /// The cluster's format version ([`rqlite_base::level`]).
     pub level: u32,
 }
 
 impl Cluster {
-    /// Notes that the data now belongs to `history`. The level never falls.
-    pub fn set(&self, history: History) {
+    /// Notes that the data now belongs to `info`. The format version never falls.
+    pub fn set(&self, info: ClusterInfo) {
         let mut current = self.0.lock();
-        let level = current.level.max(history.level);
-        *current = History { level, ..history };
+        let level = current.level.max(info.level);
+        *current = ClusterInfo { level, ..info };
     }
 
-    /// Talks only to nodes that know `level` from now on. If this node doesn't know it either, the others refuse this node.
+    /// From now on, talks only to nodes that know this format version. If this node doesn't, the others refuse it.
     pub fn raise_level(&self, level: u32) {
         let mut current = self.0.lock();
         current.level = current.level.max(level.min(LEVEL));
     }
 
-    fn get(&self) -> History {
+    fn get(&self) -> ClusterInfo {
         self.0.lock().clone()
     }
 }
@@ -76,7 +76,7 @@ impl Identity {
 
     /// Returns what this node says about itself now.
     pub fn hello(&self) -> Hello {
-        let History { cluster_id, incarnation, skipped, level } = self.cluster.get();
+        let ClusterInfo { cluster_id, incarnation, skipped, level } = self.cluster.get();
         let (cluster_level, cluster_release) = (level::named(level), level::release(level).into());
         Hello { cluster_id, incarnation, skipped, cluster_level, cluster_release, ..self.node.clone() }
     }
@@ -110,8 +110,8 @@ impl Peers {
         self.hellos.lock().get(id).cloned()
     }
 
-    pub(super) fn heard(&self, hello: &Hello) {
-        // A node that only checks who is here doesn't say who it is.
+    pub(super) fn record(&self, hello: &Hello) {
+        // A probe has no node id.
         if hello.node_id.is_empty() {
             return;
         }
@@ -146,7 +146,7 @@ impl Peers {
     }
 
     /// Returns where the node of `hello` was last heard from, if that was at another address.
-    pub(super) fn rival(&self, hello: &Hello) -> Option<String> {
+    pub(super) fn other_address(&self, hello: &Hello) -> Option<String> {
         let last = self.get(&hello.node_id)?;
         let is_other = !last.run.is_empty() && last.raft_addr != hello.raft_addr;
         is_other.then_some(last.raft_addr)
@@ -162,10 +162,10 @@ pub fn is_new(hello: &Hello) -> bool {
 ///
 /// A node that was never part of a cluster may talk to any other. Otherwise both must belong to the same cluster, have
 /// the same incarnation, and skip the same log entries. A boot or a recovery begins a new incarnation, because the data
-/// before and after it don't belong together. Each node must know the level of format that the other one's cluster has.
+/// before and after it don't belong together. Each node must know the format version that the other one's cluster has.
 pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
-    check_level(ours, theirs)?;
-    check_level(theirs, ours)?;
+    check_format_version(ours, theirs)?;
+    check_format_version(theirs, ours)?;
     if is_new(ours) || is_new(theirs) {
         return Ok(());
     }
@@ -197,8 +197,8 @@ pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
 }
 
 /// Fails if `node` is too old for the cluster that `member` belongs to.
-fn check_level(member: &Hello, node: &Hello) -> Result<(), String> {
-    // A node that only asks who is here says nothing about itself.
+fn check_format_version(member: &Hello, node: &Hello) -> Result<(), String> {
+    // A probe has no node id.
     if node.node_id.is_empty() || member.cluster_level <= level::named(node.level) {
         return Ok(());
     }
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_claims_no_level_that_it_does_not_know() {
+    fn a_node_claims_no_format_version_that_it_does_not_know() {
         let cluster = Arc::<Cluster>::default();
         cluster.raise_level(LEVEL + 1);
         assert_eq!(Identity::new(hello("a", ""), cluster).hello().cluster_level, LEVEL);

@@ -1,7 +1,6 @@
 //! Client and server on connections in memory.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 
-use super::identity::History;
+use super::identity::ClusterInfo;
 use super::server::{Server, Service, serve};
 use super::*;
 use rqlite_base::world::net::BoxFuture;
@@ -36,7 +35,7 @@ impl Wires {
     /// Returns the client of a node. `run` names its process, and `raft_addr` is the address that it tells others.
     fn client(&self, node_id: &str, cluster_id: &str, run: &str, raft_addr: &str) -> Client {
         let cluster = Arc::new(Cluster::default());
-        cluster.set(History { cluster_id: cluster_id.into(), ..History::default() });
+        cluster.set(ClusterInfo { cluster_id: cluster_id.into(), ..ClusterInfo::default() });
         let (node_id, run, raft_addr) = (node_id.into(), run.into(), raft_addr.into());
         let http_addr = format!("{node_id}:4001");
         let identity = Identity::new(Hello { node_id, http_addr, run, raft_addr, ..Hello::default() }, cluster);
@@ -46,8 +45,7 @@ impl Wires {
     /// Starts a node that serves at its own address until the returned task is aborted.
     async fn node(&self, node_id: &str, run: &str, raft_addr: &str) -> (Client, tokio::task::JoinHandle<()>) {
         let (client, listener) = (self.client(node_id, "", run, raft_addr), self.listen(raft_addr).await.unwrap());
-        let services = BTreeMap::from([(Purpose::Cluster, Arc::new(Echo::default()) as Arc<dyn Service>)]);
-        (client.clone(), spawn(serve(listener, Server { client, services }, 64)))
+        (client.clone(), spawn(serve(listener, server(client, Arc::default()), 64)))
     }
 }
 
@@ -110,7 +108,7 @@ impl Service for Echo {
                     b"slow" => {
                         for _ in 0..5 {
                             tokio::time::sleep(SECOND).await;
-                            connection.working().await?;
+                            connection.send_keep_alive().await?;
                         }
                         connection.reply(Ok(request)).await?;
                     }
@@ -133,9 +131,7 @@ impl Fixture {
     async fn new(theirs: &str) -> Self {
         let (wires, echo) = (Wires::default(), Arc::new(Echo::default()));
         let listener = wires.listen(ADDRESS).await.unwrap();
-        let services = BTreeMap::from([(Purpose::Cluster, echo.clone() as Arc<dyn Service>)]);
-        let called = wires.client("n2", theirs, "", ADDRESS);
-        spawn(serve(listener, Server { client: called, services }, 64));
+        spawn(serve(listener, server(wires.client("n2", theirs, "", ADDRESS), echo.clone()), 64));
         let client = wires.client("n1", "a", "", "n1:4002");
         Self { wires, echo, client }
     }
@@ -143,6 +139,10 @@ impl Fixture {
     async fn call(&self, request: &'static [u8]) -> Result<Bytes, Error> {
         self.client.call(ADDRESS, Bytes::from_static(request), 2 * SECOND).await
     }
+}
+
+fn server(client: Client, echo: Arc<Echo>) -> Server {
+    Server { client, services: BTreeMap::from([(Purpose::Cluster, echo as Arc<dyn Service>)]) }
 }
 
 fn run(test: impl Future<Output = ()>) {
@@ -215,15 +215,14 @@ fn a_call_that_cannot_connect_is_unsent() {
 #[test]
 fn a_connection_that_stays_silent_is_opened_again() {
     run(async {
-        let (wires, client) = (Wires::default(), Wires::client);
+        let wires = Wires::default();
         let mut port = wires.listen(ADDRESS).await.unwrap();
-        let services = BTreeMap::from([(Purpose::Cluster, Arc::new(Echo::default()) as Arc<dyn Service>)]);
-        let server = Server { client: client(&wires, "n2", "a", "", ADDRESS), services };
+        let server = server(wires.client("n2", "a", "", ADDRESS), Arc::default());
         spawn(async move {
             let _silent = port.accept().await.unwrap();
             serve(port, server, 64).await;
         });
-        let opened = client(&wires, "n1", "a", "", "n1:4002").open(Purpose::Cluster, ADDRESS, 5 * SECOND).await;
+        let opened = wires.client("n1", "a", "", "n1:4002").open(Purpose::Cluster, ADDRESS, 5 * SECOND).await;
         assert_eq!(opened.unwrap().peer.node_id, "n2");
     });
 }

@@ -21,8 +21,8 @@ impl Abstention {
     }
 
     /// Ends at once if this node can't have promised anything.
-    pub(crate) fn unless(self, is_free: bool) -> Self {
-        if is_free { Self { ends: Instant::now() } } else { self }
+    pub(crate) fn unless(self, has_promised_nothing: bool) -> Self {
+        if has_promised_nothing { Self { ends: Instant::now() } } else { self }
     }
 
     /// Returns how long this node still abstains.

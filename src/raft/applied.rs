@@ -6,9 +6,9 @@ use super::attestation::Digest;
 use super::convert;
 use super::types::{LogId, StoredMembership, proto};
 use rqlite_base::level;
-use rqlite_peer::identity::History;
+use rqlite_peer::identity::ClusterInfo;
 
-/// The replicated state beside the database, as of `last_applied`.
+/// The replicated state outside the database, as of `last_applied`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Applied {
     pub last_applied: Option<LogId>,
@@ -19,11 +19,11 @@ pub struct Applied {
     pub foreign_keys_default: bool,
     /// Fingerprint ([`rqlite_storage::db::fingerprint::engine`]) of the SQLite that the cluster has agreed on.
     pub engine: String,
-    /// Index of the entry that required another SQLite, where the archive's line ends. If there were several since the last
+    /// Index of the entry that required another SQLite, where the archive's timeline ends. If there were several since the last
     /// archived entry, this is the first of them.
     pub engine_since: u64,
     pub cluster_id: String,
-    /// Names the current history of the cluster. A boot and a recovery each begin a new one.
+    /// Names the cluster's current incarnation. A boot and a recovery each begin a new one.
     pub incarnation: String,
     /// The last entry that changed the database.
     pub last_change: Option<LogId>,
@@ -48,15 +48,15 @@ pub struct Applied {
     pub delivered: u64,
     /// When the last command was proposed, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The line of the archive that goes on with this database; empty if there is none.
+    /// The archive's timeline that continues from this database; empty if there is none.
     pub line: String,
     /// Index of the last entry that the archive has.
     pub archived: u64,
-    /// The cluster's level of format ([`rqlite_base::level`]).
+    /// The cluster's format version ([`rqlite_base::level`]).
     pub level: u32,
     /// How much memory each voter has for the large values of a statement, in bytes; 0 if that isn't known yet.
     pub statement_bytes: u64,
-    /// Digest of everything that was computed up to here ([`super::attestation`]); `None` before level 3.
+    /// Digest of everything that was computed up to here ([`super::attestation`]); `None` before format version 3.
     pub digest: Option<Digest>,
 }
 
@@ -66,10 +66,10 @@ impl Applied {
         proto::Applied::from(self).encode_to_vec()
     }
 
-    /// The part of the state that other nodes are told when they connect.
-    pub(crate) fn history(&self) -> History {
+    /// Returns the part of the state that is sent in the handshake.
+    pub(crate) fn cluster_info(&self) -> ClusterInfo {
         let Self { cluster_id, incarnation, skipped, level, .. } = self.clone();
-        History { cluster_id, incarnation, skipped, level }
+        ClusterInfo { cluster_id, incarnation, skipped, level }
     }
 
     /// Decodes the state from `db.state`. No bytes mean that nothing was applied yet.

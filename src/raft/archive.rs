@@ -1,4 +1,4 @@
-//! The log as the archive has it: what each entry did to the database, without what only concerns the members.
+//! The format of entries in the log archive (PITR): each entry's command, without changes of membership.
 //!
 //! Each entry is the length of its head (4 bytes, little-endian), the head, and the bytes of its command.
 
@@ -33,7 +33,7 @@ pub enum Damaged {
 }
 
 impl Archived {
-    /// Returns what `entry` did. Entries in `skipped` did nothing.
+    /// Converts `entry` for the archive. If it is in `skipped`, it loses its command.
     pub fn of(entry: Entry, skipped: &Arc<[u64]>) -> Self {
         let LogId { leader_id, index } = entry.log_id;
         let command = match entry.payload {
@@ -43,7 +43,7 @@ impl Archived {
         Self { term: leader_id.term, index, command }
     }
 
-    /// Returns an entry that does the same once more.
+    /// Returns a log entry with the same effect, for a replay.
     pub fn into_entry(self) -> Entry {
         let payload = self.command.map_or(EntryPayload::Blank, |command| EntryPayload::Normal(Payload(command)));
         Entry { log_id: log_id(self.term, self.index), payload }
@@ -54,7 +54,7 @@ impl Archived {
         self.command.as_deref().map(writes::time)
     }
 
-    /// Returns what comes before the bytes of the command. `outcome` is what the entry has done.
+    /// Encodes the head, which precedes the command's bytes.
     pub fn head(&self, outcome: Outcome) -> Vec<u8> {
         let command_bytes = self.command.as_ref().map(|command| command.len() as u64);
         let id = log_id(self.term, self.index);
@@ -74,17 +74,17 @@ impl Archived {
 /// Decodes entries from bytes that come in pieces of any length.
 #[derive(Default)]
 pub struct Decoder {
-    waiting: BytesMut,
+    buffer: BytesMut,
     head: Option<proto::ArchivedEntry>,
-    /// Bytes of a command from which on the rest is cut off.
+    /// Commands are truncated to this many bytes.
     command_max: Option<usize>,
-    /// Bytes of the last command that are still to be left out.
+    /// Bytes of the last command that are still to be discarded.
     surplus: usize,
     outcome: Outcome,
 }
 
 impl Decoder {
-    /// Returns a decoder that cuts off what a command has after `command_max` bytes. So it takes little memory.
+    /// Returns a decoder that truncates commands to `command_max` bytes, and so takes little memory.
     pub fn cutting(command_max: usize) -> Self {
         Self { command_max: Some(command_max), ..Self::default() }
     }
@@ -93,15 +93,15 @@ impl Decoder {
     pub fn push(&mut self, bytes: &[u8]) {
         let left_out = self.surplus.min(bytes.len());
         self.surplus -= left_out;
-        self.waiting.extend_from_slice(&bytes[left_out..]);
+        self.buffer.extend_from_slice(&bytes[left_out..]);
     }
 
     /// Whether nothing is left over.
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.head.is_none() && self.surplus == 0
+        self.buffer.is_empty() && self.head.is_none() && self.surplus == 0
     }
 
-    /// Returns what the entry has done that was taken last.
+    /// Returns the outcome of the entry that [`Decoder::take`] returned last.
     pub fn outcome(&self) -> Outcome {
         self.outcome
     }
@@ -109,23 +109,23 @@ impl Decoder {
     /// Returns the next entry, or `None` if it isn't complete yet.
     pub fn take(&mut self) -> Result<Option<Archived>, Damaged> {
         if self.head.is_none() {
-            let Some(length) = self.waiting.first_chunk::<4>() else { return Ok(None) };
+            let Some(length) = self.buffer.first_chunk::<4>() else { return Ok(None) };
             let length = u32::from_le_bytes(*length) as usize;
-            if self.waiting.len() < 4 + length {
+            if self.buffer.len() < 4 + length {
                 return Ok(None);
             }
-            self.waiting.advance(4);
-            self.head = Some(proto::ArchivedEntry::decode(self.waiting.split_to(length))?);
+            self.buffer.advance(4);
+            self.head = Some(proto::ArchivedEntry::decode(self.buffer.split_to(length))?);
         }
         let Some(head) = &self.head else { return Ok(None) };
         let whole = head.command_bytes.unwrap_or(0) as usize;
         let length = self.command_max.map_or(whole, |most| whole.min(most));
-        if self.waiting.len() < length {
+        if self.buffer.len() < length {
             return Ok(None);
         }
         let id = head.log_id.as_ref().ok_or(Damaged::NoIndex)?;
         let (term, index) = (id.term, id.index);
-        let command = self.waiting.split_to(length).freeze();
+        let command = self.buffer.split_to(length).freeze();
         let command = head.command_bytes.map(|_| command);
         self.outcome = match head.rows_changed {
             _ if head.failed => Outcome::Failed,
@@ -133,8 +133,8 @@ impl Decoder {
             None => Outcome::Unknown,
         };
         self.head = None;
-        let here = (whole - length).min(self.waiting.len());
-        self.waiting.advance(here);
+        let here = (whole - length).min(self.buffer.len());
+        self.buffer.advance(here);
         self.surplus = whole - length - here;
         Ok(Some(Archived { term, index, command }))
     }

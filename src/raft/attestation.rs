@@ -1,6 +1,6 @@
 //! Lets the nodes of a cluster prove to each other that they have the same data (`docs/design/attestation.md`).
 //!
-//! Each node keeps a digest that goes on from entry to entry: what each statement did, and the content of the pages that the
+//! Each node keeps a running digest of each statement's result, and of the content of the pages that the
 //! leader asks for. The digest is a part of the replicated state, so it is stored and travels with it. Whatever happened
 //! differently on two nodes, from that entry on their digests differ. The leader asks all nodes for their digest after the
 //! same entry, and compares the answers.
@@ -21,14 +21,14 @@ pub use proto::Findings;
 /// SHA-256 of everything that a node has computed.
 pub type Digest = [u8; 32];
 
-/// The first level of format that has digests.
+/// The first format version that has digests.
 pub const LEVEL: u32 = 3;
 
-/// The digest of a cluster that begins to keep one.
-pub(crate) const BEGINNING: Digest = [0; 32];
+/// The digest before the first entry that is covered.
+pub(crate) const INITIAL_DIGEST: Digest = [0; 32];
 
 /// Number of entries whose digests are kept. When the leader asks for one, the others may already be a little further.
-const KEPT: usize = 1024;
+const RECENT_MAX: usize = 1024;
 
 /// The digest after the entry at `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,12 +37,12 @@ pub struct Mark {
     pub digest: Digest,
 }
 
-/// The latest digests of this node, and what the leader has found out. Cloning is cheap.
+/// The latest digests of this node, and the leader's findings. Cloning is cheap.
 #[derive(Clone, Default)]
-pub struct Attestation(Arc<Mutex<State>>);
+pub struct Attestation(Arc<Mutex<Digests>>);
 
 #[derive(Default)]
-struct State {
+struct Digests {
     recent: VecDeque<Mark>,
     /// The digest that the leader asks for.
     wanted: Option<Mark>,
@@ -55,7 +55,7 @@ impl Attestation {
         let mut state = self.state();
         let index = state.findings.wanted;
         state.wanted = marks.iter().find(|mark| mark.index == index).copied().or(state.wanted);
-        let excess = (state.recent.len() + marks.len()).saturating_sub(KEPT).min(state.recent.len());
+        let excess = (state.recent.len() + marks.len()).saturating_sub(RECENT_MAX).min(state.recent.len());
         state.recent.drain(..excess);
         state.recent.extend(marks);
     }
@@ -78,13 +78,13 @@ impl Attestation {
         state.wanted.filter(|mark| mark.index == state.findings.wanted)
     }
 
-    /// What the leader has found out.
+    /// Returns the result of the leader's comparisons.
     pub fn findings(&self) -> Findings {
         self.state().findings.clone()
     }
 
-    /// Takes over what the leader says. A leader that was restarted has compared nothing yet.
-    pub(crate) fn hear(&self, findings: Findings) {
+    /// Stores the findings from a message of the leader. A leader that was restarted has compared nothing yet.
+    pub(crate) fn receive_findings(&self, findings: Findings) {
         self.update(|known| {
             let before = std::mem::replace(known, findings);
             if known.equal_index == 0 {
@@ -96,7 +96,7 @@ impl Attestation {
         });
     }
 
-    /// Changes what is known. Only the leader does this.
+    /// Changes the findings. Only the leader does this.
     pub fn update(&self, change: impl FnOnce(&mut Findings)) {
         let mut state = self.state();
         let before = state.findings.wanted;
@@ -107,7 +107,7 @@ impl Attestation {
         }
     }
 
-    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+    fn state(&self) -> parking_lot::MutexGuard<'_, Digests> {
         self.0.lock()
     }
 }
@@ -115,7 +115,7 @@ impl Attestation {
 /// Returns the digest after the entry at `index`, whose outcome is `response`. `loaded` is the checksum of the file that was
 /// loaded last.
 ///
-/// Of errors only counts that they happened: another version may word them differently. Times aren't a part of the outcome.
+/// The texts of errors aren't included, because another version may word them differently. Neither are timings.
 pub(crate) fn after_entry(before: &Digest, index: u64, response: &Response, loaded: &str) -> Digest {
     let mut sha256 = Sha256::new_with_prefix(before);
     sha256.update(index.to_le_bytes());
@@ -140,7 +140,7 @@ pub(crate) fn after_entry(before: &Digest, index: u64, response: &Response, load
     sha256.finalize().into()
 }
 
-/// Returns `before` together with the content of a page.
+/// Extends the digest `before` by the content of a page.
 pub(crate) fn with_page(before: &Digest, page: &[u8]) -> Digest {
     Sha256::new_with_prefix(before).chain_update(page).finalize().into()
 }
@@ -159,7 +159,7 @@ impl fmt::Display for Mark {
 }
 
 impl Mark {
-    /// Reads what another node says; `None` if that isn't a digest.
+    /// Converts another node's message; `None` if its digest has the wrong length.
     pub(crate) fn read(message: &proto::Mark) -> Option<Self> {
         Some(Self { index: message.index, digest: message.digest.as_ref().try_into().ok()? })
     }
@@ -182,7 +182,7 @@ mod tests {
         let attestation = Attestation::default();
         attestation.record(&[mark(3), mark(4)]);
         assert_eq!((attestation.last(), attestation.wanted()), (Some(mark(4)), None));
-        let want = |wanted| attestation.hear(Findings { wanted, ..Findings::default() });
+        let want = |wanted| attestation.receive_findings(Findings { wanted, ..Findings::default() });
         want(3);
         assert_eq!(attestation.wanted(), Some(mark(3)));
         want(6);
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(attestation.wanted(), Some(mark(6)));
         assert_eq!(attestation.state().recent.len(), 1993);
         attestation.record(&[mark(2000)]);
-        assert_eq!(attestation.state().recent.len(), KEPT);
+        assert_eq!(attestation.state().recent.len(), RECENT_MAX);
         attestation.restart();
         assert_eq!((attestation.last(), attestation.wanted()), (None, None));
     }
@@ -204,7 +204,7 @@ mod tests {
             |ms| StatementResult::Write { last_insert_id: 1, rows_affected: 1, elapsed: Duration::from_millis(ms) };
         let after = |index, counts, results: Vec<_>, error: Option<&str>| {
             let executed = Executed { results, error: error.map(String::from), counts, ..Executed::default() };
-            after_entry(&BEGINNING, index, &Response::Executed(executed), "")
+            after_entry(&INITIAL_DIGEST, index, &Response::Executed(executed), "")
         };
         let usual = after(7, [1, 1], vec![write(0)], None);
         assert_eq!(after(7, [1, 1], vec![write(5)], None), usual);
@@ -219,11 +219,11 @@ mod tests {
         ] {
             assert_ne!(other, usual, "{what}");
         }
-        let loaded = |sha256| after_entry(&BEGINNING, 7, &Response::Done, sha256);
+        let loaded = |sha256| after_entry(&INITIAL_DIGEST, 7, &Response::Done, sha256);
         assert_ne!(loaded("ab"), loaded("cd"));
         let vacuumed = |pages| {
             let vacuumed = Vacuumed { pages, ..Vacuumed::default() };
-            after_entry(&BEGINNING, 7, &Response::Vacuumed(Some(vacuumed)), "")
+            after_entry(&INITIAL_DIGEST, 7, &Response::Vacuumed(Some(vacuumed)), "")
         };
         assert_ne!(vacuumed(7), vacuumed(8));
         let text = |text: &str| after(7, [0, 0], vec![StatementResult::Error(text.into())], None);

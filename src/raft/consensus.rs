@@ -33,7 +33,7 @@ use super::types::{CommittedLeaderId, Membership, Node, NodeId, Payload, StoredM
 use rqlite_base::world::{Lane, World};
 use rqlite_peer as peer;
 
-/// Why Raft hasn't done what it was asked for.
+/// Why a request to Raft failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// This node doesn't lead. Only this error guarantees that nothing was proposed (`docs/design/hazards.md#h14`).
@@ -84,7 +84,7 @@ pub struct Start<'a> {
 #[derive(Clone)]
 pub struct Raft {
     pub(super) core: openraft::Raft<TypeConfig, StateMachine>,
-    /// It is kept here because each request reads it.
+    /// Cached, because each request reads it.
     state: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub log: Log,
     pub machine: Lane<Machine>,
@@ -102,7 +102,7 @@ pub struct Proposed {
     pub response: Response,
 }
 
-/// Tells when this node's role, its term or the members change. Other than [`State`], it doesn't change with each entry.
+/// Watches this node's role, its term and the members. Unlike [`State`], it doesn't change with each entry.
 pub struct Changes(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl Raft {
@@ -170,15 +170,15 @@ impl Raft {
     /// has one again.
     pub async fn propose(&self, payload: Payload) -> Result<Proposed, Error> {
         let written = self.core.client_write(payload).await?;
-        known(Proposed { index: written.log_id.index, response: written.data })
+        fail_if_passed_over(Proposed { index: written.log_id.index, response: written.data })
     }
 
-    /// Does the same, but only while this node leads in `term`. In a later term, the error is [`Error::NotLeader`].
+    /// Like [`Raft::propose`], but only while this node leads in `term`. In a later term, the error is [`Error::NotLeader`].
     pub async fn propose_in(&self, term: u64, payload: Payload) -> Result<Proposed, Error> {
         let (responder, written) = ProgressResponder::complete_only();
         self.core.write(payload).with_leader(CommittedLeaderId::new(term)).responder(responder).await?;
         let written = written.await.map_err(|_| Fatal::<TypeConfig>::Stopped)??;
-        known(Proposed { index: written.log_id.index, response: written.data })
+        fail_if_passed_over(Proposed { index: written.log_id.index, response: written.data })
     }
 
     /// Writes several entries at once. Returns their responses in the same order.
@@ -189,15 +189,15 @@ impl Raft {
         let written = self.core.client_write_many(payloads).await?;
         Ok(written.map(|written| {
             let written = written??;
-            Ok(known(Proposed { index: written.log_id.index, response: written.response })?.response)
+            Ok(fail_if_passed_over(Proposed { index: written.log_id.index, response: written.response })?.response)
         }))
     }
 
-    /// Lets a quorum confirm that this node leads. If `has_everything` doesn't say that this is enough in the confirmed term, also
-    /// waits until everything committed so far is applied here.
-    pub async fn confirm_leadership(&self, has_everything: impl FnOnce(u64) -> bool) -> Result<(), Error> {
+    /// Lets a quorum confirm that this node leads. Then waits until everything committed so far is applied here, unless
+    /// `is_up_to_date` returns true for the confirmed term.
+    pub async fn confirm_leadership(&self, is_up_to_date: impl FnOnce(u64) -> bool) -> Result<(), Error> {
         let confirmed = self.core.get_read_linearizer(ReadPolicy::ReadIndex).await?;
-        if !has_everything(confirmed.read_log_id().log_id().leader_id.term) {
+        if !is_up_to_date(confirmed.read_log_id().log_id().leader_id.term) {
             confirmed.await_ready(&self.core).await?;
         }
         Ok(())
@@ -220,7 +220,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Returns what tells when this node's role, its term or the members change.
+    /// Returns a watcher of this node's role, its term and the members.
     pub fn changes(&self) -> Changes {
         Changes(self.core.server_metrics())
     }
@@ -242,7 +242,7 @@ impl Raft {
 }
 
 /// Returns an error if this node can't know the response to an entry, because another node applies it.
-fn known(proposed: Proposed) -> Result<Proposed, Error> {
+fn fail_if_passed_over(proposed: Proposed) -> Result<Proposed, Error> {
     if proposed.response == Response::PassedOver { Err(Error::Discarded) } else { Ok(proposed) }
 }
 
@@ -366,8 +366,7 @@ impl Changes {
         state.state.is_leader().then_some(state.vote.leader_id.term)
     }
 
-    /// Whether this node belongs to its cluster: as the last membership in its log says, and as the last one says that it
-    /// knows to be committed.
+    /// Whether this node is in the last membership of its log, and whether it is in the last committed one.
     pub fn is_member(&self) -> [bool; 2] {
         let state = self.0.borrow_watched();
         [&state.membership_config, &state.committed_membership_config]
@@ -385,7 +384,7 @@ pub(super) fn config(heartbeat_timeout: Duration, lease_timeout: Duration) -> Co
     let heartbeat_ms = heartbeat_timeout.as_millis() as u64;
     let lease_ms = lease_timeout.as_millis() as u64;
     // openraft also waits this long for the answer to a heartbeat. So it must be longer than a round trip between distant
-    // places, or between busy machines. A second heartbeat must still be answered within the lease.
+    // regions, or between busy machines. A second heartbeat must still be answered within the lease.
     let heartbeat_interval = (lease_ms * 2 / 5).max(1);
     // After a follower has heard from its leader, it votes for nobody else for `election_timeout_max`. The leader's
     // lease relies on this. Then the follower waits for a random time between the two values before it asks for votes
@@ -401,10 +400,10 @@ pub(super) fn config(heartbeat_timeout: Duration, lease_timeout: Duration) -> Co
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // The channel needs a place for each step of the commit index. If it were full, Raft's core would block. But the
+        // The channel needs a slot for each step of the commit index. If it were full, Raft's core would block. But the
         // node has to go on voting and following while it applies a long statement or waits for disk space.
         state_machine_channel_size: Some(1 << 24),
-        // A leader sends entries to its followers before it has synced them itself. If it crashed and then led on in the
+        // A leader sends entries to its followers before it has synced them itself. If it crashed and then kept leading in the
         // same term, it could give the index of a lost entry to another entry. Followers that have the lost entry would
         // never notice.
         enable_leader_restore: Some(false),

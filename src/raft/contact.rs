@@ -21,12 +21,12 @@ impl Contact {
         self.0.lock().map_or(0, |(_, index)| index)
     }
 
-    /// Notes a message that arrived from the leader at `came`. Messages are noted when they are answered, and answers
+    /// Notes a message that arrived from the leader at `arrived`. Messages are noted when they are answered, and answers
     /// wait for the disk, so the calls may come in any order.
-    pub(super) fn heard(&self, came: Instant, commit_index: u64) {
+    pub(super) fn heard(&self, arrived: Instant, commit_index: u64) {
         let mut last = self.0.lock();
-        if last.is_none_or(|(at, _)| at <= came) {
-            *last = Some((came, commit_index));
+        if last.is_none_or(|(at, _)| at <= arrived) {
+            *last = Some((arrived, commit_index));
         }
     }
 }

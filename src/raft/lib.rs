@@ -1,33 +1,27 @@
 //! Raft: the log, the state machine, snapshots, and calls between nodes. The protocol itself comes from the library
-//! openraft, which only this module knows. `store` reaches it through [`Raft`].
-
-mod response;
-pub mod types;
+//! openraft, which only this crate knows. `store` reaches it through [`Raft`].
 
 pub mod consensus;
 pub mod state;
+pub mod types;
 
-mod abstention;
-
-pub mod convert;
-pub mod rpc;
+pub mod log;
 
 pub mod applied;
 pub mod archive;
 pub mod attestation;
-
 pub mod load;
-
 pub mod machine;
-
-pub mod state_machine;
-
-pub mod log;
-
-pub mod contact;
-pub mod network;
 pub mod observed;
 pub mod outcomes;
+mod response;
+pub mod state_machine;
+
+mod abstention;
+pub mod contact;
+pub mod convert;
+pub mod network;
+pub mod rpc;
 pub mod service;
 pub mod snapshot;
 pub mod stage;

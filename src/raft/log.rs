@@ -61,8 +61,8 @@ const PURGE_BYTES: u64 = 4 * SEGMENT_BYTES;
 // Space for two segments, and as much again for writes in progress.
 const _: () = assert!(4 * SEGMENT_BYTES <= FREE_MIN);
 
-/// Approximate bytes of entries that are sent to a follower at once. It syncs its log after each time, so a disk that syncs slowly
-/// takes all the longer for a load, the less this is.
+/// Approximate bytes of entries that are sent to a follower at once. The follower syncs after each message, so with a
+/// smaller value a load takes longer on a slow disk.
 pub const CHUNK_BYTES: usize = 9 << 20;
 
 /// Limits of a log's files and memory.
@@ -70,8 +70,8 @@ pub const CHUNK_BYTES: usize = 9 << 20;
 pub struct Options {
     /// Bytes of a segment file. An entry that is larger than this gets a segment of its own.
     pub segment_bytes: u64,
-    /// An entry of at least this many bytes belongs to much data, such as a load. The segment grows for it, up to [`GROWTH`] times:
-    /// that takes no sync, while a new segment takes three in a row.
+    /// An entry of at least this many bytes is part of a bulk write, such as a load. The segment grows for it, up to
+    /// [`GROWTH`] times: that takes no sync, while a new segment takes three in a row.
     pub bulk_bytes: usize,
     /// Bytes of durable entries that stay in memory, for applying them and for followers that are only a little behind.
     pub cache_bytes: usize,
@@ -79,7 +79,7 @@ pub struct Options {
     pub chunk_bytes: usize,
     /// Bytes of entries that may wait for the disk before new writes have to wait (see [`Log::accepts_writes`]).
     pub pending_bytes: usize,
-    /// Gets the time that each sync of the log takes.
+    /// Records the latency of each sync.
     pub sync: Timer,
 }
 
@@ -133,16 +133,17 @@ impl Log {
     ) -> Result<Self, Error> {
         // A simulated run writes little. With the usual sizes it would hardly fill a segment, never read an entry back
         // from disk, and never wait for the disk.
-        let options = match world.chaos.should_inject("small log segments and cache") {
-            true => Options {
+        let options = if world.chaos.should_inject("small log segments and cache") {
+            Options {
                 segment_bytes: 16 << 10,
                 bulk_bytes: 512,
                 cache_bytes: 4 << 10,
                 chunk_bytes: 2 << 10,
                 pending_bytes: 32 << 10,
                 ..options
-            },
-            false => options,
+            }
+        } else {
+            options
         };
         let paths = Paths::new(directory);
         let Started { file, segments, last, terms, committed, next, chain, was_torn } =
@@ -235,7 +236,10 @@ impl Log {
         let memory = self.shared.memory();
         let is_there =
             |last: LogId| Some(last) <= memory.purged || (last.index < memory.durable_next && memory.contains(last));
-        memory.stopped.is_none() && memory.cuts == 0 && memory.vote.as_ref() == Some(vote) && last.is_none_or(is_there)
+        memory.stopped.is_none()
+            && memory.pending_truncations == 0
+            && memory.vote.as_ref() == Some(vote)
+            && last.is_none_or(is_there)
     }
 
     /// Waits until everything that the log has now is durable.
@@ -270,8 +274,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns up to where to purge the log first, if it is to be purged up to `upto`. Writes wait while files are removed, so much
-    /// of the log had better go in steps.
+    /// Returns the end of the first step of a purge up to `upto`. Writes wait while files are removed, so a large purge
+    /// runs in steps.
     pub fn purge_step(&self, upto: u64) -> u64 {
         let (memory, mut bytes) = (self.shared.memory(), 0);
         let next = memory.segments.iter().find(|segment| {
@@ -303,7 +307,7 @@ impl Log {
     /// Writes the newest commit index to the log, without a sync. Called once the clients have their answers, because it
     /// would delay them.
     pub fn write_commit_index(&self) {
-        if self.shared.ask() {
+        if self.shared.schedule() {
             self.writer.submit_quick(Writer::drain);
         }
     }
@@ -385,7 +389,7 @@ impl RaftLogStorage<TypeConfig> for Log {
                 self.chaos.reached("log suffix truncated");
             }
             memory.truncate(cut);
-            memory.cuts += 1;
+            memory.pending_truncations += 1;
             Job::Truncate { cut, last: memory.last(), done }
         })
         .await

@@ -55,9 +55,9 @@ pub use steps::{Progress, Step};
 pub enum Checkpoint {
     /// The main file holds the state at this index; `None` if nothing was applied yet.
     Clean(Option<u64>),
-    /// Reads of an older state are in the way.
+    /// Reads of an older state block it.
     Busy,
-    /// A lease still reads the main file.
+    /// The main file is pinned.
     Leased,
     /// Another checkpoint is running.
     Running,
@@ -71,20 +71,20 @@ pub enum Room {
     Enough,
     /// A checkpoint should come soon.
     CheckpointDue,
-    /// Nothing more may be applied before the next checkpoint, and something is in its way.
+    /// Nothing more may be applied before the next checkpoint, which is blocked.
     None,
 }
 
 /// From this WAL size on, the free disk space is checked after each batch of entries.
-const WAL_LOOK: u64 = 8 << 20;
+const SPACE_CHECK_WAL_BYTES: u64 = 8 << 20;
 
 /// Limit on the bytes of recorded changes, unless the operator sets another one.
 const CHANGES_MAX: u64 = 1 << 30;
 
 /// From this WAL size on, a checkpoint is made without waiting for the interval.
-const WAL_DUE: u64 = 64 << 20;
+const CHECKPOINT_WAL_BYTES: u64 = 64 << 20;
 
-/// A lease on the main file, which holds the state at `index`.
+/// A pin on the main file, which holds the state at `index`.
 pub struct Leased {
     pub lease: Arc<Lease>,
     /// `None` if nothing was applied yet.
@@ -141,8 +141,8 @@ pub struct Machine {
     written: u64,
     /// Bytes of the commands that this process has applied.
     command_bytes: u64,
-    /// Number of entries that are still to be applied each by itself, because they have nobody to share a transaction
-    /// with, or one was undone recently.
+    /// Number of entries that are still to be applied each by itself, because no other entry could share their
+    /// transaction, or a shared one was undone recently.
     alone: usize,
     /// Index of the last request that is in the metrics. If its shared transaction is undone, it is applied again, but
     /// counts once.
@@ -164,7 +164,7 @@ impl Machine {
         let current = Arc::new(Current::new(database.generation()));
         current.set_foreign_keys(applied.foreign_keys);
         let cluster = Arc::new(Cluster::default());
-        cluster.set(applied.history());
+        cluster.set(applied.cluster_info());
         if applied.last_applied.is_some() {
             // The main file already is the last checkpoint, so there is no snapshot to restore.
             metrics.store.num_restores_start_skipped.increment();
@@ -201,17 +201,17 @@ impl Machine {
             fault: None,
         };
         machine.set_capture().map_err(|fault| OpenError::Fault { path: paths.changes(), fault })?;
-        machine.set_rules().map_err(|fault| OpenError::Fault { path: machine.paths.directory(), fault })?;
+        machine.set_defensive_mode().map_err(|fault| OpenError::Fault { path: machine.paths.directory(), fault })?;
         machine.observe(None);
         machine.restart_attestation();
         if let Some(id) = machine.applied.last_applied {
-            machine.show(id.index, Origin::Restored);
+            machine.show_to_simulation(id.index, Origin::Restored);
         }
         Ok(machine)
     }
 
     /// Shows the simulation the state after the entry at `index`.
-    fn show(&mut self, index: u64, origin: Origin) {
+    fn show_to_simulation(&mut self, index: u64, origin: Origin) {
         let (chaos, applied, open_load) = (self.world.chaos.clone(), &self.applied, self.open_load());
         let state = || applied.encode();
         let connection = self.database.writer().connection();
@@ -228,7 +228,7 @@ impl Machine {
         &self.clean
     }
 
-    /// Replaces the replicated state beside the database. Nothing may have been applied since the last checkpoint.
+    /// Replaces the replicated state outside the database. Nothing may have been applied since the last checkpoint.
     pub fn replace_applied(&mut self, applied: Applied) -> Result<(), Fault> {
         assert_eq!(self.applied, self.clean, "the replicated state is replaced only before anything is applied");
         assert_eq!(
@@ -236,19 +236,19 @@ impl Machine {
             "db.state would name another entry than the main file"
         );
         self.database.replace_applied(&applied.encode())?;
-        self.cluster.set(applied.history());
+        self.cluster.set(applied.cluster_info());
         (self.clean, self.applied) = (applied.clone(), applied);
         Ok(())
     }
 
-    /// Tells the machine the name of the node's data directory, by which an entry may choose this node.
+    /// Sets the name of the node's data directory, by which an entry may choose this node.
     pub fn introduce(&mut self, instance: &str) {
         self.instance = instance.into();
     }
 
-    /// Tells the machine for which SQLite the entries were written that it is to apply without an agreement on one.
-    pub fn expect_entries_of(&mut self, engine: &str) {
-        self.written_for = engine.into();
+    /// Sets the fingerprint of the SQLite that the entries were written for. It counts while the state names none.
+    pub fn expect_entries_of(&mut self, fingerprint: &str) {
+        self.written_for = fingerprint.into();
     }
 
     /// From now on, notes in `attempt` which entries are being applied.
@@ -281,10 +281,10 @@ impl Machine {
         }
     }
 
-    /// Takes over from the leader what the log doesn't tell: the incarnation, if a recovery began it, and the entries
+    /// Adopts from the leader what isn't in the log: the incarnation, if a recovery began it, and the entries
     /// that an operator wants skipped. This is for a node without data; one that has data must already belong to that
     /// incarnation.
-    pub(crate) fn adopt_history(
+    pub(crate) fn adopt_incarnation(
         &mut self,
         incarnation: &str,
         skipped: &[u64],
@@ -303,7 +303,7 @@ impl Machine {
         Ok(Ok(()))
     }
 
-    /// Lets reads go on after a fault, unless the database contains half an entry.
+    /// Resumes reads after a fault, unless the database contains half an entry.
     pub fn read_on(&mut self) {
         if !self.database.writer().is_half() {
             self.current.set_whole();
@@ -320,7 +320,7 @@ impl Machine {
         &self.cluster
     }
 
-    /// What the last writes have done.
+    /// The outcomes of the last writes.
     pub fn outcomes(&self) -> &Arc<Mutex<Outcomes>> {
         &self.outcomes
     }
@@ -335,14 +335,14 @@ impl Machine {
         &self.attestation
     }
 
-    /// Begins anew after the database has come from elsewhere.
+    /// Resets the digests after the database was opened or replaced.
     fn restart_attestation(&self) {
         self.attestation.restart();
         let mark = self.last_index().zip(self.applied.digest).map(|(index, digest)| Mark { index, digest });
         self.attestation.record(mark.as_slice());
     }
 
-    /// The leases on the main file.
+    /// The pins on the main file.
     pub fn leases(&self) -> &Leases {
         self.database.leases()
     }
@@ -371,7 +371,7 @@ impl Machine {
 
     /// Makes a checkpoint: copies the WAL into the main file, which then holds the applied state.
     pub fn checkpoint(&mut self) -> Result<Checkpoint, Fault> {
-        self.without_fault(|machine| {
+        self.unless_faulted(|machine| {
             if machine.load.is_some() {
                 return Ok(Checkpoint::LoadOpen);
             }
@@ -383,7 +383,7 @@ impl Machine {
 
     /// Makes a checkpoint if the next entries might need more disk space than is free.
     pub fn make_room(&mut self) -> Result<Room, Fault> {
-        if self.wal_bytes < WAL_LOOK {
+        if self.wal_bytes < SPACE_CHECK_WAL_BYTES {
             return Ok(Room::Enough);
         }
         // If the free space isn't known, entries are applied until a write fails.
@@ -395,12 +395,12 @@ impl Machine {
         if free < need && self.load.is_none() && !matches!(self.checkpoint()?, Checkpoint::Clean(_)) {
             return Ok(Room::None);
         }
-        Ok(if self.wal_bytes < WAL_DUE { Room::Enough } else { Room::CheckpointDue })
+        Ok(if self.wal_bytes < CHECKPOINT_WAL_BYTES { Room::Enough } else { Room::CheckpointDue })
     }
 
     /// Begins a background checkpoint, which pauses the writer for the first time; see [`Database::begin_background`].
     pub fn begin_background(&mut self) -> Result<Option<Background>, Fault> {
-        self.without_fault(|machine| {
+        self.unless_faulted(|machine| {
             if machine.load.is_some() {
                 return Ok(None);
             }
@@ -412,7 +412,7 @@ impl Machine {
     /// Ends a background checkpoint, which pauses the writer for the second time. The main file then holds the state
     /// applied by now.
     pub fn end_background(&mut self, background: Background) -> Result<Checkpoint, Fault> {
-        self.without_fault(|machine| {
+        self.unless_faulted(|machine| {
             if machine.load.is_some() {
                 return Ok(Checkpoint::LoadOpen);
             }
@@ -422,13 +422,13 @@ impl Machine {
         })
     }
 
-    /// Makes a checkpoint and leases the main file. Both are one job of the lane: otherwise another checkpoint could
+    /// Makes a checkpoint and pins the main file. Both are one job of the lane: otherwise another checkpoint could
     /// come in between, and the returned index would be wrong (docs/design/hazards.md#h21).
     pub fn lease(&mut self) -> Result<Result<Leased, Checkpoint>, Fault> {
-        self.without_fault(|machine| match machine.checkpoint()? {
+        self.unless_faulted(|machine| match machine.checkpoint()? {
             Checkpoint::Clean(index) => Ok(Ok(Leased { lease: machine.database.lease()?, index })),
-            // Another lease reads the main file. If nothing was written since, the file holds the current state and can
-            // be leased again.
+            // The main file is already pinned. If nothing was written since, the file holds the current state and can
+            // be pinned again.
             Checkpoint::Leased if machine.wal_frames()? == 0 => {
                 Ok(Ok(Leased { lease: machine.database.lease()?, index: machine.last_index() }))
             }
@@ -436,10 +436,10 @@ impl Machine {
         })
     }
 
-    /// Leases the state of the last checkpoint, to send it to another node; `None` while the next checkpoint is being
+    /// Pins the state of the last checkpoint, to send it to another node; `None` while the next checkpoint is being
     /// made. This is possible during a load too: the state is the one before the load.
     pub fn lease_clean(&mut self) -> Result<Option<(Arc<Lease>, Applied)>, Fault> {
-        self.without_fault(|machine| {
+        self.unless_faulted(|machine| {
             if !machine.database.is_clean() {
                 return Ok(None);
             }
@@ -448,19 +448,19 @@ impl Machine {
         })
     }
 
-    /// Replaces the database with the snapshot at `staged`, which [`rqlite_storage::db::check::prepare`] has prepared; `applied`
-    /// is the replicated state that belongs to it. `changes` are the recorded changes that this node lacks. A load that is in progress here has ended before the snapshot's
-    /// index, since no checkpoint is made during a load.
+    /// Replaces the database with the snapshot at `staged`, which [`rqlite_storage::db::check::prepare`] has prepared.
+    /// `applied` is the replicated state that belongs to it, and `changes` are the recorded changes that this node lacks.
+    /// A load that is in progress here has ended before the snapshot's index, since no checkpoint is made during a load.
     pub fn install(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {
-        self.put_in_place(staged, changes, applied)?;
+        self.install_files(staged, changes, applied)?;
         // Raft goes on with the entries after the snapshot.
         self.passed_over = None;
         self.observe(None);
         Ok(())
     }
 
-    fn put_in_place(&mut self, staged: &Path, changes: Option<&Path>, mut applied: Applied) -> Result<(), Fault> {
-        self.without_fault(|machine| {
+    fn install_files(&mut self, staged: &Path, changes: Option<&Path>, mut applied: Applied) -> Result<(), Fault> {
+        self.unless_faulted(|machine| {
             assert!(applied.last_applied > machine.applied.last_applied, "an older snapshot was installed");
             let index = applied.last_applied.map_or(0, |id| id.index);
             // An operator may have told this node to skip entries that are still to come.
@@ -481,7 +481,7 @@ impl Machine {
             machine.load = None;
             machine.restart_attestation();
             machine.metrics.store.num_restores.increment();
-            machine.show(index, Origin::Restored);
+            machine.show_to_simulation(index, Origin::Restored);
             machine.world.chaos.reached("snapshots: installed");
             Ok(())
         })
@@ -489,12 +489,12 @@ impl Machine {
 
     /// If the database is as empty as a new one, returns the index of the last entry that changed it, or 0 if none did.
     pub fn last_change_if_empty(&mut self) -> Result<Option<u64>, Fault> {
-        self.without_fault(|machine| Ok(machine.database.writer().is_empty()?.then(|| machine.last_change())))
+        self.unless_faulted(|machine| Ok(machine.database.writer().is_empty()?.then(|| machine.last_change())))
     }
 
     /// Returns the encoding in which the database stores its texts.
     pub fn text_encoding(&mut self) -> Result<TextEncoding, Fault> {
-        self.without_fault(|machine| machine.database.writer().encoding())
+        self.unless_faulted(|machine| machine.database.writer().encoding())
     }
 
     /// Returns the result of a statement that has written no rows, as clients see it.
@@ -559,7 +559,7 @@ impl Machine {
     }
 
     /// Runs `work`, unless a fault has occurred before. The first fault is kept, and every later call returns it.
-    fn without_fault<R>(&mut self, work: impl FnOnce(&mut Self) -> Result<R, Fault>) -> Result<R, Fault> {
+    fn unless_faulted<R>(&mut self, work: impl FnOnce(&mut Self) -> Result<R, Fault>) -> Result<R, Fault> {
         if let Some(fault) = &self.fault {
             return Err(fault.clone());
         }
@@ -594,10 +594,10 @@ impl Machine {
     }
 
     /// Sets how many bytes the recorded changes may take.
-    pub fn limit_changes(&mut self, most: u64) {
-        self.changes_max = most;
+    pub fn limit_changes(&mut self, bytes: u64) {
+        self.changes_max = bytes;
         if let Some(capture) = &self.capture {
-            capture.queue(|queue| queue.limit(most));
+            capture.queue(|queue| queue.limit(bytes));
         }
     }
 
@@ -619,7 +619,7 @@ impl Machine {
 
     /// Removes the oldest recorded changes if the disk is nearly full.
     pub fn trim_changes(&mut self) -> Result<(), Fault> {
-        self.without_fault(|machine| {
+        self.unless_faulted(|machine| {
             let Some(capture) = &machine.capture else { return Ok(()) };
             let removed = capture.queue(|queue| queue.make_room());
             machine.report_removed(removed.map_err(Fault::io("cannot remove recorded changes"))?);
@@ -644,11 +644,15 @@ impl Machine {
         self.database.writer().set_foreign_keys(on)
     }
 
-    /// Lets SQL do what the rules allow to which the next entries belong.
-    fn set_rules(&mut self) -> Result<(), Fault> {
-        let agreed = Some(&self.applied.engine).filter(|engine| !engine.is_empty());
-        let is_defensive = fingerprint::is_defensive(agreed.unwrap_or(&self.written_for));
+    /// Switches SQLite's defensive mode on or off, as the fingerprint for the next entries requires.
+    fn set_defensive_mode(&mut self) -> Result<(), Fault> {
+        let is_defensive = fingerprint::is_defensive(self.log_fingerprint());
         self.database.writer().set_defensive(is_defensive).map(drop)
+    }
+
+    /// Returns the fingerprint of the SQLite that the next entries were written for; empty if it isn't known.
+    fn log_fingerprint(&self) -> &str {
+        if self.applied.engine.is_empty() { &self.written_for } else { &self.applied.engine }
     }
 
     /// Makes the prepared file at `staged` the database, and `applied` the replicated state that belongs to it.
@@ -660,9 +664,9 @@ impl Machine {
         self.clean = self.applied.clone();
         self.assert_checkpoint_is_stored();
         self.wal_bytes = 0;
-        self.cluster.set(self.applied.history());
+        self.cluster.set(self.applied.cluster_info());
         self.set_foreign_keys(self.applied.foreign_keys)?;
-        self.set_rules()?;
+        self.set_defensive_mode()?;
         self.set_capture()?;
         self.current.set_generation(self.database.generation());
         self.observe(None);

@@ -7,11 +7,9 @@
 pub(crate) mod elsewhere;
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
@@ -34,7 +32,7 @@ use super::types::{LogId, Node, NodeId, TypeConfig, Vote, proto};
 use rqlite_base::world::spawn;
 use rqlite_peer::{self as peer, Connection};
 
-/// Time that an append may take longer for each byte of its entries, which have to get through at 250 kB/s.
+/// Extra timeout of an append for each byte of its entries. This assumes at least 250 kB/s.
 const NANOS_PER_BYTE: u64 = 4_000;
 
 type RpcError = RPCError<TypeConfig>;
@@ -44,38 +42,41 @@ type RpcError = RPCError<TypeConfig>;
 pub struct Network {
     pub(super) client: peer::Client,
     pub source: Source,
-    /// Time limit of an append without entries.
-    patience: Duration,
+    /// Timeout of an append without entries.
+    append_timeout: Duration,
     pub promises: Acknowledgements,
     pub(crate) addresses: Addresses,
     pub reports: Reports,
-    /// The digests of this node. What is found out about them goes to the others with each append.
+    /// The digests of this node. Each append carries the findings.
     pub attestation: Attestation,
     pub leases: Leases,
     /// Notified when this node asks for votes.
     pub candidacy: Arc<Notify>,
-    silences: Silences,
+    outages: Outages,
 }
 
 impl Network {
     /// Creates the connections of a node that sends its snapshots from `source`.
-    pub(crate) fn new(client: peer::Client, source: Source, attestation: Attestation, patience: Duration) -> Self {
+    pub(crate) fn new(
+        client: peer::Client,
+        source: Source,
+        attestation: Attestation,
+        append_timeout: Duration,
+    ) -> Self {
         Self {
             client,
             source,
-            patience,
+            append_timeout,
             promises: Default::default(),
             addresses: Default::default(),
             reports: Default::default(),
             attestation,
             leases: Default::default(),
             candidacy: Default::default(),
-            silences: Default::default(),
+            outages: Default::default(),
         }
     }
-}
 
-impl Network {
     /// Sends the last checkpoint to a node that had to pass over entries.
     pub(crate) async fn share_database(&self, id: NodeId, node: &Node, vote: Vote) -> Result<(), SendError> {
         let target = Target { id, instance: node.instance.clone() };
@@ -85,30 +86,30 @@ impl Network {
 
 /// Nodes that don't answer. Logs one line when a node can't be reached, and one when it is back. Cloning is cheap.
 #[derive(Clone, Default)]
-struct Silences(Arc<Mutex<BTreeMap<NodeId, Silence>>>);
+struct Outages(Arc<Mutex<BTreeMap<NodeId, Outage>>>);
 
-struct Silence {
+struct Outage {
     since: Instant,
     is_logged: bool,
 }
 
-/// A shorter silence isn't worth a line in the log.
-const SILENCE_MIN: Duration = Duration::from_secs(1);
+/// A shorter outage isn't logged.
+const LOGGED_OUTAGE_MIN: Duration = Duration::from_secs(1);
 
-impl Silences {
+impl Outages {
     fn answered(&self, node: &NodeId) {
         let ended = self.0.lock().remove(node);
-        if let Some(silence) = ended.filter(|silence| silence.is_logged) {
-            tracing::info!("node {node} is back after {} s", silence.since.elapsed().as_secs());
+        if let Some(outage) = ended.filter(|outage| outage.is_logged) {
+            tracing::info!("node {node} is back after {} s", outage.since.elapsed().as_secs());
         }
     }
 
     fn failed(&self, node: &NodeId, error: &peer::Error) {
-        let mut silences = self.0.lock();
-        let begun = || Silence { since: Instant::now(), is_logged: false };
-        let silence = silences.entry(node.clone()).or_insert_with(begun);
-        if !silence.is_logged && silence.since.elapsed() >= SILENCE_MIN {
-            silence.is_logged = true;
+        let mut outages = self.0.lock();
+        let begun = || Outage { since: Instant::now(), is_logged: false };
+        let outage = outages.entry(node.clone()).or_insert_with(begun);
+        if !outage.is_logged && outage.since.elapsed() >= LOGGED_OUTAGE_MIN {
+            outage.is_logged = true;
             tracing::warn!("node {node} is unreachable: {error}");
         }
     }
@@ -129,16 +130,16 @@ pub struct Report {
 }
 
 /// How long a node's report is used.
-const REPORT_AGE: Duration = Duration::from_secs(10);
+const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 
 impl Reports {
     /// What the node `id` has said about itself, if that was recently.
     pub fn of(&self, id: &str) -> Option<Report> {
         let reports = self.0.lock();
-        reports.get(&NodeId::from(id)).filter(|(at, _)| at.elapsed() < REPORT_AGE).map(|(_, report)| *report)
+        reports.get(&NodeId::from(id)).filter(|(at, _)| at.elapsed() < REPORT_AGE_MAX).map(|(_, report)| *report)
     }
 
-    fn heard(&self, id: &NodeId, report: Report) {
+    fn record(&self, id: &NodeId, report: Report) {
         self.0.lock().insert(id.clone(), (Instant::now(), report));
     }
 }
@@ -154,7 +155,7 @@ impl Leases {
         nodes.filter_map(|node| leases.get(node)).fold(ours, |shortest, lease| shortest.min(*lease))
     }
 
-    fn heard(&self, node: &NodeId, lease_ms: Option<u64>) {
+    fn record(&self, node: &NodeId, lease_ms: Option<u64>) {
         let mut leases = self.0.lock();
         match lease_ms {
             Some(ms) => drop(leases.insert(node.clone(), Duration::from_millis(ms))),
@@ -187,7 +188,7 @@ impl Addresses {
 #[derive(Clone, Default)]
 pub struct Acknowledgements(Arc<Mutex<BTreeMap<Target, (Vote, LogId)>>>);
 
-/// A heartbeat on its way. It gives back its connection.
+/// A heartbeat in flight. Its task returns the connection.
 type Heartbeat = JoinHandle<(Option<Connection>, Result<Answer, RpcError>)>;
 
 /// Sends requests of one kind to one node.
@@ -221,18 +222,17 @@ impl Acknowledgements {
         self.0.lock().keys().any(|target| target.id == *node)
     }
 
-    fn kept(&self, node: &Target, vote: &Vote, last: Option<LogId>) {
+    fn record(&self, node: &Target, vote: &Vote, last: Option<LogId>) {
         let Some(last) = last else { return };
-        let mut promises = self.0.lock();
-        match promises.get_mut(node) {
+        let mut acknowledged = self.0.lock();
+        match acknowledged.get_mut(node) {
             Some((term, known)) if term == vote => *known = (*known).max(last),
-            _ => drop(promises.insert(node.clone(), (vote.clone(), last))),
+            _ => drop(acknowledged.insert(node.clone(), (vote.clone(), last))),
         }
     }
 
     fn has_lost_entries(&self, node: &Target, vote: &Vote, missing: Option<LogId>) -> bool {
-        let promises = self.0.lock();
-        promises.get(node).is_some_and(|(term, known)| term == vote && missing <= Some(*known))
+        self.0.lock().get(node).is_some_and(|(term, known)| term == vote && missing <= Some(*known))
     }
 }
 
@@ -244,13 +244,13 @@ impl Link {
     /// Opens a connection to the target. Fails if another node or instance has its address.
     async fn open(&self, timeout: Duration) -> Result<Connection, peer::Error> {
         let connection = open(&self.network.client, &self.target, &self.address(), timeout).await?;
-        self.network.leases.heard(&self.target.id, connection.peer.lease_ms);
+        self.network.leases.record(&self.target.id, connection.peer.lease_ms);
         Ok(connection)
     }
 
     async fn call(&mut self, request: Request, timeout: Duration) -> Result<Answer, RpcError> {
         let term = vote_of(&request).map_or(0, |vote| vote.term);
-        let message: Bytes = proto::Request { kind: Some(request) }.encode_to_vec().into();
+        let message = request.into_bytes();
         let attempts = async {
             if let Some(mut connection) = self.connection.take()
                 && self.network.client.peers().is_current(&connection.peer)
@@ -264,10 +264,10 @@ impl Link {
         };
         let answered = tokio::time::timeout(timeout, attempts).await.unwrap_or(Err(peer::Error::Timeout));
         let (connection, answer) = answered.map_err(|error| {
-            self.network.silences.failed(&self.target.id, &error);
+            self.network.outages.failed(&self.target.id, &error);
             unreachable(&error)
         })?;
-        self.network.silences.answered(&self.target.id);
+        self.network.outages.answered(&self.target.id);
         let answer = proto::Answer::decode(answer).map_err(|error| unreachable(&error))?;
         // The connection is kept only after a complete answer. Otherwise a late answer could be taken for that to the
         // next request.
@@ -276,12 +276,23 @@ impl Link {
         check_term(vote_in(&answer), term).map_err(|error| unreachable(&error))?;
         Ok(answer)
     }
-}
 
-impl Link {
+    async fn request_vote(
+        &mut self,
+        request: Request,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        self.network.candidacy.notify_waiters();
+        match self.call(request, option.soft_ttl()).await? {
+            Answer::Vote(answer) => VoteResponse::try_from(answer).map_err(|error| unreachable(&error)),
+            _ => Err(unexpected()),
+        }
+    }
+
     /// Sends a heartbeat. openraft waits only a short time for it and then sends the next one. If that needed a new connection, a
-    /// busy machine would answer even later, again and again, and the leader would lose its lease. So the call goes on by itself.
-    async fn beat(&mut self, request: Request, timeout: Duration) -> Result<Answer, RpcError> {
+    /// busy machine would answer even later, again and again, and the leader would lose its lease. So the call runs in a
+    /// task.
+    async fn send_heartbeat(&mut self, request: Request, timeout: Duration) -> Result<Answer, RpcError> {
         if let Some(last) = &mut self.heartbeat {
             // That answer proves nothing about the time since this heartbeat was sent.
             self.connection = last.await.ok().and_then(|(connection, _)| connection);
@@ -312,24 +323,23 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let findings = Some(self.network.attestation.findings());
         let message = proto::AppendEntries { findings, ..request.into() };
         let bytes = message.entries.iter().map(Message::encoded_len).sum::<usize>() as u64;
-        let timeout = self.network.patience + Duration::from_nanos(bytes * NANOS_PER_BYTE);
+        let timeout = self.network.append_timeout + Duration::from_nanos(bytes * NANOS_PER_BYTE);
         let is_heartbeat = message.entries.is_empty();
         let request = Request::Append(message);
-        let answer =
-            if is_heartbeat { self.beat(request, timeout).await? } else { self.call(request, timeout).await? };
-        let answer = match answer {
-            Answer::Append(answer) => {
-                let digest = answer.digest.as_ref().and_then(Mark::read);
-                let report = Report { room: answer.room, is_waiting: answer.is_waiting, digest };
-                self.network.reports.heard(&self.target.id, report);
-                AppendEntriesResponse::from(answer)
-            }
-            _ => return Err(unexpected()),
+        let answer = if is_heartbeat {
+            self.send_heartbeat(request, timeout).await?
+        } else {
+            self.call(request, timeout).await?
         };
-        let promises = &self.network.promises;
+        let Answer::Append(answer) = answer else { return Err(unexpected()) };
+        let digest = answer.digest.as_ref().and_then(Mark::read);
+        let report = Report { room: answer.room, is_waiting: answer.is_waiting, digest };
+        self.network.reports.record(&self.target.id, report);
+        let answer = AppendEntriesResponse::from(answer);
+        let acknowledgements = &self.network.promises;
         match answer {
-            AppendEntriesResponse::Success => promises.kept(&self.target, &vote, last),
-            AppendEntriesResponse::Conflict if promises.has_lost_entries(&self.target, &vote, previous) => {
+            AppendEntriesResponse::Success => acknowledgements.record(&self.target, &vote, last),
+            AppendEntriesResponse::Conflict if acknowledgements.has_lost_entries(&self.target, &vote, previous) => {
                 let text = "it has lost entries that it had acknowledged; remove it, then let it join with an empty data \
                             directory";
                 self.network.client.peers().refused(self.target.id.as_str(), text);
@@ -346,11 +356,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.network.candidacy.notify_waiters();
-        match self.call(Request::Vote((&request).into()), option.soft_ttl()).await? {
-            Answer::Vote(answer) => VoteResponse::try_from(answer).map_err(|error| unreachable(&error)),
-            _ => Err(unexpected()),
-        }
+        self.request_vote(Request::Vote((&request).into()), option).await
     }
 
     async fn pre_vote(
@@ -358,11 +364,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.network.candidacy.notify_waiters();
-        match self.call(Request::PreVote((&request).into()), option.soft_ttl()).await? {
-            Answer::Vote(answer) => VoteResponse::try_from(answer).map_err(|error| unreachable(&error)),
-            _ => Err(unexpected()),
-        }
+        self.request_vote(Request::PreVote((&request).into()), option).await
     }
 
     async fn transfer_leader(
@@ -393,7 +395,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             sent = sending => sent.map_err(|error| {
                 match &error {
                     SendError::Peer(error @ peer::Error::Dial { .. }) => {
-                        self.network.silences.failed(&self.target.id, error);
+                        self.network.outages.failed(&self.target.id, error);
                     }
                     error => tracing::warn!("could not send the whole database to node {}: {error}", self.target.id),
                 }
@@ -421,24 +423,24 @@ mod tests {
         let target = |id: &str, instance: &str| Target { id: NodeId::from(id), instance: instance.into() };
         let (a, b) = (target("a", "1"), target("b", "2"));
         let (term3, term4) = (Vote::new_committed(3, a.id.clone()), Vote::new_committed(4, a.id.clone()));
-        let promises = Acknowledgements::default();
-        assert!(!promises.has_lost_entries(&b, &term3, None));
-        promises.kept(&b, &term3, None);
-        promises.kept(&b, &term3, Some(log_id(2, 7)));
-        promises.kept(&b, &term3, Some(log_id(1, 5)));
-        assert!(promises.has_lost_entries(&b, &term3, Some(log_id(2, 7))));
-        assert!(promises.has_lost_entries(&b, &term3, Some(log_id(1, 5))));
+        let acknowledgements = Acknowledgements::default();
+        assert!(!acknowledgements.has_lost_entries(&b, &term3, None));
+        acknowledgements.record(&b, &term3, None);
+        acknowledgements.record(&b, &term3, Some(log_id(2, 7)));
+        acknowledgements.record(&b, &term3, Some(log_id(1, 5)));
+        assert!(acknowledgements.has_lost_entries(&b, &term3, Some(log_id(2, 7))));
+        assert!(acknowledgements.has_lost_entries(&b, &term3, Some(log_id(1, 5))));
         // A node needn't have entries after the last one that it acknowledged.
-        assert!(!promises.has_lost_entries(&b, &term3, Some(log_id(2, 8))));
-        assert!(!promises.has_lost_entries(&a, &term3, Some(log_id(2, 7))));
+        assert!(!acknowledgements.has_lost_entries(&b, &term3, Some(log_id(2, 8))));
+        assert!(!acknowledgements.has_lost_entries(&a, &term3, Some(log_id(2, 7))));
         // In another term, a leader may have told the node to truncate its log.
-        assert!(!promises.has_lost_entries(&b, &term4, Some(log_id(2, 7))));
-        promises.kept(&b, &term4, Some(log_id(2, 3)));
-        assert!(!promises.has_lost_entries(&b, &term4, Some(log_id(2, 7))));
-        promises.forget(&b.id);
-        assert!(!promises.has_lost_entries(&b, &term4, Some(log_id(2, 3))));
+        assert!(!acknowledgements.has_lost_entries(&b, &term4, Some(log_id(2, 7))));
+        acknowledgements.record(&b, &term4, Some(log_id(2, 3)));
+        assert!(!acknowledgements.has_lost_entries(&b, &term4, Some(log_id(2, 7))));
+        acknowledgements.forget(&b.id);
+        assert!(!acknowledgements.has_lost_entries(&b, &term4, Some(log_id(2, 3))));
         // An answer arrives after the removal, and the node joins with an empty directory.
-        promises.kept(&b, &term4, Some(log_id(2, 3)));
-        assert!(!promises.has_lost_entries(&target("b", "3"), &term4, Some(log_id(2, 3))));
+        acknowledgements.record(&b, &term4, Some(log_id(2, 3)));
+        assert!(!acknowledgements.has_lost_entries(&target("b", "3"), &term4, Some(log_id(2, 3))));
     }
 }

@@ -27,11 +27,11 @@ pub struct Observed {
     pub cluster_id: String,
     /// Fingerprint of the SQLite that the cluster has agreed on.
     pub engine: String,
-    /// The same, as of the last entry that this node has passed over.
+    /// The fingerprint that the log requires as of the last entry that this node has passed over.
     pub required: String,
     /// Name of the data directory whose node applies what nobody else can; empty if there was none.
     pub chosen: String,
-    /// The cluster's level of format.
+    /// The cluster's format version.
     pub level: u32,
     /// See [`Applied::statement_bytes`](super::applied::Applied::statement_bytes).
     pub statement_bytes: u64,
@@ -43,7 +43,7 @@ pub struct Observed {
     pub captures: bool,
     pub changes: u64,
     pub delivered: u64,
-    /// The line of the archive that goes on with this database, and the last entry that it has.
+    /// The archive's timeline that continues from this database, and its last entry.
     pub line: String,
     pub archived: u64,
 }

@@ -56,11 +56,11 @@ impl Jobs for Tasks {
 
 /// The nodes of a test. Cloning is cheap.
 #[derive(Clone, Default)]
-struct Nodes(Arc<Mutex<State>>);
+struct Nodes(Arc<Mutex<Cluster>>);
 
 #[derive(Default)]
-struct State {
-    homes: BTreeMap<NodeId, TempDir>,
+struct Cluster {
+    directories: BTreeMap<NodeId, TempDir>,
     running: BTreeMap<NodeId, Raft>,
     isolated: BTreeSet<NodeId>,
     /// The address of each link that was created.
@@ -77,9 +77,9 @@ impl Nodes {
     /// Starts a node, with its log if it ran before.
     async fn start(&self, id: &str) -> Raft {
         let world = World { lanes: Arc::new(Tasks), ..os::world() };
-        let home =
-            self.state().homes.entry(id.into()).or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned();
-        let log = Log::open(&world, &home, Default::default(), |why| panic!("{why}")).unwrap();
+        let directory =
+            self.state().directories.entry(id.into()).or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned();
+        let log = Log::open(&world, &directory, Default::default(), |why| panic!("{why}")).unwrap();
         let config = Arc::new(config(HEARTBEAT_TIMEOUT, LEASE).validate().unwrap());
         let raft = Raft::new(id.into(), config, (self.clone(), id.into()), log, Machine::default()).await.unwrap();
         self.state().running.insert(id.into(), raft.clone());
@@ -110,7 +110,7 @@ impl Nodes {
         self.state().isolated.clear();
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Cluster> {
         self.0.lock()
     }
 }

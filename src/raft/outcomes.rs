@@ -1,4 +1,4 @@
-//! What the last writes have done on this node. The log doesn't tell it, because each node computes it while it applies an entry.
+//! The outcomes of the last writes on this node. They aren't in the log: each node computes them as it applies entries.
 
 use std::collections::VecDeque;
 
@@ -26,7 +26,7 @@ pub enum Outcome {
 pub struct Outcomes {
     /// The index after the last entry.
     next: u64,
-    /// Those of consecutive entries.
+    /// Outcomes of consecutive entries, up to `next`.
     last: VecDeque<Outcome>,
 }
 
@@ -34,7 +34,7 @@ impl Outcomes {
     /// Notes what the entry at `index` has done.
     pub(crate) fn note(&mut self, index: u64, response: &Response) {
         if index != self.next {
-            // A snapshot has taken the place of the entries between.
+            // A snapshot has replaced the entries between.
             self.last.clear();
         }
         if self.last.len() == ENTRIES_MAX {

@@ -1,7 +1,13 @@
 //! Converts openraft's requests and answers to and from the protobuf messages of `rpc.proto`.
 
+use std::time::Duration;
+
+use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use prost::Message;
+use rqlite_peer::connection::Received;
+use rqlite_peer::{self as peer, Connection};
 
 use super::convert::Error;
 use super::types::{Entry, LogId, NodeId, Payload, TypeConfig, Vote, proto};
@@ -12,6 +18,31 @@ pub use proto::request::Kind as Request;
 /// How far the term of another node may be ahead. Each election adds one to the term, so a larger step means that the
 /// term is damaged or forged. If a node took over such a term, there might be no later term for the next election.
 const AHEAD_MAX: u64 = 1 << 32;
+
+impl Request {
+    pub(crate) fn into_bytes(self) -> Bytes {
+        proto::Request { kind: Some(self) }.encode_to_vec().into()
+    }
+}
+
+impl Answer {
+    pub(crate) fn into_bytes(self) -> Bytes {
+        proto::Answer { kind: Some(self) }.encode_to_vec().into()
+    }
+
+    /// Decodes an answer; `None` if it is invalid, or of a kind that this version doesn't know.
+    pub(crate) fn parse(bytes: Bytes) -> Option<Self> {
+        proto::Answer::decode(bytes).ok()?.kind
+    }
+
+    /// Waits for the next answer on `connection`, which has to send at least a keep-alive every `idle`.
+    pub(crate) async fn receive(connection: &mut Connection, idle: Duration) -> Result<Option<Self>, peer::Error> {
+        match connection.answer(idle).await? {
+            Received::Message(bytes) => Ok(Self::parse(bytes)),
+            Received::Chunk(_) | Received::End(_) => Err(peer::Error::Protocol("got a stream instead of an answer")),
+        }
+    }
+}
 
 /// Fails if the term of `vote` is too far ahead of `ours`.
 pub(crate) fn check_term(vote: Option<&proto::Vote>, ours: u64) -> Result<(), Error> {
@@ -196,9 +227,6 @@ impl TryFrom<proto::TransferLeader> for TransferLeaderRequest<TypeConfig> {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::fmt::Debug;
-
-    use bytes::Bytes;
-    use prost::Message;
 
     use super::*;
     use crate::convert;

@@ -17,7 +17,6 @@ use super::network::elsewhere;
 use super::observed::Observed;
 use super::rpc::{Answer, Request, check_term, vote_of};
 use super::snapshot::receiver::Receiver;
-use super::stage;
 use super::state_machine::OnFatal;
 use super::types::{TypeConfig, proto};
 use rqlite_base::world::net::BoxFuture;
@@ -28,7 +27,7 @@ use rqlite_peer::{Connection, Error, Hello};
 
 /// If this node applies nothing for this long while a load waits for it, it answers that it can't stage the load yet:
 /// it may need a snapshot first.
-const STALLED: Duration = Duration::from_secs(5);
+const STAGE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a node refuses to vote for one that was recovered.
 const NO_DATA: &str =
@@ -64,7 +63,7 @@ impl Service for RaftService {
                 let Some(message) = next? else { return Ok(()) };
                 // Taken when the request arrives, not when it is answered: with a slow disk, this node's state would
                 // otherwise look fresher than it is.
-                let came = Instant::now();
+                let arrived = Instant::now();
                 let reply = match self.decode(message) {
                     Ok(Request::Snapshot(request)) => {
                         let answer = self.receiver.receive(&mut connection, request).await?;
@@ -79,7 +78,7 @@ impl Service for RaftService {
                     }
                     Ok(request) => {
                         let adopts = !is_adopted && matches!(request, Request::Append(_));
-                        let answer = self.answer(request, came, adopts.then_some(&connection.peer)).await;
+                        let answer = self.answer(request, arrived, adopts.then_some(&connection.peer)).await;
                         is_adopted |= adopts && answer.is_ok();
                         answer
                     }
@@ -113,7 +112,7 @@ impl RaftService {
             return Ok(());
         }
         let (incarnation, skipped) = (leader.incarnation.clone(), leader.skipped.clone());
-        let adopted = self.raft.machine.call(move |machine| machine.adopt_history(&incarnation, &skipped)).await;
+        let adopted = self.raft.machine.call(move |machine| machine.adopt_incarnation(&incarnation, &skipped)).await;
         adopted
             .map_err(|fault| {
                 (self.on_fatal)(fault.0);
@@ -159,8 +158,8 @@ impl RaftService {
     /// Returns a refusal for a candidate while this node abstains from elections (`raft/abstention`). If that ends so soon that
     /// the candidate still waits, this waits for it instead: after a refusal, the candidate would ask again only much later.
     async fn abstain(&self) -> Result<Option<VoteResponse<TypeConfig>>, String> {
-        let patience = Duration::from_millis(self.raft.core.config().election_timeout_min / 2);
-        if self.raft.abstention.left() <= patience {
+        let wait_max = Duration::from_millis(self.raft.core.config().election_timeout_min / 2);
+        if self.raft.abstention.left() <= wait_max {
             self.raft.abstention.ended().await;
             return Ok(None);
         }
@@ -168,8 +167,8 @@ impl RaftService {
         Ok(Some(VoteResponse::new(vote, self.raft.log.last(), false)))
     }
 
-    /// Answers a request that came at `came`. If it is an append, the history of `leader` is taken over first.
-    async fn answer(&self, request: Request, came: Instant, leader: Option<&Hello>) -> Result<Bytes, String> {
+    /// Answers a request that arrived at `arrived`. If it is an append, the incarnation of `leader` is adopted first.
+    async fn answer(&self, request: Request, arrived: Instant, leader: Option<&Hello>) -> Result<Bytes, String> {
         let answer = match request {
             Request::Append(mut request) => {
                 let findings = request.findings.take();
@@ -183,9 +182,9 @@ impl RaftService {
                 answer.is_waiting = self.observed.lock().is_waiting;
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
                     // An older version doesn't say.
-                    self.attestation().hear(findings.unwrap_or_default());
+                    self.attestation().receive_findings(findings.unwrap_or_default());
                     answer.digest = self.attestation().wanted().map(Into::into);
-                    self.raft.contact.heard(came, commit_index);
+                    self.raft.contact.heard(arrived, commit_index);
                 }
                 Answer::Append(answer)
             }
@@ -219,11 +218,9 @@ impl RaftService {
             Request::Read(request) => elsewhere::answer(&self.raft.log, &request).await.map_err(text)?,
             Request::Snapshot(_) | Request::Stage(_) => unreachable!("`serve` answers these requests itself"),
         };
-        Ok(proto::Answer { kind: Some(answer) }.encode_to_vec().into())
+        Ok(answer.into_bytes())
     }
-}
 
-impl RaftService {
     fn attestation(&self) -> &Attestation {
         &self.raft.network.attestation
     }
@@ -250,7 +247,7 @@ impl RaftService {
         let staging = async {
             let applied = || self.raft.state().applied();
             let mut before = applied();
-            let wait = || self.raft.core.wait(Some(STALLED));
+            let wait = || self.raft.core.wait(Some(STAGE_STALL_TIMEOUT));
             while let Err(error) = wait().applied_index_at_least(index, "a load's chunks").await {
                 let now = applied();
                 if now == before {
@@ -266,7 +263,8 @@ impl RaftService {
         // If this node hasn't applied the chunks yet, the answer is an error and not a refusal, so the load can still
         // be committed.
         let staged = connection.while_working(staging).await?;
-        Ok(staged.map(|staged| stage::message(staged.err().map_or_else(String::new, text))))
+        let refusal = staged.map(|staged| staged.err().map_or_else(String::new, text));
+        Ok(refusal.map(|refusal| Answer::Stage(proto::StageAnswer { refusal }).into_bytes()))
     }
 }
 

@@ -1,14 +1,14 @@
-//! Sends snapshots to other nodes and receives them. A snapshot is the main file as of the last checkpoint, read under
-//! a lease.
+//! Sends snapshots to other nodes and receives them. A snapshot is the main file as of the last checkpoint, read while
+//! it is pinned.
 //!
 //! ```text
-//!  Source: lease ─► InstallSnapshot ──────────────────────────────► Receiver: wanted?
+//!  Sender: pin ───► InstallSnapshot ──────────────────────────────► Receiver: wanted?
 //!          read a chunk on a lane ─► chunk, chunk, … end(CRC32C) ─►   tmp/, verified, durable, in WAL mode
 //!                                 ◄── working, working, … ◄            install_full_snapshot ⇒ machine: next generation
 //! ```
 //!
 //! Both sides hold only a few chunks in memory. A slow receiver delays nobody: when the sender makes its next
-//! checkpoint, the unread rest is copied to a spool file (`db::lease`). The receiver keeps its old database until one
+//! checkpoint, the unread rest is copied to a spool file (`db::pin`). The receiver keeps its old database until one
 //! replacement of `db.state` swaps in the new one.
 
 pub mod receiver;
@@ -25,7 +25,6 @@ use flate2::write::ZlibEncoder;
 use futures::join;
 use openraft::raft::SnapshotResponse;
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::time::timeout;
 
 use super::applied::Applied;
@@ -35,7 +34,6 @@ use super::target::{Target, open};
 use super::types::{LogId, TypeConfig, Vote, proto};
 use rqlite_base::go;
 use rqlite_base::world::{Lane, World};
-use rqlite_peer::connection::Received as Part;
 use rqlite_peer::{self as peer, Connection};
 use rqlite_storage::changes::Position;
 use rqlite_storage::db::database::Fault;
@@ -43,13 +41,13 @@ use rqlite_storage::db::lease::Lease;
 use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Bytes of a chunk.
-const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A transfer that makes no progress for this long is given up.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often to check whether a checkpoint has ended.
-const RETRY: Duration = Duration::from_millis(20);
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A snapshot, as openraft passes it on.
 pub enum SnapshotData {
@@ -137,12 +135,12 @@ impl Source {
         is_shared: bool,
     ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
         let _hold = self.outgoing.hold(known.map_or(0, |id| id.index));
-        let (lease, applied) = self.lease().await?;
+        let (pin, applied) = self.pin().await?;
         assert!(known <= applied.last_applied, "the snapshot is older than the checkpoint that Raft knows of");
         let index = applied.last_applied.ok_or(SendError::NoCheckpoint)?.index;
         let (end, delivered) = (applied.changes, applied.delivered);
-        let mut connection = open(client, target, address, IDLE).await?;
-        let size = lease.size;
+        let mut connection = open(client, target, address, IDLE_TIMEOUT).await?;
+        let size = pin.size;
         let request = proto::InstallSnapshot {
             vote: Some((&vote).into()),
             applied: Some(Box::new((&applied).into())),
@@ -150,18 +148,17 @@ impl Source {
             compressed: self.compresses,
             is_shared,
         };
-        let request = proto::Request { kind: Some(Request::Snapshot(request)) };
-        connection.request(request.encode_to_vec().into()).await?;
+        connection.request(Request::Snapshot(request).into_bytes()).await?;
         let answer = answer(&mut connection).await?;
         if !answer.wanted {
             return if is_shared { Err(SendError::Unwanted) } else { response(&answer, &vote) };
         }
         let what = format!("the whole database ({}, up to log entry {index})", go::bytes::friendly(size));
         tracing::info!("sending {what} to node {}", target.id);
-        let lane = Lane::start(&*self.world.lanes, "snapshot-send", (lease, 0));
+        let lane = Lane::start(&*self.world.lanes, "snapshot-send", (pin, 0));
         let read = || {
-            lane.call(move |(lease, crc32c)| {
-                let bytes = lease.read(CHUNK)?;
+            lane.call(move |(pin, crc32c)| {
+                let bytes = pin.read(CHUNK_BYTES)?;
                 *crc32c = crc32c::crc32c_append(*crc32c, &bytes);
                 Ok::<_, io::Error>((if answer.inflates { deflate(bytes)? } else { bytes }, *crc32c))
             })
@@ -190,12 +187,12 @@ impl Source {
         stream(connection, read).await
     }
 
-    /// Leases the last checkpoint. If the next one is just being made, this waits for it.
-    async fn lease(&self) -> Result<(Arc<Lease>, Applied), SendError> {
+    /// Pins the last checkpoint. If the next one is just being made, this waits for it.
+    async fn pin(&self) -> Result<(Arc<Lease>, Applied), SendError> {
         loop {
             match self.machine.call(|machine| machine.lease_clean()).await? {
-                Some(leased) => return Ok(leased),
-                None => tokio::time::sleep(RETRY).await,
+                Some(pinned) => return Ok(pinned),
+                None => tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await,
             }
         }
     }
@@ -214,8 +211,8 @@ fn deflate(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
 /// Restores a compressed chunk.
 fn inflate(bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut chunk = Vec::new();
-    // The sender's chunks may have another size, but not a dangerous one.
-    ZlibDecoder::new(bytes).take(16 * CHUNK as u64).read_to_end(&mut chunk)?;
+    // The sender's chunks may have another size, but a limit guards against a decompression bomb.
+    ZlibDecoder::new(bytes).take(16 * CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
     Ok(chunk)
 }
 
@@ -230,12 +227,12 @@ async fn stream<F: Future<Output = io::Result<(Vec<u8>, u32)>>>(
         let sent = async {
             // A recorded change can be large.
             while !rest.is_empty() {
-                let chunk = rest.split_to(rest.len().min(2 * CHUNK));
+                let chunk = rest.split_to(rest.len().min(2 * CHUNK_BYTES));
                 let sent = async {
                     connection.chunk(chunk).await?;
                     connection.flush().await
                 };
-                timeout(IDLE, sent).await.map_err(|_| peer::Error::Timeout)??;
+                timeout(IDLE_TIMEOUT, sent).await.map_err(|_| peer::Error::Timeout)??;
             }
             Ok::<_, peer::Error>(())
         };
@@ -244,17 +241,14 @@ async fn stream<F: Future<Output = io::Result<(Vec<u8>, u32)>>>(
         sent?;
         (bytes, crc32c) = next?;
     }
-    timeout(IDLE, connection.end(crc32c)).await.map_err(|_| peer::Error::Timeout)??;
+    timeout(IDLE_TIMEOUT, connection.end(crc32c)).await.map_err(|_| peer::Error::Timeout)??;
     Ok(())
 }
 
 async fn answer(connection: &mut Connection) -> Result<proto::SnapshotAnswer, SendError> {
-    match connection.answer(IDLE).await? {
-        Part::Message(bytes) => match proto::Answer::decode(bytes).ok().and_then(|answer| answer.kind) {
-            Some(Answer::Snapshot(answer)) => Ok(answer),
-            _ => Err(peer::Error::Protocol("got the answer to another kind of request").into()),
-        },
-        Part::Chunk(_) | Part::End(_) => Err(peer::Error::Protocol("got a stream instead of an answer").into()),
+    match Answer::receive(connection, IDLE_TIMEOUT).await? {
+        Some(Answer::Snapshot(answer)) => Ok(answer),
+        _ => Err(peer::Error::Protocol("got the answer to another kind of request").into()),
     }
 }
 
@@ -271,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_compressed_chunk_comes_back() {
-        for bytes in [vec![7; CHUNK], b"SQLite format 3".to_vec()] {
+        for bytes in [vec![7; CHUNK_BYTES], b"SQLite format 3".to_vec()] {
             let compressed = deflate(bytes.clone()).unwrap();
             assert_eq!(inflate(&compressed).unwrap(), bytes);
         }

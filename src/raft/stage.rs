@@ -3,18 +3,15 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
-use prost::Message;
 
 use super::rpc::{Answer, Request};
 use super::target::{Target, open};
 use super::types::proto;
-use rqlite_peer::connection::Received;
-use rqlite_peer::{self as peer, Client, Connection};
+use rqlite_peer::{self as peer, Client};
 
 /// A node that sends nothing for this long while it stages a load is no longer waited for.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers of the other voters about a load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,7 +25,8 @@ pub struct Staged {
 /// Asks `voters`, which are other nodes, whether they can apply the load `load_id`, whose chunks are all in the log up
 /// to `index`. Voters that don't answer are left out.
 pub async fn ask(client: &Client, voters: Vec<(Target, String)>, load_id: u64, index: u64) -> Staged {
-    let answers = join_all(voters.iter().map(|(target, address)| one(client, target, address, load_id, index))).await;
+    let answers =
+        join_all(voters.iter().map(|(target, address)| ask_voter(client, target, address, load_id, index))).await;
     let mut staged = Staged::default();
     for ((Target { id, .. }, _), answer) in voters.iter().zip(answers) {
         match answer {
@@ -42,24 +40,17 @@ pub async fn ask(client: &Client, voters: Vec<(Target, String)>, load_id: u64, i
     staged
 }
 
-async fn one(client: &Client, target: &Target, address: &str, load_id: u64, index: u64) -> Result<String, peer::Error> {
-    let mut connection = open(client, target, address, IDLE).await?;
-    let request = Request::Stage(proto::StageLoad { load_id, index });
-    connection.request(proto::Request { kind: Some(request) }.encode_to_vec().into()).await?;
-    answered(&mut connection).await
-}
-
-async fn answered(connection: &mut Connection) -> Result<String, peer::Error> {
-    let Received::Message(bytes) = connection.answer(IDLE).await? else {
-        return Err(peer::Error::Protocol("got a stream instead of an answer"));
-    };
-    match proto::Answer::decode(bytes).ok().and_then(|answer| answer.kind) {
+async fn ask_voter(
+    client: &Client,
+    target: &Target,
+    address: &str,
+    load_id: u64,
+    index: u64,
+) -> Result<String, peer::Error> {
+    let mut connection = open(client, target, address, IDLE_TIMEOUT).await?;
+    connection.request(Request::Stage(proto::StageLoad { load_id, index }).into_bytes()).await?;
+    match Answer::receive(&mut connection, IDLE_TIMEOUT).await? {
         Some(Answer::Stage(answer)) => Ok(answer.refusal),
         _ => Err(peer::Error::Protocol("got the answer to another kind of request")),
     }
-}
-
-/// Encodes the answer. An empty `refusal` means that the load can be committed.
-pub(crate) fn message(refusal: String) -> Bytes {
-    proto::Answer { kind: Some(Answer::Stage(proto::StageAnswer { refusal })) }.encode_to_vec().into()
 }

@@ -22,13 +22,13 @@ use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::temporary::TemporaryFile;
 
 /// The longest time for which appends are held while entries are applied (see [`Log::hold`]).
-const HOLD: Duration = Duration::from_millis(2);
+const HOLD_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// The most entries that one job of the writer's lane applies.
-const BATCH: usize = 64;
+const BATCH_ENTRIES_MAX: usize = 64;
 
 /// How often to check whether a checkpoint has freed disk space.
-const RETRY: Duration = Duration::from_millis(50);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Called with the reason if this node can't go on.
 pub type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
@@ -124,7 +124,7 @@ impl StateMachine {
         while let Some(missing) = self.machine.call(|machine| machine.missing()).await {
             // What is purged meanwhile can only come from another node's database.
             let is_purged = log.stats().first.is_none_or(|first| first > *missing.start());
-            let mut batches = log.entries_stream(missing).await.ready_chunks(BATCH).boxed();
+            let mut batches = log.entries_stream(missing).await.ready_chunks(BATCH_ENTRIES_MAX).boxed();
             let mut next = batches.next().await;
             if is_purged || next.is_none() {
                 return Err(self.failed(Fault("the log lacks entries that this node has not applied".into())));
@@ -136,7 +136,7 @@ impl StateMachine {
                     machine.apply_missing(&batch)?;
                     machine.make_room()
                 });
-                self.wait_for_room(applied.await.map_err(|fault| self.failed(fault))?).await?;
+                self.wait_for_space(applied.await.map_err(|fault| self.failed(fault))?).await?;
                 next = batches.next().await;
             }
         }
@@ -147,7 +147,7 @@ impl StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut batches = entries.ready_chunks(BATCH);
+        let mut batches = entries.ready_chunks(BATCH_ENTRIES_MAX);
         loop {
             let batch = match batches.next().now_or_never() {
                 Some(batch) => batch,
@@ -164,37 +164,34 @@ impl StateMachine {
                 // An answer may have to wait for the end of a quick job, so other entries must not follow it.
                 let is_alone = batch.len() == 1;
                 let job = move |machine: &mut Machine| apply(machine, batch);
-                let mut applying = pin!(match is_alone {
-                    true => self.machine.begin_quick(job),
-                    false => self.machine.begin(job),
-                });
+                let mut applying = pin!(if is_alone { self.machine.begin_quick(job) } else { self.machine.begin(job) });
                 let applied = loop {
                     self.log.hold(bytes);
-                    match timeout(HOLD, applying.as_mut()).await {
+                    match timeout(HOLD_TIMEOUT, applying.as_mut()).await {
                         Ok(applied) => break applied.expect("a lane's job panicked"),
                         Err(_) => self.log.release(),
                     }
                 };
-                let (rest, room) = applied.map_err(|fault| self.failed(fault))?;
-                self.wait_for_room(room).await?;
+                let (rest, space) = applied.map_err(|fault| self.failed(fault))?;
+                self.wait_for_space(space).await?;
                 batch = rest;
             }
         }
     }
 
-    /// Waits until the disk has space for more entries. If readers or backups are in the way of the checkpoint,
-    /// `store::checkpoint` makes them give way.
-    async fn wait_for_room(&self, mut room: Room) -> io::Result<()> {
+    /// Waits until the disk has space for more entries. If readers or backups block the checkpoint,
+    /// `store::checkpoint` deals with them.
+    async fn wait_for_space(&self, mut space: Room) -> io::Result<()> {
         loop {
-            if room != Room::Enough {
+            if space != Room::Enough {
                 self.checkpoint_due.notify_one();
             }
-            if room != Room::None {
+            if space != Room::None {
                 return Ok(());
             }
             self.log.release();
-            sleep(RETRY).await;
-            room = self.machine.call(Machine::make_room).await.map_err(|fault| self.failed(fault))?;
+            sleep(SPACE_POLL_INTERVAL).await;
+            space = self.machine.call(Machine::make_room).await.map_err(|fault| self.failed(fault))?;
         }
     }
 
@@ -229,8 +226,8 @@ type Entries = Vec<EntryResponder<TypeConfig>>;
 fn apply(machine: &mut Machine, batch: Entries) -> Result<(Entries, Room), Fault> {
     let (mut entries, responders): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|(entry, responder)| ((entry, responder.is_some()), responder)).unzip();
-    let (mut done, mut responders, mut room) = (0, responders.into_iter(), Room::Enough);
-    while done < entries.len() && room != Room::None {
+    let (mut done, mut responders, mut space) = (0, responders.into_iter(), Room::Enough);
+    while done < entries.len() && space != Room::None {
         let responses = machine.apply_some(&entries[done..])?;
         done += responses.len();
         for (response, responder) in responses.into_iter().zip(responders.by_ref()) {
@@ -238,8 +235,8 @@ fn apply(machine: &mut Machine, batch: Entries) -> Result<(Entries, Room), Fault
                 responder.send(response);
             }
         }
-        room = machine.make_room()?;
+        space = machine.make_room()?;
     }
     let rest = entries.drain(done..).map(|(entry, _)| entry).zip(responders).collect();
-    Ok((rest, room))
+    Ok((rest, space))
 }

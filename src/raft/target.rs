@@ -33,12 +33,12 @@ pub(super) async fn open(
     address: &str,
     timeout: Duration,
 ) -> Result<Connection, peer::Error> {
-    let heard = client.peers().get(target.id.as_str()).map(|hello| hello.raft_addr);
-    let heard = heard.filter(|heard| !heard.is_empty() && heard != address);
+    let reported = client.peers().get(target.id.as_str()).map(|hello| hello.raft_addr);
+    let reported = reported.filter(|reported| !reported.is_empty() && reported != address);
     let known = open_at(client, target, address, timeout);
-    let Some(heard) = heard else { return known.await };
-    let heard = open_at(client, target, &heard, timeout);
-    let (connection, _) = futures::future::select_ok([known.boxed(), heard.boxed()]).await?;
+    let Some(reported) = reported else { return known.await };
+    let reported = open_at(client, target, &reported, timeout);
+    let (connection, _) = futures::future::select_ok([known.boxed(), reported.boxed()]).await?;
     Ok(connection)
 }
 

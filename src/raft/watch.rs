@@ -182,7 +182,7 @@ mod tests {
         scope(1, tests).await;
     }
 
-    /// Two threads take turns, so a change that wakes nobody would stop both.
+    /// Two threads alternate, so a change that wakes nobody would stop both.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn no_change_and_no_end_is_missed() {
         const LAST: u32 = 10_000;

@@ -26,10 +26,10 @@ pub(crate) struct Memory {
     pub vote: Option<Vote>,
     /// The newest saved commit index.
     pub committed: Option<LogId>,
-    /// The index after the last entry that Raft was told is committed, or has committed since. No truncation may reach
-    /// below it. `committed` can't tell this: after a recovery, it may name an entry that the cluster has lost.
+    /// The index after the last entry that this process treats as committed. No truncation may reach below it.
+    /// `committed` isn't that limit: after a recovery, it may name an entry that the cluster has lost.
     pub committed_next: u64,
-    /// The last checkpoint that Raft was told of. No purge may go beyond it. `None` until Raft has asked for one.
+    /// The last checkpoint that Raft knows of. No purge may go beyond it. `None` until Raft has asked for one.
     pub checkpoint: Option<Option<LogId>>,
     pub purged: Option<LogId>,
     /// Membership entries up to here are discarded (see [`super::Log::discard_memberships`]).
@@ -49,7 +49,7 @@ pub(crate) struct Memory {
     pub cache_bytes_max: usize,
     /// Number of truncations that the lane hasn't made on disk yet. Until then, `segments` and `durable_next` may still
     /// include removed entries, so nothing leaves the cache.
-    pub cuts: usize,
+    pub pending_truncations: usize,
     /// Number of truncations and purges so far. If it changes during a read, the read starts again.
     pub changes: u64,
     /// Why the log has stopped, if it has.
@@ -61,11 +61,11 @@ pub(crate) enum Plan {
     /// The log has none of the entries.
     Nothing,
     Entries(Vec<Entry>),
-    Disk(Place),
+    Disk(DiskRange),
 }
 
 /// Consecutive entries in one segment.
-pub(crate) struct Place {
+pub(crate) struct DiskRange {
     pub(crate) segment: Segment,
     pub first: u64,
     pub count: usize,
@@ -131,7 +131,7 @@ impl Memory {
 
     /// Removes durable entries from the cache until it is within its limit.
     pub(crate) fn evict(&mut self) {
-        while self.cuts == 0 && self.cache_bytes > self.cache_bytes_max {
+        while self.pending_truncations == 0 && self.cache_bytes > self.cache_bytes_max {
             let Some(front) = self.cache.front() else { return };
             if front.log_id.index >= self.durable_next {
                 return;
@@ -169,7 +169,7 @@ impl Memory {
         }
         // The reader doesn't need the offsets.
         let segment = segment.without_offsets();
-        Plan::Disk(Place { segment, first: from, count, from: start, to: end(count), changes: self.changes })
+        Plan::Disk(DiskRange { segment, first: from, count, from: start, to: end(count), changes: self.changes })
     }
 }
 
@@ -214,10 +214,10 @@ mod tests {
         memory.evict();
         assert_eq!(memory.cache.len(), 5);
         memory.durable_next = 2;
-        memory.cuts = 1;
+        memory.pending_truncations = 1;
         memory.evict();
         assert_eq!(memory.cache.len(), 5, "nothing leaves the cache during a truncation");
-        memory.cuts = 0;
+        memory.pending_truncations = 0;
         memory.evict();
         assert_eq!((memory.cache.len(), memory.cache_bytes), (3, 3 * record::HEAD));
         memory.cache_bytes_max = record::HEAD;

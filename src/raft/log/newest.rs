@@ -1,11 +1,11 @@
-//! Reads the log from its end to its beginning, for people who want to see what happened. Nothing depends on what they see, so a
-//! large entry is cut off instead of taking memory, and damage doesn't stop the node.
+//! Reads the log backwards, to list recent writes. The result is only displayed, so a large entry is truncated to save
+//! memory, and damage doesn't stop the node.
 
 use std::io;
 
 use super::Log;
 use super::error::{Context, Error};
-use super::memory::{Memory, Place, take_bytes};
+use super::memory::{DiskRange, Memory, take_bytes};
 use super::reader::read;
 use super::record::{self, HEAD, Kind};
 use super::writer::check;
@@ -18,14 +18,14 @@ enum Plan {
     /// The log begins there.
     Nothing,
     Entries(Vec<Entry>),
-    Disk(Place),
+    Disk(DiskRange),
     /// A single entry of which only the beginning is read.
-    Beginning(Place),
+    Beginning(DiskRange),
 }
 
 impl Log {
-    /// Returns the last entries before the one at `end`, in the order of the log: those that take about `bytes_max` bytes together, or
-    /// the beginning of the last one if that alone takes more. None means that the log begins there.
+    /// Returns about `bytes_max` bytes of the entries just before `end`, in the order of the log. A single larger entry
+    /// is truncated. The result is empty if the log begins at `end`.
     pub async fn before(&self, end: u64, bytes_max: usize) -> io::Result<Vec<Archived>> {
         loop {
             let plan = {
@@ -37,18 +37,18 @@ impl Log {
             let (changes, found) = match plan {
                 Plan::Nothing => return Ok(Vec::new()),
                 Plan::Entries(entries) => return Ok(entries.into_iter().map(archived).collect()),
-                Plan::Disk(place) => {
-                    let entries = self.reads.call(move |disk| (place.changes, read(&**disk, &place))).await;
+                Plan::Disk(span) => {
+                    let entries = self.reads.call(move |disk| (span.changes, read(&**disk, &span))).await;
                     (entries.0, entries.1.map(|entries| entries.into_iter().map(archived).collect()))
                 }
-                Plan::Beginning(place) => {
-                    let entry = self.reads.call(move |disk| (place.changes, beginning(&**disk, &place))).await;
+                Plan::Beginning(span) => {
+                    let entry = self.reads.call(move |disk| (span.changes, beginning(&**disk, &span))).await;
                     (entry.0, entry.1.map(|entry| vec![entry]))
                 }
             };
             match found {
                 Ok(entries) => return Ok(entries),
-                // The entries were purged while they were read: look again.
+                // The entries were purged while they were read: retry.
                 Err(_) if self.shared.memory().changes != changes => {}
                 Err(error) => return Err(error.into()),
             }
@@ -82,20 +82,20 @@ fn plan(memory: &Memory, end: u64, bytes_max: usize) -> Plan {
     let is_large = to - from > (bytes_max + HEAD) as u64;
     let to = if is_large { from + (bytes_max + HEAD) as u64 } else { to };
     let count = (end - first) as usize;
-    let place = Place { segment: segment.without_offsets(), first, count, from, to, changes: memory.changes };
-    if is_large { Plan::Beginning(place) } else { Plan::Disk(place) }
+    let span = DiskRange { segment: segment.without_offsets(), first, count, from, to, changes: memory.changes };
+    if is_large { Plan::Beginning(span) } else { Plan::Disk(span) }
 }
 
 /// Reads the beginning of an entry. Its checksum covers the whole entry, so it isn't verified.
-fn beginning(disk: &dyn Disk, place: &Place) -> Result<Archived, Error> {
-    let segment = &place.segment;
-    let mut bytes = vec![0; (place.to - place.from) as usize];
-    segment.open(disk, Open::Read)?.read_at(&mut bytes, place.from).context("read", &segment.path)?;
-    let head = record::peek(&bytes).filter(|head| head.index == place.first);
+fn beginning(disk: &dyn Disk, span: &DiskRange) -> Result<Archived, Error> {
+    let segment = &span.segment;
+    let mut bytes = vec![0; (span.to - span.from) as usize];
+    segment.open(disk, Open::Read)?.read_at(&mut bytes, span.from).context("read", &segment.path)?;
+    let head = record::peek(&bytes).filter(|head| head.index == span.first);
     let head = head.ok_or_else(|| Error::Damaged {
         segment: segment.path.clone(),
-        offset: place.from,
-        reason: format!("entry {} is damaged", place.first),
+        offset: span.from,
+        reason: format!("entry {} is damaged", span.first),
     })?;
     let length = (head.length as usize).min(bytes.len() - HEAD);
     let command = (head.kind == Kind::Normal).then(|| bytes[HEAD..HEAD + length].to_vec().into());

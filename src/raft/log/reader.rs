@@ -18,7 +18,7 @@ use prost::Message;
 
 use super::Log;
 use super::error::{Context, Error};
-use super::memory::{Place, Plan};
+use super::memory::{DiskRange, Plan};
 use super::record::{self, Kind};
 use super::writer::check;
 use crate::archive::Archived;
@@ -32,26 +32,14 @@ impl Log {
         Ok(self.chunk(index, index + 1).await?.pop())
     }
 
-    /// Returns the entries `from..=upto` as the archive has them. Entries in `skipped` did nothing. If one is missing, that is
-    /// an error.
+    /// Returns the entries `from..=upto` in the archive's format; see [`Archived::of`]. A missing entry is an error.
     pub fn archived(
         &self,
         from: u64,
         upto: u64,
         skipped: Arc<[u64]>,
     ) -> impl Stream<Item = io::Result<Archived>> + Send + Unpin + use<> {
-        let state = (self.clone(), from, VecDeque::new(), skipped);
-        let entries = stream::try_unfold(state, move |(log, at, mut entries, skipped)| async move {
-            if at > upto {
-                return Ok(None);
-            }
-            if entries.is_empty() {
-                entries = log.next_chunk(at, upto + 1).await?;
-            }
-            let entry = entries.pop_front().map(|entry| Archived::of(entry, &skipped));
-            Ok(entry.map(|entry| (entry, (log, at + 1, entries, skipped))))
-        });
-        entries.boxed()
+        self.stream(from, upto.saturating_add(1)).map_ok(move |entry| Archived::of(entry, &skipped)).boxed()
     }
 
     /// Whether the log has this entry, or begins right after it.
@@ -77,8 +65,8 @@ impl Log {
         let mut entries = self.stored_chunk(from, to).await?;
         let is_consecutive = entries.windows(2).all(|pair| pair[0].log_id.index + 1 == pair[1].log_id.index);
         assert!(is_consecutive, "the entries that were read from {from} on have a gap");
-        let void = self.shared.memory().memberships_discarded;
-        for entry in entries.iter_mut().filter(|entry| Some(entry.log_id) <= void) {
+        let discarded = self.shared.memory().memberships_discarded;
+        for entry in entries.iter_mut().filter(|entry| Some(entry.log_id) <= discarded) {
             if let EntryPayload::Membership(_) = entry.payload {
                 entry.payload = EntryPayload::Blank;
             }
@@ -93,15 +81,15 @@ impl Log {
                 check(&memory)?;
                 memory.plan(from, to, self.chunk_bytes)
             };
-            let place = match plan {
+            let span = match plan {
                 Plan::Nothing => return Ok(Vec::new()),
                 Plan::Entries(entries) => return Ok(entries),
-                Plan::Disk(place) => place,
+                Plan::Disk(span) => span,
             };
-            let changes = place.changes;
-            match self.reads.call(move |disk| read(&**disk, &place)).await {
+            let changes = span.changes;
+            match self.reads.call(move |disk| read(&**disk, &span)).await {
                 Ok(entries) => return Ok(entries),
-                // The entries were truncated or purged while they were read: look again.
+                // The entries were truncated or purged while they were read: retry.
                 Err(_) if self.shared.memory().changes != changes => {}
                 Err(error) => {
                     self.shared.stop(&error);
@@ -109,6 +97,19 @@ impl Log {
                 }
             }
         }
+    }
+
+    /// Streams the entries `from..to`. The stream ends with an error at the first entry that the log lacks.
+    fn stream(&self, from: u64, to: u64) -> impl Stream<Item = io::Result<Entry>> + Send + use<> {
+        stream::try_unfold((self.clone(), from, VecDeque::new()), move |(log, at, mut entries)| async move {
+            if at >= to {
+                return Ok(None);
+            }
+            if entries.is_empty() {
+                entries = log.next_chunk(at, to).await?;
+            }
+            Ok(entries.pop_front().map(|entry| (entry, (log, at + 1, entries))))
+        })
     }
 
     /// Reads the next chunk of a range that was complete when the read began. Fails if the entry at `at` was removed
@@ -164,20 +165,7 @@ impl RaftLogReader<TypeConfig> for Log {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = self.clip(&range);
-        stream::unfold(Some((self.clone(), from, to, VecDeque::new())), |state| async move {
-            let (log, at, to, mut entries) = state?;
-            if at >= to {
-                return None;
-            }
-            if entries.is_empty() {
-                entries = match log.next_chunk(at, to).await {
-                    Ok(entries) => entries,
-                    Err(error) => return Some((Err(error), None)),
-                };
-            }
-            let entry = entries.pop_front()?;
-            Some((Ok(entry), Some((log, at + 1, to, entries))))
-        })
+        self.stream(from, to)
     }
 
     async fn leader_bounded_stream<RB>(
@@ -241,24 +229,24 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 
 /// Reads entries with one disk read, and verifies every checksum again: the disk may have damaged the data since the
 /// start.
-pub(super) fn read(disk: &dyn Disk, place: &Place) -> Result<Vec<Entry>, Error> {
-    let segment = &place.segment;
+pub(super) fn read(disk: &dyn Disk, span: &DiskRange) -> Result<Vec<Entry>, Error> {
+    let segment = &span.segment;
     let file = segment.open(disk, Open::Read)?;
-    let mut bytes = vec![0; (place.to - place.from) as usize];
-    file.read_at(&mut bytes, place.from).context("read", &segment.path)?;
+    let mut bytes = vec![0; (span.to - span.from) as usize];
+    file.read_at(&mut bytes, span.from).context("read", &segment.path)?;
     let bytes = Bytes::from(bytes);
     let damaged = |at: usize, reason: String| Error::Damaged {
         segment: segment.path.clone(),
-        offset: place.from + at as u64,
+        offset: span.from + at as u64,
         reason,
     };
 
-    let mut entries = Vec::with_capacity(place.count);
+    let mut entries = Vec::with_capacity(span.count);
     let mut at = 0;
-    while entries.len() < place.count {
-        let index = place.first + entries.len() as u64;
+    while entries.len() < span.count {
+        let index = span.first + entries.len() as u64;
         let rest = bytes.get(at..).unwrap_or_default();
-        let Some(found) = record::decode(rest, segment.seed, place.from + at as u64) else {
+        let Some(found) = record::decode(rest, segment.seed, span.from + at as u64) else {
             return Err(damaged(at, format!("entry {index} is damaged")));
         };
         let range = record::payload(&found);
@@ -271,9 +259,10 @@ pub(super) fn read(disk: &dyn Disk, place: &Place) -> Result<Vec<Entry>, Error> 
             Kind::Blank => EntryPayload::Blank,
             Kind::Normal => EntryPayload::Normal(Payload(payload)),
             Kind::Membership => {
-                let membership = proto::Membership::decode(payload).map_err(|error| error.to_string());
-                let membership = membership.and_then(|m| Membership::try_from(m).map_err(|error| error.to_string()));
-                EntryPayload::Membership(membership.map_err(|error| damaged(at, error))?)
+                let membership = proto::Membership::decode(payload).map_err(|error| damaged(at, error.to_string()))?;
+                EntryPayload::Membership(
+                    Membership::try_from(membership).map_err(|error| damaged(at, error.to_string()))?,
+                )
             }
         };
         if found.head.index != index {

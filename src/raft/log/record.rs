@@ -1,16 +1,16 @@
 //! Format of one record in a segment: an entry, or a saved commit index.
 //!
 //! ```text
-//!   0 mark u32 │ 4 crc u32 │ 8 prev u32 │ 12 length u32 │ 16 index u64 │ 24 term u64 │ 32 floor_next u64 │ 40 kind u32 │ 44 zero │ 48 payload │ zeros up to 8 bytes
+//!   0 mark u32 │ 4 crc u32 │ 8 prev u32 │ 12 length u32 │ 16 index u64 │ 24 term u64 │ 32 durable_next u64 │ 40 kind u32 │ 44 zero │ 48 payload │ zeros up to 8 bytes
 //! ```
 //!
 //! Numbers are little-endian. `crc` is the CRC32C of everything after it, seeded with the segment's header (which holds
 //! a random salt) and the record's offset. So each record can be verified by itself, even if the ones before it are
-//! damaged. A copy of its bytes at another place is never taken for a record, whether it is in a client's blob that
+//! damaged. A copy of its bytes at another offset is never taken for a record, whether it is in a client's blob that
 //! holds a piece of a log file, or was written there by a faulty disk.
 //!
 //! `prev` is the CRC of the record before, which links the records into a chain. An old record that is left after a
-//! newer one doesn't continue the chain, so it isn't taken for the next record, even if it starts at the right place.
+//! newer one doesn't continue the chain, so it isn't taken for the next record, even if it starts at the right offset.
 
 use rqlite_peer::connection::FRAME_MAX;
 use rqlite_storage::command::BODY_MAX;
@@ -18,7 +18,7 @@ use rqlite_storage::command::BODY_MAX;
 /// Bytes before the payload.
 pub(crate) const HEAD: usize = 48;
 
-/// Records start at multiples of this many bytes, so that a search for records has fewer places to try.
+/// Records start at multiples of this many bytes, so that a search for records has fewer offsets to try.
 pub const ALIGN: usize = 8;
 
 /// Largest payload in bytes. A segment must stay below 4 GiB, since offsets in it are kept as `u32`.
@@ -80,7 +80,7 @@ pub(crate) fn size(payload: usize) -> usize {
 }
 
 /// Returns the bytes before the payload, and the record's CRC. `seed` is that of the segment, and `offset` is the
-/// record's place in it.
+/// record's offset in it.
 pub fn encode(head: &Head, payload: &[u8], seed: u32, offset: u64) -> ([u8; HEAD], u32) {
     let mut bytes = [0; HEAD];
     bytes[0..4].copy_from_slice(&MARK.to_le_bytes());

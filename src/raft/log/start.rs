@@ -6,8 +6,8 @@
 //!                                                        └──► proof that it was durable: an error, nothing is changed
 //! ```
 //!
-//! Each of these proves that the entry at the bad place was durable:
-//! - a valid record after it whose `floor_next` is larger than the entry's index;
+//! Each of these proves that the entry at the bad offset was durable:
+//! - a valid record after it whose `durable_next` is larger than the entry's index;
 //! - a later segment, since a segment is synced before the next one is created;
 //! - `durable_next` in the vote file.
 //!
@@ -69,7 +69,7 @@ struct Scan {
     last: Option<LogId>,
     chain: u32,
     /// Segments to remove, in this order: purged ones from the lowest up, then truncated ones from the highest down.
-    void: Vec<PathBuf>,
+    obsolete: Vec<PathBuf>,
     zero: Option<Zero>,
     /// The index after the last entry that is known to have been durable, from a record or the vote file.
     proven_next: u64,
@@ -137,17 +137,17 @@ fn scan(disk: &dyn Disk, paths: &Paths, file: &VoteFile, mut found: Vec<(u64, Pa
         next: None,
         last: None,
         chain: 0,
-        void: Vec::new(),
+        obsolete: Vec::new(),
         zero: None,
         proven_next: file.durable_next,
         unproven: None,
     };
 
     let kept = found.iter().skip(1).take_while(|(first, _)| *first <= after_purge).count();
-    scan.void.extend(found.drain(..kept).map(|(_, path)| path));
+    scan.obsolete.extend(found.drain(..kept).map(|(_, path)| path));
     if let Some(cut) = file.cut {
         let kept = found.partition_point(|(first, _)| *first < cut);
-        scan.void.extend(found.drain(kept..).rev().map(|(_, path)| path));
+        scan.obsolete.extend(found.drain(kept..).rev().map(|(_, path)| path));
     }
 
     let count = found.len();
@@ -158,7 +158,7 @@ fn scan(disk: &dyn Disk, paths: &Paths, file: &VoteFile, mut found: Vec<(u64, Pa
     let next = scan.next.unwrap_or(0);
     if next <= after_purge {
         // The log ends before the last purged entry: a snapshot has replaced it.
-        scan.void.extend(scan.segments.drain(..).map(|segment| segment.path));
+        scan.obsolete.extend(scan.segments.drain(..).map(|segment| segment.path));
         (scan.zero, scan.unproven, scan.terms, scan.last, scan.chain) = (None, None, Terms::default(), file.purged, 0);
         scan.next = Some(after_purge);
     }
@@ -201,7 +201,7 @@ impl Scan {
                     "removed {}, which an earlier process had not finished; it held no entries",
                     path.display()
                 );
-                self.void.push(path);
+                self.obsolete.push(path);
                 return Ok(());
             }
             return damaged(0, "the header is not valid".into());
@@ -333,7 +333,7 @@ fn used(bytes: &[u8]) -> usize {
 }
 
 /// Searches from offset `from` on for a valid record that was written when entry `bad` was already durable; returns its
-/// offset and index. It tries every place where a record can start, since the length in the bad record can't be
+/// offset and index. It tries every offset where a record can start, since the length in the bad record can't be
 /// trusted.
 fn proof(bytes: &[u8], from: usize, seed: u32, bad: u64) -> Option<(usize, u64)> {
     (from..bytes.len()).step_by(record::ALIGN).find_map(|offset| {
@@ -346,7 +346,7 @@ fn proof(bytes: &[u8], from: usize, seed: u32, bad: u64) -> Option<(usize, u64)>
 /// it in the page cache only. After a failed sync, the page cache can even treat data as written that isn't on disk, so
 /// whatever nothing proves to be durable is written again.
 fn apply(disk: &dyn Disk, paths: &Paths, file: VoteFile, scan: Scan) -> Result<Started, Error> {
-    for path in &scan.void {
+    for path in &scan.obsolete {
         disk.remove(path).context("remove", path)?;
     }
     disk.sync_dir(&paths.log).context("sync directory", &paths.log)?;

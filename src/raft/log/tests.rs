@@ -16,17 +16,18 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use super::{Error, Log, Options};
 use crate::convert::log_id;
 use crate::types::{Entry, Payload};
+use rqlite_base::world::disk::{read_small, replace_small};
 use rqlite_base::world::{World, runtime};
 use rqlite_os as os;
 
 /// A node's directory on the real file system.
-struct Home {
+struct Fixture {
     world: World,
     directory: tempfile::TempDir,
     options: Options,
 }
 
-impl Home {
+impl Fixture {
     fn new() -> Self {
         let options = Options { segment_bytes: 512, cache_bytes: 150, chunk_bytes: 200, ..Options::default() };
         Self { world: os::world(), directory: tempfile::tempdir().expect("a directory"), options }
@@ -50,12 +51,15 @@ impl Home {
         self.world.disk.list(&log).expect("a directory").iter().map(|name| log.join(name)).collect()
     }
 
+    fn read(&self, path: &Path) -> Vec<u8> {
+        read_small(&*self.world.disk, path).expect("readable").expect("there")
+    }
+
     /// Changes a file without using the log.
     fn edit(&self, path: &Path, edit: impl FnOnce(&mut Vec<u8>)) {
-        let mut bytes =
-            rqlite_base::world::disk::read_small(&*self.world.disk, path).expect("readable").expect("there");
+        let mut bytes = self.read(path);
         edit(&mut bytes);
-        rqlite_base::world::disk::replace_small(&*self.world.disk, path, &bytes).expect("writable");
+        replace_small(&*self.world.disk, path, &bytes).expect("writable");
     }
 }
 

@@ -43,7 +43,7 @@ const WRITE_BUFFER_BYTES: usize = 256 << 10;
 /// A small batch also writes up to this many zeros after its records, for the batches that follow. A sync takes about
 /// 1.6 times as long if its blocks were allocated but never written, since the file system has to note that they now
 /// hold data.
-const ZEROS: usize = 256 << 10;
+const PREZERO_BYTES: usize = 256 << 10;
 
 /// A change to the log's files.
 pub(crate) enum Job {
@@ -81,18 +81,18 @@ struct Queue {
     bytes: usize,
     /// Whether small appends wait for more (see [`super::Log::hold`]).
     is_held: bool,
-    /// Whether the lane was asked to drain the queue and hasn't begun yet.
-    is_asked: bool,
+    /// Whether a drain is submitted to the lane and hasn't begun yet.
+    is_scheduled: bool,
 }
 
 impl Queue {
     /// Returns whether the caller must ask the lane to drain the queue, and notes that it does.
-    fn ask(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_asked, true)
+    fn schedule(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_scheduled, true)
     }
 
     fn take(&mut self) -> VecDeque<Job> {
-        (self.bytes, self.is_asked) = (0, false);
+        (self.bytes, self.is_scheduled) = (0, false);
         std::mem::take(&mut self.jobs)
     }
 }
@@ -126,7 +126,7 @@ impl Shared {
             Job::Vote { .. } | Job::Truncate { .. } | Job::Purge { .. } | Job::Sync { .. } => true,
         };
         queue.jobs.push_back(job);
-        (is_urgent || !queue.is_held) && queue.ask()
+        (is_urgent || !queue.is_held) && queue.schedule()
     }
 
     /// See [`super::Log::hold`].
@@ -138,12 +138,12 @@ impl Shared {
     pub(crate) fn release(&self) -> bool {
         let mut queue = self.queue();
         queue.is_held = false;
-        !queue.jobs.is_empty() && queue.ask()
+        !queue.jobs.is_empty() && queue.schedule()
     }
 
     /// Returns whether the caller must ask the lane to drain the queue, and notes that it does.
-    pub(crate) fn ask(&self) -> bool {
-        self.queue().ask()
+    pub(crate) fn schedule(&self) -> bool {
+        self.queue().schedule()
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -215,8 +215,8 @@ pub(crate) struct Active {
     /// Offsets of entries that [`Memory`] doesn't have yet.
     pub offsets: Vec<u32>,
     /// Bytes before `segment.end` that aren't written yet.
-    pub gathered: Vec<u8>,
-    /// Offset from which on the file may never have been written (see [`ZEROS`]).
+    pub buffer: Vec<u8>,
+    /// Offset from which on the file may never have been written (see [`PREZERO_BYTES`]).
     pub zeroed: u64,
 }
 
@@ -224,19 +224,19 @@ impl Active {
     /// Continues writing to `segment`, whose file is `file`.
     pub(crate) fn new(segment: &Segment, file: Box<dyn File>) -> Self {
         let (segment, zeroed) = (segment.without_offsets(), segment.end);
-        Self { segment, file, offsets: Vec::new(), gathered: Vec::new(), zeroed }
+        Self { segment, file, offsets: Vec::new(), buffer: Vec::new(), zeroed }
     }
 
-    fn write_gathered(&mut self) -> Result<(), Error> {
-        if !self.gathered.is_empty() {
+    fn write_buffer(&mut self) -> Result<(), Error> {
+        if !self.buffer.is_empty() {
             let end = self.segment.end;
-            let at = end - self.gathered.len() as u64;
-            if end > self.zeroed && self.gathered.len() < ZEROS / 4 {
-                self.zeroed = (end + ZEROS as u64).min(self.segment.bytes);
-                self.gathered.resize((self.zeroed - at) as usize, 0);
+            let at = end - self.buffer.len() as u64;
+            if end > self.zeroed && self.buffer.len() < PREZERO_BYTES / 4 {
+                self.zeroed = (end + PREZERO_BYTES as u64).min(self.segment.bytes);
+                self.buffer.resize((self.zeroed - at) as usize, 0);
             }
-            self.file.write_at(&self.gathered, at).context("write", &self.segment.path)?;
-            self.gathered.clear();
+            self.file.write_at(&self.buffer, at).context("write", &self.segment.path)?;
+            self.buffer.clear();
         }
         Ok(())
     }
@@ -271,7 +271,7 @@ impl Writer {
             let memory = self.shared.memory();
             let has_more = !self.shared.queue().jobs.is_empty();
             assert_eq!(memory.durable_next, self.durable_next, "readers take other entries for durable than the lane");
-            let is_behind = has_more || memory.cuts > 0 || self.active.is_none();
+            let is_behind = has_more || memory.pending_truncations > 0 || self.active.is_none();
             assert!(
                 is_behind || memory.next == self.next,
                 "the files end at {}, the memory at {}",
@@ -319,13 +319,13 @@ impl Writer {
     }
 
     /// Ends a batch. A commit index alone is written but not synced: it is a hint, and the next batch's sync covers it.
-    /// The `floor_next` in its record also proves that the entries before it were durable.
+    /// The `durable_next` in its record also proves that the entries before it were durable.
     fn finish(&mut self) -> Result<(), Error> {
         if !self.waiting.is_empty() {
             return self.sync();
         }
         self.commit_index()?;
-        self.active.as_mut().map_or(Ok(()), Active::write_gathered)
+        self.active.as_mut().map_or(Ok(()), Active::write_buffer)
     }
 
     fn entry(&mut self, entry: &Entry) -> Result<(), Error> {
@@ -380,21 +380,21 @@ impl Writer {
             length: payload.len() as u32,
         };
         let (head, crc) = record::encode(&head, payload, active.segment.seed, offset);
-        active.gathered.extend_from_slice(&head);
+        active.buffer.extend_from_slice(&head);
         active.segment.end += head.len() as u64;
         if payload.len() < WRITE_BUFFER_BYTES {
-            active.gathered.extend_from_slice(payload);
-            active.gathered.resize(active.gathered.len() + size as usize - head.len() - payload.len(), 0);
+            active.buffer.extend_from_slice(payload);
+            active.buffer.resize(active.buffer.len() + size as usize - head.len() - payload.len(), 0);
         } else {
-            active.write_gathered()?;
+            active.write_buffer()?;
             // The padding up to the next record is zero already.
             active.file.write_at(payload, active.segment.end).context("write", &active.segment.path)?;
         }
         active.segment.end = offset + size;
         self.chain = crc;
         self.dirty = true;
-        if active.gathered.len() >= WRITE_BUFFER_BYTES {
-            active.write_gathered()?;
+        if active.buffer.len() >= WRITE_BUFFER_BYTES {
+            active.write_buffer()?;
         }
         Ok(offset)
     }
@@ -468,7 +468,7 @@ impl Writer {
 
     fn sync_active(&mut self) -> Result<(), Error> {
         let Some(active) = self.active.as_mut().filter(|_| self.dirty) else { return Ok(()) };
-        active.write_gathered()?;
+        active.write_buffer()?;
         let began = Instant::now();
         active.file.sync().context("sync", &active.segment.path)?;
         self.sync.end(began);
@@ -505,7 +505,7 @@ impl Writer {
     /// of the remaining segment is overwritten with zeros, so that its old records are never found after newer ones.
     fn truncate(&mut self, cut: u64, last: Option<LogId>) -> Result<(), Error> {
         let result = self.truncate_disk(cut, last);
-        self.shared.memory().cuts -= 1;
+        self.shared.memory().pending_truncations -= 1;
         result
     }
 
@@ -574,21 +574,21 @@ impl Writer {
             return Ok(());
         }
         let after = upto.index + 1;
-        let jumps = self.next <= after;
+        let empties_log = self.next <= after;
         let removed: Vec<Segment> = {
             let mut memory = self.shared.memory();
             let count = memory.segments.iter().skip(1).take_while(|segment| segment.first <= after).count();
-            let count = if jumps { memory.segments.len() } else { count };
+            let count = if empties_log { memory.segments.len() } else { count };
             memory.segments.drain(..count).collect()
         };
-        if removed.is_empty() && !jumps {
+        if removed.is_empty() && !empties_log {
             // No segment can be removed yet, so nothing changes on disk. After a restart these entries are there again,
             // which does no harm.
             return Ok(());
         }
         assert!(removed.iter().all(|segment| segment.next() <= after), "a purge would remove entries after {upto}");
         self.file.purged = Some(upto);
-        if jumps {
+        if empties_log {
             (self.active, self.chain, self.last) = (None, 0, Some(upto));
             (self.next, self.durable_next) = (after, after);
             self.shared.memory().durable_next = after;

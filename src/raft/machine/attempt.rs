@@ -43,9 +43,10 @@ impl Suspect {
     /// Adds a process that ended while it applied `during`. If both ranges overlap, only the overlap stays suspected.
     fn after(self, during: Range) -> Self {
         let overlap = Range { first: self.range.first.max(during.first), last: self.range.last.min(during.last) };
-        match self.ends > 0 && overlap.first <= overlap.last {
-            true => Self { range: overlap, ends: self.ends + 1 },
-            false => Self { range: during, ends: 1 },
+        if self.ends > 0 && overlap.first <= overlap.last {
+            Self { range: overlap, ends: self.ends + 1 }
+        } else {
+            Self { range: during, ends: 1 }
         }
     }
 }
@@ -99,8 +100,8 @@ impl Attempt {
 fn encode(during: Range, suspect: Suspect) -> [u8; LENGTH] {
     let mut bytes = [0; LENGTH];
     let numbers = [during.first, during.last, suspect.range.first, suspect.range.last, suspect.ends];
-    for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (field, number) in bytes.chunks_exact_mut(8).zip(numbers) {
+        field.copy_from_slice(&number.to_le_bytes());
     }
     let checksum = crc32c::crc32c(&bytes[..40]);
     bytes[40..].copy_from_slice(&checksum.to_le_bytes());

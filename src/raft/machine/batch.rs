@@ -1,5 +1,5 @@
 //! Applies entries in batches. The requests of a batch share transactions where this can't be noticed: `db/shared` tells
-//! how, and when a shared transaction is undone. What its requests have changed here is then taken back too, and they
+//! how, and when a shared transaction is undone. What its requests have changed here is then rolled back too, and they
 //! are applied again, each by itself.
 //!
 //! No answer is sent before the entry's transaction is committed. Batches differ from node to node, so they must not
@@ -61,7 +61,7 @@ impl Machine {
     /// Applies the first of `entries` and as many more as fit into a batch. Returns an answer for each applied entry.
     /// There may be none if a shared transaction was undone; the next call then goes on.
     pub fn apply_some(&mut self, mut entries: &[(Entry, bool)]) -> Result<Vec<Response>, Fault> {
-        if let Some(responses) = self.without_fault(|machine| Ok(machine.pass_over(entries)))? {
+        if let Some(responses) = self.unless_faulted(|machine| Ok(machine.pass_over(entries)))? {
             return Ok(responses);
         }
         if let Some(attempt) = &self.attempt {
@@ -72,9 +72,9 @@ impl Machine {
             attempt.begin(first, first + entries.len() as u64 - 1);
         }
         let mut batch = Batch::default();
-        let applied = self.without_fault(|machine| {
+        let applied = self.unless_faulted(|machine| {
             if !machine.apply_batch(entries, &mut batch)? {
-                machine.take_back(&mut batch);
+                machine.roll_back(&mut batch);
             }
             machine.publish_changes()
         });
@@ -124,7 +124,7 @@ impl Machine {
                     digest: self.applied.digest,
                 };
                 if n + 1 == entries.len() {
-                    // There is nobody to share with.
+                    // No other entry follows that could share the transaction.
                     self.alone = self.alone.max(1);
                 }
             }
@@ -143,8 +143,8 @@ impl Machine {
         self.database.writer().commit_shared()
     }
 
-    /// Goes back to the last commit, after what followed was undone in the database.
-    fn take_back(&mut self, batch: &mut Batch) {
+    /// Restores the state of the last commit, after the database has rolled back the shared transaction.
+    fn roll_back(&mut self, batch: &mut Batch) {
         let Committed { responses, last_command, last_applied, last_change, time_ms, digest } = batch.committed;
         let undone = batch.responses.len() + 1 - responses;
         batch.responses.truncate(responses);
@@ -202,7 +202,7 @@ impl Machine {
         }
         batch.marks.extend(self.applied.digest.map(|digest| Mark { index: log_id.index, digest }));
         self.count_changes();
-        self.show(log_id.index, Origin::Applied);
+        self.show_to_simulation(log_id.index, Origin::Applied);
         Ok(Some(response))
     }
 

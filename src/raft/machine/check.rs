@@ -1,12 +1,12 @@
-//! What must hold between the fields of a [`Machine`] after each of its jobs. Whatever breaks it would otherwise show up much later, as a
-//! database that differs from the others, or that can't be rebuilt from the log.
+//! The invariants of a [`Machine`], which are asserted after each of its jobs. A violation would otherwise show up much
+//! later, as a database that differs from the others or can't be rebuilt from the log.
 
 use super::Machine;
 use crate::applied::Applied;
 use crate::types::LogId;
 
 impl Machine {
-    /// Checks the fields. After a fault nothing holds any more, but nothing is applied either.
+    /// Asserts the invariants. They don't hold after a fault, but then nothing is applied either.
     pub(super) fn check(&self) {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         let (applied, clean) = (index(self.applied.last_applied), index(self.clean.last_applied));

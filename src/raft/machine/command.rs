@@ -139,7 +139,7 @@ impl Machine {
             self.applied.cluster_id = id;
         }
         if let Some(engine) = settings.engine {
-            self.require(log_id, engine)?;
+            self.require_fingerprint(log_id, engine)?;
         }
         if let Some(level) = settings.level {
             self.raise_level(level)?;
@@ -165,35 +165,35 @@ impl Machine {
         if let Some(archived) = settings.archived {
             self.applied.archived = archived;
         }
-        self.cluster.set(self.applied.history());
+        self.cluster.set(self.applied.cluster_info());
         Ok(Response::Done)
     }
 
-    /// From this entry on, `engine` is the SQLite that all nodes must have.
-    fn require(&mut self, log_id: LogId, engine: String) -> Result<(), Fault> {
-        if engine == self.applied.engine {
+    /// From this entry on, all nodes must have the SQLite with this fingerprint.
+    fn require_fingerprint(&mut self, log_id: LogId, fingerprint: String) -> Result<(), Fault> {
+        if fingerprint == self.applied.engine {
             return Ok(());
         }
-        self.applied.engine = engine;
-        // If the archive hasn't reached the last change yet, its line ends there.
+        self.applied.engine = fingerprint;
+        // If the archive hasn't reached the last change yet, its timeline ends there.
         if self.applied.archived >= self.applied.engine_since {
             self.applied.engine_since = log_id.index;
         }
         // The node that sends a load may not be able to complete it any more.
         self.load = None;
-        self.set_rules()
+        self.set_defensive_mode()
     }
 
-    /// From now on, the log may contain what only `level` knows.
+    /// From now on, the log may contain what only this format version knows.
     fn raise_level(&mut self, level: u32) -> Result<(), Fault> {
         if level > LEVEL {
-            return Err(Fault(format!("the cluster has level {level} of format; start a newer version of rqlited")));
+            return Err(Fault(format!("the cluster has format version {level}; start a newer version of rqlited")));
         }
         if level > self.applied.level {
             self.database.raise_level(level)?;
             self.applied.level = level;
             if level >= attestation::LEVEL {
-                self.applied.digest.get_or_insert(attestation::BEGINNING);
+                self.applied.digest.get_or_insert(attestation::INITIAL_DIGEST);
             }
             self.world.chaos.reached("levels: raised");
         }
@@ -203,9 +203,9 @@ impl Machine {
     /// Only the chosen node comes here, after it has applied the entries before this one
     /// ([`passed_over`](super::passed_over)).
     fn recompute(&mut self, log_id: LogId, recompute: Recompute) -> Result<Response, Fault> {
-        self.require(log_id, recompute.engine)?;
+        self.require_fingerprint(log_id, recompute.engine)?;
         self.raise_level(recompute.level)?;
-        self.cluster.set(self.applied.history());
+        self.cluster.set(self.applied.cluster_info());
         Ok(Response::Done)
     }
 
@@ -290,9 +290,9 @@ impl Machine {
             return Ok(Response::Refused(Refusal::NoSuchLoad));
         };
         let loaded = self.loaded(log_id, boot.sha256.clone());
-        // The log doesn't lead from the old database to this one, so the archive can't go on with its line.
-        let line = String::new();
-        let applied = Applied { incarnation: boot.incarnation.clone(), void: Some(log_id), line, ..loaded };
+        // The log doesn't lead from the old database to this one, so the archive can't continue its timeline.
+        let applied =
+            Applied { incarnation: boot.incarnation.clone(), void: Some(log_id), line: String::new(), ..loaded };
         self.replace(spool.file.path(), applied)?;
         Ok(Response::Done)
     }

@@ -3,7 +3,7 @@
 //! SQLite, the node takes over the database of one that has applied everything, and goes on from there:
 //!
 //! ```text
-//!  applying ── an entry with SQL, and another engine ──► passing over ── database of another node ──► catching up ─┐
+//!  applying ── an entry with SQL, and another SQLite ──► passing over ── database of another node ──► catching up ─┐
 //!     ▲                                                                                                            │
 //!     └────────────────────────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
@@ -15,8 +15,8 @@
 //! the entry `Recompute`, which chooses one node. That one applies them with the new SQLite, and the others take over its
 //! database.
 //!
-//! In the same way, the entry `Distrust` names nodes whose data is wrong (`docs/design/attestation.md`). They keep their old
-//! database aside, so that somebody can find out what happened.
+//! In the same way, the entry `Distrust` names nodes whose data is wrong (`docs/design/attestation.md`). They set their old
+//! database aside for analysis.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -45,7 +45,7 @@ pub(crate) struct PassedOver {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Only the database of another node helps.
+    /// This node needs the database of another node.
     Waiting,
     /// It has arrived, so the other entries can be applied.
     CatchingUp,
@@ -93,12 +93,12 @@ impl Machine {
                 }
             }
         }
-        self.note_requirements(entries);
+        self.track_fingerprint(entries);
         Some(vec![Response::PassedOver; entries.len()])
     }
 
     /// Notes what entries that are passed over say about the cluster's SQLite.
-    fn note_requirements(&mut self, entries: &[(Entry, bool)]) {
+    fn track_fingerprint(&mut self, entries: &[(Entry, bool)]) {
         for (entry, _) in entries {
             match kind(entry) {
                 Some(Kind::Settings(Settings { engine: Some(engine), .. })) => {
@@ -131,8 +131,8 @@ impl Machine {
         }
     }
 
-    /// Whether this node's database counts after `recompute`. Only a replay of the history has no name. It has no other database
-    /// to take over, and goes on with its own.
+    /// Whether `recompute` chooses this node. Only a replay of the log archive has no instance name. It has no other
+    /// database to take over, so it is always chosen.
     fn is_chosen(&self, recompute: &Recompute) -> bool {
         self.instance.is_empty() || recompute.instance == self.instance && recompute.engine == self.engine
     }
@@ -151,8 +151,7 @@ impl Machine {
             // applies what comes before its own choice.
             Some(Kind::Recompute(recompute)) => index <= self.recomputes_until || self.is_chosen(&recompute),
             Some(Kind::Distrust(distrust)) => !distrust.instances.contains(&self.instance),
-            Some(Kind::Vacuum(_)) => false,
-            Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_)) => false,
+            Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_) | Kind::Vacuum(_)) => false,
             kind => !matches!(kind, Some(Kind::LoadBegin(_) | Kind::LoadCommit(_))),
         }
     }
@@ -166,10 +165,10 @@ impl Machine {
     /// more.
     pub(crate) fn take_over(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {
         if self.needs(&applied) {
-            self.put_in_place(staged, changes, applied)?;
+            self.install_files(staged, changes, applied)?;
             tracing::info!("replaced this node's database with that of another node");
             self.world.chaos.reached("engines: database taken over");
-            self.go_on(Phase::CatchingUp);
+            self.enter_phase(Phase::CatchingUp);
         }
         Ok(())
     }
@@ -187,12 +186,12 @@ impl Machine {
         if next.is_none() || next != entries.first().map(|(entry, _)| entry.log_id.index) {
             return Ok(());
         }
-        self.go_on(Phase::Applying);
+        self.enter_phase(Phase::Applying);
         while !entries.is_empty() && self.is_in(Phase::Applying) {
             entries = &entries[self.apply_some(entries)?.len()..];
         }
         if self.is_in(Phase::Applying) {
-            self.go_on(Phase::CatchingUp);
+            self.enter_phase(Phase::CatchingUp);
         }
         Ok(())
     }
@@ -202,7 +201,7 @@ impl Machine {
     }
 
     /// Begins the next phase, unless nothing is missing any more.
-    fn go_on(&mut self, phase: Phase) {
+    fn enter_phase(&mut self, phase: Phase) {
         let Some(passed_over) = &mut self.passed_over else { return };
         passed_over.phase = phase;
         if Some(passed_over.last) <= self.applied.last_applied {

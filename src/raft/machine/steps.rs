@@ -4,7 +4,7 @@
 //! ```text
 //! writer's lane   measure ──► begin ──► measure ──► begin ──► measure ──► copy the rest ──► shorten the WAL, bit by bit
 //!                       └ sync ┘   └── copy ──┘ └ sync ┘ └─ copy ─┘
-//! beside it
+//! background
 //! ```
 //!
 //! What is left is measured each time, and always on the lane. A measurement that was made earlier proves nothing: a
@@ -17,17 +17,17 @@ use rqlite_storage::db::database::Fault;
 
 /// Number of frames in the WAL that may be copied while writes wait. This takes 4 ms if the pages are adjacent in the
 /// main file, and up to 25 ms if they are scattered.
-const FEW: u64 = 256;
+const BLOCKING_FRAMES_MAX: u64 = 256;
 
 /// From this size on, the WAL's file is shortened in steps, which have half this size. Some file systems take a second to
-/// give back 1 GB.
-const WAL_LONG: u64 = 64 << 20;
+/// free 1 GB.
+const LONG_WAL_BYTES: u64 = 64 << 20;
 
 /// What a checkpoint needs next.
 pub enum Step {
-    /// Much of the WAL isn't on the disk yet. Sync it first, because the next step would have to wait for that.
+    /// Much of the WAL isn't synced yet. Sync it first, because the next step would have to wait for that.
     Sync(Box<dyn File>),
-    /// There is much to copy. Do that in the background, and give the value back with the next step.
+    /// There is much to copy. Do that in the background, and pass the value to the next step.
     Copy(Box<Background>),
     /// The checkpoint has ended.
     Done(Checkpoint),
@@ -49,7 +49,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Begins a checkpoint with at least `rounds_min` background copies. The simulation makes some although there is little to copy.
+    /// Begins a checkpoint with at least `rounds_min` background copies. The simulation makes some although
+    /// there is little to copy.
     pub fn new(rounds_min: u32) -> Self {
         Self { rounds_min, ..Self::default() }
     }
@@ -57,19 +58,19 @@ impl Progress {
     /// Whether `frames` are few enough to be copied while writes wait. With each round, a few more are accepted: if writes come
     /// as fast as the disk can copy them, the rest never becomes short.
     fn is_short(&self, frames: u64) -> bool {
-        frames <= FEW << (self.rounds / 2).min(32)
+        frames <= BLOCKING_FRAMES_MAX << (self.rounds / 2).min(32)
     }
 
     /// Whether the next step can sync `frames` while writes wait. Again, more are accepted each time.
     fn is_synced(&self, frames: u64) -> bool {
-        frames.saturating_sub(self.synced) <= FEW << (4 * self.syncs).min(32)
+        frames.saturating_sub(self.synced) <= BLOCKING_FRAMES_MAX << (4 * self.syncs).min(32)
     }
 }
 
 impl Machine {
     /// Takes the next step of a checkpoint.
     pub fn continue_checkpoint(&mut self, progress: &mut Progress) -> Result<Step, Fault> {
-        self.without_fault(|machine| {
+        self.unless_faulted(|machine| {
             if let Some(copied) = progress.copied.take()
                 && !progress.is_short(copied.frames_left()?)
             {
@@ -80,7 +81,7 @@ impl Machine {
             if progress.is_short(left) && !is_due {
                 return machine.end_checkpoint(progress).map(Step::Done);
             }
-            // Whatever is in the way must not end right now: writes would then wait while everything is copied.
+            // If the load or the pin ended during a blocking checkpoint, writes would wait while everything is copied.
             if machine.load.is_some() {
                 return Ok(Step::Done(Checkpoint::LoadOpen));
             }
@@ -97,7 +98,7 @@ impl Machine {
         })
     }
 
-    /// Copies the rest. If the WAL's file is long, it stays so for now.
+    /// Copies the rest. A long WAL file isn't truncated yet.
     fn end_checkpoint(&mut self, progress: &mut Progress) -> Result<Checkpoint, Fault> {
         let keeps_wal = self.has_long_wal()? || self.world.chaos.should_inject("WAL shortened in steps");
         if !keeps_wal || self.load.is_some() {
@@ -109,38 +110,38 @@ impl Machine {
         Ok(self.checkpointed(outcome))
     }
 
-    /// Gives back a part of the space that the WAL no longer needs after [`Machine::continue_checkpoint`]. Returns whether
+    /// Frees a part of the space that the WAL no longer needs after [`Machine::continue_checkpoint`]. Returns whether
     /// there is more.
     pub fn shorten_wal(&mut self) -> Result<bool, Fault> {
-        self.without_fault(|machine| machine.database.cut_wal(WAL_LONG / 2))
+        self.unless_faulted(|machine| machine.database.cut_wal(LONG_WAL_BYTES / 2))
     }
 
     /// Copies what is left, if that is little, so that SQLite writes to the WAL from its beginning again.
     pub fn begin_wal_again(&mut self) -> Result<(), Fault> {
-        self.without_fault(|machine| {
-            if machine.wal_frames()? <= FEW {
+        self.unless_faulted(|machine| {
+            if machine.wal_frames()? <= BLOCKING_FRAMES_MAX {
                 machine.end_checkpoint(&mut Progress::default())?;
             }
             Ok(())
         })
     }
 
-    /// Empties the WAL, whose file is short by now. Returns false if it isn't: somebody who reads an older state has kept
+    /// Empties the WAL, whose file is short by now. Returns false if it isn't: a reader of an older state has kept
     /// SQLite from using the file again from its beginning.
     pub fn empty_short_wal(&mut self) -> Result<bool, Fault> {
-        self.without_fault(|machine| {
-            if machine.has_long_wal()? || machine.wal_frames()? > FEW {
+        self.unless_faulted(|machine| {
+            if machine.has_long_wal()? || machine.wal_frames()? > BLOCKING_FRAMES_MAX {
                 return Ok(false);
             }
             machine.checkpoint().map(|_| true)
         })
     }
 
-    /// Does the same as [`Machine::lease`], unless writes would have to wait long for the checkpoint. `None`: make one in steps
-    /// first. `attempts` is how often that was done already.
+    /// Like [`Machine::lease`], but returns `None` if the checkpoint would block writes for long. The caller then makes
+    /// one in steps first; `attempts` is how often it has done so.
     pub fn lease_soon(&mut self, attempts: u32) -> Result<Option<Result<Leased, Checkpoint>>, Fault> {
-        self.without_fault(|machine| {
-            if machine.load.is_none() && machine.wal_frames()? > FEW << attempts.min(32) {
+        self.unless_faulted(|machine| {
+            if machine.load.is_none() && machine.wal_frames()? > BLOCKING_FRAMES_MAX << attempts.min(32) {
                 return Ok(None);
             }
             if !machine.has_long_wal()? {
@@ -154,6 +155,6 @@ impl Machine {
     }
 
     fn has_long_wal(&self) -> Result<bool, Fault> {
-        Ok(self.database.wal_length()? >= WAL_LONG)
+        Ok(self.database.wal_length()? >= LONG_WAL_BYTES)
     }
 }

@@ -1,4 +1,4 @@
-//! Applies the transactions that clients have run in a private view of the leader's database (`docs/design/transactions.md`).
+//! Applies the transactions that clients have run in an overlay of the leader's database (`docs/design/transactions.md`).
 
 use super::{Machine, Response};
 use crate::types::LogId;
@@ -8,7 +8,7 @@ use rqlite_storage::db::entry;
 use rqlite_storage::db::outcome::Precision;
 use rqlite_storage::db::transaction::Ending;
 
-/// The first level of format that has such transactions.
+/// The first format version that has such transactions.
 pub const LEVEL: u32 = 3;
 
 impl Machine {
@@ -41,7 +41,7 @@ impl Machine {
     /// How exactly this node can compute what the entry's client has seen. If it applies entries that belong to another SQLite,
     /// their outcome may have been acknowledged.
     fn precision(&self) -> Precision {
-        let agreed = Some(&self.applied.engine).filter(|engine| !engine.is_empty()).unwrap_or(&self.written_for);
-        if agreed.is_empty() || *agreed == self.engine { Precision::Exact } else { Precision::Rough }
+        let agreed = self.log_fingerprint();
+        if agreed.is_empty() || agreed == self.engine { Precision::Exact } else { Precision::Rough }
     }
 }

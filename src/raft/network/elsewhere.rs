@@ -1,5 +1,5 @@
-//! Reads log entries that this node lacks because it has got a snapshot instead. A leader may still have to archive them. The other
-//! nodes keep them until then (`store/purge`).
+//! Fetches log entries from other voters, if this node got a snapshot instead of them. As the leader, it may still have
+//! to archive them. The other nodes keep them until then (`store/purge`).
 
 use std::collections::VecDeque;
 use std::io;
@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
 use openraft::storage::RaftLogReader;
-use prost::Message;
 
 use crate::Raft;
 use crate::log::Log;
@@ -16,15 +15,14 @@ use crate::target::{Target, open};
 use crate::types::{Entry, LogId, proto};
 use rqlite_peer as peer;
 
-/// How long another node may take to accept a connection.
-const DIAL: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long it may take to answer. An answer has a few megabytes, or one entry.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout of one request. An answer has a few megabytes, or one entry.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Raft {
-    /// Returns the entries `from..=upto` that are in the snapshot. `known` is the last one there. A node that has it too also has the same
-    /// entries before it.
+    /// Fetches the entries `from..=upto` that the snapshot covers. `known` is the snapshot's last entry: a node that has
+    /// it also has the same entries before it.
     pub fn read_elsewhere(
         &self,
         from: u64,
@@ -38,7 +36,7 @@ impl Raft {
                 return Ok(None);
             }
             if entries.is_empty() {
-                entries = raft.ask_others(at, upto, known).await?;
+                entries = raft.fetch_from_voters(at, upto, known).await?;
             }
             Ok(entries.pop_front().map(|entry| (entry, (raft, at + 1, entries))))
         });
@@ -46,7 +44,7 @@ impl Raft {
     }
 
     /// Returns the first entries of `from..=upto`, at least one.
-    async fn ask_others(&self, from: u64, upto: u64, known: LogId) -> io::Result<VecDeque<Entry>> {
+    async fn fetch_from_voters(&self, from: u64, upto: u64, known: LogId) -> io::Result<VecDeque<Entry>> {
         let voters: Vec<(Target, String)> = {
             let state = self.state();
             let voters = state.followers().filter(|other| other.is_voter);
@@ -55,7 +53,7 @@ impl Raft {
         };
         let request = proto::ReadLog { from, upto, known: Some((&known).into()) };
         for (target, address) in voters {
-            match ask(&self.network.client, &target, &address, request.clone()).await {
+            match fetch(&self.network.client, &target, &address, request.clone()).await {
                 Ok(entries) if !entries.is_empty() => {
                     self.network.source.world.chaos.reached("history: log of another node");
                     return Ok(entries);
@@ -68,18 +66,17 @@ impl Raft {
     }
 }
 
-async fn ask(
+async fn fetch(
     client: &peer::Client,
     target: &Target,
     address: &str,
     request: proto::ReadLog,
 ) -> Result<VecDeque<Entry>, peer::Error> {
-    let mut connection = open(client, target, address, DIAL).await?;
+    let mut connection = open(client, target, address, DIAL_TIMEOUT).await?;
     let from = request.from;
-    let message = proto::Request { kind: Some(Request::Read(request)) }.encode_to_vec();
-    let answer = connection.call(message.into(), PATIENCE, PATIENCE).await?;
+    let answer = connection.call(Request::Read(request).into_bytes(), READ_TIMEOUT, READ_TIMEOUT).await?;
     let wrong = || peer::Error::Protocol("got something else than the log entries");
-    let Some(Answer::Entries(answer)) = proto::Answer::decode(answer).ok().and_then(|answer| answer.kind) else {
+    let Some(Answer::Entries(answer)) = Answer::parse(answer) else {
         return Err(wrong());
     };
     let entries = answer.entries.into_iter().map(entry).collect::<Result<VecDeque<_>, _>>().map_err(|_| wrong())?;
@@ -87,7 +84,7 @@ async fn ask(
     if are_next { Ok(entries) } else { Err(wrong()) }
 }
 
-/// Answers another node. It gets nothing if this log has another history than its snapshot, or begins later than `request.from`.
+/// Answers another node. It gets nothing if this log lacks the last entry of its snapshot, or begins later than `request.from`.
 pub(crate) async fn answer(log: &Log, request: &proto::ReadLog) -> io::Result<Answer> {
     let known = request.known.as_ref().map(LogId::from).filter(|known| log.contains(*known));
     let has_first = log.stats().first.is_some_and(|first| first <= request.from);

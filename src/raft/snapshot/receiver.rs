@@ -9,7 +9,6 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
-use prost::Message;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::{File, Lane, Open, World, spawn};
 use rqlite_peer::connection::Received as Part;
@@ -20,7 +19,7 @@ use rqlite_storage::db::temporary::TemporaryFile;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-use super::{IDLE, SnapshotData, Staged, inflate};
+use super::{IDLE_TIMEOUT, SnapshotData, Staged, inflate};
 use crate::Raft;
 use crate::applied::Applied;
 use crate::rpc::Answer;
@@ -32,7 +31,7 @@ const UNWRITTEN_CHUNKS_MAX: usize = 4;
 
 /// The file is synced each time this many bytes have arrived, while the next ones come in. So little is left to sync at
 /// the end.
-const SYNC_EVERY: u64 = 32 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 32 << 20;
 
 /// Receives snapshots from the leader.
 pub struct Receiver {
@@ -79,12 +78,11 @@ impl Receiver {
             let metrics = metrics.borrow_watched();
             (metrics.vote.clone(), metrics.local_committed)
         };
-        let is_wanted = match request.is_shared {
-            true => {
-                let applied = applied.clone();
-                vote >= ours && self.raft.machine.call(move |machine| machine.needs(&applied)).await
-            }
-            false => is_newer_snapshot(&vote, &ours, meta.last_log_id, committed),
+        let is_wanted = if request.is_shared {
+            let applied = applied.clone();
+            vote >= ours && self.raft.machine.call(move |machine| machine.needs(&applied)).await
+        } else {
+            is_newer_snapshot(&vote, &ours, meta.last_log_id, committed)
         };
         if !is_wanted {
             return Ok(Ok(message(if vote < ours { &ours } else { &vote })));
@@ -99,13 +97,14 @@ impl Receiver {
             }
             _ => {}
         }
-        let changes_from = match applied.captures {
-            true => Some(self.raft.machine.call(|machine| machine.applied().changes).await),
-            false => None,
+        let changes_from = if applied.captures {
+            Some(self.raft.machine.call(|machine| machine.applied().changes).await)
+        } else {
+            None
         };
         let inflates = request.compressed;
         let wanted = proto::SnapshotAnswer { vote: Some((&vote).into()), wanted: true, changes_from, inflates };
-        connection.reply(Ok(encode(wanted))).await?;
+        connection.reply(Ok(Answer::Snapshot(wanted).into_bytes())).await?;
         self.world.chaos.reached("snapshots: begun");
 
         let name = self.world.entropy.next_u64();
@@ -114,17 +113,17 @@ impl Receiver {
         let files = [(Some(&file), Some(request.size), inflates), (changes.as_ref(), None, false)];
         for (file, size, inflates) in files {
             let Some(file) = file else { continue };
-            if let Err(error) = self.take(connection, file.path().to_path_buf(), size, inflates).await? {
+            if let Err(error) = self.receive_file(connection, file.path().to_path_buf(), size, inflates).await? {
                 return Ok(Err(format!("cannot receive the snapshot: {error}")));
             }
         }
         let installing = async {
-            self.verify(file.path().to_path_buf()).await?;
+            self.prepare(file.path().to_path_buf()).await?;
             let staged = Staged { file, changes, applied };
             if request.is_shared {
-                // The database must not be ahead of the log. The rest goes on even if the sender is gone.
+                // The database must not be ahead of the log. The task continues even if the sender is gone.
                 let index = staged.applied.last_applied.map(|last| last.index);
-                self.raft.wait_applied(index, IDLE).await.map_err(|error| error.to_string())?;
+                self.raft.wait_applied(index, IDLE_TIMEOUT).await.map_err(|error| error.to_string())?;
                 let state_machine = self.raft.state_machine.clone();
                 let taken = spawn(async move { state_machine.take_over(staged).await }).await;
                 taken.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
@@ -138,9 +137,9 @@ impl Receiver {
         Ok(installed.map(|response| message(&response.vote)))
     }
 
-    /// Receives a file and writes it to `path`. `None`: its size isn't known. The outer error is the connection's; the inner one comes from this
-    /// node's disk, or from a file that isn't as announced.
-    async fn take(
+    /// Receives a file and writes it to `path`. `size` is `None` if it isn't known. The outer error is the
+    /// connection's; the inner one comes from this node's disk, or from a file that isn't as announced.
+    async fn receive_file(
         &self,
         connection: &mut Connection,
         path: PathBuf,
@@ -164,7 +163,7 @@ impl Receiver {
         let (mut writing, mut syncing) = (VecDeque::new(), VecDeque::new());
         let mut unsynced = 0;
         loop {
-            let part = timeout(IDLE, connection.next_part()).await.map_err(|_| peer::Error::Timeout)??;
+            let part = timeout(IDLE_TIMEOUT, connection.next_part()).await.map_err(|_| peer::Error::Timeout)??;
             let done = match part {
                 Part::Message(_) => return Err(peer::Error::Protocol("got a request in the middle of a snapshot")),
                 Part::Chunk(bytes) => {
@@ -174,22 +173,22 @@ impl Receiver {
                         if inflates { incoming.write(&inflate(&bytes)?, size) } else { incoming.write(&bytes, size) }
                     };
                     writing.push_back(lane.begin(write));
-                    at_most(UNWRITTEN_CHUNKS_MAX, &mut writing).await
+                    drain_to(UNWRITTEN_CHUNKS_MAX, &mut writing).await
                 }
                 Part::End(crc32c) => {
                     let end =
                         move |incoming: &mut Option<Incoming>| incoming.take().expect("opened above").end(size, crc32c);
                     writing.push_back(lane.begin(end));
-                    let ended = async { at_most(0, &mut writing).await.and(at_most(0, &mut syncing).await) };
+                    let ended = async { drain_to(0, &mut writing).await.and(drain_to(0, &mut syncing).await) };
                     return connection.while_working(ended).await;
                 }
             };
             if let Err(error) = done {
                 return Ok(Err(error));
             }
-            if unsynced >= SYNC_EVERY {
+            if unsynced >= SYNC_INTERVAL_BYTES {
                 // Only one sync runs at a time, so a disk that is slower than the network slows the transfer down.
-                if let Err(error) = at_most(0, &mut syncing).await {
+                if let Err(error) = drain_to(0, &mut syncing).await {
                     return Ok(Err(error));
                 }
                 syncing.push_back(syncs.begin(|file| file.sync()));
@@ -199,7 +198,7 @@ impl Receiver {
     }
 
     /// Prepares the file to become the database, and makes it durable. Its checksum was verified before.
-    async fn verify(&self, path: PathBuf) -> Result<(), String> {
+    async fn prepare(&self, path: PathBuf) -> Result<(), String> {
         let disk = self.world.disk.clone();
         let lane = Lane::start(&*self.world.lanes, "snapshot-verify", ());
         let prepared = lane.call(move |()| check::prepare(&*disk, &path));
@@ -208,7 +207,7 @@ impl Receiver {
 }
 
 /// Waits until at most `count` of `jobs` are left. Returns the first error of those that are done.
-async fn at_most(count: usize, jobs: &mut VecDeque<oneshot::Receiver<io::Result<()>>>) -> io::Result<()> {
+async fn drain_to(count: usize, jobs: &mut VecDeque<oneshot::Receiver<io::Result<()>>>) -> io::Result<()> {
     while jobs.len() > count {
         let result = jobs.pop_front().expect("the queue isn't empty");
         result.await.expect("a lane's job panicked")?;
@@ -245,11 +244,7 @@ fn is_newer_snapshot(vote: &Vote, ours: &Vote, last: Option<LogId>, committed: O
 }
 
 fn message(vote: &Vote) -> Bytes {
-    encode(proto::SnapshotAnswer { vote: Some(vote.into()), ..Default::default() })
-}
-
-fn encode(answer: proto::SnapshotAnswer) -> Bytes {
-    proto::Answer { kind: Some(Answer::Snapshot(answer)) }.encode_to_vec().into()
+    Answer::Snapshot(proto::SnapshotAnswer { vote: Some(vote.into()), ..Default::default() }).into_bytes()
 }
 
 #[cfg(test)]

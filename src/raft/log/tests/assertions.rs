@@ -6,8 +6,8 @@ use crate::types::Vote;
 /// Runs `misuse` on a log with the entries 0 to 9 of term 2, which are committed up to 5 and in a checkpoint up to 3.
 fn with_log(misuse: impl AsyncFnOnce(&mut Log)) {
     run(async {
-        let home = Home::new();
-        let mut log = home.opened();
+        let fixture = Fixture::new();
+        let mut log = fixture.opened();
         log.save_vote(&Vote::new(2, "a".into())).await.unwrap();
         append(&mut log, entries(2, 0..=9)).await;
         log.save_committed(Some(log_id(2, 5))).await.unwrap();

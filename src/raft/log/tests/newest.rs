@@ -22,8 +22,8 @@ async fn pieces(log: &Log, mut end: u64, bytes_max: usize) -> Vec<Vec<u64>> {
 #[test]
 fn pieces_lead_back_to_the_beginning() {
     run(async {
-        let home = Home::new();
-        let mut log = home.opened();
+        let fixture = Fixture::new();
+        let mut log = fixture.opened();
         append(&mut log, entries(1, 0..=29)).await;
         append(&mut log, entries(2, 30..=39)).await;
         log.purge(log_id(1, 4)).await.unwrap();
@@ -40,8 +40,8 @@ fn pieces_lead_back_to_the_beginning() {
 #[test]
 fn a_large_entry_is_cut_off() {
     run(async {
-        let home = Home::new();
-        let mut log = home.opened();
+        let fixture = Fixture::new();
+        let mut log = fixture.opened();
         let large = Payload(Bytes::from(vec![b'x'; 2000]));
         append(&mut log, vec![Entry { log_id: log_id(1, 0), payload: EntryPayload::Normal(large) }]).await;
         append(&mut log, entries(1, 1..=9)).await;
@@ -49,8 +49,8 @@ fn a_large_entry_is_cut_off() {
         assert_eq!(found, [Archived { term: 1, index: 0, command: Some(vec![b'x'; 300].into()) }]);
         assert_eq!(log.before(1, 2000).await.unwrap()[0].command.as_ref().unwrap().len(), 2000);
         // Damage there is no reason to stop.
-        let segment = home.segments().remove(0);
-        home.edit(&segment, |bytes| bytes[64..64 + HEAD].fill(0));
+        let segment = fixture.segments().remove(0);
+        fixture.edit(&segment, |bytes| bytes[64..64 + HEAD].fill(0));
         assert!(log.before(1, 300).await.unwrap_err().to_string().contains("entry 0 is damaged"));
         append(&mut log, entries(1, 10..=10)).await;
     });

@@ -17,6 +17,8 @@ use crate::types::{TypeConfig, Vote};
 use rqlite_base::world::lanes::{Job, Jobs, Lanes};
 use rqlite_base::world::{Disk, File, Open, Stat};
 
+const REPLACE_VOTE: &str = "remove vote.tmp, write vote.tmp, sync vote.tmp, rename vote, sync raft";
+
 /// Records the operations that change a disk.
 #[derive(Clone)]
 struct Recorder {
@@ -116,24 +118,24 @@ impl File for Recorded {
     }
 }
 
-/// Lanes whose jobs run only in [`Hand::go`].
+/// Lanes whose jobs run only in [`ManualLanes::run_jobs`].
 #[derive(Clone, Default)]
-struct Hand(Arc<Mutex<VecDeque<Job>>>);
+struct ManualLanes(Arc<Mutex<VecDeque<Job>>>);
 
-impl Lanes for Hand {
+impl Lanes for ManualLanes {
     fn start(&self, _name: &str) -> Arc<dyn Jobs> {
         Arc::new(self.clone())
     }
 }
 
-impl Jobs for Hand {
+impl Jobs for ManualLanes {
     fn submit(&self, job: Job) {
         self.0.lock().push_back(job);
     }
 }
 
-impl Hand {
-    fn go(&self) {
+impl ManualLanes {
+    fn run_jobs(&self) {
         while let Some(job) = { self.0.lock().pop_front() } {
             job();
         }
@@ -141,27 +143,27 @@ impl Hand {
 }
 
 struct Watched {
-    home: Home,
+    fixture: Fixture,
     log: Log,
-    hand: Hand,
+    lanes: ManualLanes,
     recorder: Recorder,
 }
 
 /// A log with entry 0 in its first segment.
 fn watched() -> Watched {
-    watched_at(Home::new())
+    watched_at(Fixture::new())
 }
 
-fn watched_at(mut home: Home) -> Watched {
-    home.options.cache_bytes = 1 << 20;
-    let recorder = Recorder { disk: home.world.disk.clone(), seen: Arc::default() };
-    let hand = Hand::default();
-    home.world = World { disk: Arc::new(recorder.clone()), lanes: Arc::new(hand.clone()), ..home.world.clone() };
-    let mut log = home.opened();
+fn watched_at(mut fixture: Fixture) -> Watched {
+    fixture.options.cache_bytes = 1 << 20;
+    let recorder = Recorder { disk: fixture.world.disk.clone(), seen: Arc::default() };
+    let lanes = ManualLanes::default();
+    fixture.world = World { disk: Arc::new(recorder.clone()), lanes: Arc::new(lanes.clone()), ..fixture.world.clone() };
+    let mut log = fixture.opened();
     push(&mut log, entries(1, 0..=0));
-    hand.go();
+    lanes.run_jobs();
     recorder.take();
-    Watched { home, log, hand, recorder }
+    Watched { fixture, log, lanes, recorder }
 }
 
 /// Appends without waiting for the disk.
@@ -171,7 +173,7 @@ fn push(log: &mut Log, some: Vec<Entry>) {
 
 #[test]
 fn a_vote_is_written_after_everything_queued_before_it_is_synced() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     let (sender, receiver) = TypeConfig::oneshot();
     log.append(entries(1, 1..=2), IOFlushed::signal(sender)).now_or_never().unwrap().unwrap();
     let (vote, mut other) = (Vote::new(2, "b".into()), log.clone());
@@ -179,104 +181,100 @@ fn a_vote_is_written_after_everything_queued_before_it_is_synced() {
     assert!(saved.as_mut().now_or_never().is_none());
     push(&mut log, entries(2, 3..=3));
     assert_eq!(recorder.take(), "", "the lane has not run");
-    hand.go();
-    assert_eq!(
-        recorder.take(),
-        "write 0.seg, sync 0.seg, remove vote.tmp, write vote.tmp, sync vote.tmp, rename vote, sync raft, write 0.seg, sync 0.seg"
-    );
+    lanes.run_jobs();
+    assert_eq!(recorder.take(), format!("write 0.seg, sync 0.seg, {REPLACE_VOTE}, write 0.seg, sync 0.seg"));
     receiver.now_or_never().unwrap().unwrap().unwrap();
     saved.now_or_never().unwrap().unwrap();
 }
 
 #[test]
 fn all_that_is_queued_shares_one_sync() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     push(&mut log, entries(1, 1..=1));
     push(&mut log, entries(1, 2..=3));
     log.save_committed(Some(log_id(1, 1))).now_or_never().unwrap().unwrap();
     push(&mut log, entries(1, 4..=4));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "write 0.seg, sync 0.seg");
 }
 
 #[test]
 fn held_appends_share_one_sync() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     log.hold(HOLD_BYTES_MIN);
     push(&mut log, entries(1, 1..=1));
     log.save_committed(Some(log_id(1, 0))).now_or_never().unwrap().unwrap();
     push(&mut log, entries(1, 2..=2));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "");
     log.release();
     push(&mut log, entries(1, 3..=3));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "write 0.seg, sync 0.seg");
     push(&mut log, entries(1, 4..=4));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "write 0.seg, sync 0.seg", "the log is no longer held");
     log.release();
-    assert!(hand.0.lock().is_empty(), "no append waits");
+    assert!(lanes.0.lock().is_empty(), "no append waits");
     log.hold(HOLD_BYTES_MIN);
     push(&mut log, entries(1, 5..=5));
     log.hold(HOLD_BYTES_MIN - 1);
-    hand.go();
+    lanes.run_jobs();
     assert!(recorder.take().ends_with("sync 5.seg"), "the log isn't held while little is applied");
 }
 
 #[test]
 fn votes_and_large_appends_are_not_held() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     log.hold(HOLD_BYTES_MIN);
     push(&mut log, entries(1, 1..=1));
     let (vote, mut other) = (Vote::new(2, "b".into()), log.clone());
     let mut saved = Box::pin(other.save_vote(&vote));
     assert!(saved.as_mut().now_or_never().is_none());
-    hand.go();
+    lanes.run_jobs();
     saved.now_or_never().unwrap().unwrap();
-    let vote = "remove vote.tmp, write vote.tmp, sync vote.tmp, rename vote, sync raft";
-    assert_eq!(recorder.take(), format!("write 0.seg, sync 0.seg, {vote}"));
+    assert_eq!(recorder.take(), format!("write 0.seg, sync 0.seg, {REPLACE_VOTE}"));
 
     let large = Entry { log_id: log_id(2, 3), payload: EntryPayload::Normal(Payload(Bytes::from(vec![7; 256 << 10]))) };
     push(&mut log, entries(2, 2..=2));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "");
     push(&mut log, vec![large]);
-    hand.go();
+    lanes.run_jobs();
     assert!(recorder.take().ends_with("sync 3.seg"));
 }
 
 #[test]
 fn a_commit_index_alone_is_not_synced() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     log.save_committed(Some(log_id(1, 0))).now_or_never().unwrap().unwrap();
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "", "it waits for entries that it can be written with");
     log.write_commit_index();
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "write 0.seg");
     log.save_committed(Some(log_id(1, 0))).now_or_never().unwrap().unwrap();
     log.write_commit_index();
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "", "the commit index is the same as before");
 }
 
 #[test]
 fn entries_are_readable_before_they_are_on_the_disk() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     push(&mut log, entries(1, 1..=9));
     assert_eq!(log.try_get_log_entries(1..=9).now_or_never().unwrap().unwrap(), entries(1, 1..=9));
     assert_eq!(recorder.take(), "");
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(log.try_get_log_entries(1..=9).now_or_never().unwrap().unwrap(), entries(1, 1..=9));
 }
 
 /// The old segment must be durable first, since later syncs cover only the new one.
 #[test]
 fn a_segment_is_synced_before_the_next_is_begun() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     push(&mut log, entries(1, 1..=6));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(
         recorder.take(),
         "write 0.seg, sync 0.seg, allocate 6.seg, write 6.seg, sync 6.seg, sync log, write 6.seg, sync 6.seg"
@@ -286,46 +284,44 @@ fn a_segment_is_synced_before_the_next_is_begun() {
 /// A new segment takes three syncs in a row. On a slow disk, a load would wait for them again and again.
 #[test]
 fn a_segment_grows_for_large_entries_without_a_sync() {
-    let mut home = Home::new();
-    home.options.bulk_bytes = 20;
-    let Watched { home: _home, mut log, hand, recorder } = watched_at(home);
+    let mut fixture = Fixture::new();
+    fixture.options.bulk_bytes = 20;
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched_at(fixture);
     push(&mut log, entries(1, 1..=6));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "allocate 0.seg, write 0.seg, sync 0.seg");
     push(&mut log, entries(1, 7..=26));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "allocate 0.seg, allocate 0.seg, write 0.seg, sync 0.seg");
     assert_eq!(log.stats().bytes, 4 * 512);
     push(&mut log, entries(1, 27..=27));
-    hand.go();
+    lanes.run_jobs();
     assert_eq!(recorder.take(), "allocate 27.seg, write 27.seg, sync 27.seg, sync log, write 27.seg, sync 27.seg");
 }
 
 #[test]
 fn a_truncation_goes_from_the_highest_segment_down() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     push(&mut log, entries(1, 1..=20));
-    hand.go();
+    lanes.run_jobs();
     recorder.take();
     let mut cut = Box::pin(log.truncate_after(Some(log_id(1, 3))));
     assert!(cut.as_mut().now_or_never().is_none(), "not durable yet");
-    hand.go();
+    lanes.run_jobs();
     cut.now_or_never().unwrap().unwrap();
-    let vote = "remove vote.tmp, write vote.tmp, sync vote.tmp, rename vote, sync raft";
     let gone = "remove 18.seg, remove 12.seg, remove 6.seg, sync log, write 0.seg, sync 0.seg";
-    assert_eq!(recorder.take(), format!("{vote}, {gone}, {vote}"));
+    assert_eq!(recorder.take(), format!("{REPLACE_VOTE}, {gone}, {REPLACE_VOTE}"));
 }
 
 #[test]
 fn a_purge_goes_from_the_lowest_segment_up() {
-    let Watched { home: _home, mut log, hand, recorder } = watched();
+    let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     push(&mut log, entries(1, 1..=20));
-    hand.go();
+    lanes.run_jobs();
     recorder.take();
     let mut purge = Box::pin(log.purge(log_id(1, 12)));
     assert!(purge.as_mut().now_or_never().is_none(), "not durable yet");
-    hand.go();
+    lanes.run_jobs();
     purge.now_or_never().unwrap().unwrap();
-    let vote = "remove vote.tmp, write vote.tmp, sync vote.tmp, rename vote, sync raft";
-    assert_eq!(recorder.take(), format!("{vote}, remove 0.seg, remove 6.seg, sync log"));
+    assert_eq!(recorder.take(), format!("{REPLACE_VOTE}, remove 0.seg, remove 6.seg, sync log"));
 }

@@ -10,7 +10,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, OptionalSend, StorageError};
 use parking_lot::Mutex;
 
-use super::{Home, run};
+use super::{Fixture, run};
 use crate::log::{Log, Options};
 use crate::machine::Response;
 use crate::types::{LogId, StoredMembership, TypeConfig};
@@ -77,11 +77,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
 struct Builder(Options);
 
-impl StoreBuilder<TypeConfig, Log, Machine, Home> for Builder {
-    async fn build(&self) -> Result<(Home, Log, Machine), StorageError<TypeConfig>> {
-        let home = Home { options: self.0.clone(), ..Home::new() };
-        let log = home.opened();
-        Ok((home, log, Machine::default()))
+impl StoreBuilder<TypeConfig, Log, Machine, Fixture> for Builder {
+    async fn build(&self) -> Result<(Fixture, Log, Machine), StorageError<TypeConfig>> {
+        let fixture = Fixture { options: self.0.clone(), ..Fixture::new() };
+        let log = fixture.opened();
+        Ok((fixture, log, Machine::default()))
     }
 }
 
