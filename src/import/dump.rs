@@ -2,24 +2,24 @@
 //!
 //! Pragmas that only say how a file is built, or that make a connection faster, are left out, since a cluster decides these
 //! things itself. What would change results stays, and SQLite refuses it by its name. SQL that only MySQL or PostgreSQL
-//! understand is recognised, because SQLite's syntax error about it doesn't help anybody.
+//! understand is detected, because SQLite's syntax error about it doesn't help anybody.
 
 use std::io::{Read, Write};
 
-use super::foreign_keys::{self, Watch};
+use super::foreign_keys::{self, PragmaCheck};
 use super::origin::Origin;
 use super::own_dump::{self, TextEncoding};
 use super::{Error, signs};
 use rqlite_base::sql::{Class, Splitter, Token, classify, tokens};
 
-/// Number of bytes that are read at once. For a longer statement, the pieces grow with its length.
-const PIECE: usize = 256 << 10;
+/// Number of bytes that are read at once. For a longer statement, the chunks grow with its length.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// SQLite's limit on the length of a statement.
 pub const LENGTH_MAX: usize = 1_000_000_000;
 
 /// Pragmas that change neither data nor results of a cluster.
-const LEFT_OUT: &[&str] = &[
+const SKIPPED_PRAGMAS: &[&str] = &[
     "analysis_limit",
     "auto_vacuum",
     "automatic_index",
@@ -54,16 +54,16 @@ const LEFT_OUT: &[&str] = &[
 /// Commands of the `sqlite3` shell that dumps contain, and that only concern that shell.
 const SHELL_SETTINGS: &[&str] = &[".bail", ".changes", ".dbconfig", ".echo", ".headers", ".mode", ".timeout", ".timer"];
 
-/// What is in a text.
+/// What a pass over an SQL text has found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Content {
-    /// Number of statements that SQLite shall run.
+    /// Number of statements that SQLite has to run.
     pub statements: u64,
     /// Number of statements that are left out.
     pub left_out: u64,
     /// Whether there are zero bytes between words, where SQLite would stop reading.
     pub has_zeros: bool,
-    /// Whether the lines end as on old Macs, and SQLite would take the text behind a comment for a part of it.
+    /// Whether lines end with a bare carriage return, so that SQLite would take the text after a comment for a part of it.
     pub has_only_returns: bool,
     /// Whether the pragma that switches off foreign keys has to come first (see [`super::foreign_keys`]).
     pub has_late_pragma: bool,
@@ -83,7 +83,7 @@ impl Content {
 /// How a text is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// What an earlier look at the same text has found.
+    /// The results of an earlier pass over the same text.
     pub has_only_returns: bool,
     pub has_late_pragma: bool,
     /// Whether the cluster enforces foreign keys.
@@ -94,38 +94,37 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        let [has_only_returns, has_late_pragma, has_foreign_keys] = [false; 3];
-        Options { has_only_returns, has_late_pragma, has_foreign_keys, length_max: LENGTH_MAX }
+        Options { has_only_returns: false, has_late_pragma: false, has_foreign_keys: false, length_max: LENGTH_MAX }
     }
 }
 
-/// Reads a whole text, and writes what SQLite shall run to `to`, if it is there.
-pub fn clean(mut text: impl Read, options: Options, to: Option<&mut dyn Write>) -> Result<Content, Error> {
+/// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it.
+pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>) -> Result<Content, Error> {
     let mut splitter = Splitter::default();
     let mut lines = 0;
     let mut cleaner = Cleaner {
-        to,
+        out,
         content: Content::default(),
         lines: 0,
         origin: None,
-        watch: Watch::new(options.has_foreign_keys),
+        foreign_keys_check: PragmaCheck::new(options.has_foreign_keys),
         has_late_pragma: options.has_late_pragma,
     };
     if options.has_late_pragma {
         cleaner.write(b"PRAGMA foreign_keys=OFF;\n")?;
     }
     loop {
-        let mut piece = Vec::new();
-        let length = PIECE.max(splitter.pending() / 4) as u64;
-        (&mut text).take(length).read_to_end(&mut piece).map_err(Error::reading)?;
-        if piece.is_empty() {
+        let mut chunk = Vec::new();
+        let length = CHUNK_BYTES.max(splitter.pending() / 4) as u64;
+        (&mut text).take(length).read_to_end(&mut chunk).map_err(Error::reading)?;
+        if chunk.is_empty() {
             break;
         }
         if options.has_only_returns {
-            piece.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
+            chunk.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
         }
-        lines += memchr::memchr_iter(b'\n', &piece).count();
-        splitter.push(&piece);
+        lines += memchr::memchr_iter(b'\n', &chunk).count();
+        splitter.push(&chunk);
         while let Some(statement) = splitter.next_statement() {
             cleaner.add(statement)?;
         }
@@ -147,7 +146,7 @@ pub fn clean(mut text: impl Read, options: Options, to: Option<&mut dyn Write>) 
              of -d, which removes line breaks",
         ));
     }
-    let has_late_pragma = cleaner.watch.must_begin_with_pragma()?;
+    let has_late_pragma = cleaner.foreign_keys_check.must_begin_with_pragma()?;
     let content = Content { has_only_returns, has_late_pragma, ..cleaner.content };
     if content == Content::default() {
         return Err(Error::unusable("the SQL text has no statement"));
@@ -155,15 +154,15 @@ pub fn clean(mut text: impl Read, options: Options, to: Option<&mut dyn Write>) 
     Ok(content)
 }
 
-/// Passes on what SQLite shall run.
+/// Filters statements, and counts them.
 struct Cleaner<'a> {
-    to: Option<&'a mut dyn Write>,
+    out: Option<&'a mut dyn Write>,
     content: Content,
     /// Number of line breaks before the current statement.
     lines: usize,
-    /// The database that the text has named at its beginning.
+    /// The database that the text's first comment names.
     origin: Option<Origin>,
-    watch: Watch,
+    foreign_keys_check: PragmaCheck,
     /// Whether the pragma for foreign keys was written already, so that those of the text are left out.
     has_late_pragma: bool,
 }
@@ -173,11 +172,11 @@ impl Cleaner<'_> {
         let text = String::from_utf8_lossy(statement);
         signs::check(&text).map_err(|error| Error::unusable(format!("line {}: {error}", self.line(&text))))?;
         if memchr::memchr(0, statement).is_none() {
-            return self.add_clear(statement);
+            return self.add_without_zeros(statement);
         }
         self.content.has_zeros = true;
         let cleared: Vec<u8> = statement.iter().map(|byte| if *byte == 0 { b' ' } else { *byte }).collect();
-        self.add_clear(&cleared)
+        self.add_without_zeros(&cleared)
     }
 
     /// Returns the line in which the next statement begins.
@@ -185,29 +184,26 @@ impl Cleaner<'_> {
         self.lines + 1 + statement[..start(statement)].matches('\n').count()
     }
 
-    fn add_clear(&mut self, mut statement: &[u8]) -> Result<(), Error> {
+    fn add_without_zeros(&mut self, mut statement: &[u8]) -> Result<(), Error> {
         loop {
             let text = String::from_utf8_lossy(statement);
             if self.content.statements == 0 && self.origin.is_none() {
                 self.origin = Origin::named(&text);
             }
             let line = self.line(&text);
+            let mut is_skipped = false;
             match judge(&text, self.origin) {
                 Verdict::Nothing => {}
-                Verdict::Run if self.has_late_pragma && foreign_keys::switched_to(&text).is_some() => {
-                    self.lines += memchr::memchr_iter(b'\n', statement).count();
-                    return Ok(());
-                }
+                Verdict::Run if self.has_late_pragma && foreign_keys::switched_to(&text).is_some() => is_skipped = true,
                 Verdict::Run => {
-                    self.watch.add(line, &text);
+                    self.foreign_keys_check.add(line, &text);
                     self.content.statements += 1;
                     self.content.depends_on_encoding |= own_dump::depends_on_encoding(statement);
                 }
                 Verdict::LeaveOut => {
                     self.content.text_encoding = self.content.text_encoding.or(TextEncoding::set_by(&text));
                     self.content.left_out += 1;
-                    self.lines += memchr::memchr_iter(b'\n', statement).count();
-                    return Ok(());
+                    is_skipped = true;
                 }
                 Verdict::LeaveOutLines(count) => {
                     self.content.left_out += 1;
@@ -226,13 +222,13 @@ impl Cleaner<'_> {
                 }
             }
             self.lines += memchr::memchr_iter(b'\n', statement).count();
-            return self.write(statement);
+            return if is_skipped { Ok(()) } else { self.write(statement) };
         }
     }
 
     fn write(&mut self, text: &[u8]) -> Result<(), Error> {
-        match &mut self.to {
-            Some(to) => to.write_all(text).map_err(Error::Write),
+        match &mut self.out {
+            Some(out) => out.write_all(text).map_err(Error::Write),
             None => Ok(()),
         }
     }
@@ -259,14 +255,14 @@ pub enum Verdict {
     Command(String),
 }
 
-/// Decides about a statement. `origin` is the database that the text has named, if any.
+/// Decides what to do with a statement. `origin` is the database that the text has named, if any.
 pub fn judge(statement: &str, origin: Option<Origin>) -> Verdict {
     match classify(statement) {
         Class::Empty => Verdict::Nothing,
-        Class::Pragma(pragma) if LEFT_OUT.contains(&pragma.name.as_str()) => Verdict::LeaveOut,
+        Class::Pragma(pragma) if SKIPPED_PRAGMAS.contains(&pragma.name.as_str()) => Verdict::LeaveOut,
         // A transaction can't contain it, and texts are loaded in one.
         Class::Vacuum => Verdict::LeaveOut,
-        Class::Other if statement[start(statement)..].starts_with('.') => judge_command(statement),
+        Class::Other if statement[start(statement)..].starts_with('.') => shell_command_action(statement),
         _ => match Origin::of(statement) {
             Some(guess) => Verdict::Foreign(origin.unwrap_or(guess)),
             None => Verdict::Run,
@@ -274,8 +270,8 @@ pub fn judge(statement: &str, origin: Option<Origin>) -> Verdict {
     }
 }
 
-/// Decides about a text that begins with a command of the `sqlite3` shell. A command takes the rest of its line.
-fn judge_command(statement: &str) -> Verdict {
+/// Decides what to do with a text that begins with a command of the `sqlite3` shell. A command takes the rest of its line.
+fn shell_command_action(statement: &str) -> Verdict {
     let start = start(statement);
     let command = statement[start..].split_whitespace().next().unwrap_or_default();
     if !SHELL_SETTINGS.contains(&command) {
@@ -324,14 +320,10 @@ mod tests {
         check("SELECT 1;\n\n.import a.csv t\n", {
             "line 3: .import is a command of a shell; .read runs texts with commands"
         });
-        check("-- exported on MondayCREATE TABLE crew(name);", {
-            "the SQL text is a single line, and a comment in it hides the rest; if curl sends it, use --data-binary instead of -d, \
-             which removes line breaks"
-        });
-        check("CREATE TABLE a(b);-- and nowCREATE TABLE b(c);", {
-            "the SQL text is a single line, and a comment in it hides the rest; if curl sends it, use --data-binary instead of -d, \
-             which removes line breaks"
-        });
+        let one_line = "the SQL text is a single line, and a comment in it hides the rest; if curl sends it, use --data-binary \
+                        instead of -d, which removes line breaks";
+        check("-- exported on MondayCREATE TABLE crew(name);", one_line);
+        check("CREATE TABLE a(b);-- and nowCREATE TABLE b(c);", one_line);
         check("SELECT 1;\n\nCREATE\u{a0}TABLE t(a);", {
             "line 3: there is a no-break space, as in text from a web page; write a space instead"
         });
@@ -344,9 +336,9 @@ mod tests {
         let options = Options { has_foreign_keys: true, ..Options::default() };
         let cleaned = clean(text.as_bytes(), options, None).and_then(|content| {
             let Content { has_only_returns, has_late_pragma, .. } = content;
-            let mut to = Vec::new();
-            clean(text.as_bytes(), Options { has_only_returns, has_late_pragma, ..options }, Some(&mut to))?;
-            Ok(String::from_utf8(to).unwrap())
+            let mut out = Vec::new();
+            clean(text.as_bytes(), Options { has_only_returns, has_late_pragma, ..options }, Some(&mut out))?;
+            Ok(String::from_utf8(out).unwrap())
         });
         assert_eq!(cleaned.unwrap_or_else(|error| error.to_string()), want, "{text}");
     }

@@ -1,7 +1,7 @@
-//! Finds out in which encoding a text is, and converts it to UTF-8.
+//! Detects the encoding of a text, and converts it to UTF-8.
 //!
 //! A byte-order mark decides, then whether the text is valid UTF-8. What is left is a code page of Windows, which can only
-//! be guessed from how often letters follow each other. So the caller has to say what was guessed.
+//! be guessed from how often characters follow each other. So the caller has to say what was guessed.
 //!
 //! A dump may have any bytes that its database had. They stay as they are if the dump says so, or if it has the form that nodes
 //! write and can't be in a code page.
@@ -16,21 +16,20 @@ use super::origin::Origin;
 use super::{Error, own_dump};
 
 /// Number of bytes that are read at once.
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The byte-order mark of UTF-8.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+const BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// The first bytes of a dump in the format of PostgreSQL's own tools.
 const PG_DUMP: &[u8] = b"PGDMP";
 
-/// The encoding of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
     pub encoding: &'static Encoding,
     /// Whether the text begins with a byte-order mark.
     pub is_marked: bool,
-    /// If this is only likely: the first line with a letter that isn't UTF-8.
+    /// If the encoding is a guess: the first line with a character that isn't UTF-8.
     pub guessed_from: Option<u64>,
 }
 
@@ -46,9 +45,9 @@ impl Found {
     }
 }
 
-/// Recognises a text by its byte-order mark, or as UTF-16. `None`: the text has to be read to its end.
+/// Detects a byte-order mark or UTF-16. `None`: the text has to be read to its end.
 pub fn unicode(start: &[u8]) -> Option<Found> {
-    let is_marked = start.starts_with(MARK);
+    let is_marked = start.starts_with(BOM);
     let encoding = utf16(start).ok()?.or(is_marked.then_some(UTF_8))?;
     Some(Found { encoding, is_marked, guessed_from: None })
 }
@@ -56,12 +55,12 @@ pub fn unicode(start: &[u8]) -> Option<Found> {
 /// Reads a text to its end to find out its encoding.
 pub fn detect(mut text: impl Read) -> Result<Found, Error> {
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
-    let mut letters = Letters::default();
-    let (mut piece, mut kept, mut is_start, mut is_marked) = (vec![0; PIECE], 0, true, false);
+    let mut non_ascii = NonAscii::default();
+    let (mut chunk, mut kept, mut is_start, mut is_marked) = (vec![0; CHUNK_BYTES], 0, true, false);
     let mut is_own_dump = false;
     loop {
-        let length = read_full(&mut text, &mut piece[kept..]).map_err(Error::Read)?;
-        let (bytes, is_end) = (&piece[..kept + length], length < PIECE - kept);
+        let length = read_full(&mut text, &mut chunk[kept..]).map_err(Error::Read)?;
+        let (bytes, is_end) = (&chunk[..kept + length], length < CHUNK_BYTES - kept);
         if std::mem::take(&mut is_start) {
             if bytes.starts_with(PG_DUMP) {
                 return Err(Error::Foreign(Origin::PostgreSql.message().replacen("SQL", "a dump", 1)));
@@ -69,30 +68,30 @@ pub fn detect(mut text: impl Read) -> Result<Found, Error> {
             if own_dump::names_encoding(bytes) {
                 return Ok(Found { encoding: UTF_8, is_marked, guessed_from: None });
             }
-            is_own_dump = own_dump::is_of_a_node(bytes);
-            is_marked = bytes.starts_with(MARK);
+            is_own_dump = own_dump::is_written_by_a_node(bytes);
+            is_marked = bytes.starts_with(BOM);
             if let Some(encoding) = utf16(bytes)? {
                 return Ok(Found { encoding, is_marked, guessed_from: None });
             }
         }
         detector.feed(&bytes[kept..], is_end);
-        let left = letters.count(bytes, is_end);
+        let left = non_ascii.count(bytes, is_end);
         if is_end {
             break;
         }
-        // The piece may have ended inside of a letter.
+        // The chunk may have ended inside of a character.
         kept = left.len();
-        piece.copy_within(left, 0);
+        chunk.copy_within(left, 0);
     }
-    // By chance, few letters of a code page look like UTF-8.
-    let is_mixed = letters.valid > letters.other;
-    let is_binary = letters.control > 4 + letters.other / 16;
-    let Some(line) = letters.first_other.filter(|_| !(is_own_dump && (is_mixed || is_binary))) else {
+    // By chance, few characters of a code page look like UTF-8.
+    let is_mixed = non_ascii.valid > non_ascii.other;
+    let is_binary = non_ascii.control > 4 + non_ascii.other / 16;
+    let Some(line) = non_ascii.first_other.filter(|_| !(is_own_dump && (is_mixed || is_binary))) else {
         return Ok(Found { encoding: UTF_8, is_marked, guessed_from: None });
     };
     if is_mixed {
         return Err(Error::unusable(format!(
-            "line {line} has a letter that isn't UTF-8, but the other lines are UTF-8; write that letter anew"
+            "line {line} has a character that isn't UTF-8, but the other lines are UTF-8; retype that character"
         )));
     }
     if is_binary {
@@ -102,7 +101,7 @@ pub fn detect(mut text: impl Read) -> Result<Found, Error> {
     Ok(Found { encoding, is_marked, guessed_from: Some(line) })
 }
 
-/// Recognises UTF-16 by its byte-order mark, or by the zero bytes that it has beside each Latin letter.
+/// Detects UTF-16 by its byte-order mark, or by the zero bytes that it has beside each Latin character.
 fn utf16(start: &[u8]) -> Result<Option<&'static Encoding>, Error> {
     if start.starts_with(&[0xff, 0xfe, 0, 0]) || start.starts_with(&[0, 0, 0xfe, 0xff]) {
         return Err(Error::unusable("the text is in UTF-32; save it as UTF-8"));
@@ -121,24 +120,24 @@ fn utf16(start: &[u8]) -> Result<Option<&'static Encoding>, Error> {
     })
 }
 
-/// Counts the letters outside of ASCII.
+/// Counts the characters outside of ASCII.
 #[derive(Default)]
-struct Letters {
+struct NonAscii {
     valid: u64,
-    /// Those that aren't UTF-8, and the line of the first one.
+    /// Number of characters that aren't UTF-8, and the line of the first one.
     other: u64,
     first_other: Option<u64>,
-    /// Those that texts don't have.
+    /// Number of control characters, which suggest a binary file.
     control: u64,
     lines: u64,
 }
 
-impl Letters {
-    /// Returns the end of `bytes` that may continue in the next piece.
+impl NonAscii {
+    /// Returns the end of `bytes` that may continue in the next chunk.
     fn count(&mut self, bytes: &[u8], is_end: bool) -> Range<usize> {
         let mut at = 0;
-        for chunk in bytes.utf8_chunks() {
-            let (valid, invalid) = (chunk.valid(), chunk.invalid());
+        for run in bytes.utf8_chunks() {
+            let (valid, invalid) = (run.valid(), run.invalid());
             at += valid.len() + invalid.len();
             let is_control = |byte: &u8| matches!(byte, 0..8 | 14..=25 | 28..32);
             self.control += valid.bytes().filter(is_control).count() as u64;
@@ -174,7 +173,7 @@ fn read_full(text: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     Ok(length)
 }
 
-/// A text as UTF-8, without a byte-order mark.
+/// A reader that converts a text to UTF-8, and removes its byte-order mark.
 pub struct Utf8<R> {
     text: R,
     encoding: &'static Encoding,
@@ -183,7 +182,7 @@ pub struct Utf8<R> {
     raw: Vec<u8>,
     /// What is left of `raw`.
     left: Range<usize>,
-    /// What was decoded, and what of it wasn't read yet. A reader may ask for less than a letter.
+    /// What was decoded, and what of it wasn't read yet. A reader may ask for less than a character.
     decoded: Vec<u8>,
     ready: Range<usize>,
     is_start: bool,
@@ -197,12 +196,12 @@ impl<R: Read> Utf8<R> {
     pub fn new(text: R, found: Found) -> Utf8<R> {
         let encoding = found.encoding;
         let decoder = (encoding != UTF_8).then(|| encoding.new_decoder_with_bom_removal());
-        let decoded = vec![0; if decoder.is_some() { PIECE } else { 0 }];
+        let decoded = vec![0; if decoder.is_some() { CHUNK_BYTES } else { 0 }];
         Utf8 {
             text,
             encoding,
             decoder,
-            raw: vec![0; PIECE],
+            raw: vec![0; CHUNK_BYTES],
             left: 0..0,
             decoded,
             ready: 0..0,
@@ -212,14 +211,14 @@ impl<R: Read> Utf8<R> {
         }
     }
 
-    /// Reads the next piece, after the one before was used up.
+    /// Reads the next chunk, after the one before was used up.
     fn fill(&mut self) -> io::Result<()> {
         let length = read_full(&mut self.text, &mut self.raw)?;
-        self.has_ended = length < PIECE;
+        self.has_ended = length < CHUNK_BYTES;
         self.left = 0..length;
-        let has_mark = self.decoder.is_none() && self.raw[..length].starts_with(MARK);
-        if std::mem::take(&mut self.is_start) && has_mark {
-            self.left.start = MARK.len();
+        let has_bom = self.decoder.is_none() && self.raw[..length].starts_with(BOM);
+        if std::mem::take(&mut self.is_start) && has_bom {
+            self.left.start = BOM.len();
         }
         Ok(())
     }
@@ -298,8 +297,8 @@ mod tests {
     }
 
     #[test]
-    fn a_letter_between_two_pieces_is_whole() {
-        let text = "ä".repeat(PIECE) + "x" + &"ä".repeat(PIECE);
+    fn a_character_may_span_two_chunks() {
+        let text = "ä".repeat(CHUNK_BYTES) + "x" + &"ä".repeat(CHUNK_BYTES);
         assert_eq!(detect(text.as_bytes()).unwrap().encoding, UTF_8);
         let raw = units(&text, u16::to_le_bytes);
         let found = Found::named("utf-16le").unwrap();
@@ -316,7 +315,7 @@ mod tests {
     fn mixed_and_broken_texts_are_named() {
         let mixed = [WESTERN.as_bytes(), b"caf\xe9\n"].concat();
         let why = detect(mixed.as_slice()).unwrap_err().to_string();
-        assert!(why.starts_with("line 5 has a letter that isn't UTF-8"), "{why}");
+        assert!(why.starts_with("line 5 has a character that isn't UTF-8"), "{why}");
         assert!(detect([0xff, 0xfe, 0, 0, b'a', 0, 0, 0].as_slice()).is_err());
         let why = detect(b"PGDMP\x01\x0f\0\x04\xff".as_slice()).unwrap_err().to_string();
         assert!(why.starts_with("this is a dump of PostgreSQL; the program db-to-sqlite"), "{why}");
@@ -325,7 +324,7 @@ mod tests {
         let odd = read(&[b'a', 0, 0x00, 0xd8], Found::named("utf-16le").unwrap()).unwrap_err();
         assert_eq!(odd.to_string(), "the text has bytes that aren't UTF-16LE");
         assert!(Found::named("ebcdic").is_err());
-        // Whoever says that a text is UTF-8 gets its bytes unchanged.
+        // A text that is declared as UTF-8 passes unchanged.
         let mut text = Vec::new();
         Utf8::new(b"a\xff".as_slice(), Found::named("utf-8").unwrap()).read_to_end(&mut text).unwrap();
         assert_eq!(text, b"a\xff");

@@ -1,18 +1,19 @@
-//! Lets `PRAGMA foreign_keys=OFF` have its effect. A text is loaded in one transaction, where SQLite ignores the pragma, unless the
-//! text begins with it. `DROP TABLE` would then delete rows of other tables without a word.
+//! Makes `PRAGMA foreign_keys=OFF` take effect. A text is loaded in one transaction, where SQLite ignores the pragma unless
+//! the text begins with it. `DROP TABLE` would then silently delete rows of other tables.
 //!
-//! Migration tools write the pragma before they build a table anew, often after statements that add a column or an index. For those,
-//! it makes no difference whether foreign keys are enforced, so the pragma can move to the beginning. Otherwise the text is refused.
+//! Migration tools write the pragma before they rebuild a table, often after statements that add a column or an index. For
+//! those, it makes no difference whether foreign keys are enforced, so the pragma can move to the beginning. Otherwise the
+//! text is refused.
 
 use super::Error;
 use rqlite_base::sql::{Class, Pragma, Verb, classify};
 
-/// Watches the statements of a text.
+/// Finds out whether a text switches foreign keys off too late.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Watch {
+pub(crate) struct PragmaCheck {
     /// Whether the loading transaction enforces foreign keys.
     are_enforced: bool,
-    /// Whether the text wants that now.
+    /// Whether the text wants them enforced at the current statement.
     are_wanted: bool,
     /// Whether there were only pragmas and `BEGIN`.
     is_beginning: bool,
@@ -22,10 +23,10 @@ pub(crate) struct Watch {
     needs_them: Option<usize>,
 }
 
-impl Watch {
+impl PragmaCheck {
     /// `are_enforced`: whether the cluster enforces foreign keys.
-    pub(crate) fn new(are_enforced: bool) -> Watch {
-        Watch { are_enforced, are_wanted: are_enforced, is_beginning: true, late: None, needs_them: None }
+    pub(crate) fn new(are_enforced: bool) -> PragmaCheck {
+        PragmaCheck { are_enforced, are_wanted: are_enforced, is_beginning: true, late: None, needs_them: None }
     }
 
     pub(crate) fn add(&mut self, line: usize, statement: &str) {
@@ -97,9 +98,9 @@ mod tests {
 
         #[track_caller]
         fn check(are_enforced: bool, text: &str, want: &str) {
-            let mut watch = Watch::new(are_enforced);
-            text.lines().enumerate().for_each(|(line, statement)| watch.add(line + 1, statement));
-            let got = watch.must_begin_with_pragma();
+            let mut pragma_check = PragmaCheck::new(are_enforced);
+            text.lines().enumerate().for_each(|(line, statement)| pragma_check.add(line + 1, statement));
+            let got = pragma_check.must_begin_with_pragma();
             let got = got.map_or_else(|error| error.to_string(), |is_late| format!("Ok({is_late})"));
             assert!(got.starts_with(want), "{got}");
         }

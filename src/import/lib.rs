@@ -1,4 +1,4 @@
-//! Reads files as people have them: compressed or not, in any common encoding, and from the tools that people export with.
+//! Reads files for import: compressed or not, in any common encoding, and from common export tools.
 //!
 //! The server uses this for `/db/load`, and the shell for `.read`, `.restore` and `.import`. What comes out is UTF-8 text
 //! that SQLite can run, or a table. All of this happens on the node that receives a file, before anything is written to
@@ -9,7 +9,7 @@
 //!           (gzip, zip, ..)      └► table ─► rows for `.import`
 //! ```
 //!
-//! Nothing here opens a file by its name: that is left to the caller, because the server has a disk of its own kind.
+//! Nothing here opens a file by its name. The caller does, because the server reaches its disk through `World`.
 
 pub mod dump;
 pub mod encoding;
@@ -35,9 +35,9 @@ pub enum Error {
     #[error("{0}")]
     NoTable(String),
     #[error("read: {0}")]
-    Read(io::Error),
+    Read(#[source] io::Error),
     #[error("write: {0}")]
-    Write(io::Error),
+    Write(#[source] io::Error),
 }
 
 impl Error {
@@ -45,7 +45,7 @@ impl Error {
         Error::Unusable(why.into())
     }
 
-    /// An error while a text is read. If it is about the content, it names it.
+    /// Classifies a read error: invalid data is the file's fault, anything else is an I/O error.
     fn reading(error: io::Error) -> Error {
         match error.kind() {
             io::ErrorKind::InvalidData => Error::Unusable(error.to_string()),

@@ -1,4 +1,4 @@
-//! Recognises SQL that only another database understands, because SQLite's syntax error about it doesn't help anybody.
+//! Detects SQL that only another database understands, because SQLite's syntax error about it doesn't help anybody.
 
 use rqlite_base::sql::{Token, words};
 
@@ -11,7 +11,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// Recognises the database by the comments at the beginning of a dump.
+    /// Detects the database by the comments at the beginning of a dump.
     pub(crate) fn named(text: &str) -> Option<Origin> {
         let names = [
             ("PostgreSQL database", Origin::PostgreSql),
@@ -24,7 +24,7 @@ impl Origin {
         names.into_iter().find(|(name, _)| is_comment && comment.contains(name)).map(|(_, origin)| origin)
     }
 
-    /// Recognises the database by a statement that SQLite can't run.
+    /// Detects the database by a statement that SQLite can't run.
     pub(crate) fn of(statement: &str) -> Option<Origin> {
         let mut words = words(statement);
         let first = words.next()?.text.to_ascii_uppercase();
@@ -45,7 +45,7 @@ impl Origin {
             "CREATE" => match next().as_str() {
                 "DATABASE" => Some(Origin::MySql),
                 "EXTENSION" | "FUNCTION" | "SCHEMA" | "SEQUENCE" | "TYPE" => Some(Origin::PostgreSql),
-                "TABLE" if is_table_of_mysql(statement) => Some(Origin::MySql),
+                "TABLE" if is_mysql_table(statement) => Some(Origin::MySql),
                 _ => is_in_public(statement).then_some(Origin::PostgreSql),
             },
             "ALTER" | "INSERT" => is_in_public(statement).then_some(Origin::PostgreSql),
@@ -69,7 +69,7 @@ impl Origin {
 
 /// Whether a table is defined with an option of MySQL after its columns, or with one that SQLite doesn't take for a part of a
 /// column's type.
-fn is_table_of_mysql(statement: &str) -> bool {
+fn is_mysql_table(statement: &str) -> bool {
     let options = statement.rfind(')').map_or("", |end| &statement[end + 1..]);
     let has_engine = words(options).next().is_some_and(|word| word.is("ENGINE"));
     let mut pairs = words(statement).zip(words(statement).skip(1));

@@ -64,7 +64,7 @@ pub(crate) fn names_encoding(start: &[u8]) -> bool {
 }
 
 /// Whether a text that begins with `start` has the form that nodes write. Unlike them, `sqlite3` quotes only names that need it.
-pub(crate) fn is_of_a_node(start: &[u8]) -> bool {
+pub(crate) fn is_written_by_a_node(start: &[u8]) -> bool {
     const INSERT: &[u8] = b"\nINSERT INTO ";
     let mut tables = memchr::memmem::find_iter(start, INSERT).map(|at| &start[at + INSERT.len()..]);
     start.starts_with(HEADER.as_bytes())

@@ -1,4 +1,4 @@
-//! Recognises compressed files, and unpacks them.
+//! Detects compressed files, and unpacks them.
 
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
@@ -15,7 +15,7 @@ use super::Error;
 const XZ_KIB_MAX: u32 = 256 << 10;
 
 /// Number of bytes that are unpacked at once.
-const PIECE: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// How a file is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,12 +25,12 @@ pub enum Packing {
     Xz,
     Zstd,
     Zip,
-    /// These aren't unpacked here. The message names a program that does.
+    /// An unsupported format: its name, and the command that unpacks it.
     Other(&'static str, &'static str),
 }
 
 impl Packing {
-    /// Recognises a file by its first bytes. `None`: it isn't compressed.
+    /// Detects the format by the first bytes. `None`: it isn't compressed.
     pub fn of(head: &[u8]) -> Option<Packing> {
         let known: [(&[u8], Packing); 8] = [
             (&[0x1f, 0x8b], Packing::Gzip),
@@ -58,21 +58,21 @@ impl Packing {
 }
 
 /// Writes the content of a compressed file to `to`.
-pub fn unpack(packed: impl Read + Seek, packing: Packing, to: &mut dyn Write) -> Result<(), Error> {
+pub fn unpack(compressed: impl Read + Seek, packing: Packing, to: &mut dyn Write) -> Result<(), Error> {
     match packing {
-        Packing::Gzip => copy(&mut MultiGzDecoder::new(packed), packing, to),
-        Packing::Bzip2 => copy(&mut MultiBzDecoder::new(packed), packing, to),
-        Packing::Xz => copy(&mut XzReader::new_mem_limit(BufReader::new(packed), true, XZ_KIB_MAX), packing, to),
+        Packing::Gzip => copy(&mut MultiGzDecoder::new(compressed), packing, to),
+        Packing::Bzip2 => copy(&mut MultiBzDecoder::new(compressed), packing, to),
+        Packing::Xz => copy(&mut XzReader::new_mem_limit(BufReader::new(compressed), true, XZ_KIB_MAX), packing, to),
         Packing::Zstd => {
             // Some programs write several frames, one after the other.
-            let mut packed = BufReader::new(packed);
-            while !packed.fill_buf().map_err(Error::Read)?.is_empty() {
-                let mut frame = StreamingDecoder::new(&mut packed).map_err(|_| damaged(packing))?;
+            let mut compressed = BufReader::new(compressed);
+            while !compressed.fill_buf().map_err(Error::Read)?.is_empty() {
+                let mut frame = StreamingDecoder::new(&mut compressed).map_err(|_| damaged(packing))?;
                 copy(&mut frame, packing, to)?;
             }
             Ok(())
         }
-        Packing::Zip => unzip(packed, to),
+        Packing::Zip => unzip(compressed, to),
         Packing::Other(name, program) => {
             Err(Error::unusable(format!("the file is compressed with {name}; unpack it with '{program}' first")))
         }
@@ -86,12 +86,12 @@ pub fn is_document(file: &mut (impl Read + Seek)) -> bool {
 }
 
 /// Writes the only file of a zip archive to `to`.
-fn unzip(mut packed: impl Read + Seek, to: &mut dyn Write) -> Result<(), Error> {
+fn unzip(mut compressed: impl Read + Seek, to: &mut dyn Write) -> Result<(), Error> {
     let packing = Packing::Zip;
-    if is_document(&mut packed) {
+    if is_document(&mut compressed) {
         return Err(Error::unusable("the file is a workbook or another document; the shell's .import reads workbooks"));
     }
-    let mut archive = ZipArchive::new(packed).map_err(|_| damaged(packing))?;
+    let mut archive = ZipArchive::new(compressed).map_err(|_| damaged(packing))?;
     let mut files = Vec::new();
     for index in 0..archive.len() {
         let file = archive.by_index(index).map_err(unreadable)?;
@@ -128,18 +128,18 @@ fn unreadable(error: ZipError) -> Error {
 
 /// Copies everything. Unlike with [`io::copy`], it is known whether reading or writing has failed.
 fn copy(from: &mut dyn Read, packing: Packing, to: &mut dyn Write) -> Result<(), Error> {
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        match from.read(&mut piece) {
+        match from.read(&mut chunk) {
             Ok(0) => return Ok(()),
-            Ok(length) => to.write_all(&piece[..length]).map_err(Error::Write)?,
+            Ok(length) => to.write_all(&chunk[..length]).map_err(Error::Write)?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(_) => return Err(damaged(packing)),
         }
     }
 }
 
-/// Says so without the library's reason, such as "corrupt deflate stream", which helps nobody.
+/// Reports damaged data without the library's reason, such as "corrupt deflate stream", which helps nobody.
 fn damaged(packing: Packing) -> Error {
     Error::unusable(format!("the {} data is damaged or incomplete", packing.name()))
 }
@@ -183,10 +183,10 @@ mod tests {
         assert_eq!(Packing::of(b"SELECT 1"), None);
 
         #[track_caller]
-        fn check(packed: &[u8], want: &str) {
-            let packing = Packing::of(packed).unwrap();
+        fn check(compressed: &[u8], want: &str) {
+            let packing = Packing::of(compressed).unwrap();
             let mut unpacked = Vec::new();
-            let got = match unpack(Cursor::new(packed), packing, &mut unpacked) {
+            let got = match unpack(Cursor::new(compressed), packing, &mut unpacked) {
                 Ok(()) => String::from_utf8(unpacked).unwrap(),
                 Err(error) => error.to_string(),
             };

@@ -1,5 +1,5 @@
-//! Finds signs that are no SQL, but get into a text where it was saved or copied. SQLite ends a statement at a zero byte without a
-//! word, and takes a no-break space for a letter.
+//! Finds stray characters that get into SQL when it is saved or copied. SQLite silently ends a statement at a zero byte,
+//! and takes a no-break space for a letter.
 
 use super::Error;
 use rqlite_base::sql::{TokenKind, words};
@@ -7,8 +7,8 @@ use rqlite_base::sql::{TokenKind, words};
 const ESCAPE: char = '\u{1b}';
 const NO_BREAK_SPACE: char = '\u{a0}';
 
-/// Fails if a statement has a sign that SQLite would misunderstand. If it has zero bytes after that, these are between its words, and
-/// may be replaced by spaces.
+/// Fails if a statement has a character that SQLite would misread. Any zero bytes that pass are between tokens, and may be
+/// replaced by spaces.
 pub fn check(statement: &str) -> Result<(), Error> {
     if words(statement).next().is_some_and(|first| first.kind == TokenKind::Word && first.text.contains(NO_BREAK_SPACE))
     {
@@ -23,7 +23,7 @@ pub fn check(statement: &str) -> Result<(), Error> {
             return Err(Error::unusable(why));
         }
         if token.text.starts_with(ESCAPE) {
-            return Err(Error::unusable("there are colours for a terminal in the text; save it again without them"));
+            return Err(Error::unusable("the text has ANSI colour codes; save it again without them"));
         }
     }
     Ok(())
@@ -34,14 +34,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signs_that_are_no_sql() {
+    fn stray_characters() {
         expect("SELECT 1;", "");
         expect("\0\0\nINSERT INTO t VALUES(1)\0;", "");
         expect("-- a\0b\nSELECT 1;", "");
         expect("SELECT 'a\0b';", "there is a zero byte in a text");
         expect("CREATE\u{a0}TABLE t(a);", "there is a no-break space");
         expect("SELECT 'a\u{a0}b', \u{a0}c FROM t;", "");
-        expect("\u{1b}[31mCREATE TABLE t(a);", "there are colours for a terminal");
+        expect("\u{1b}[31mCREATE TABLE t(a);", "the text has ANSI colour codes");
         expect("SELECT '\u{1b}[31m';", "");
 
         #[track_caller]

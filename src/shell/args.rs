@@ -21,36 +21,35 @@ pub(crate) struct Options {
     /// Prefix of all paths. It begins and ends with a slash.
     pub prefix: String,
     pub credentials: Option<Credentials>,
-    /// Use HTTPS with these settings; `None`: plain HTTP.
+    /// TLS settings. `None`: plain HTTP.
     pub tls: Option<Tls>,
     /// How long the server may take to answer, and how long a transfer may pause. `None`: no limit.
     pub timeout: Option<Duration>,
     /// Statements and commands to run instead of reading them.
     pub sql: Vec<String>,
-    /// Whether a script goes on after an error.
-    pub keeps_going: bool,
-    /// Whether a database is replaced without a question.
+    /// Whether a script continues after an error.
+    pub keep_going: bool,
+    /// Whether a database is replaced without confirmation.
     pub yes: bool,
 }
 
 const SCHEME: &str = "http";
 const PORT: u16 = 4001;
 
-/// Settings for HTTPS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tls {
     /// Whether any certificate is accepted.
     pub(crate) insecure: bool,
     /// File with the trusted certificates; `None`: those that the machine trusts.
     pub(crate) authorities: Option<PathBuf>,
-    /// Files with a certificate and its key, for servers that ask for them.
+    /// The client's certificate and key, for mTLS.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Credentials {
     pub(crate) user: String,
-    /// `None`: ask for it.
+    /// `None`: prompt for the password.
     pub(crate) password: Option<String>,
 }
 
@@ -94,7 +93,7 @@ struct Arguments {
     /// The same as SQL without a flag
     #[arg(short, long, value_name = "SQL")]
     execute: Vec<String>,
-    /// Go on after an error. Without this flag, a script ends at the first one
+    /// Continue after an error. Without this flag, a script stops at the first one
     #[arg(long)]
     keep_going: bool,
     /// Replace a database without asking. Scripts are never asked
@@ -103,7 +102,7 @@ struct Arguments {
     /// Address of the node [default: 127.0.0.1]
     #[arg(short = 'H', long)]
     host: Option<String>,
-    /// Its HTTP port [default: 4001]
+    /// HTTP port of the node [default: 4001]
     #[arg(short, long)]
     port: Option<u16>,
     /// More nodes to try if this one can't be reached, as HOST:PORT
@@ -115,7 +114,7 @@ struct Arguments {
     /// User and password. Without a password, the shell takes the one in RQLITE_PASSWORD, or asks for it
     #[arg(short, long, value_name = "USER[:PASSWORD]", default_value = "", hide_default_value = true)]
     user: String,
-    /// How long the node may take to answer; 0: as long as it wants
+    /// How long the node may take to answer; 0: no limit
     #[arg(short = 't', long, value_name = "DURATION", default_value = "30s", value_parser = go::Duration::parse)]
     http_timeout: go::Duration,
     /// http or https [default: http]
@@ -153,19 +152,18 @@ pub fn command_line() -> clap::Command {
 
 /// Parses the arguments that follow the program's name. `env` looks up environment variables.
 pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) -> Result<Outcome, Error> {
-    let arguments_given = arguments;
-    let arguments = std::iter::once("rqlite").chain(arguments.iter().map(String::as_str));
-    let parsed = command_line().try_get_matches_from(arguments);
+    let with_name = std::iter::once("rqlite").chain(arguments.iter().map(String::as_str));
+    let parsed = command_line().try_get_matches_from(with_name);
     let given = match parsed.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(given) => given,
         Err(error) if error.use_stderr() => return Err(Error::Arguments(error.render().to_string().trim_end().into())),
         Err(help) => {
             // In psql, -h is the host.
-            let has_more = arguments_given.iter().any(|argument| !argument.starts_with('-'));
-            return match has_more {
-                true => Err(Error::Arguments("error: -h prints the help, so nothing was run; -H is the host".into())),
-                false => Ok(Outcome::Print(help.render().to_string())),
-            };
+            let has_more = arguments.iter().any(|argument| !argument.starts_with('-'));
+            if has_more {
+                return Err(Error::Arguments("error: -h prints the help, so nothing was run; -H is the host".into()));
+            }
+            return Ok(Outcome::Print(help.render().to_string()));
         }
     };
     if given.version && (!given.sql.is_empty() || !given.execute.is_empty()) {
@@ -179,20 +177,20 @@ pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) 
     }
     let has_address = given.host.is_some() || given.port.is_some() || given.scheme.is_some();
     let (scheme, host, port) = match env("RQLITE_HOST") {
-        Some(url) if !has_address => of_url(&url)?,
+        Some(url) if !has_address => parse_url(&url)?,
         _ => (
             given.scheme.unwrap_or_else(|| SCHEME.into()),
             given.host.unwrap_or_else(|| "127.0.0.1".into()),
             given.port.unwrap_or(PORT),
         ),
     };
-    // An empty name is no file, as in rqlite: a script may pass a variable that isn't set.
+    // An empty name counts as no file, as in rqlite: a script may pass a variable that isn't set.
     let file = |name: Option<String>| name.filter(|name| !name.is_empty()).map(PathBuf::from);
     let identity = file(given.client_cert).zip(file(given.client_key));
     let tls = Tls { insecure: given.insecure, authorities: file(given.ca_cert), identity };
     // `-c` runs SQL in psql. Without HTTPS, nothing would happen, and nobody would notice.
     if let Some(sql) = tls.authorities.as_ref().filter(|path| scheme == "http" && is_sql(path)) {
-        return Err(Error::Arguments(format!("error: --ca-cert {} is no file; -e runs SQL", sql.display())));
+        return Err(Error::Arguments(format!("error: --ca-cert {} is not a file; -e runs SQL", sql.display())));
     }
     let mut hosts = vec![host_port(&host, port)];
     let alternatives = given.alternatives.iter().map(|host| host.trim());
@@ -204,7 +202,7 @@ pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) 
         tls: Some(tls).filter(|_| scheme == "https"),
         timeout: given.http_timeout.positive(),
         sql: [given.execute, given.sql].concat(),
-        keeps_going: given.keep_going,
+        keep_going: given.keep_going,
         yes: given.yes,
     }))
 }
@@ -223,7 +221,7 @@ fn parse_bool(text: &str) -> Result<bool, String> {
 }
 
 /// Returns scheme, host and port of a URL such as `http://host:port` or `//host`.
-fn of_url(url: &str) -> Result<(String, String, u16), Error> {
+fn parse_url(url: &str) -> Result<(String, String, u16), Error> {
     let (scheme, rest) = match url.split_once(':') {
         Some((scheme, rest)) if !scheme.contains('/') && !scheme.is_empty() => (scheme, rest),
         _ => (SCHEME, url),
@@ -282,7 +280,16 @@ fn credentials(given: &str, env: impl Fn(&str) -> Option<String>) -> Option<Cred
 
 #[cfg(test)]
 mod tests {
-    use super::{Credentials, Outcome, Tls, parse};
+    use super::{Credentials, Options, Outcome, Tls, parse};
+
+    #[track_caller]
+    fn options(arguments: &[&str]) -> Options {
+        let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+        match parse(&arguments, |_| None) {
+            Ok(Outcome::Run(options)) => options,
+            other => panic!("{other:?}"),
+        }
+    }
 
     #[test]
     fn arguments_are_read() {
@@ -344,13 +351,7 @@ mod tests {
 
     #[test]
     fn statements_can_be_arguments() {
-        let run = |arguments: &[&str]| match parse(
-            &arguments.iter().map(|it| it.to_string()).collect::<Vec<_>>(),
-            |_| None,
-        ) {
-            Ok(Outcome::Run(options)) => (options.sql.join(" | "), options.keeps_going),
-            other => panic!("{other:?}"),
-        };
+        let run = |arguments| (options(arguments).sql.join(" | "), options(arguments).keep_going);
         assert_eq!(run(&["SELECT 1", "-H", "h", ".tables"]), ("SELECT 1 | .tables".into(), false));
         assert_eq!(run(&["-e", "a", "--keep-going", "-e=b"]), ("a | b".into(), true));
         assert_eq!(run(&["--", "-- comment"]), ("-- comment".into(), false));
@@ -360,16 +361,13 @@ mod tests {
         let of_psql = ["-c", "SELECT 1"].map(String::from);
         assert_eq!(
             parse(&of_psql, |_| None).unwrap_err().to_string(),
-            "error: --ca-cert SELECT 1 is no file; -e runs SQL"
+            "error: --ca-cert SELECT 1 is not a file; -e runs SQL"
         );
     }
 
     #[test]
     fn https_has_its_settings() {
-        let tls = |arguments: &str| match parse(&arguments.split(' ').map(String::from).collect::<Vec<_>>(), |_| None) {
-            Ok(Outcome::Run(options)) => options.tls,
-            other => panic!("{other:?}"),
-        };
+        let tls = |arguments: &str| options(&arguments.split(' ').collect::<Vec<_>>()).tls;
         assert_eq!(tls("-i -c ca.crt"), None, "these matter for https only");
         assert_eq!(tls("-s https"), Some(Tls::default()));
         let identity = Some(("a.crt".into(), "a.key".into()));
@@ -409,7 +407,6 @@ mod tests {
 
     #[test]
     fn passwords_are_not_printed() {
-        let Ok(Outcome::Run(options)) = parse(&["-u=bob:secret".to_string()], |_| None) else { panic!() };
-        assert_eq!(format!("{:?}", options.credentials), "Some(bob:***)");
+        assert_eq!(format!("{:?}", options(&["-u=bob:secret"]).credentials), "Some(bob:***)");
     }
 }

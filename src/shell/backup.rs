@@ -1,6 +1,6 @@
 //! The commands `.backup` and `.dump`, which write a backup from the node to a file.
 
-mod received;
+mod completeness;
 
 use std::io::{self, Seek, Write};
 use std::path::Path;
@@ -8,16 +8,17 @@ use std::path::Path;
 use hyper::StatusCode;
 use tempfile::TempPath;
 
-use self::received::{Kind, Received, Verdict};
-use super::client::{Answer, Request, status_line};
+use self::completeness::{BackupCheck, BackupKind, Completeness};
+use super::client::Request;
 use super::error::Error;
 use super::names;
 use super::progress::Progress;
 use super::query_string::escape;
 use super::results::Names;
 use super::session::Session;
-use super::sql::ask_outside;
-use super::target_file::{TargetFile, is_standard_output, refuse_unfinished};
+use super::source_file::pending_changes;
+use super::sql::query_outside_transaction;
+use super::target_file::{TargetFile, is_standard_output};
 use rqlite_base::sql::literal;
 use rqlite_os as os;
 use rqlite_storage::db::check::{self, CheckError};
@@ -30,18 +31,16 @@ pub(crate) async fn backup(session: &mut Session, argument: Option<&str>) -> Res
     if name.is_empty() {
         return Err(Error::Usage("please specify an output file for the backup".into()));
     }
-    // sqlite3 allows the name of the database before that of the file.
-    let name = match names::first(name) {
-        (first, file) if first.eq_ignore_ascii_case("main") && !file.is_empty() => names::only(file),
-        _ => names::only(name),
-    };
+    let name = names::database_file(name);
     let why = "belongs to the older file, and would damage the new one; open the older one with sqlite3, or choose another name";
-    refuse_unfinished(Path::new(&name), why)?;
-    session.refuse_in_past(".backup")?;
+    if let Some(journal) = pending_changes(&std::fs::canonicalize(&name).unwrap_or_else(|_| name.clone().into())) {
+        return Err(Error::Usage(format!("{journal} {why}")));
+    }
+    session.refuse_in_time_travel(".backup")?;
     let mut file = TargetFile::create(Path::new(&name))?;
     session.warn_in_transaction();
-    let verdict = download(session, "db/backup", Kind::Database, |chunk| file.append(chunk)).await?;
-    if to_verify.is_some() || verdict == Verdict::Unknown {
+    let completeness = download(session, "db/backup", BackupKind::Database, |chunk| file.append(chunk)).await?;
+    if to_verify.is_some() || completeness == Completeness::Unknown {
         verify(&file).await?;
     }
     file.finish()?;
@@ -51,9 +50,10 @@ pub(crate) async fn backup(session: &mut Session, argument: Option<&str>) -> Res
     session.print("backup file written successfully\n")
 }
 
-/// Checks a backup as a node does before it loads one. An older backup of the same name isn't replaced yet.
+/// Checks a backup as a node does before it loads one. An older backup of the same name is still in place.
 async fn verify(file: &TargetFile) -> Result<(), Error> {
-    let path = file.so_far().ok_or_else(|| Error::Usage("only a regular file can be verified".into()))?.to_path_buf();
+    let path =
+        file.temporary_path().ok_or_else(|| Error::Usage("only a regular file can be verified".into()))?.to_path_buf();
     // SQLite leaves this file behind. It is also removed if the check is interrupted.
     let _wal = TempPath::try_from_path(format!("{}-wal", path.display()))?;
     let check = move || {
@@ -62,28 +62,28 @@ async fn verify(file: &TargetFile) -> Result<(), Error> {
     };
     match tokio::task::spawn_blocking(check).await.map_err(io::Error::other)? {
         Ok(()) => Ok(()),
-        Err(CheckError::Invalid(why)) => Err(Error::Usage(format!("the backup is damaged: {why}"))),
-        Err(CheckError::Unreadable(why)) => Err(Error::Usage(format!("the backup can't be read: {why}"))),
+        Err(CheckError::Invalid(why)) => Err(Error::DamagedBackup(why.into())),
+        Err(CheckError::Unreadable(why)) => Err(Error::UnreadableBackup(why.into())),
     }
 }
 
 /// Writes an SQL dump. After the file's name, the argument may name tables.
 pub(crate) async fn dump(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    session.refuse_in_past(".dump")?;
+    session.refuse_in_time_travel(".dump")?;
     session.warn_in_transaction();
     let Some(argument) = argument else { return show_dump(session).await };
     let (name, tables) = names::first(argument);
-    let tables = existing(session, names::list(tables)).await?;
+    let tables = existing_tables(session, names::list(tables)).await?;
     let mut file = TargetFile::create(Path::new(&name))?;
-    download(session, &dump_path(&tables), Kind::Dump, |chunk| file.append(chunk)).await?;
+    download(session, &dump_path(&tables), BackupKind::Dump, |chunk| file.append(chunk)).await?;
     file.finish()?;
     if is_standard_output(Path::new(&name)) {
         return Ok(());
     }
     session.print("SQL text file written successfully\n")?;
     // In sqlite3, the argument is a table.
-    let is_bare = session.manner.is_interactive && tables.is_empty() && !name.contains(['.', '/']);
-    if is_bare && existing(session, vec![name.clone()]).await.is_ok() {
+    let is_bare = session.behaviour.is_interactive && tables.is_empty() && !name.contains(['.', '/']);
+    if is_bare && existing_tables(session, vec![name.clone()]).await.is_ok() {
         eprintln!("{name} is also a table; .dump - {name} prints it.");
     }
     Ok(())
@@ -92,17 +92,18 @@ pub(crate) async fn dump(session: &mut Session, argument: Option<&str>) -> Resul
 /// Prints a dump to where results go, as sqlite3 does.
 async fn show_dump(session: &mut Session) -> Result<(), Error> {
     let (mut file, mut lines) = (tempfile::tempfile()?, 0);
-    let keep = |chunk: &[u8]| {
+    let write = |chunk: &[u8]| {
         lines += chunk.iter().filter(|byte| **byte == b'\n').count();
         Ok(file.write_all(chunk)?)
     };
-    download(session, &dump_path(&[]), Kind::Dump, keep).await?;
+    download(session, &dump_path(&[]), BackupKind::Dump, write).await?;
     file.rewind()?;
     session.write(lines, |out| Ok(io::copy(&mut file, out).map(drop)?))
 }
 
-/// Returns the tables' names as the database has them: a node leaves out of the dump what it doesn't find.
-async fn existing(session: &mut Session, tables: Vec<String>) -> Result<Vec<String>, Error> {
+/// Returns the tables' names as the database spells them. Fails if one is missing, because a node would silently leave it
+/// out.
+async fn existing_tables(session: &mut Session, tables: Vec<String>) -> Result<Vec<String>, Error> {
     if tables.is_empty() {
         return Ok(tables);
     }
@@ -113,49 +114,41 @@ async fn existing(session: &mut Session, tables: Vec<String>) -> Result<Vec<Stri
     );
     if let Some(table) = tables.iter().find(|table| table.contains(',')) {
         return Err(Error::Usage(format!(
-            "{table}: the name has a comma, so only a whole dump can contain this table"
+            "{table}: the name has a comma, so only a dump of all tables can contain this table"
         )));
     }
     let mut found = Names::default();
     let settings = session.settings.clone();
-    ask_outside(session, &settings, &sql).await?.parse(&mut found)?;
+    query_outside_transaction(session, &settings, &sql).await?.parse(&mut found)?;
     let same = |table: &String| found.0.iter().find(|name| name.eq_ignore_ascii_case(table)).cloned();
     tables.iter().map(|table| same(table).ok_or_else(|| Error::Sql(format!("no such table: {table}")))).collect()
 }
 
-/// Passes the backup at `path` to `keep`, chunk by chunk. Fails if it is cut short, or is something else.
+/// Passes the backup at `path` to `write`, chunk by chunk. Fails if it is cut short, or is something else.
 async fn download(
     session: &mut Session,
     path: &str,
-    kind: Kind,
-    mut keep: impl FnMut(&[u8]) -> Result<(), Error>,
-) -> Result<Verdict, Error> {
-    let mut answer = refused(session.client.send(Request::get(path)).await?).await?;
-    let progress = Progress::new(answer.length);
-    let mut received = Received::new(kind);
+    kind: BackupKind,
+    mut write: impl FnMut(&[u8]) -> Result<(), Error>,
+) -> Result<Completeness, Error> {
+    let mut response = session.client.send(Request::get(path)).await?;
+    match response.status {
+        StatusCode::OK => {}
+        StatusCode::UNAUTHORIZED => return Err(Error::Unauthorized),
+        // These are rqlite's words.
+        _ => return Err(response.into_error("server responded with:", ", ").await),
+    }
+    let progress = Progress::new(response.length);
+    let mut checker = BackupCheck::new(kind);
     let mut done = 0;
-    while let Some(chunk) = answer.chunk().await? {
-        received.add(&chunk)?;
-        keep(&chunk)?;
+    while let Some(chunk) = response.chunk().await? {
+        checker.add(&chunk)?;
+        write(&chunk)?;
         done += chunk.len() as u64;
         progress.at(done);
     }
-    // Where the content can't show its end, the length of the response has.
-    received.finish().map(|verdict| if answer.length.is_some() { Verdict::Whole } else { verdict })
-}
-
-/// Returns the answer, or an error if the server refused the request. The error has rqlite's words, followed by the
-/// server's own text.
-async fn refused(answer: Answer) -> Result<Answer, Error> {
-    match answer.status {
-        StatusCode::OK => Ok(answer),
-        StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
-        status => {
-            let text = answer.error_text().await;
-            let text = if text.is_empty() { text } else { format!(", {text}") };
-            Err(Error::Answer(format!("server responded with: {}{text}", status_line(status))))
-        }
-    }
+    // If the content can't prove that it is complete, the response's Content-Length does.
+    checker.finish().map(|completeness| if response.length.is_some() { Completeness::Complete } else { completeness })
 }
 
 fn dump_path(tables: &[String]) -> String {

@@ -1,10 +1,10 @@
-//! How a value appears in a table or a field, and the lines around it. Measuring and printing have to agree on both.
+//! How a value appears in a table or a field, and the borders around it. Measuring and printing have to agree on both.
 
 use super::results::Value;
 use super::settings::{Mode, Settings};
 use rqlite_base::escape;
 
-/// The lines of a table. Each rule has its left end, its line, its crossings and its right end.
+/// The borders of a table. Each horizontal rule has four characters: left end, line, crossing and right end.
 pub(crate) struct Frame {
     pub(crate) top: Option<[char; 4]>,
     pub(crate) below_names: [char; 4],
@@ -31,14 +31,7 @@ pub(crate) fn frame(mode: Mode) -> Option<&'static Frame> {
         Mode::Table => Some(&TABLE),
         Mode::Box => Some(&BOX),
         Mode::Markdown => Some(&MARKDOWN),
-        Mode::Csv
-        | Mode::Json
-        | Mode::JsonLines
-        | Mode::Line
-        | Mode::List
-        | Mode::Tabs
-        | Mode::Insert
-        | Mode::Quote => None,
+        _ => None,
     }
 }
 

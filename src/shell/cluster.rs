@@ -26,15 +26,15 @@ pub(crate) async fn leader(session: &mut Session, _argument: Option<&str>) -> Re
     let Tree::Map(nodes) = &tree else { return Err(Error::Unexpected("no map of nodes".into())) };
     let leads = |node: &Tree| node.get("leader").and_then(Tree::text) == Some("true");
     let leader = nodes.iter().find(|(_, node)| leads(node));
-    let (id, _) = leader.ok_or_else(|| Error::Answer("no leader found".into()))?;
+    let (id, _) = leader.ok_or_else(|| Error::Response("no leader found".into()))?;
     let text = tree.print(Some(id));
     session.print(&text)
 }
 
 pub(crate) async fn ready(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
-    let answer = session.client.send(Request::get("readyz")).await?;
-    let is_ready = answer.status == StatusCode::OK;
-    answer.collect().await?;
+    let response = session.client.send(Request::get("readyz")).await?;
+    let is_ready = response.status == StatusCode::OK;
+    response.collect().await?;
     session.print(if is_ready { "ready\n" } else { "not ready\n" })
 }
 
@@ -47,13 +47,8 @@ pub(crate) async fn extensions(session: &mut Session, _argument: Option<&str>) -
     };
     let tree = parse(&body)?;
     let names = tree.get("names").or_else(|| tree.get("extensions")?.get("names"));
-    let mut text = String::new();
-    if let Some(Tree::List(names)) = names {
-        for name in names.iter().filter_map(Tree::text) {
-            text.push_str(&format!("{name}\n"));
-        }
-    }
-    session.print(&text)
+    let Some(Tree::List(names)) = names else { return Ok(()) };
+    session.print(&names.iter().filter_map(Tree::text).map(|name| format!("{name}\n")).collect::<String>())
 }
 
 /// Waits until the leader has compared the nodes.
@@ -65,9 +60,10 @@ pub(crate) async fn attest(session: &mut Session, _argument: Option<&str>) -> Re
         Some(Tree::List(nodes)) => nodes.iter().filter_map(Tree::text).collect::<Vec<_>>().join(", "),
         _ => String::new(),
     };
-    session.print(&match different.is_empty() {
-        true => format!("all nodes have the same content, as of log entry {}\n", value("inspected_index")),
-        false => format!("the content of node {different} differs; the log of the leader says more\n"),
+    session.print(&if different.is_empty() {
+        format!("all nodes have the same content, as of log entry {}\n", value("inspected_index"))
+    } else {
+        format!("the content of node {different} differs; the log of the leader says more\n")
     })
 }
 
@@ -95,7 +91,7 @@ pub(crate) async fn remove(session: &mut Session, argument: Option<&str>) -> Res
 }
 
 pub(crate) async fn stepdown(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    // The next leader wouldn't have it.
+    // The next leader wouldn't know the open transaction.
     session.refuse_in_transaction(".stepdown")?;
     let request = Request::post("leader?wait=true");
     let request = match argument {
@@ -118,7 +114,7 @@ async fn print_tree(session: &mut Session, path: &str, only: Option<&str>) -> Re
 
 fn parse(body: &Bytes) -> Result<Tree, Error> {
     let text = std::str::from_utf8(body).map_err(|error| Error::Unexpected(error.to_string()))?;
-    Tree::parse(text).map_err(|error| Error::Unexpected(error.to_string()))
+    Ok(Tree::parse(text)?)
 }
 
 fn id_json(id: &str) -> String {
@@ -127,9 +123,9 @@ fn id_json(id: &str) -> String {
 
 /// Quirk: as in rqlite, some commands print a colon here and some don't.
 fn responded_with(status: StatusCode) -> Error {
-    Error::Answer(format!("server responded with: {}", status_line(status)))
+    Error::Response(format!("server responded with: {}", status_line(status)))
 }
 
-fn responded(status: StatusCode) -> Error {
-    Error::Answer(format!("server responded with {}", status_line(status)))
+pub(crate) fn responded(status: StatusCode) -> Error {
+    Error::Response(format!("server responded with {}", status_line(status)))
 }

@@ -1,10 +1,10 @@
 //! The table of dot commands. The help text, the parser and the dispatch are derived from it.
 
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, ready};
 
 use super::error::Error;
 use super::session::Session;
-use super::{backup, cluster, compare, export, import, log, past, restore, set, sql, sysdump};
+use super::{backup, cluster, compare, export, import, log, restore, set, sql, sysdump, time_travel};
 use rqlite_base::sql::Splitter;
 
 /// A dot command.
@@ -19,13 +19,12 @@ pub(crate) struct Command {
 /// What a command does. Its argument is the text after the name and one space; `None` if there is none.
 pub(crate) enum Action {
     Call(Run),
-    /// Runs the lines of a file. They may be commands themselves, so this is up to the interpreter.
+    /// Runs the lines of a file. They may be commands themselves, so the interpreter implements this.
     Read,
 }
 
 pub(crate) type Run = for<'a> fn(&'a mut Session, Option<&'a str>) -> LocalBoxFuture<'a, Result<(), Error>>;
 
-/// A parsed line.
 pub(crate) enum Line<'a> {
     Exit,
     Command(&'static Command, Option<&'a str>),
@@ -36,35 +35,28 @@ pub(crate) enum Line<'a> {
     Sql,
 }
 
-/// Builds a row of the table. The last argument names an async function, or a plain one.
+/// Builds a row of the table. The last argument is an async function, an [`Action`] after `@`, or a plain function.
 macro_rules! command {
     ($name:literal, $arguments:literal, $help:literal, async $run:path) => {
-        Command {
-            name: $name,
-            arguments: $arguments,
-            help: $help,
-            action: Action::Call(|session, argument| Box::pin($run(session, argument))),
-        }
+        command!($name, $arguments, $help, @Action::Call(|session, argument| Box::pin($run(session, argument))))
+    };
+    ($name:literal, $arguments:literal, $help:literal, @$action:expr) => {
+        Command { name: $name, arguments: $arguments, help: $help, action: $action }
     };
     ($name:literal, $arguments:literal, $help:literal, $run:path) => {
-        Command {
-            name: $name,
-            arguments: $arguments,
-            help: $help,
-            action: Action::Call(|session, argument| Box::pin(std::future::ready($run(session, argument)))),
-        }
+        command!($name, $arguments, $help, @Action::Call(|session, argument| Box::pin(ready($run(session, argument)))))
     };
 }
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    command!(".at", "[MOMENT|now]", "Show the database as it was at MOMENT, such as 14:02; 'now' ends that", async past::at),
+    command!(".at", "[POINT|now]", "Time travel: query the database at a recovery POINT, such as 14:02; 'now' returns to the present", async time_travel::at),
     command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
     command!(".backup", "[--verify] FILE", "Write database backup to FILE, and check it", async backup::backup),
     command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", set::blob_array),
     command!(".boot", "FILE", "Boot the node using a SQLite file read from FILE", async restore::boot),
     command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", set::changes),
-    command!(".compare", "[TABLE,...|--write INDEX]", "Show what .restore would take back from the moment of .at, one write, --file FILE or --backup latest", async compare::compare),
+    command!(".compare", "[TABLE,...|--write INDEX]", "Preview .restore: compare with the recovery point of .at, one write, --file FILE or --backup latest", async compare::compare),
     command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", set::consistency),
     command!(".dump", "[FILE [TABLE,TABLE...]]", "Dump the database in SQL text to FILE, optionally limited to TABLEs", async backup::dump),
     command!(".exit", "", "Exit this program", exit),
@@ -77,21 +69,21 @@ pub(crate) const COMMANDS: &[Command] = &[
     command!(".import", "[OPTIONS] FILE TABLE", "Write the rows of a CSV, JSON or Excel FILE to TABLE", async import::import),
     command!(".indexes", "[TABLE]", "Show CREATE statements of all indexes, or of those of TABLE", async sql::indexes),
     command!(".leader", "", "Show the current cluster leader", async cluster::leader),
-    command!(".log", "[OPTIONS] [TEXT]", "Show the last writes, or those with TEXT; options: --from, --until, --table, --deleted N", async log::log),
+    command!(".log", "[OPTIONS] [TEXT]", "Show the latest writes, or those with TEXT; options: --from, --until, --table, --deleted N", async log::log),
     command!(".mode", "[MODE [TABLE]]", "Show or set output mode for query results; TABLE is for the mode 'insert'", set::mode),
     command!(".nodes", "[all]", "Show connection status of voting nodes. 'all' to show all nodes", async cluster::nodes),
-    command!(".nullvalue", "[TEXT]", "Show TEXT for NULL, or what the mode has", set::null_value),
+    command!(".nullvalue", "[TEXT]", "Show TEXT for NULL, or the mode's default if TEXT is omitted", set::null_value),
     command!(".once", "FILE", "Send only the next result to FILE, or to a program: |PROGRAM", set::once),
     command!(".output", "FILE", "Send output to FILE, or stdout if FILE is omitted", set::output),
     command!(".print", "[TEXT]", "Print TEXT", set::print),
     command!(".quit", "", "Exit this program", exit),
-    Command { name: ".read", arguments: "FILE", help: "Read and execute SQL statements from FILE", action: Action::Read },
+    command!(".read", "FILE", "Read and execute SQL statements from FILE", @Action::Read),
     command!(".ready", "", "Show ready status for connected node", async cluster::ready),
     command!(".reap", "", "Request a snapshot reap on connected node", async cluster::reap),
     command!(".remove", "NODEID", "Remove node NODEID from the cluster", async cluster::remove),
-    command!(".restore", "FILE|[TABLE,...]|--write INDEX", "Load an SQLite file or SQL dump; or take back what .compare shows", async restore::restore),
+    command!(".restore", "FILE|[TABLE,...]|--write INDEX", "Load an SQLite file or SQL dump; or undo the changes that .compare shows", async restore::restore),
     command!(".schema", "[TABLE]", "Show CREATE statements of all tables, or of TABLE", async sql::schema),
-    command!(".separator", "[SEPARATOR]", "Set what is between the values of files for .import; it is recognised if omitted", import::set_separator),
+    command!(".separator", "[SEPARATOR]", "Set the field separator for .import; it is detected if omitted", import::set_separator),
     command!(".show", "", "Show the current values for various settings", set::show),
     command!(".snapshot", "[TRAILINGLOGS]", "Request a Raft snapshot and log truncation on connected node", async cluster::snapshot),
     command!(".status", "", "Show status and diagnostic information for connected node", async cluster::status),
@@ -102,12 +94,12 @@ pub(crate) const COMMANDS: &[Command] = &[
     command!(".width", "[N...]", "Set widths of columns; 0 is the width of the values", set::widths),
 ];
 
-/// Other names of commands, which sqlite3 has.
+/// sqlite3's other names for our commands.
 const ALIASES: &[(&str, &str)] =
     &[(".header", ".headers"), (".index", ".indexes"), (".indices", ".indexes"), (".table", ".tables")];
 
-/// Commands of psql and sqlite3, and what does the same here.
-const OF_OTHERS: &[(&str, &str)] = &[
+/// Commands of psql and sqlite3, and their equivalents here.
+const EQUIVALENTS: &[(&str, &str)] = &[
     ("\\?", ".help"),
     ("\\c", "the flags -H and -p of rqlite"),
     ("\\copy", ".import and .export"),
@@ -140,19 +132,19 @@ const OF_OTHERS: &[(&str, &str)] = &[
     (".version", "the flag -v of rqlite, and .status build"),
 ];
 
-/// Whether a script may contain a command that isn't known here, because it sets up what is always so, or concerns only `sqlite3`.
-pub(crate) fn is_needless(word: &str, line: &str) -> bool {
+/// Whether an unknown command is skipped in a script: it asks for what this shell always does, or concerns only `sqlite3`.
+pub(crate) fn is_ignored_in_scripts(word: &str, line: &str) -> bool {
     matches!(word, ".dbconfig" | ".echo" | ".timeout") || line.split_whitespace().eq([".bail", "on"])
 }
 
 /// Says what to type instead of an unknown command.
 pub(crate) fn unknown(word: &str) -> String {
-    if let Some((_, instead)) = OF_OTHERS.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)) {
+    if let Some((_, instead)) = EQUIVALENTS.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)) {
         return format!("unknown command {word}; here it is {instead}");
     }
-    // sqlite3 accepts the beginning of a name. Here that could remove a node by mistake.
-    let begun: Vec<&str> = COMMANDS.iter().map(|it| it.name).filter(|name| name.starts_with(word)).collect();
-    match begun[..] {
+    // sqlite3 runs a command if given a prefix of its name. Here that could remove a node by mistake.
+    let candidates: Vec<&str> = COMMANDS.iter().map(|it| it.name).filter(|name| name.starts_with(word)).collect();
+    match candidates[..] {
         [name] => format!("unknown command {word}; did you mean {name}?"),
         _ => format!("unknown command {word}; .help lists all commands"),
     }
@@ -192,8 +184,7 @@ fn parse_first(line: &str) -> Line<'_> {
 }
 
 fn help(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
-    let text = help_text();
-    session.print(&text)
+    session.print(&help_text())
 }
 
 fn help_text() -> String {
@@ -213,7 +204,7 @@ fn exit(_session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Line, help_text, is_needless, parse, unknown};
+    use super::{Line, help_text, is_ignored_in_scripts, parse, unknown};
     use rqlite_base::sql::Splitter;
 
     #[test]
@@ -263,8 +254,11 @@ mod tests {
 
     #[test]
     fn settings_of_sqlite3_have_no_effect_in_scripts() {
-        assert!(is_needless(".dbconfig", ".dbconfig defensive off\n") && is_needless(".bail", " .bail  on\r\n"));
-        assert!(!is_needless(".bail", ".bail off") && !is_needless(".open", ".open a.db"));
+        assert!(
+            is_ignored_in_scripts(".dbconfig", ".dbconfig defensive off\n")
+                && is_ignored_in_scripts(".bail", " .bail  on\r\n")
+        );
+        assert!(!is_ignored_in_scripts(".bail", ".bail off") && !is_ignored_in_scripts(".open", ".open a.db"));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! `.compare`, and `.restore` without a file: shows how the database differs from an earlier one, and takes data back from there.
+//! Undo. `.compare` shows how the database differs from an earlier state, and `.restore` without a file reverts to that
+//! state.
 
 use std::path::Path;
 
@@ -8,41 +9,40 @@ use serde::Deserialize;
 use serde_json::Value;
 use url::form_urlencoded;
 
-use super::client::{Answer, Request, ResponseTimeout, accepted};
+use super::client::{Request, Response, accepted};
 use super::confirm::confirm_by_word;
 use super::error::Error;
-use super::moment::Past;
 use super::names;
-use super::past;
 use super::query_string::escape;
+use super::recovery_point::RecoveryPoint;
 use super::session::Session;
-use super::upload::{Source, warn};
+use super::time_travel;
+use super::upload::{Upload, warn};
 use rqlite_base::escape;
 use rqlite_base::sql::identifier;
 
 /// What the user types before data is replaced.
-const WORD: &str = "restore";
+const CONFIRMATION: &str = "restore";
 
 /// What a restore would change.
 #[derive(Deserialize)]
 struct Comparison {
-    /// About how long a restore takes.
+    /// Estimated duration of the restore.
     seconds: Option<f64>,
     #[serde(default)]
-    schema: Vec<Part>,
+    schema: Vec<SchemaChange>,
     #[serde(default)]
     tables: Vec<Table>,
 }
 
-/// A part of the schema.
 #[derive(Deserialize)]
-struct Part {
+struct SchemaChange {
     r#type: String,
     name: String,
     change: String,
 }
 
-/// Numbers of rows that a restore adds, removes, changes, and leaves as they are because somebody has changed them since.
+/// Numbers of rows that a restore adds, removes, changes, and keeps because a later write has changed them.
 #[derive(Deserialize)]
 struct Table {
     name: String,
@@ -65,13 +65,13 @@ struct Table {
 struct Sample {
     change: String,
     row: Vec<Value>,
-    /// The row as it is, if it has changed.
+    /// The current row, if it has changed.
     now: Option<Vec<Value>>,
 }
 
 #[derive(Deserialize)]
 struct Restored {
-    /// The request that takes the restore back. `None`: it has changed nothing.
+    /// The request that undoes the restore. `None`: the restore changed nothing.
     undo: Option<String>,
     #[serde(default)]
     tables: Vec<Table>,
@@ -86,121 +86,113 @@ struct Opened {
     warnings: Vec<String>,
 }
 
-/// What to compare with, or to take back.
-struct Wanted {
-    /// For the query string.
+/// What to compare with, or to restore.
+struct RestoreTarget {
+    /// The target as a query string.
     parameters: String,
-    /// Describes it for people.
+    /// The target in words.
     description: String,
 }
 
-impl Wanted {
-    /// Parses `--write INDEX`, or the names of tables. They may follow `--at MOMENT`, `--file FILE` or `--backup NAME`, or are about the
-    /// moment of `.at`. The node opens a file or a backup now.
-    async fn of(session: &mut Session, argument: Option<&str>) -> Result<Wanted, Error> {
+impl RestoreTarget {
+    /// Parses `--write INDEX`, or the names of tables. The names may follow `--at POINT`, `--file FILE` or `--backup NAME`;
+    /// the default is the recovery point of `.at`. A file or a backup is opened on the node right away.
+    async fn parse(session: &mut Session, argument: Option<&str>) -> Result<RestoreTarget, Error> {
         let (write, argument) = names::option(argument.unwrap_or_default(), "--write");
         if let Some(write) = write {
-            return Ok(Wanted {
-                parameters: format!("write={}", escape(&write)),
-                description: format!("write {write}"),
-            });
+            let parameters = format!("write={}", escape(&write));
+            return Ok(RestoreTarget { parameters, description: format!("write {write}") });
         }
-        let (past, tables) = match ["--at", "--file", "--backup"].map(|name| names::option(argument, name)) {
-            [(Some(moment), tables), ..] => (Some(Past::parse(&moment, &Local::now())?), tables),
+        let (point, tables) = match ["--at", "--file", "--backup"].map(|name| names::option(argument, name)) {
+            [(Some(at), tables), ..] => (Some(RecoveryPoint::parse(&at, &Local::now())?), tables),
             [_, (Some(file), tables), _] => {
-                let source = Source::open(Path::new(&file)).await?;
-                let answer = source.send(session, "db/open", Some("application/octet-stream")).await?;
-                (Some(opened(answer, file).await?), tables)
+                let upload = Upload::open(Path::new(&file)).await?;
+                let response = upload.send(session, "db/open", Some("application/octet-stream")).await?;
+                (Some(opened(response, file).await?), tables)
             }
             [.., (Some(backup), tables)] => {
                 let request = Request::post(format!("db/open?backup={}", escape(&backup)));
-                let answer = session.client.send(Request { patience: ResponseTimeout::Unlimited, ..request }).await?;
-                (Some(opened(answer, backup).await?), tables)
+                let response = session.client.send(request.without_timeout()).await?;
+                (Some(opened(response, backup).await?), tables)
             }
-            _ => (session.settings.past.clone(), argument),
+            _ => (session.settings.recovery_point.clone(), argument),
         };
-        let missing = || Error::Usage("choose a moment first, as in .at 14:02, or a write, as in --write 57".into());
-        let past = past.ok_or_else(missing)?;
+        let missing =
+            || Error::Usage("choose a recovery point first, as in .at 14:02, or a write, as in --write 57".into());
+        let point = point.ok_or_else(missing)?;
         let tables = names::list(tables);
         let parameters = tables.iter().map(|table| format!("&table={}", escape(table))).collect::<String>();
         let what = if tables.is_empty() { "the database".into() } else { tables.join(", ") };
-        Ok(Wanted { parameters: past.parameter() + &parameters, description: format!("{what} from {}", past.label) })
+        Ok(RestoreTarget {
+            parameters: point.parameter() + &parameters,
+            description: format!("{what} from {}", point.label),
+        })
     }
 }
 
-/// Returns the moment that stands for the file or the backup `name`.
-async fn opened(answer: Answer, name: String) -> Result<Past, Error> {
-    if answer.status == StatusCode::NOT_FOUND {
-        return Err(Error::Usage("this node is too old to compare with a file".into()));
+/// Returns the recovery point that the node has assigned to the file or the backup `name`.
+async fn opened(response: Response, name: String) -> Result<RecoveryPoint, Error> {
+    if response.status == StatusCode::NOT_FOUND {
+        return Err(Error::TooOld("comparisons with a file"));
     }
-    let Opened { at, backup, warnings } = parse(&accepted(answer).await?.collect().await?)?;
+    let Opened { at, backup, warnings } = accepted(response).await?.json().await?;
     warn(&warnings);
-    Ok(Past { moment: at, label: escape::line(&backup.unwrap_or(name)).into_owned() })
+    Ok(RecoveryPoint { value: at, label: escape::line(&backup.unwrap_or(name)).into_owned() })
 }
 
 pub(crate) async fn compare(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let wanted = Wanted::of(session, argument).await?;
-    show(session, &wanted).await.map(drop)
+    let target = RestoreTarget::parse(session, argument).await?;
+    show(session, &target).await.map(drop)
 }
 
-/// Takes data back from the past, as one write.
+/// Restores earlier data, as one write.
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.refuse_in_transaction(".restore")?;
-    let wanted = Wanted::of(session, argument).await?;
-    if !show(session, &wanted).await? {
+    let target = RestoreTarget::parse(session, argument).await?;
+    if !show(session, &target).await? {
         return Ok(());
     }
-    if session.manner.asks {
-        confirm_by_word(&format!("This changes the database of {}.", session.client.host()), WORD)?;
+    if session.behaviour.confirms {
+        confirm_by_word(&format!("This changes the database of {}.", session.client.host()), CONFIRMATION)?;
     }
-    let request = Request::post(format!("db/restore?{}", wanted.parameters));
-    let request = Request { patience: ResponseTimeout::Unlimited, ..request };
-    let body = accepted(session.client.send(request).await?).await?.collect().await?;
-    let Restored { undo, tables } = parse(&body)?;
-    // The next query is to show what has become of it.
-    session.settings.past = None;
+    let request = Request::post(format!("db/restore?{}", target.parameters)).without_timeout();
+    let Restored { undo, tables } = accepted(session.client.send(request).await?).await?.json().await?;
+    // Time travel ends, so that the next query shows the result of the restore.
+    session.settings.recovery_point = None;
     let tables = tables.iter().map(|table| format!("  {}\n", table.describe())).collect::<String>();
-    session.print(&format!("Restored.\n{tables}{}", undo.as_deref().map(offer).unwrap_or_default()))
+    session.print(&format!("Restored.\n{tables}{}", undo.as_deref().map(undo_hint).unwrap_or_default()))
 }
 
 /// Returns the command that does the same as the request `undo`, such as `/db/restore?write=57`.
-fn offer(undo: &str) -> String {
+fn undo_hint(undo: &str) -> String {
     let mut parameters = form_urlencoded::parse(undo.split_once('?').unwrap_or_default().1.as_bytes());
     let Some((name, value)) = parameters.next() else { return String::new() };
     let tables: Vec<_> = parameters.map(|(_, table)| identifier(&table)).collect();
-    format!(
-        "To take this back: {}\n",
-        escape::line(format!(".restore --{name} {value} {}", tables.join(",")).trim_end())
-    )
+    format!("To undo this: {}\n", escape::line(format!(".restore --{name} {value} {}", tables.join(",")).trim_end()))
 }
 
 /// Shows what a restore would change. Returns whether it would change anything.
-async fn show(session: &mut Session, wanted: &Wanted) -> Result<bool, Error> {
-    let answer = past::send(session, || Request::get(format!("db/compare?{}", wanted.parameters))).await?;
-    if answer.status == StatusCode::NOT_FOUND {
-        return Err(Error::Usage("this node is too old to compare with the past".into()));
+async fn show(session: &mut Session, target: &RestoreTarget) -> Result<bool, Error> {
+    let response = time_travel::send(session, || Request::get(format!("db/compare?{}", target.parameters))).await?;
+    if response.status == StatusCode::NOT_FOUND {
+        return Err(Error::TooOld("comparisons with a recovery point"));
     }
-    let comparison: Comparison = parse(&accepted(answer).await?.collect().await?)?;
+    let comparison: Comparison = accepted(response).await?.json().await?;
     let lines = comparison.describe();
-    match lines.is_empty() {
-        true => session.print(&format!("A restore of {} would change nothing\n", wanted.description))?,
-        false => {
-            let seconds = comparison.seconds.map_or_else(String::new, |seconds| format!(", in about {seconds:.0} s"));
-            session.print(&format!("A restore of {} would change{seconds}:\n{lines}", wanted.description))?;
-        }
+    if lines.is_empty() {
+        session.print(&format!("A restore of {} would change nothing\n", target.description))?;
+        return Ok(false);
     }
-    Ok(!lines.is_empty())
-}
-
-fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Error> {
-    serde_json::from_slice(body).map_err(|error| Error::Unexpected(error.to_string()))
+    let seconds = comparison.seconds.map_or_else(String::new, |seconds| format!(", in about {seconds:.0} s"));
+    session.print(&format!("A restore of {} would change{seconds}:\n{lines}", target.description))?;
+    Ok(true)
 }
 
 impl Comparison {
     /// Returns a line for each difference, or an empty text.
     fn describe(&self) -> String {
         let mut lines = String::new();
-        for Part { r#type, name, change } in &self.schema {
+        for SchemaChange { r#type, name, change } in &self.schema {
             lines += &format!("  {} {}: {}\n", r#type, escape::line(name), change);
         }
         for table in self.tables.iter().filter(|table| table.differs()) {
@@ -258,7 +250,7 @@ mod tests {
 
     #[test]
     fn comparisons_are_described() {
-        let comparison: Comparison = parse(
+        let comparison: Comparison = serde_json::from_slice(
             br#"{"at":"x/8","time":"2026-12-21T14:03:00Z","seconds":3,"schema":[{"type":"index","name":"i","change":"added"}],
             "tables":[{"name":"orders","added":2,"removed":0,"changed":1,"kept":0,"columns":["id","customer"],"samples":[
             {"change":"added","row":[1,"Ada\n"]},{"change":"changed","row":[2,null],"now":[2,1.5]}]},{"name":"same"}]}"#,
@@ -270,13 +262,13 @@ mod tests {
             + id=1 customer=Ada\n
             ~ id=2 customer=NULL  (now id=2 customer=1.5)
         ");
-        let same: Comparison = parse(br#"{"at":"x/8","tables":[{"name":"same"}]}"#).unwrap();
+        let same: Comparison = serde_json::from_slice(br#"{"at":"x/8","tables":[{"name":"same"}]}"#).unwrap();
         assert_eq!(same.describe(), "");
-        assert_eq!(offer("/db/restore?write=57"), "To take this back: .restore --write 57\n");
-        assert_eq!(offer("/db/restore?at=9f2c/56"), "To take this back: .restore --at 9f2c/56\n");
+        assert_eq!(undo_hint("/db/restore?write=57"), "To undo this: .restore --write 57\n");
+        assert_eq!(undo_hint("/db/restore?at=9f2c/56"), "To undo this: .restore --at 9f2c/56\n");
         assert_eq!(
-            offer("/db/restore?at=file/7&table=a&table=b%20c"),
-            "To take this back: .restore --at file/7 \"a\",\"b c\"\n"
+            undo_hint("/db/restore?at=file/7&table=a&table=b%20c"),
+            "To undo this: .restore --at file/7 \"a\",\"b c\"\n"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What Tab completes: commands, files, words of SQL, and the names of tables and columns, which the node is asked for.
+//! Tab completion of commands, files, SQL keywords, and the names of tables and columns, which come from the node.
 
 use std::time::Duration;
 
@@ -12,14 +12,13 @@ use super::query_string::escape;
 use super::results::{Names, Spool};
 use rqlite_base::sql::identifier;
 
-/// A person who has pressed Tab doesn't wait longer than this for names.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long Tab waits for the node's names.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Number of names that the node is asked for.
 const NAMES_MAX: usize = 200;
 
-/// Words of SQL.
-pub(crate) const WORDS: &str = "ALTER TABLE ANALYZE AND AS ASC BEGIN BETWEEN BY CASE CAST CHECK COLLATE COMMIT CONFLICT CONSTRAINT \
+pub(crate) const KEYWORDS: &str = "ALTER TABLE ANALYZE AND AS ASC BEGIN BETWEEN BY CASE CAST CHECK COLLATE COMMIT CONFLICT CONSTRAINT \
     CREATE CROSS JOIN DEFAULT DELETE DESC DISTINCT DROP ELSE END ESCAPE EXCEPT EXISTS EXPLAIN FOREIGN KEY FROM FULL GLOB \
     GROUP HAVING IGNORE IN INDEX INNER INSERT INTEGER INTERSECT INTO IS LEFT LIKE LIMIT NATURAL NOT NOTHING NULL OFFSET \
     ON OR ORDER OUTER PRAGMA PRIMARY REFERENCES RENAME REPLACE RETURNING RIGHT ROLLBACK SELECT SET TEXT THEN TRIGGER \
@@ -43,17 +42,17 @@ impl Completion {
              SELECT c.name FROM sqlite_schema t, pragma_table_info(t.name) c \
              WHERE t.type IN ('table', 'view') AND c.name LIKE '{prefix}%' LIMIT {NAMES_MAX}"
         );
-        let ask = async {
-            let answer =
+        let lookup = async {
+            let response =
                 self.client.clone().send(Request::get(format!("db/query?level=none&q={}", escape(&sql)))).await?;
             let mut names = Names::default();
-            Spool::take(answer).await?.parse(&mut names)?;
+            Spool::take(response).await?.parse(&mut names)?;
             // The editor would print control characters as they are.
             let names = names.0.into_iter().filter(|name| rqlite_base::escape::line(name) == name.as_str());
             Ok::<_, super::Error>(names.map(as_typed).collect())
         };
         // The editor waits on a thread that belongs to the runtime.
-        let answered = block_in_place(|| Handle::current().block_on(tokio::time::timeout(PATIENCE, ask)));
+        let answered = block_in_place(|| Handle::current().block_on(tokio::time::timeout(LOOKUP_TIMEOUT, lookup)));
         answered.ok().and_then(Result::ok).unwrap_or_default()
     }
 }
@@ -76,31 +75,31 @@ impl Completer for Completion {
                 return Ok((at, Vec::new()));
             }
         }
-        let start = before.trim_end_matches(|letter: char| letter.is_alphanumeric() || letter == '_').len();
+        let start = before.trim_end_matches(|character: char| character.is_alphanumeric() || character == '_').len();
         let word = &before[start..];
         if word.is_empty() {
             return Ok((at, Vec::new()));
         }
         let mut found = self.names(word);
         if !before.starts_with('.') {
-            found.extend(sql_words(word));
+            found.extend(keywords(word));
         }
         Ok((start, pairs(found.into_iter())))
     }
 }
 
-/// Returns the words of SQL that begin with `prefix`, in its upper or lower case.
-fn sql_words(prefix: &str) -> impl Iterator<Item = String> {
+/// Returns the keywords that begin with `prefix`, in the same case as `prefix`.
+fn keywords(prefix: &str) -> impl Iterator<Item = String> {
     let is_lower = prefix.chars().any(char::is_lowercase);
     let upper = prefix.to_uppercase();
-    let words = WORDS.split_whitespace().filter(move |word| word.starts_with(&upper));
+    let words = KEYWORDS.split_whitespace().filter(move |word| word.starts_with(&upper));
     words.map(move |word| if is_lower { word.to_lowercase() } else { word.to_string() })
 }
 
 /// Adds quotes if the name needs them.
 fn as_typed(name: String) -> String {
-    let is_bare = name.chars().all(|letter| letter.is_alphanumeric() || letter == '_')
-        && !sql_words(&name).any(|word| word.eq_ignore_ascii_case(&name));
+    let is_bare = name.chars().all(|character| character.is_alphanumeric() || character == '_')
+        && !keywords(&name).any(|word| word.eq_ignore_ascii_case(&name));
     if is_bare { name } else { identifier(&name) }
 }
 
@@ -110,12 +109,12 @@ fn pairs(texts: impl Iterator<Item = String>) -> Vec<Pair> {
 
 #[cfg(test)]
 mod tests {
-    use super::sql_words;
+    use super::keywords;
 
     #[test]
     fn words_keep_their_case() {
-        assert_eq!(sql_words("SEL").collect::<Vec<_>>(), ["SELECT"]);
-        assert_eq!(sql_words("re").collect::<Vec<_>>(), ["references", "rename", "replace", "returning"]);
-        assert_eq!(sql_words("x").count(), 0);
+        assert_eq!(keywords("SEL").collect::<Vec<_>>(), ["SELECT"]);
+        assert_eq!(keywords("re").collect::<Vec<_>>(), ["references", "rename", "replace", "returning"]);
+        assert_eq!(keywords("x").count(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! The line editor for people at a terminal: statements that take several lines, completion, and the history.
+//! The line editor of the interactive shell: multi-line statements, completion, and the command history.
 //!
 //! The history is in `~/.rqlite_history`, as in rqlite, whose plain lines can be read too. It is saved after each
 //! statement, so that two shells don't lose each other's lines.
@@ -23,19 +23,19 @@ use super::highlight;
 use rqlite_base::sql::Splitter;
 
 /// Number of statements that are kept by default, as in rqlite.
-const HISTORY: usize = 1000;
+const HISTORY_SIZE: usize = 1000;
 
 /// What comes next from the input.
 pub(crate) enum Next {
     /// One or more lines.
     Text(String),
     /// Ctrl-C was pressed.
-    Dropped,
+    Cancelled,
     End,
 }
 
 pub(crate) struct Editor {
-    editor: rustyline::Editor<Assistant, FileHistory>,
+    editor: rustyline::Editor<EditorHelper, FileHistory>,
     /// `None`: there is no home directory, or the user wants no history.
     history: Option<PathBuf>,
 }
@@ -49,8 +49,8 @@ impl Editor {
         let config = Config::builder().max_history_size(size).ok()?.completion_type(CompletionType::List).build();
         let history = FileHistory::with_config(&config);
         let mut editor = rustyline::Editor::with_history(config, history).ok()?;
-        editor.set_helper(Some(Assistant(Completion::new(client))));
-        // Without a history, the shell works as well.
+        editor.set_helper(Some(EditorHelper(Completion::new(client))));
+        // Errors are ignored: the shell works without a history too.
         let history = match path {
             Some(path) if size == 0 => {
                 let _ = std::fs::remove_file(path);
@@ -75,16 +75,16 @@ impl Editor {
             };
             match read {
                 Ok(line) => text += &(line + "\n"),
-                Err(ReadlineError::Interrupted) => return Ok(Next::Dropped),
-                // Ctrl-D gives up the statement, and ends the shell only if none has begun.
-                Err(ReadlineError::Eof) if !text.is_empty() => return Ok(Next::Dropped),
+                Err(ReadlineError::Interrupted) => return Ok(Next::Cancelled),
+                // Ctrl-D discards an unfinished statement. At an empty prompt, it ends the shell.
+                Err(ReadlineError::Eof) if !text.is_empty() => return Ok(Next::Cancelled),
                 Err(ReadlineError::Eof) => return Ok(Next::End),
                 Err(ReadlineError::Io(error)) => return Err(Error::Output(error)),
                 Err(error) => return Err(Error::Output(io::Error::other(error))),
             }
         }
         if !text.trim().is_empty() {
-            // The text runs even if it can't be remembered.
+            // The text runs even if it can't be added to the history.
             let _ = self.editor.add_history_entry(text.trim());
             if let Some(path) = &self.history {
                 let _ = self.editor.append_history(path);
@@ -94,12 +94,12 @@ impl Editor {
     }
 }
 
-/// What the editor asks while somebody is typing.
-struct Assistant(Completion);
+/// The editor's callbacks for completion and highlighting.
+struct EditorHelper(Completion);
 
-impl Helper for Assistant {}
+impl Helper for EditorHelper {}
 
-impl Completer for Assistant {
+impl Completer for EditorHelper {
     type Candidate = Pair;
 
     fn complete(&self, line: &str, at: usize, context: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
@@ -107,11 +107,11 @@ impl Completer for Assistant {
     }
 }
 
-impl Hinter for Assistant {
+impl Hinter for EditorHelper {
     type Hint = String;
 }
 
-impl Highlighter for Assistant {
+impl Highlighter for EditorHelper {
     fn highlight<'l>(&self, line: &'l str, _at: usize) -> Cow<'l, str> {
         highlight::sql(line).into()
     }
@@ -121,7 +121,7 @@ impl Highlighter for Assistant {
     }
 }
 
-impl Validator for Assistant {}
+impl Validator for EditorHelper {}
 
 /// Returns the prompt for the next line of an unfinished statement, which is as wide as the first prompt. If a quote or a
 /// comment is open, it shows how that began.
@@ -151,7 +151,7 @@ fn is_complete(text: &str) -> bool {
 
 fn history_size(text: Option<&str>) -> usize {
     let number = text.and_then(|text| text.trim().parse::<i64>().ok());
-    number.map_or(HISTORY, |number| usize::try_from(number).unwrap_or(0))
+    number.map_or(HISTORY_SIZE, |number| usize::try_from(number).unwrap_or(0))
 }
 
 #[cfg(test)]

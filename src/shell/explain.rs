@@ -2,10 +2,10 @@
 
 use rqlite_import::dump::{self, Verdict};
 
-/// How a node refuses some pragmas.
+/// The node's error for some pragmas.
 pub(crate) const DISALLOWED: &str = "disallowed pragma";
 
-/// Adds what the database can't know to its message.
+/// Adds a hint to an error message, based on the statements that caused it.
 pub(crate) fn explained(mut text: String, statements: &[String]) -> String {
     if text == DISALLOWED {
         let is_refused = |statement: &&String| dump::judge(statement, None) == Verdict::LeaveOut;
@@ -20,7 +20,7 @@ pub(crate) fn explained(mut text: String, statements: &[String]) -> String {
     if text.contains("writable_schema is refused") {
         text += "; .restore loads dumps with virtual tables";
     }
-    // Word processors and web pages write them. To SQLite they are letters.
+    // Word processors and web pages write typographic quotes and no-break spaces. SQLite takes them for letters.
     if text.contains(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}', '\u{a0}']) {
         text += " (SQL needs straight quotes and ordinary spaces)";
     } else if text.contains("syntax error") && statements.iter().any(has_lines) {

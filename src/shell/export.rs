@@ -13,7 +13,7 @@ use super::render::Writer;
 use super::results::{Sink, Value};
 use super::session::Session;
 use super::settings::{Mode, Settings};
-use super::sql::ask;
+use super::sql::query;
 use super::target_file::TargetFile;
 use rqlite_base::escape::cell;
 use rqlite_base::sql::{Class, classify, identifier};
@@ -29,7 +29,7 @@ const FORMATS: &[(&str, Mode)] = &[
     ("sql", Mode::Insert),
 ];
 
-/// The option that makes texts out of formulas.
+/// The option that escapes texts which a spreadsheet would run as formulas.
 const NO_FORMULAS: &str = "--no-formulas ";
 
 pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
@@ -58,10 +58,10 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
     let table = table.or_else(|| session.settings.table.clone());
     let settings = Settings { mode: *mode, null, table, timer: false, widths: Vec::new(), ..session.settings.clone() };
     let mut columns = Columns(Vec::new());
-    ask(session, &settings, &format!("SELECT * FROM {source} LIMIT 0")).await?.parse(&mut columns)?;
+    query(session, &settings, &format!("SELECT * FROM {source} LIMIT 0")).await?.parse(&mut columns)?;
     let values: Vec<String> = columns.0.iter().map(|name| exact(name)).collect();
     let sql = format!("SELECT {} FROM {source}", values.join(", "));
-    let mut spool = ask(session, &settings, &sql).await?;
+    let mut spool = query(session, &settings, &sql).await?;
     let mut measure = Measure::new(&settings);
     session.parse(&mut spool, &mut AsJson { sink: &mut measure, has_formulas })?;
     let rows = measure.rows();
@@ -88,7 +88,7 @@ fn exact(column: &str) -> String {
     format!("CASE typeof({column}) WHEN 'text' THEN 'T' || hex({column}) ELSE quote({column}) END AS {column}")
 }
 
-/// A value of such an expression.
+/// A value that [`exact`] has encoded.
 enum Exact {
     Text(Vec<u8>),
     Blob(Vec<u8>),
@@ -172,16 +172,12 @@ impl Sink for AsJson<'_> {
     }
 }
 
-/// The columns of a result, as SQL has them.
+/// The quoted names of a result's columns.
 struct Columns(Vec<String>);
 
 impl Sink for Columns {
     fn columns(&mut self, names: &[Value]) -> io::Result<()> {
         self.0 = names.iter().map(|name| identifier(&name.text())).collect();
-        Ok(())
-    }
-
-    fn row(&mut self, _row: &[Value]) -> io::Result<()> {
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
-//! Colours the SQL that somebody types.
+//! Syntax highlighting for the line editor.
 
 use console::{Color, style};
 
-use super::completion::WORDS;
+use super::completion::KEYWORDS;
 use rqlite_base::sql::{Token, TokenKind, tokens};
 
 /// Colours a line. Its length on the terminal stays the same.
@@ -19,7 +19,7 @@ fn colour(token: Token<'_>) -> Option<Color> {
         TokenKind::Comment => Some(Color::Color256(244)),
         TokenKind::String | TokenKind::Blob => Some(Color::Green),
         TokenKind::Number => Some(Color::Magenta),
-        TokenKind::Word if WORDS.split(' ').any(|keyword| token.is(keyword)) => Some(Color::Cyan),
+        TokenKind::Word if KEYWORDS.split(' ').any(|keyword| token.is(keyword)) => Some(Color::Cyan),
         _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Hrana, the protocol by which a node keeps a transaction open between two requests.
 //!
-//! Statements are sent as a batch, each of which runs only if the one before has succeeded. The node answers with a line
-//! for each row. They become the JSON in which it answers other requests, so results of any size are shown like all others.
+//! Statements are sent as a batch, in which each runs only if the previous one succeeded. The node responds with a line per
+//! row. These lines are converted to the JSON of `/db/request`, so that results of any size are shown like all others.
 //!
 //! Source: the specification of Hrana 3 (<https://github.com/tursodatabase/libsql>).
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::client::{Answer, Client, Request, accepted};
+use super::client::{Client, Request, Response, accepted};
 use super::error::Error;
 use super::results::Spool;
 use rqlite_base::go::json_writer::Json;
@@ -28,8 +28,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Size in bytes from which results go to their spool.
-const CHUNK: usize = 64 << 10;
+/// Number of buffered bytes after which results are flushed to their spool.
+const FLUSH_BYTES: usize = 64 << 10;
 
 /// A connection to the database, as the node sees it.
 #[derive(Debug, Default)]
@@ -74,18 +74,17 @@ pub(crate) struct Failure {
     pub text: String,
     /// Whether the node says that nothing was written.
     pub is_refusal: bool,
-    /// Whether the transaction goes on all the same.
+    /// Whether the transaction is still open.
     pub is_open: bool,
 }
 
-/// What a node has answered.
-pub(crate) enum Ran {
+pub(crate) enum BatchOutcome {
     /// The results of all statements.
     Done(Spool),
-    /// The results of those before the one that has failed.
+    /// The results of the statements before the one that failed.
     Failed(Spool, Failure),
-    /// The node doesn't know the protocol, or this user may not use it.
-    Unknown,
+    /// The node doesn't support Hrana, or this user may not use it.
+    Unsupported,
 }
 
 #[derive(Serialize)]
@@ -109,13 +108,13 @@ struct Step<'a> {
 impl Stream {
     /// Runs statements. `blob_array`: BLOBs are to be shown as arrays of bytes.
     ///
-    /// Errors: there is no answer, or no whole one. Then the transaction is lost.
+    /// Errors: the response is missing or incomplete. The transaction is lost then.
     pub(crate) async fn run(
         &mut self,
         client: &mut Client,
         statements: &[Statement<'_>],
         blob_array: bool,
-    ) -> Result<Ran, Error> {
+    ) -> Result<BatchOutcome, Error> {
         let began = Instant::now();
         let succeeded = |step: usize| json!({"type": "ok", "step": step});
         let step = |(at, stmt)| Step { condition: usize::checked_sub(at, 1).map(succeeded), stmt };
@@ -129,23 +128,23 @@ impl Stream {
         let cursor = Cursor { baton: self.baton.as_deref(), batch: Batch { steps } };
         let body = serde_json::to_vec(&cursor).expect("statements can be written as JSON");
 
-        let answer = client.send(Request::post("v3/cursor").body(body)).await?;
-        if matches!(answer.status.as_u16(), 401 | 403..=405) && self.baton.is_none() {
+        let response = client.send(Request::post("v3/cursor").body(body)).await?;
+        if matches!(response.status.as_u16(), 401 | 403..=405) && self.baton.is_none() {
             // The connection can be used again once the text was read.
-            answer.error_text().await;
-            return Ok(Ran::Unknown);
+            response.error_text().await;
+            return Ok(BatchOutcome::Unsupported);
         }
-        let mut lines = Lines { answer: accepted(answer).await?, text: Vec::new(), start: 0 };
+        let mut lines = Lines { response: accepted(response).await?, text: Vec::new(), start: 0 };
         let head = lines.next().await?.and_then(|line| serde_json::from_slice::<Head>(line).ok());
         let baton = match head {
             Some(head) => head.baton,
-            None if self.baton.is_none() => return Ok(Ran::Unknown),
+            None if self.baton.is_none() => return Ok(BatchOutcome::Unsupported),
             None => return Err(Error::Unexpected("no baton".into())),
         };
         let mut results = Results::new(blob_array);
         let (mut failure, mut at) = (None, 0);
         while let Some(line) = lines.next().await? {
-            let entry: Entry = serde_json::from_slice(line).map_err(|error| Error::Unexpected(error.to_string()))?;
+            let entry: Entry = serde_json::from_slice(line)?;
             at = entry.step.unwrap_or(at);
             match (entry.kind, &mut failure) {
                 // What the probe returns.
@@ -171,13 +170,13 @@ impl Stream {
         self.baton = baton;
         let results = results.finish()?;
         Ok(match failure {
-            Some(failure) => Ran::Failed(results, failure),
-            None => Ran::Done(results),
+            Some(failure) => BatchOutcome::Failed(results, failure),
+            None => BatchOutcome::Done(results),
         })
     }
 }
 
-/// The first line of an answer.
+/// The first line of a response.
 #[derive(Deserialize)]
 struct Head {
     #[serde(deserialize_with = "Option::deserialize")]
@@ -221,9 +220,9 @@ struct Message {
     code: String,
 }
 
-/// Splits an answer into its lines.
+/// Splits a response into its lines.
 struct Lines {
-    answer: Answer,
+    response: Response,
     text: Vec<u8>,
     /// Where the next line begins in `text`.
     start: usize,
@@ -240,7 +239,7 @@ impl Lines {
             self.text.drain(..self.start);
             self.start = 0;
             seen = self.text.len();
-            match self.answer.chunk().await? {
+            match self.response.chunk().await? {
                 Some(chunk) => self.text.extend_from_slice(&chunk),
                 None if self.text.is_empty() => return Ok(None),
                 None => self.text.push(b'\n'),
@@ -249,7 +248,7 @@ impl Lines {
     }
 }
 
-/// Writes results as a node does that is asked for stored values.
+/// Writes results in the JSON format of `/db/request?stored`.
 struct Results {
     json: Json,
     spool: Spool,
@@ -294,7 +293,7 @@ impl Results {
             self.cell(cell).ok_or_else(|| Error::Unexpected(format!("a value of the type {}", cell.kind)))?;
         }
         self.json.close(b']');
-        Ok(self.pass(CHUNK)?)
+        Ok(self.flush(FLUSH_BYTES)?)
     }
 
     fn cell(&mut self, cell: &Cell) -> Option<()> {
@@ -306,7 +305,7 @@ impl Results {
             "float" => match value.map(str::parse::<f64>).transpose().ok()? {
                 Some(real) if real.is_finite() => {
                     json.real(real);
-                    // It stays a REAL, as in answers to other requests.
+                    // It stays a REAL, as in responses to other requests.
                     if real.fract() == 0.0 && real.abs() < 1e21 {
                         json.literal(".0");
                     }
@@ -339,7 +338,7 @@ impl Results {
         self.json.real(seconds);
         self.json.close(b'}');
         self.count += 1;
-        Ok(self.pass(CHUNK)?)
+        Ok(self.flush(FLUSH_BYTES)?)
     }
 
     fn finish(mut self) -> io::Result<Spool> {
@@ -347,12 +346,12 @@ impl Results {
         self.json.key("stored");
         self.json.literal("true");
         self.json.close(b'}');
-        self.pass(0)?;
+        self.flush(0)?;
         Ok(self.spool)
     }
 
-    /// Passes what was written to the spool if it has more than `most` bytes.
-    fn pass(&mut self, most: usize) -> io::Result<()> {
-        if self.json.buffered() > most { self.spool.add(&self.json.take()) } else { Ok(()) }
+    /// Moves the buffered JSON to the spool if it exceeds `bytes_max`.
+    fn flush(&mut self, bytes_max: usize) -> io::Result<()> {
+        if self.json.buffered() > bytes_max { self.spool.add(&self.json.take()) } else { Ok(()) }
     }
 }

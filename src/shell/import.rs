@@ -1,8 +1,8 @@
 //! The command `.import`, which writes the table in a file to a table of the database. All rows are written, or none.
 //!
-//! [`Table`] reads the file. Nothing is sent before the whole file is understood. A small table is sent as one transaction
-//! with parameters, so that the node names the row that fails, or belongs to the open one. A large table is sent as SQL text,
-//! which goes through the log in pieces.
+//! [`Table`] reads the file. Nothing is sent before the whole file is parsed. A small table is sent as one transaction with
+//! parameters, so that the node names the row that fails; it can also join the open transaction. A large table is sent as
+//! SQL text, which goes through the log in chunks.
 
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Seek};
@@ -10,19 +10,19 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::client::{Request, ResponseTimeout, accepted};
+use super::client::{Request, accepted};
 use super::error::Error;
 use super::hrana::Statement;
+use super::interrupt::InterruptNotice;
 use super::names;
 use super::results::{Names, Writes};
 use super::session::Session;
-use super::source_file::{self, in_file, temporary};
-use super::sql::ask;
+use super::source_file::{self, temporary};
+use super::sql::query;
 use super::transaction;
-use super::upload::{Source, loaded};
+use super::upload::{Upload, loaded};
 use rqlite_base::escape;
 use rqlite_base::sql::{identifier, literal};
-use rqlite_import as intake;
 use rqlite_import::table::sql::{self, columns};
 use rqlite_import::table::{Limits, Options, Table, separator};
 
@@ -45,68 +45,57 @@ pub(crate) async fn import(session: &mut Session, argument: Option<&str>) -> Res
         ..Options::default()
     };
     let Arguments { file: name, table: target, options } = arguments(argument.unwrap_or_default(), defaults)?;
-    session.refuse_in_past(".import")?;
-    let is_in_transaction = transaction::reach(session).await?;
+    session.refuse_in_time_travel(".import")?;
+    let is_in_transaction = transaction::open_on_node(session).await?;
     if !is_in_transaction {
         session.refuse_in_transaction(".import")?;
     }
     let path = PathBuf::from(&name);
-    let read = move || Table::open(source_file::open(&path)?, options, Limits::default()).map_err(in_file(&path));
+    let read =
+        move || Table::open(source_file::open(&path)?, options, Limits::default()).map_err(Error::file_content(&path));
     let mut table = tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
-    say(&format!("{name}: {}", table.description));
-    table.warnings.iter().for_each(|warning| say(&format!("Warning: {name}: {warning}")));
+    eprint_escaped(&format!("{name}: {}", table.description));
+    table.warnings.iter().for_each(|warning| eprint_escaped(&format!("Warning: {name}: {warning}")));
 
-    // The names of the columns for texts, which keep the zeros of a number. All others are empty.
+    // The target's text columns keep the zeros of a number. This query returns their names, and an empty string for each
+    // other column.
     let texts = format!(
         "SELECT iif(type NOT LIKE '%INT%' AND (type LIKE '%CHAR%' OR type LIKE '%CLOB%' OR type LIKE '%TEXT%'), lower(name), '') \
          FROM pragma_table_info({})",
         literal(&target)
     );
     let (settings, mut texts_of) = (session.settings.clone(), Names::default());
-    ask(session, &settings, &texts).await?.parse(&mut texts_of)?;
+    query(session, &settings, &texts).await?.parse(&mut texts_of)?;
     table.keep_texts(&texts_of.0);
 
     let count = table.count;
     let path = PathBuf::from(&name);
-    let write = move || Ready::new(table, &target, &path);
+    let write = move || Payload::new(table, &target, &path);
     let rows = tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other)??;
-    let mut unknown = Unknown(!is_in_transaction);
+    let notice = InterruptNotice((!is_in_transaction).then_some("either all rows were imported, or none"));
     let sent = match rows {
-        Ready::Request { body, lines } if is_in_transaction => add_to_transaction(session, &body, &lines, &name).await,
-        Ready::Text(_) if is_in_transaction => {
+        Payload::Request { body, lines } if is_in_transaction => {
+            add_to_transaction(session, &body, &lines, &name).await
+        }
+        Payload::Text(_) if is_in_transaction => {
             Err(Error::Usage(format!("{name} is too long for a transaction; type COMMIT or ROLLBACK first")))
         }
-        Ready::Request { body, lines } => send(session, body, &lines, &name).await,
-        Ready::Text(file) => load(session, file, &name).await,
+        Payload::Request { body, lines } => send(session, body, &lines, &name).await,
+        Payload::Text(file) => load(session, file, &name).await,
     };
-    unknown.0 = false;
+    notice.dismiss();
     sent?;
     session.print(&format!("{count} {} imported\n", if count == 1 { "row" } else { "rows" }))
 }
 
-/// Prints a text that may have values of the file. They must not control a terminal.
-fn say(text: &str) {
-    match std::io::stderr().is_terminal() {
-        true => eprintln!("{}", escape::screen(text)),
-        false => eprintln!("{text}"),
-    }
-}
-
-/// Prints what is known if the import is interrupted while the node works.
-struct Unknown(bool);
-
-impl Drop for Unknown {
-    fn drop(&mut self) {
-        if self.0 {
-            eprintln!("interrupted; either all rows were imported, or none");
-        }
-    }
+/// Prints a text that may contain values from the file, which must not control a terminal.
+fn eprint_escaped(text: &str) {
+    eprintln!("{}", if std::io::stderr().is_terminal() { escape::screen(text) } else { text.into() });
 }
 
 async fn send(session: &mut Session, body: Vec<u8>, lines: &[u64], name: &str) -> Result<(), Error> {
-    let request =
-        Request { patience: ResponseTimeout::Unlimited, ..Request::post("db/execute?transaction=").body(body) };
-    let written = Writes::take(accepted(session.client.send(request).await?).await?).await?;
+    let request = Request::post("db/execute?transaction=").body(body).without_timeout();
+    let written: Writes = accepted(session.client.send(request).await?).await?.json().await?;
     let failed = written.results.into_iter().zip(lines).find_map(|(write, line)| Some((write.error?, line)));
     match (failed, written.error) {
         (Some((why, line)), _) => Err(Error::Sql(format!("{name}:{line}: {why}; nothing was imported"))),
@@ -132,8 +121,8 @@ async fn add_to_transaction(session: &mut Session, body: &[u8], lines: &[u64], n
 }
 
 async fn load(session: &mut Session, file: File, name: &str) -> Result<(), Error> {
-    let answer = Source::new(file, false)?.send(session, "db/load", Some("text/plain")).await?;
-    let written = loaded(answer).await?;
+    let response = Upload::new(file, false)?.send(session, "db/load", Some("text/plain")).await?;
+    let written = loaded(response).await?;
     let failed = written.results.into_iter().find_map(|write| write.error);
     match (failed, written.error) {
         (Some(why), _) => Err(Error::Sql(format!("{name}: {why}; nothing was imported"))),
@@ -142,17 +131,16 @@ async fn load(session: &mut Session, file: File, name: &str) -> Result<(), Error
     }
 }
 
-/// What is sent.
-enum Ready {
+enum Payload {
     /// A JSON array of statements with their parameters, and the line of the file for each of them.
     Request { body: Vec<u8>, lines: Vec<u64> },
     /// SQL text, if there are too many rows for one request.
     Text(File),
 }
 
-impl Ready {
+impl Payload {
     /// Makes statements of the whole table in the file at `path`.
-    fn new(mut table: Table<File>, target: &str, path: &Path) -> Result<Ready, Error> {
+    fn new(mut table: Table<File>, target: &str, path: &Path) -> Result<Payload, Error> {
         let (mut body, mut lines) = (vec![b'['], vec![1]);
         add(&mut body, &[table.definition(target).into()]);
         let names = table.names();
@@ -161,34 +149,31 @@ impl Ready {
             let (names, values): (Vec<&str>, Vec<Value>) = given.unzip();
             let insert = format!("INSERT INTO {}{} VALUES", identifier(target), columns(&names));
             // The API would take some texts for BLOBs, so they go into the statement.
-            let statement: Vec<Value> = match values.iter().any(is_like_blob) {
-                true => {
-                    let values: Vec<String> = values.iter().map(sql::literal).collect();
-                    vec![format!("{insert}({})", values.join(",")).into()]
-                }
-                false => {
-                    let places = vec!["?"; values.len()].join(",");
-                    std::iter::once(format!("{insert}({places})").into()).chain(values).collect()
-                }
+            let statement: Vec<Value> = if values.iter().any(is_like_blob) {
+                let values: Vec<String> = values.iter().map(sql::literal).collect();
+                vec![format!("{insert}({})", values.join(",")).into()]
+            } else {
+                let placeholders = vec!["?"; values.len()].join(",");
+                std::iter::once(format!("{insert}({placeholders})").into()).chain(values).collect()
             };
             add(&mut body, &statement);
             lines.push(line);
             Ok(body.len() <= REQUEST_MAX)
         });
-        read.map_err(in_file(path))?;
+        read.map_err(Error::file_content(path))?;
         if body.len() <= REQUEST_MAX {
             body.push(b']');
-            return Ok(Ready::Request { body, lines });
+            return Ok(Payload::Request { body, lines });
         }
         drop((body, lines));
         let mut text = BufWriter::new(temporary()?);
         table.write_sql(target, &mut text).map_err(|error| match error {
-            intake::Error::Write(error) => Error::file("write", &std::env::temp_dir())(error),
-            error => in_file(path)(error),
+            rqlite_import::Error::Write(error) => Error::file("write", &std::env::temp_dir())(error),
+            error => Error::file_content(path)(error),
         })?;
         let finished = text.into_inner().map_err(std::io::IntoInnerError::into_error);
         let file = finished.and_then(|mut file| file.rewind().map(|()| file));
-        file.map(Ready::Text).map_err(Error::file("write", &std::env::temp_dir()))
+        file.map(Payload::Text).map_err(Error::file("write", &std::env::temp_dir()))
     }
 }
 
@@ -208,19 +193,19 @@ fn is_like_blob(value: &Value) -> bool {
 
 /// Parses the arguments of `.import`.
 fn arguments(argument: &str, options: Options) -> Result<Arguments, Error> {
-    let (options, rest) = options.parse(argument).map_err(|error| Error::Usage(error.to_string()))?;
+    let (options, rest) = options.parse(argument)?;
     let missing = || Error::Usage("please specify a file to import, and a table".into());
     let (file, table) = names::last(rest).ok_or_else(missing)?;
     Ok(Arguments { file: names::only(file), table, options })
 }
 
-/// The command `.separator`, which sets what stands between the values of the files that are imported.
+/// The command `.separator`, which sets the field separator for `.import`.
 pub(crate) fn set_separator(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.separator = match argument.map(str::trim) {
-        // It is recognised again.
+        // The separator is detected again.
         None | Some("" | "auto") => None,
-        // `sqlite3` allows another one for the ends of rows, which are always recognised here.
-        Some(argument) => Some(separator(&names::first(argument).0).map_err(|error| Error::Usage(error.to_string()))?),
+        // `sqlite3` takes a row separator as a second argument. Here the ends of rows are always detected.
+        Some(argument) => Some(separator(&names::first(argument).0)?),
     };
     Ok(())
 }

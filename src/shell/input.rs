@@ -1,12 +1,12 @@
-//! Reads lines, from a person at a terminal, a file or a pipe.
+//! Reads lines from the terminal, a pipe or the command line.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 use tokio::sync::mpsc;
 
 use super::editor::{Editor, Next};
-use super::error::Error;
-use super::length::{LENGTH_MAX, too_long};
+use super::error::{Error, LENGTH_MAX};
+
 use rqlite_import::encoding::{self, Utf8};
 
 /// Where the shell gets its lines.
@@ -15,7 +15,7 @@ pub(crate) enum Input {
     /// A thread reads the lines, so that the shell can stop waiting for the next one.
     Pipe(mpsc::Receiver<Result<String, Error>>),
     /// Arguments of the command line.
-    Given(std::vec::IntoIter<String>),
+    Arguments(std::vec::IntoIter<String>),
 }
 
 impl Input {
@@ -24,7 +24,8 @@ impl Input {
         let (sender, lines) = mpsc::channel(1);
         std::thread::spawn(move || {
             let mut stdin = io::stdin().lock();
-            // PowerShell writes UTF-16. Other texts pass as they come, because somebody may wait for each answer.
+            // PowerShell writes UTF-16. Other encodings aren't detected: that needs the whole input, and the writer may
+            // wait for each result.
             let found = stdin.fill_buf().ok().and_then(encoding::unicode);
             match found {
                 Some(found) => pass_lines(&mut BufReader::new(Utf8::new(stdin, found)), &sender),
@@ -40,7 +41,7 @@ impl Input {
             Input::Terminal(editor) => editor.next(prompt),
             Input::Pipe(lines) => Ok(lines.recv().await.transpose()?.map_or(Next::End, Next::Text)),
             // Each argument ends its last statement. The line break ends a comment before the semicolon.
-            Input::Given(texts) => Ok(texts.next().map_or(Next::End, |text| Next::Text(text + "\n;\n"))),
+            Input::Arguments(texts) => Ok(texts.next().map_or(Next::End, |text| Next::Text(text + "\n;\n"))),
         }
     }
 }
@@ -60,7 +61,7 @@ pub(crate) fn next_line(reader: &mut impl BufRead) -> Result<Option<String>, Err
     let read = reader.take(LENGTH_MAX as u64 + 1).read_until(b'\n', &mut line);
     match read.map_err(Error::Input)? {
         0 => Ok(None),
-        length if length > LENGTH_MAX => Err(too_long("line")),
+        length if length > LENGTH_MAX => Err(Error::TooLong("line")),
         // Statements are sent as JSON, which would change such a text.
         _ => String::from_utf8(line).map(Some).map_err(|_| {
             Error::Usage(

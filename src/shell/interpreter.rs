@@ -8,11 +8,11 @@ use super::error::Error;
 use super::input::next_line;
 use super::pending::{Stage, Transaction};
 use super::session::Session;
-use super::source::Source;
+use super::source::ScriptSource;
 use super::sql::{self, end_source};
 use super::{names, source_file, transaction};
 
-/// Number of files that `.read` may have open, each read by the one before.
+/// Maximum nesting depth of `.read`.
 const FILES_MAX: usize = 16;
 
 impl Session {
@@ -37,37 +37,37 @@ impl Session {
                         Action::Call(run) => run(self, argument).await,
                         Action::Read => Box::pin(read(self, argument)).await,
                     };
-                    self.note(ran)?;
+                    self.report_failure(ran)?;
                 }
                 Line::Misplaced(command) => {
                     let text = format!("{} is inside of a statement; is a semicolon missing before it?", command.name);
                     self.script.drop_statement();
-                    self.note(Err(Error::Usage(text)))?;
+                    self.report_failure(Err(Error::Usage(text)))?;
                 }
-                Line::Unknown(word) if !self.sources.is_empty() && command::is_needless(word, line) => {}
-                Line::Unknown(word) => self.note(Err(Error::Usage(command::unknown(word))))?,
+                Line::Unknown(word) if !self.sources.is_empty() && command::is_ignored_in_scripts(word, line) => {}
+                Line::Unknown(word) => self.report_failure(Err(Error::Usage(command::unknown(word))))?,
                 Line::Sql => self.run_sql(line).await?,
             }
         }
         if self.is_typed() {
-            let ran = transaction::answer(self).await;
-            self.note(ran)?;
+            let ran = transaction::run_typed(self).await;
+            self.report_failure(ran)?;
         }
         Ok(())
     }
 
     async fn run_sql(&mut self, line: &str) -> Result<(), Error> {
         self.script.push(line)?;
-        while let Some(ready) = self.script.next() {
-            let ran = match ready {
-                Ok(ready) => sql::run(self, ready).await,
+        while let Some(runnable) = self.script.next() {
+            let ran = match runnable {
+                Ok(runnable) => sql::run(self, runnable).await,
                 Err(error) => Err(error),
             };
             if ran.is_err() {
                 // What follows in the same line may rely on the statement that has failed.
                 self.script.drop_statement();
             }
-            self.note(ran)?;
+            self.report_failure(ran)?;
             self.begin_statement();
         }
         Ok(())
@@ -78,17 +78,17 @@ impl Session {
         if let Some(source) = self.sources.last_mut() {
             source.start.line = source.line;
         }
-        self.script.place = self.sources.last().map(|source| source.start.clone());
+        self.script.position = self.sources.last().map(|source| source.start.clone());
     }
 
     /// Runs the statement at the end of an input, which needs no semicolon.
     pub(crate) async fn run_rest(&mut self) -> Result<(), Error> {
         let ran = match self.script.finish() {
-            Some(Ok(ready)) if !self.is_over() => sql::run(self, ready).await,
+            Some(Ok(runnable)) if !self.is_over() => sql::run(self, runnable).await,
             Some(Err(error)) => Err(error),
             _ => Ok(()),
         };
-        self.note(ran)
+        self.report_failure(ran)
     }
 
     /// Ends the session. An open transaction is lost, and that is an error.
@@ -103,9 +103,9 @@ impl Session {
     }
 
     /// Prints the error of what was just read, with its line.
-    fn note(&mut self, ran: Result<(), Error>) -> Result<(), Error> {
-        let place = self.failed_at.take().or_else(|| self.sources.last().map(|source| source.start.clone()));
-        ran.or_else(|error| self.report_at(place, error))
+    fn report_failure(&mut self, ran: Result<(), Error>) -> Result<(), Error> {
+        let position = self.failed_at.take().or_else(|| self.sources.last().map(|source| source.start.clone()));
+        ran.or_else(|error| self.report_at(position, error))
     }
 }
 
@@ -116,24 +116,24 @@ async fn read(session: &mut Session, argument: Option<&str>) -> Result<(), Error
     let name = names::only(name);
     let mut lines = source_file::open_sql(Path::new(&name), encoding.as_deref())?;
     if session.sources.len() > FILES_MAX {
-        return Err(Error::Usage(format!("{name} is read by itself, or by {FILES_MAX} others")));
+        return Err(Error::Usage(format!("{name} reads itself, or .read is nested more than {FILES_MAX} deep")));
     }
     if lines.fill_buf().map_err(Error::Input)?.is_empty() {
         eprintln!("{name} is empty");
     }
-    session.sources.push(Source::file(name));
+    session.sources.push(ScriptSource::file(name));
     let ran = async {
         while let Some(line) = next_line(&mut lines)? {
-            // The lines of old Macs end like this.
+            // Classic Mac OS ends lines with a carriage return.
             let line = if line.ends_with('\n') { line } else { line.replace('\r', "\n") };
             session.run(&line).await?;
         }
         session.run_rest().await?;
-        // Errors name the lines of this file.
-        if session.script.stage() == Some(Stage::Typed) { transaction::steps(session).await } else { Ok(()) }
+        // Buffered statements run now, so that their errors name the lines of this file.
+        if session.script.stage() == Some(Stage::Typed) { transaction::flush(session).await } else { Ok(()) }
     };
     let ran = ran.await;
-    session.drop_statement();
+    session.script.drop_statement();
     end_source(session).await?;
     ran
 }

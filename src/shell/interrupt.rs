@@ -15,7 +15,7 @@ use super::error::Error;
 pub(crate) struct Interrupts {
     /// The exit code for the last signal; 0 if there was none.
     code: AtomicU8,
-    came: Notify,
+    arrived: Notify,
 }
 
 impl Interrupts {
@@ -31,11 +31,28 @@ impl Interrupts {
     /// Waits for a signal, and returns the exit code for it.
     pub(crate) async fn wait(&self) -> u8 {
         loop {
-            let came = self.came.notified();
+            let arrived = self.arrived.notified();
             match self.code.load(Ordering::SeqCst) {
-                0 => came.await,
+                0 => arrived.await,
                 code => return code,
             }
+        }
+    }
+}
+
+/// Prints what is known of a write if a signal drops the future that waits for it.
+pub(crate) struct InterruptNotice(pub(crate) Option<&'static str>);
+
+impl InterruptNotice {
+    pub(crate) fn dismiss(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for InterruptNotice {
+    fn drop(&mut self) {
+        if let Some(outcome) = self.0 {
+            eprintln!("interrupted; {outcome}");
         }
     }
 }
@@ -53,7 +70,7 @@ pub(crate) fn listen(interrupts: &Arc<Interrupts>, is_interactive: bool) -> Resu
         tokio::spawn(async move {
             while signals.recv().await.is_some() {
                 interrupts.code.store(128 + kind.as_raw_value() as u8, Ordering::SeqCst);
-                interrupts.came.notify_waiters();
+                interrupts.arrived.notify_waiters();
             }
         });
     }

@@ -1,4 +1,4 @@
-//! The shell `rqlite`: reads statements and commands, sends HTTP requests, and prints the answers.
+//! The shell `rqlite`: reads statements and commands, sends HTTP requests, and prints the results.
 //!
 //! It uses only the server's HTTP API. Of the server's modules, it uses those that check database files and write values
 //! as SQL. It never holds a whole database or result in memory, and never leaves an incomplete file under the name that
@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Source: `docs/reference/shell.md`.
-// The shell is no part of a node, so it may use clocks, files and sockets directly.
+// The shell isn't part of a node, so it may use clocks, files and sockets directly.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod args;
@@ -35,19 +35,17 @@ mod import;
 mod input;
 mod interpreter;
 mod interrupt;
-mod length;
 mod log;
 mod measure;
-mod moment;
 mod names;
-mod past;
 mod pending;
 mod progress;
 mod query_string;
-mod ready;
+mod recovery_point;
 mod render;
 mod restore;
 mod results;
+mod runnable;
 mod script;
 mod session;
 mod set;
@@ -57,6 +55,7 @@ mod source_file;
 mod sql;
 mod sysdump;
 mod target_file;
+mod time_travel;
 mod transaction;
 mod tree;
 mod upload;
@@ -72,9 +71,9 @@ use editor::{Editor, Next};
 use error::Error;
 use input::Input;
 use interrupt::Interrupts;
-use session::{Manner, Session};
+use session::{Behaviour, Session};
 use settings::Mode;
-use source::Source;
+use source::ScriptSource;
 
 use rqlite_os as os;
 
@@ -104,28 +103,20 @@ pub fn main(arguments: &[String]) -> ExitCode {
         match rpassword::prompt_password(format!("Password of {user}: ")) {
             Ok(typed) => *password = Some(typed),
             Err(error) => {
-                eprintln!(
-                    "ERR! cannot ask for the password of {user}: {error}; use -u {user}:PASSWORD or RQLITE_PASSWORD"
-                );
-                return ExitCode::FAILURE;
+                let advice = format!("use -u {user}:PASSWORD or RQLITE_PASSWORD");
+                return fail(format!("cannot ask for the password of {user}: {error}; {advice}"));
             }
         }
     }
     let client = match Client::new(&options) {
         Ok(client) => client,
-        Err(error) => {
-            eprintln!("ERR! {error}");
-            return ExitCode::FAILURE;
-        }
+        Err(error) => return fail(error),
     };
     // With a second thread, signals and idle connections are handled while this one prints results or waits for a key.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("ERR! {error}");
-            return ExitCode::FAILURE;
-        }
+        Err(error) => return fail(error),
     };
     let code = runtime.block_on(run(client, options));
     // Tasks that are still running needn't be waited for.
@@ -134,31 +125,33 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Ok(code) => code,
         // Usually nobody reads the output any more, as in `rqlite | head`, so the error can't be shown either.
         Err(Error::Output(_)) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("ERR! {error}");
-            ExitCode::FAILURE
-        }
+        Err(error) => fail(error),
     }
+}
+
+fn fail(error: impl std::fmt::Display) -> ExitCode {
+    eprintln!("ERR! {error}");
+    ExitCode::FAILURE
 }
 
 async fn run(client: Client, options: Options) -> Result<ExitCode, Error> {
     let is_interactive = options.sql.is_empty() && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let interrupts = Arc::new(Interrupts::default());
     interrupt::listen(&interrupts, is_interactive)?;
-    let stops_at_errors = !is_interactive && !options.keeps_going;
-    let manner = Manner { is_interactive, asks: is_interactive && !options.yes, stops_at_errors };
-    let mut session = Session::new(client, interrupts.clone(), manner);
+    let stops_at_errors = !is_interactive && !options.keep_going;
+    let behaviour = Behaviour { is_interactive, confirms: is_interactive && !options.yes, stops_at_errors };
+    let mut session = Session::new(client, interrupts.clone(), behaviour);
     if is_interactive {
         session.settings.mode = Mode::Box;
     } else if options.sql.is_empty() {
-        session.sources.push(Source::default());
+        session.sources.push(ScriptSource::default());
     }
 
     let editor = if is_interactive { Editor::open(session.client.clone()) } else { None };
     let mut input = match editor {
         Some(editor) => Input::Terminal(Box::new(editor)),
         None if options.sql.is_empty() => Input::pipe(),
-        None => Input::Given(options.sql.into_iter()),
+        None => Input::Arguments(options.sql.into_iter()),
     };
     if is_interactive {
         let greeted = tokio::select! {
@@ -184,7 +177,7 @@ async fn run(client: Client, options: Options) -> Result<ExitCode, Error> {
         let run = async {
             match &next {
                 Next::Text(text) => session.run(text).await,
-                Next::Dropped => Ok(()),
+                Next::Cancelled => Ok(()),
                 Next::End => session.run_rest().await,
             }
         };
@@ -200,7 +193,7 @@ async fn run(client: Client, options: Options) -> Result<ExitCode, Error> {
         };
         if let Err(error) = ran {
             session.report(error)?;
-            session.drop_input();
+            session.script.drop_statement();
             while is_interactive && !session.sources.is_empty() {
                 sql::end_source(&mut session).await?;
             }
@@ -216,15 +209,15 @@ async fn run(client: Client, options: Options) -> Result<ExitCode, Error> {
         session.print("bye~\n")?;
         return Ok(ExitCode::SUCCESS);
     }
-    Ok(if session.has_failed() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if session.has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Sends the first request and prints the welcome text. Any answer is accepted, even if this user may not see /status.
+/// Sends the first request and prints the welcome text. Any response is accepted, even if this user may not see /status.
 async fn greet(session: &mut Session) -> Result<(), Error> {
-    let answer = session.client.send(Request::get("status")).await?;
-    let version = answer.version.clone().unwrap_or_else(|| "unknown".to_string());
+    let response = session.client.send(Request::get("status")).await?;
+    let version = response.version.clone().unwrap_or_else(|| "unknown".to_string());
     // The body must be read to its end, so that the connection can be used again.
-    answer.collect().await?;
+    response.collect().await?;
     let url = session.client.url(session.client.host());
     session.print(&format!(
         "Welcome to the rqlite CLI.\nEnter \".help\" for usage hints.\nConnected to {url} running version {version}\n"

@@ -1,36 +1,35 @@
-//! `.log`: shows what was written last.
+//! The command `.log`, which lists the latest writes.
 
 use chrono::Local;
-use hyper::StatusCode;
 use serde_json::Value;
 
-use super::client::{Request, status_line};
+use super::client::Request;
+use super::cluster::responded;
 use super::error::Error;
-use super::moment::Past;
 use super::names;
 use super::query_string;
+use super::recovery_point::RecoveryPoint;
 use super::session::Session;
 use rqlite_base::escape;
 
 /// Number of writes that are shown.
 const WRITES: usize = 20;
 
-/// Options that choose writes. The node has parameters with the same names.
+/// Options that filter writes. The node has parameters with the same names.
 const OPTIONS: [&str; 5] = ["from", "until", "table", "changed", "deleted"];
 
-/// Shows the last writes, or the last ones that fit options and have a text in their SQL. The newest one comes last, right above the prompt.
+/// Shows the latest writes that match the options and the text. The newest one comes last, right above the prompt.
 pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let wish = parameters(argument.unwrap_or_default())?;
-    let responded = |status: StatusCode| Error::Answer(format!("server responded with {}", status_line(status)));
+    let filters = parameters(argument.unwrap_or_default())?;
     let (mut writes, mut next) = (Vec::new(), Some(String::new()));
-    // The node looks only for some seconds at a time.
+    // The node searches for a few seconds per request, and then returns a cursor.
     while let Some(from) = next.filter(|_| writes.len() < WRITES) {
-        let request = Request::get(format!("db/log?limit={}{wish}{from}", WRITES - writes.len()));
+        let request = Request::get(format!("db/log?limit={}{filters}{from}", WRITES - writes.len()));
         let body = session.client.fetch(request).await?.map_err(responded)?;
-        let answer: Value = serde_json::from_slice(&body).map_err(|error| Error::Unexpected(error.to_string()))?;
-        let found = answer["writes"].as_array().ok_or_else(|| Error::Unexpected("no list of writes".into()))?;
+        let response: Value = serde_json::from_slice(&body)?;
+        let found = response["writes"].as_array().ok_or_else(|| Error::Unexpected("no list of writes".into()))?;
         writes.extend_from_slice(found);
-        next = answer["next"].as_str().map(|next| format!("&next={}", query_string::escape(next)));
+        next = response["next"].as_str().map(|next| format!("&next={}", query_string::escape(next)));
     }
     let shown = writes.iter().rev().map(describe).collect::<String>();
     session.print(if shown.is_empty() { "nothing found\n" } else { &shown })
@@ -45,7 +44,7 @@ fn parameters(mut argument: &str) -> Result<String, Error> {
     };
     while let Some((name, value, rest)) = OPTIONS.into_iter().find_map(|name| option(argument, name)) {
         let value = match name {
-            "from" | "until" => Past::parse(&value, &Local::now())?.moment,
+            "from" | "until" => RecoveryPoint::parse(&value, &Local::now())?.value,
             "changed" | "deleted" if value.parse::<u32>().is_err() => {
                 return Err(Error::Usage(format!("--{name} takes a number of rows, not {value}")));
             }

@@ -29,7 +29,7 @@ impl Measured {
         let set = settings.widths.iter().copied().chain(std::iter::repeat(0));
         let wanted: Vec<usize> =
             self.widths.iter().zip(set).map(|(&width, set)| if set == 0 { width } else { set }).collect();
-        // What is written as Markdown is copied elsewhere.
+        // Markdown is meant to be copied, so it isn't fitted to the terminal.
         let Some(screen) = screen.filter(|_| settings.mode != Mode::Markdown) else { return Some(wanted) };
         let mut widths = wanted.clone();
         let fits = fit(&mut widths, screen);
@@ -37,7 +37,7 @@ impl Measured {
     }
 }
 
-/// Learns what it takes to show results.
+/// Measures the widths and counts the rows of results.
 pub(crate) struct Measure<'a> {
     pub settings: &'a Settings,
     pub results: VecDeque<Measured>,
@@ -112,16 +112,16 @@ impl Sink for Measure<'_> {
 
 /// Makes the widest columns narrower until the table fits into lines of `screen` characters. Returns whether it does.
 fn fit(widths: &mut [usize], screen: usize) -> bool {
-    // Each column has a side and two spaces.
-    let room = screen.saturating_sub(3 * widths.len() + 1);
+    // Each column has a border and two spaces.
+    let available = screen.saturating_sub(3 * widths.len() + 1);
     loop {
-        let too_much = widths.iter().sum::<usize>().saturating_sub(room);
-        let Some(widest) = widths.iter().copied().max().filter(|&widest| widest > WIDTH_MIN && too_much > 0) else {
-            return too_much == 0;
+        let excess = widths.iter().sum::<usize>().saturating_sub(available);
+        let Some(widest) = widths.iter().copied().max().filter(|&widest| widest > WIDTH_MIN && excess > 0) else {
+            return excess == 0;
         };
         let next = widths.iter().copied().filter(|&width| width < widest).max().unwrap_or(0).max(WIDTH_MIN);
         let count = widths.iter().filter(|&&width| width == widest).count();
-        let width = next.max(widest - too_much.div_ceil(count).min(widest));
+        let width = next.max(widest - excess.div_ceil(count).min(widest));
         widths.iter_mut().filter(|it| **it == widest).for_each(|it| *it = width);
     }
 }

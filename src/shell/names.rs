@@ -19,6 +19,14 @@ pub(crate) fn only(argument: &str) -> String {
     }
 }
 
+/// Returns the file that an argument names. sqlite3 allows the name of the database before it.
+pub(crate) fn database_file(argument: &str) -> String {
+    match first(argument) {
+        (first, file) if first.eq_ignore_ascii_case("main") && !file.is_empty() => only(file),
+        _ => only(argument),
+    }
+}
+
 /// Splits the last name off an argument. `None`: there is only one.
 pub(crate) fn last(argument: &str) -> Option<(&str, String)> {
     let argument = argument.trim_end();

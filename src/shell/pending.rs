@@ -1,22 +1,21 @@
-//! What the shell keeps of an open transaction: where it is, and the statements that no node has run yet.
+//! The shell's side of an open transaction: its stage, and the statements that no node has run yet.
 
-use super::error::Error;
+use super::error::{Error, LENGTH_MAX};
+
 use super::hrana::Stream;
-use super::length::{LENGTH_MAX, too_long};
-use super::ready::Ready;
-use super::source::Place;
+use super::runnable::Runnable;
+use super::source::Position;
 use rqlite_base::sql::Class;
 
-/// Number of bytes that wait if a node has the transaction anyway.
-const PORTION: usize = 1 << 20;
+/// Number of buffered bytes after which statements are sent, once the transaction is open on a node.
+const FLUSH_BYTES: usize = 1 << 20;
 
-/// An open transaction.
 #[derive(Default)]
 pub(crate) struct Transaction {
     pub stage: Stage,
-    /// The connection to the node that has it.
+    /// The Hrana stream to the node that has the transaction.
     pub stream: Stream,
-    waiting: Vec<Waiting>,
+    buffered: Vec<BufferedStatement>,
     bytes: usize,
     /// Number of all statements that may have changed something.
     changes: usize,
@@ -24,20 +23,20 @@ pub(crate) struct Transaction {
     savepoints: Vec<String>,
 }
 
-/// Where a transaction is.
+/// Where a transaction runs, and what an error does to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Its statements wait here until somebody wants an answer, or until `COMMIT`.
+    /// Statements are buffered until a result is needed, or until `COMMIT`.
     #[default]
-    Waiting,
-    /// They wait until `COMMIT`, because the node can't keep a transaction open.
-    Alone,
-    /// A node has it. An error undoes it, as everything in a script's transaction happens or nothing.
+    Buffered,
+    /// Statements are buffered until `COMMIT`, because the node can't keep the transaction open.
+    BufferedUntilCommit,
+    /// Open on a node, for a script. An error rolls the whole transaction back.
     Script,
-    /// A node has it. As in sqlite3, whoever types may go on after an error.
+    /// Open on a node, at a terminal. As in sqlite3, the user may continue after an error.
     Typed,
-    /// It was undone. Further statements belong to it, so they don't run by themselves.
-    Undone,
+    /// Rolled back after an error. Further statements belong to the transaction, so they must not run in autocommit mode.
+    Aborted,
 }
 
 impl Stage {
@@ -47,10 +46,10 @@ impl Stage {
 }
 
 /// A statement that no node has run yet.
-pub(crate) struct Waiting {
+pub(crate) struct BufferedStatement {
     pub statement: String,
-    /// Where it stands. `None`: it was typed.
-    pub place: Option<Place>,
+    /// `None`: the statement was typed.
+    pub position: Option<Position>,
 }
 
 impl Transaction {
@@ -59,43 +58,42 @@ impl Transaction {
         Transaction { savepoints: vec![name], ..Transaction::default() }
     }
 
-    /// Adds a statement. Returns what to do if too much waits.
-    pub(crate) fn add(&mut self, statement: String, place: Option<Place>) -> Option<Ready> {
+    /// Buffers a statement. Returns [`Runnable::Flush`] if the buffer is full.
+    pub(crate) fn add(&mut self, statement: String, position: Option<Position>) -> Option<Runnable> {
         self.changes += 1;
         self.bytes += statement.len();
         if self.bytes > LENGTH_MAX {
-            // Its end is still waited for, so that the rest isn't executed without the beginning.
-            self.waiting.clear();
+            // The transaction stays open until its end, so that the rest doesn't run without the beginning.
+            self.buffered.clear();
         } else {
-            self.waiting.push(Waiting { statement, place });
+            self.buffered.push(BufferedStatement { statement, position });
         }
-        (self.stage.is_on_a_node() && self.bytes > PORTION).then_some(Ready::Steps)
+        (self.stage.is_on_a_node() && self.bytes > FLUSH_BYTES).then_some(Runnable::Flush)
     }
 
-    /// Returns the number of statements that wait.
+    /// Returns the number of buffered statements.
     pub(crate) fn count(&self) -> usize {
-        self.waiting.len()
+        self.buffered.len()
     }
 
-    /// Takes the statements that wait.
-    pub(crate) fn take(&mut self) -> Result<Vec<Waiting>, Error> {
-        let (waiting, bytes) = (std::mem::take(&mut self.waiting), std::mem::take(&mut self.bytes));
-        if bytes > LENGTH_MAX { Err(too_long("transaction")) } else { Ok(waiting) }
+    pub(crate) fn take(&mut self) -> Result<Vec<BufferedStatement>, Error> {
+        let (buffered, bytes) = (std::mem::take(&mut self.buffered), std::mem::take(&mut self.bytes));
+        if bytes > LENGTH_MAX { Err(Error::TooLong("transaction")) } else { Ok(buffered) }
     }
 
-    /// Makes statements wait again.
-    pub(crate) fn put_back(&mut self, statements: Vec<String>, places: Vec<Option<Place>>) {
+    /// Buffers statements again after [`Transaction::take`].
+    pub(crate) fn put_back(&mut self, statements: Vec<String>, positions: Vec<Option<Position>>) {
         self.bytes = statements.iter().map(String::len).sum();
-        let waiting = statements.into_iter().zip(places);
-        self.waiting = waiting.map(|(statement, place)| Waiting { statement, place }).collect();
+        let buffered = statements.into_iter().zip(positions);
+        self.buffered = buffered.map(|(statement, position)| BufferedStatement { statement, position }).collect();
     }
 
     /// Returns the number of statements that have no effect if the transaction ends here.
     pub(crate) fn changes(&self) -> usize {
-        if self.stage == Stage::Undone { 0 } else { self.changes }
+        if self.stage == Stage::Aborted { 0 } else { self.changes }
     }
 
-    /// Follows the savepoints. Returns whether a statement releases the one that has begun the transaction.
+    /// Tracks the savepoints. Returns whether a statement releases the one that began the transaction.
     pub(crate) fn is_ended_by(&mut self, class: &Class) -> bool {
         if self.savepoints.is_empty() {
             return false;

@@ -99,12 +99,11 @@ impl<'a> Writer<'a> {
         let names: Vec<String> = self.columns.iter().map(|column| visible(&column.name)).collect();
         let width = names.iter().map(|name| name.width()).max().unwrap_or(0);
         for (name, value) in names.iter().zip(row) {
-            let text = match value.is_null() {
-                true => cell(value, self.settings),
-                false => {
-                    let lines: Vec<String> = value.text().split('\n').map(visible).collect();
-                    lines.join(&format!("\n{}", " ".repeat(width + 3)))
-                }
+            let text = if value.is_null() {
+                cell(value, self.settings)
+            } else {
+                let lines: Vec<String> = value.text().split('\n').map(visible).collect();
+                lines.join(&format!("\n{}", " ".repeat(width + 3)))
             };
             writeln!(self.out, "{}{name} = {text}", " ".repeat(width - name.width()))?;
         }
@@ -232,7 +231,7 @@ fn cut(text: &str, width: usize) -> String {
     text.chars().take_while(is_in).chain(['…']).collect()
 }
 
-/// Returns a value as SQL has it. Bytes come as an array, and everything else is the same as in JSON.
+/// Returns a value as an SQL literal. A BLOB arrives as an array of bytes.
 fn sql_literal(value: &Value) -> String {
     let json = value.exact_json();
     match json.as_bytes().first() {

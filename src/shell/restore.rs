@@ -8,7 +8,6 @@ use std::path::Path;
 
 use hyper::StatusCode;
 
-use super::client::status_line;
 use super::compare;
 use super::confirm::confirm;
 use super::error::Error;
@@ -17,35 +16,31 @@ use super::names;
 use super::query_string::escape;
 use super::results::Writes;
 use super::session::Session;
-use super::upload::{Source, loaded, warn};
+use super::upload::{Upload, loaded, warn};
 
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    // In the past, the argument names tables.
+    // After `.at`, the argument names tables.
     let option = argument.and_then(|argument| argument.split_whitespace().next());
-    if session.settings.past.is_some() || matches!(option, Some("--at" | "--write" | "--file" | "--backup")) {
+    if session.settings.recovery_point.is_some() || matches!(option, Some("--at" | "--write" | "--file" | "--backup")) {
         return compare::restore(session, argument).await;
     }
     let missing = || Error::Usage("please specify an input file to restore from".into());
     let argument = argument.ok_or_else(missing)?;
     session.refuse_in_transaction(".restore")?;
     let (encoding, name) = names::option(argument, "--encoding");
-    // sqlite3 allows the name of the database before that of the file.
-    let name = match names::first(name) {
-        (first, file) if first.eq_ignore_ascii_case("main") && !file.is_empty() => names::only(file),
-        _ => names::only(name),
-    };
-    let source = Source::open(Path::new(&name)).await?;
-    if source.length == 0 {
+    let name = names::database_file(name);
+    let upload = Upload::open(Path::new(&name)).await?;
+    if upload.length == 0 {
         return Err(Error::Usage(format!("{name} is empty: nothing to restore")));
     }
-    // SQL text adds to what is there.
-    if source.is_database {
+    // SQL text doesn't replace the database; it adds to it.
+    if upload.is_database {
         ask_before_replacing(session)?;
     }
-    let content_type = if source.is_database { "application/octet-stream" } else { "text/plain" };
+    let content_type = if upload.is_database { "application/octet-stream" } else { "text/plain" };
     let parameter = encoding.map_or(String::new(), |encoding| format!("?encoding={}", escape(&encoding)));
-    let answer = source.send(session, &format!("db/load{parameter}"), Some(content_type)).await?;
-    let loaded = loaded(answer).await?;
+    let response = upload.send(session, &format!("db/load{parameter}"), Some(content_type)).await?;
+    let loaded = loaded(response).await?;
     warn(&loaded.warnings);
     session.print(&describe(loaded)?)
 }
@@ -53,40 +48,36 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
 pub(crate) async fn boot(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let name = argument.ok_or_else(|| Error::Usage("please specify an input file to boot with".into()))?;
     session.refuse_in_transaction(".boot")?;
-    session.refuse_in_past(".boot")?;
+    session.refuse_in_time_travel(".boot")?;
     let name = names::only(name);
-    let invalid = || Error::Usage(format!("{name} is not a valid SQLite file"));
-    let source = match Source::open(Path::new(&name)).await {
-        Ok(source) if source.is_database => source,
-        Err(error @ Error::Usage(_)) => return Err(error),
-        _ => return Err(invalid()),
+    let upload = match Upload::open(Path::new(&name)).await {
+        Ok(upload) if upload.is_database => upload,
+        Ok(_) | Err(Error::File { .. } | Error::Input(_) | Error::Output(_)) => {
+            return Err(Error::Usage(format!("{name} is not a valid SQLite file")));
+        }
+        Err(error) => return Err(error),
     };
     ask_before_replacing(session)?;
-    let answer = source.send(session, "boot", None).await?;
-    match answer.status {
+    let response = upload.send(session, "boot", None).await?;
+    match response.status {
         StatusCode::OK => {
-            // Without warnings, the answer is empty.
-            warn(&Writes::take(answer).await.map(|booted| booted.warnings).unwrap_or_default());
+            // Without warnings, the response is empty.
+            warn(&response.json().await.map(|booted: Writes| booted.warnings).unwrap_or_default());
             session.print("Node booted successfully.\n")
         }
         StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
-        status => {
-            let status = status_line(status);
-            let text = answer.error_text().await;
-            let text = if text.is_empty() { text } else { format!(", {text}") };
-            Err(Error::Answer(format!("boot failed, status code: {status}{text}")))
-        }
+        _ => Err(response.into_error("boot failed, status code:", ", ").await),
     }
 }
 
 fn ask_before_replacing(session: &Session) -> Result<(), Error> {
-    match session.manner.asks {
-        true => confirm(&format!("This replaces the whole database of {}. Go on?", session.client.host())),
-        false => Ok(()),
+    if session.behaviour.confirms {
+        confirm(&format!("This replaces the whole database of {}. Continue?", session.client.host()))?;
     }
+    Ok(())
 }
 
-/// Describes the answer to a load. It has one result for SQL text, and none for a database file.
+/// Describes the response to a load. It has one result for SQL text, and none for a database file.
 fn describe(loaded: Writes) -> Result<String, Error> {
     let errors = loaded.results.iter().filter_map(|write| write.error.clone());
     if let Some(error) = errors.chain(loaded.error).next() {

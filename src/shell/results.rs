@@ -17,7 +17,7 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 use serde_json::value::RawValue;
 use tempfile::SpooledTempFile;
 
-use super::client::Answer;
+use super::client::Response;
 use super::error::Error;
 
 /// Number of bytes of a body that are kept in memory.
@@ -27,9 +27,9 @@ const MEMORY_MAX: usize = 4 << 20;
 pub(crate) struct Spool(SpooledTempFile);
 
 impl Spool {
-    pub(crate) async fn take(mut answer: Answer) -> Result<Spool, Error> {
+    pub(crate) async fn take(mut response: Response) -> Result<Spool, Error> {
         let mut spool = Spool::default();
-        while let Some(chunk) = answer.chunk().await? {
+        while let Some(chunk) = response.chunk().await? {
             spool.add(&chunk)?;
         }
         Ok(spool)
@@ -70,7 +70,7 @@ impl Value {
 
     /// A number, or NULL, as SQL has it.
     pub(crate) fn number(sql: &str) -> Value {
-        // An infinite number is one that JSON can write, but not hold.
+        // SQLite writes infinity as `9.0e+999`, which is valid JSON.
         let json = if sql == "NULL" { "null" } else { sql };
         Value::Json(RawValue::from_string(json.into()).expect("SQLite writes numbers as JSON does"))
     }
@@ -121,7 +121,7 @@ pub(crate) struct Written {
     pub seconds: Option<f64>,
 }
 
-/// The answer to a request that only writes, with a result for each statement.
+/// The response to a request that only writes, with a result for each statement.
 #[derive(Deserialize)]
 pub(crate) struct Writes {
     #[serde(default)]
@@ -140,13 +140,6 @@ pub(crate) struct Write {
     pub error: Option<String>,
 }
 
-impl Writes {
-    pub(crate) async fn take(answer: Answer) -> Result<Writes, Error> {
-        let body = answer.collect().await?;
-        serde_json::from_slice(&body).map_err(|error| Error::Unexpected(error.to_string()))
-    }
-}
-
 /// Receives results in the order in which they arrive.
 pub(crate) trait Sink {
     fn columns(&mut self, _columns: &[Value]) -> io::Result<()> {
@@ -154,7 +147,9 @@ pub(crate) trait Sink {
     }
     /// Called with the declared types of the columns, in lower case.
     fn types(&mut self, _types: &[String]) {}
-    fn row(&mut self, row: &[Value]) -> io::Result<()>;
+    fn row(&mut self, _row: &[Value]) -> io::Result<()> {
+        Ok(())
+    }
     /// Called after the last row.
     fn end(&mut self, _seconds: Option<f64>) -> io::Result<()> {
         Ok(())
@@ -162,7 +157,7 @@ pub(crate) trait Sink {
     fn written(&mut self, _written: Written) -> io::Result<()> {
         Ok(())
     }
-    /// Called at the end if the node has sent the values as they are stored. Older nodes convert some of them.
+    /// Called at the end if the node has sent the values as they are stored. Older nodes convert some types.
     fn stored(&mut self) {}
 }
 
@@ -186,7 +181,7 @@ fn parse(reader: impl Read, sink: &mut dyn Sink) -> Result<(), Error> {
     }
     let parsed = envelope.and_then(|envelope| deserializer.end().map(|()| envelope));
     match parsed {
-        Err(error) => Err(Error::Unexpected(error.to_string())),
+        Err(error) => Err(Error::Json(error)),
         Ok(End { error: Some(text), .. }) => Err(Error::Request(text)),
         Ok(End { results: 0, .. }) => Err(Error::Unexpected("no results".into())),
         Ok(_) => Ok(()),
@@ -287,8 +282,8 @@ impl<'de> Visitor<'de> for OneResult<'_> {
                 "columns" => {
                     let columns = map.next_value::<Vec<Raw>>()?;
                     has_columns = true;
-                    let told = self.sink.columns(&values(columns));
-                    stop_parsing(self.stop, told.map_err(Error::Output))?;
+                    let outcome = self.sink.columns(&values(columns));
+                    stop_parsing(self.stop, outcome.map_err(Error::Output))?;
                 }
                 "types" => self.sink.types(&map.next_value::<Vec<String>>()?),
                 "values" => map.next_value_seed(Rows { sink: self.sink, stop: self.stop })?,
@@ -299,8 +294,8 @@ impl<'de> Visitor<'de> for OneResult<'_> {
                 _ => drop(map.next_value::<IgnoredAny>()?),
             }
         }
-        let told = if has_columns { self.sink.end(written.seconds) } else { self.sink.written(written) };
-        stop_parsing(self.stop, told.map_err(Error::Output))
+        let outcome = if has_columns { self.sink.end(written.seconds) } else { self.sink.written(written) };
+        stop_parsing(self.stop, outcome.map_err(Error::Output))
     }
 }
 
@@ -330,8 +325,8 @@ impl<'de> Visitor<'de> for Rows<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut rows: A) -> Result<(), A::Error> {
         while let Some(row) = rows.next_element::<Vec<Raw>>()? {
-            let told = self.sink.row(&values(row));
-            stop_parsing(self.stop, told.map_err(Error::Output))?;
+            let outcome = self.sink.row(&values(row));
+            stop_parsing(self.stop, outcome.map_err(Error::Output))?;
         }
         Ok(())
     }
@@ -347,8 +342,8 @@ fn values(raw: Vec<Raw>) -> Vec<Value> {
 }
 
 /// Stores an error in `stop`, because an error of serde can't carry it.
-fn stop_parsing<E: serde::de::Error>(stop: &mut Option<Error>, told: Result<(), Error>) -> Result<(), E> {
-    told.map_err(|error| {
+fn stop_parsing<E: serde::de::Error>(stop: &mut Option<Error>, outcome: Result<(), Error>) -> Result<(), E> {
+    outcome.map_err(|error| {
         let text = error.to_string();
         *stop = Some(error);
         E::custom(text)

@@ -1,14 +1,14 @@
-//! Puts lines together to statements, and keeps the statements of a transaction that no node has run yet.
+//! Assembles lines into statements, and buffers the statements of a transaction.
 //!
-//! A statement ends at a semicolon, where SQLite says so. It may take several lines, and a line may have several
-//! statements. The statements after `BEGIN` wait here, and `COMMIT` sends them together, which is the fastest way for a
-//! dump. If somebody wants an answer before that, `transaction` takes them to a node, which then keeps the transaction.
+//! A statement ends at a semicolon, by SQLite's rules. It may take several lines, and a line may have several statements.
+//! The statements after `BEGIN` are buffered, and `COMMIT` sends them together, which is the fastest way for a dump. If a
+//! result is needed earlier, `transaction` sends them to a node, which then keeps the transaction open.
 
-use super::error::Error;
-use super::length::{LENGTH_MAX, too_long};
+use super::error::{Error, LENGTH_MAX};
+
 use super::pending::{Stage, Transaction};
-use super::ready::Ready;
-use super::source::Place;
+use super::runnable::Runnable;
+use super::source::Position;
 use rqlite_base::sql::{Class, Pragma, Splitter, classify};
 use rqlite_import::dump::{self, Verdict};
 use rqlite_import::signs;
@@ -18,7 +18,7 @@ pub(crate) struct Script {
     splitter: Splitter,
     transaction: Option<Transaction>,
     /// Where the current statement begins. `None`: it is typed.
-    pub place: Option<Place>,
+    pub position: Option<Position>,
 }
 
 impl Script {
@@ -31,12 +31,10 @@ impl Script {
         !self.splitter.is_between_statements()
     }
 
-    /// Returns where the open transaction is.
     pub(crate) fn stage(&self) -> Option<Stage> {
         self.transaction.as_ref().map(|open| open.stage)
     }
 
-    /// Returns the open transaction.
     pub(crate) fn transaction(&mut self) -> &mut Option<Transaction> {
         &mut self.transaction
     }
@@ -45,36 +43,36 @@ impl Script {
     pub(crate) fn push(&mut self, line: &str) -> Result<(), Error> {
         if self.splitter.pending() + line.len() > LENGTH_MAX {
             self.splitter = Splitter::default();
-            return Err(too_long("statement"));
+            return Err(Error::TooLong("statement"));
         }
         self.splitter.push(line.as_bytes());
         Ok(())
     }
 
-    /// Forgets the statement that has begun, and those behind it.
+    /// Discards the unfinished statement, and all text after it.
     pub(crate) fn drop_statement(&mut self) {
         self.splitter = Splitter::default();
     }
 
     /// Returns what can run after the lines so far.
-    pub(crate) fn next(&mut self) -> Option<Result<Ready, Error>> {
+    pub(crate) fn next(&mut self) -> Option<Result<Runnable, Error>> {
         loop {
             let statement = String::from_utf8_lossy(self.splitter.next_statement()?).trim().to_string();
-            if let Some(ready) = self.take(statement).transpose() {
-                return Some(ready);
+            if let Some(runnable) = self.take(statement).transpose() {
+                return Some(runnable);
             }
         }
     }
 
     /// Returns the statement at the end of the input, which needs no semicolon.
-    pub(crate) fn finish(&mut self) -> Option<Result<Ready, Error>> {
+    pub(crate) fn finish(&mut self) -> Option<Result<Runnable, Error>> {
         let statement = String::from_utf8_lossy(self.splitter.finish()?).trim().to_string();
         self.drop_statement();
         self.take(statement).transpose()
     }
 
-    fn take(&mut self, mut statement: String) -> Result<Option<Ready>, Error> {
-        signs::check(&statement).map_err(|error| Error::Usage(error.to_string()))?;
+    fn take(&mut self, mut statement: String) -> Result<Option<Runnable>, Error> {
+        signs::check(&statement)?;
         if statement.contains('\0') {
             statement = statement.replace('\0', " ").trim().to_string();
         }
@@ -84,9 +82,9 @@ impl Script {
             class if self.transaction.as_mut().is_some_and(|open| open.is_ended_by(&class)) => Class::Commit,
             class => class,
         };
-        let place = self.place.clone();
+        let position = self.position.clone();
         match (class, &mut self.transaction) {
-            (Class::Begin, None | Some(Transaction { stage: Stage::Undone, .. })) => {
+            (Class::Begin, None | Some(Transaction { stage: Stage::Aborted, .. })) => {
                 self.transaction = Some(Transaction::default());
                 Ok(None)
             }
@@ -94,34 +92,34 @@ impl Script {
             // As in SQLite, it begins a transaction.
             (Class::Savepoint(name), None) => {
                 let begun = self.transaction.insert(Transaction::of_savepoint(name));
-                Ok(begun.add(statement, place))
+                Ok(begun.add(statement, position))
             }
             (Class::Commit, None) => refused("cannot commit - no transaction is active"),
             (Class::Rollback, None) => refused("cannot rollback - no transaction is active"),
-            (_, None) => Ok(Some(Ready::Statement(statement))),
+            (_, None) => Ok(Some(Runnable::Statement(statement))),
             (Class::Commit, Some(_)) => self.commit(),
-            (Class::Rollback, Some(open)) if open.stage.is_on_a_node() => Ok(Some(Ready::Rollback)),
+            (Class::Rollback, Some(open)) if open.stage.is_on_a_node() => Ok(Some(Runnable::Rollback)),
             (Class::Rollback, Some(open)) => {
                 let count = open.count();
                 self.transaction = None;
-                Ok(Some(Ready::Forgotten(count)).filter(|_| count > 0))
+                Ok(Some(Runnable::Discarded(count)).filter(|_| count > 0))
             }
-            (_, Some(Transaction { stage: Stage::Undone, .. })) => Ok(Some(Ready::Refused)),
-            (Class::Select | Class::Explain, Some(open)) => Ok(Some(Ready::Read(statement, open.count()))),
-            (_, Some(open)) => Ok(open.add(statement, place)),
+            (_, Some(Transaction { stage: Stage::Aborted, .. })) => Ok(Some(Runnable::Refused)),
+            (Class::Select | Class::Explain, Some(open)) => Ok(Some(Runnable::Read(statement, open.count()))),
+            (_, Some(open)) => Ok(open.add(statement, position)),
         }
     }
 
-    fn commit(&mut self) -> Result<Option<Ready>, Error> {
+    fn commit(&mut self) -> Result<Option<Runnable>, Error> {
         if self.stage().is_some_and(Stage::is_on_a_node) {
-            return Ok(Some(Ready::Commit));
+            return Ok(Some(Runnable::Commit));
         }
         let mut ended = self.transaction.take().unwrap_or_default();
-        if ended.stage == Stage::Undone {
-            return Ok(Some(Ready::Refused));
+        if ended.stage == Stage::Aborted {
+            return Ok(Some(Runnable::Refused));
         }
-        let statements: Vec<String> = ended.take()?.into_iter().map(|waiting| waiting.statement).collect();
-        Ok(Some(Ready::Transaction(statements)).filter(|ready| *ready != Ready::Transaction(Vec::new())))
+        let statements: Vec<String> = ended.take()?.into_iter().map(|buffered| buffered.statement).collect();
+        Ok(Some(Runnable::Transaction(statements)).filter(|runnable| *runnable != Runnable::Transaction(Vec::new())))
     }
 }
 
@@ -132,9 +130,9 @@ pub(crate) fn is_read(statement: &str) -> bool {
 
 /// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a file.
 /// Fails if only another database understands it.
-pub(crate) fn is_for_sqlite(statement: &str) -> Result<bool, Error> {
+pub(crate) fn affects_cluster(statement: &str) -> Result<bool, Error> {
     match dump::judge(statement, None) {
-        // Without a value, a pragma is a question.
+        // Without a value, a pragma is a query.
         Verdict::LeaveOut => Ok(!matches!(classify(statement), Class::Pragma(Pragma { value: Some(_), .. }))),
         Verdict::Foreign(origin) => Err(Error::Usage(origin.message().into())),
         _ => Ok(true),
@@ -143,7 +141,7 @@ pub(crate) fn is_for_sqlite(statement: &str) -> Result<bool, Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ready, Script, Stage};
+    use super::{Runnable, Script, Stage};
 
     #[test]
     fn statements_end_at_semicolons() {
@@ -161,7 +159,7 @@ mod tests {
         check("BEGIN; a; b; COMMIT; c;", "Transaction([\"a;\", \"b;\"]) Statement(\"c;\")");
         check(
             "begin immediate; a; /* x */ rollback transaction; end;",
-            "Forgotten(1) cannot commit - no transaction is active",
+            "Discarded(1) cannot commit - no transaction is active",
         );
         check("BEGIN; SAVEPOINT s; a; ROLLBACK TO s; ROLLBACK TRANSACTION TO s; END", {
             "| Transaction([\"SAVEPOINT s;\", \"a;\", \"ROLLBACK TO s;\", \"ROLLBACK TRANSACTION TO s;\"])"
@@ -169,10 +167,7 @@ mod tests {
         check("BEGIN; a; SELECT 1; COMMIT;", "Read(\"SELECT 1;\", 1) Transaction([\"a;\"])");
         check("BEGIN; COMMIT;", "");
         check("BEGIN;\0\na;\0\nCOMMIT;\0\n", "Transaction([\"a;\"])");
-        check(
-            "BEGIN; \u{1b}[31ma; COMMIT;",
-            "| there are colours for a terminal in the text; save it again without them",
-        );
+        check("BEGIN; \u{1b}[31ma; COMMIT;", "| the text has ANSI colour codes; save it again without them");
         check("BEGIN; BEGIN;", "cannot start a transaction within a transaction");
         check("ROLLBACK;", "cannot rollback - no transaction is active");
     }
@@ -188,24 +183,24 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_an_undone_transaction_is_refused() {
+    fn what_follows_an_aborted_transaction_is_refused() {
         let mut script = Script::default();
         let mut run = |text: &str, stage| {
             script.push(text).unwrap();
-            let ready: Vec<_> = std::iter::from_fn(|| script.next()).map(Result::unwrap).collect();
+            let runnable: Vec<_> = std::iter::from_fn(|| script.next()).map(Result::unwrap).collect();
             if let (Some(stage), Some(open)) = (stage, script.transaction()) {
                 open.stage = stage;
             }
-            ready
+            runnable
         };
-        assert_eq!(run("BEGIN;", Some(Stage::Undone)), []);
+        assert_eq!(run("BEGIN;", Some(Stage::Aborted)), []);
         assert_eq!(run("a; SELECT 1; COMMIT; b;", None), {
-            [Ready::Refused, Ready::Refused, Ready::Refused, Ready::Statement("b;".into())]
+            [Runnable::Refused, Runnable::Refused, Runnable::Refused, Runnable::Statement("b;".into())]
         });
-        assert_eq!(run("BEGIN;", Some(Stage::Undone)), []);
-        assert_eq!(run("ROLLBACK; a;", None), [Ready::Statement("a;".into())]);
-        assert_eq!(run("BEGIN;", Some(Stage::Undone)), []);
-        assert_eq!(run("BEGIN; a; COMMIT;", None), [Ready::Transaction(vec!["a;".into()])]);
+        assert_eq!(run("BEGIN;", Some(Stage::Aborted)), []);
+        assert_eq!(run("ROLLBACK; a;", None), [Runnable::Statement("a;".into())]);
+        assert_eq!(run("BEGIN;", Some(Stage::Aborted)), []);
+        assert_eq!(run("BEGIN; a; COMMIT;", None), [Runnable::Transaction(vec!["a;".into()])]);
     }
 
     #[test]
@@ -229,7 +224,7 @@ mod tests {
         let mut script = Script::default();
         let mut got = Vec::new();
         let show =
-            |ready: Result<_, super::Error>| ready.map_or_else(|error| error.to_string(), |it| format!("{it:?}"));
+            |runnable: Result<_, super::Error>| runnable.map_or_else(|error| error.to_string(), |it| format!("{it:?}"));
         for line in text.split_inclusive('\n') {
             script.push(line).unwrap();
             got.extend(std::iter::from_fn(|| script.next()).map(show));

@@ -16,7 +16,7 @@ use super::render::Writer;
 use super::results::{Sink, Spool, Value, Written};
 use super::script::Script;
 use super::settings::Settings;
-use super::source::{Place, Source};
+use super::source::{Position, ScriptSource};
 use rqlite_base::escape::{self, Screen};
 
 /// Size of the output buffer in bytes.
@@ -28,19 +28,18 @@ pub(crate) struct Session {
     pub target: Target,
     /// Where only the next result goes.
     pub(crate) once: Option<Target>,
-    pub(crate) manner: Manner,
+    pub(crate) behaviour: Behaviour,
     interrupts: Arc<Interrupts>,
     pub(crate) script: Script,
-    /// Where the lines come from: each file that `.read` is reading, after standard input unless somebody types there.
-    pub(crate) sources: Vec<Source>,
-    /// What separates the values in files that are imported. `None`: it is recognised.
+    /// The stack of scripts being read: standard input unless it is a terminal, then each file of `.read`.
+    pub(crate) sources: Vec<ScriptSource>,
+    /// The field separator for `.import`. `None`: it is detected.
     pub(crate) separator: Option<u8>,
     /// The statement that has failed, if it isn't the current one.
-    pub(crate) failed_at: Option<Place>,
-    has_failed: bool,
+    pub(crate) failed_at: Option<Position>,
+    pub(crate) has_failed: bool,
     pub(crate) has_exited: bool,
-    /// Whether the user knows that the node converts values.
-    is_told: bool,
+    has_warned_of_conversion: bool,
 }
 
 /// Where results go.
@@ -52,25 +51,25 @@ pub(crate) enum Target {
     Program(String),
 }
 
-/// How the shell behaves, which depends on who uses it.
+/// What differs between an interactive session and a script.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Manner {
-    /// Whether somebody types at a terminal.
+pub(crate) struct Behaviour {
+    /// Whether the user types at a terminal.
     pub is_interactive: bool,
     /// Whether the shell asks before it replaces a database.
-    pub asks: bool,
+    pub confirms: bool,
     /// Whether the first error ends the shell.
     pub stops_at_errors: bool,
 }
 
 impl Session {
-    pub(crate) fn new(client: Client, interrupts: Arc<Interrupts>, manner: Manner) -> Session {
+    pub(crate) fn new(client: Client, interrupts: Arc<Interrupts>, behaviour: Behaviour) -> Session {
         Session {
             client,
             settings: Settings::default(),
             target: Target::Stdout,
             once: None,
-            manner,
+            behaviour,
             interrupts,
             script: Script::default(),
             sources: Vec::new(),
@@ -78,24 +77,29 @@ impl Session {
             failed_at: None,
             has_failed: false,
             has_exited: false,
-            is_told: false,
+            has_warned_of_conversion: false,
         }
     }
 
-    /// Returns the prompt, which names the moment of `.at`. As in psql, a star shows that a transaction is open, and an exclamation mark that it was undone.
+    /// Returns the prompt, which names the recovery point of `.at`. As in psql, `*` marks an open transaction and `!` an
+    /// aborted one.
     pub(crate) fn prompt(&self) -> String {
         let sign = match self.script.stage() {
             None => "",
-            Some(Stage::Undone) => "!",
+            Some(Stage::Aborted) => "!",
             Some(_) => "*",
         };
-        let past = self.settings.past.as_ref().map_or_else(String::new, |past| format!(" at {}", past.label));
-        format!("{}{past}{sign}> ", self.client.host())
+        let recovery_point = self
+            .settings
+            .recovery_point
+            .as_ref()
+            .map_or_else(String::new, |recovery_point| format!(" at {}", recovery_point.label));
+        format!("{}{recovery_point}{sign}> ", self.client.host())
     }
 
     /// Whether the current text was typed at a terminal.
     pub(crate) fn is_typed(&self) -> bool {
-        self.manner.is_interactive && self.sources.is_empty()
+        self.behaviour.is_interactive && self.sources.is_empty()
     }
 
     /// Fails if a transaction is open. `command` writes at once, and couldn't be undone by a `ROLLBACK`.
@@ -104,57 +108,41 @@ impl Session {
         if self.script.stage().is_some() { Err(Error::Usage(why)) } else { Ok(()) }
     }
 
-    /// Fails if queries see an earlier database. `command` is about the present one, and would be a surprise.
-    pub(crate) fn refuse_in_past(&self, command: &str) -> Result<(), Error> {
-        let why = format!("{command} works only in the present; type .at now first");
-        if self.settings.past.is_some() { Err(Error::Usage(why)) } else { Ok(()) }
+    /// Fails during time travel. `command` acts on the current database, which would surprise the user.
+    pub(crate) fn refuse_in_time_travel(&self, command: &str) -> Result<(), Error> {
+        let why = format!("{command} doesn't work during time travel; type .at now first");
+        if self.settings.recovery_point.is_some() { Err(Error::Usage(why)) } else { Ok(()) }
     }
 
-    /// Says that a copy of the database has nothing of the open transaction.
+    /// Warns that a copy of the database lacks the changes of the open transaction.
     pub(crate) fn warn_in_transaction(&self) {
-        if self.script.stage().is_some_and(|stage| stage != Stage::Undone) {
-            eprintln!("This has nothing of the open transaction, which isn't committed yet.");
+        if self.script.stage().is_some_and(|stage| stage != Stage::Aborted) {
+            eprintln!("The copy lacks the changes of the open transaction, which isn't committed yet.");
         }
     }
 
-    /// Forgets the text that waits for the end of its statement.
-    pub(crate) fn drop_statement(&mut self) {
-        self.script.drop_statement();
-    }
-
-    /// Forgets all input that hasn't run, after Ctrl-C or an error of the input.
-    pub(crate) fn drop_input(&mut self) {
-        self.script.drop_statement();
-    }
-
-    /// Whether the shell shall end: the user has said so, or a script has failed.
+    /// Whether the shell has to exit: the user asked for it, or a script failed.
     pub(crate) fn is_over(&self) -> bool {
-        self.has_exited || (self.has_failed && self.manner.stops_at_errors)
+        self.has_exited || (self.has_failed && self.behaviour.stops_at_errors)
     }
 
-    /// Whether anything failed.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.has_failed
-    }
-
-    /// Prints an error.
     pub(crate) fn report(&mut self, error: Error) -> Result<(), Error> {
         self.report_at(None, error)
     }
 
-    pub(crate) fn report_at(&mut self, place: Option<Place>, error: Error) -> Result<(), Error> {
+    pub(crate) fn report_at(&mut self, position: Option<Position>, error: Error) -> Result<(), Error> {
         self.has_failed = true;
         // If there is no node, it isn't the line's fault.
-        let place = place.filter(|_| !matches!(error, Error::Unreachable(_) | Error::NoHost));
-        let place = place.as_ref().map(Place::to_string).unwrap_or_default();
+        let position = position.filter(|_| !error.is_unreachable());
+        let position = position.as_ref().map(Position::to_string).unwrap_or_default();
         // An error may contain names and values from the database.
         let is_terminal = io::stderr().is_terminal();
         let safe = |text: String| if is_terminal { escape::screen(&text).into_owned() } else { text };
         match error {
             Error::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => return Err(Error::Output(error)),
-            Error::Sql(text) | Error::Request(text) => eprintln!("Error: {}", safe(format!("{place}{text}"))),
+            Error::Sql(text) | Error::Request(text) => eprintln!("Error: {}", safe(format!("{position}{text}"))),
             error => {
-                let text = safe(format!("{place}{error}"));
+                let text = safe(format!("{position}{error}"));
                 eprintln!("{} {text}", console::style("ERR!").red().for_stderr());
             }
         }
@@ -175,12 +163,12 @@ impl Session {
         if self.interrupts.is_set() { Err(Error::Interrupted) } else { parsed }
     }
 
-    /// Prints the results of statements. There may be none, if they are no statements of the user.
+    /// Prints results. `statements` is empty if the query is the shell's own.
     pub(crate) fn show(&mut self, spool: &mut Spool, statements: &[String]) -> Result<(), Error> {
         let settings = self.settings.clone();
         let mut measure = Measure::new(&settings);
         self.parse(spool, &mut measure)?;
-        if measure.is_converted() && !std::mem::replace(&mut self.is_told, true) {
+        if measure.is_converted() && !std::mem::replace(&mut self.has_warned_of_conversion, true) {
             eprintln!("Dates and booleans may differ from what is stored: this node can only send them converted.");
         }
         let width = self.screen().map(|(width, _)| width);
@@ -194,14 +182,13 @@ impl Session {
         matches!(target, Target::Stdout).then_some((width.into(), height.into()))
     }
 
-    /// Lets `write` write about that many lines to where results go. If they don't fit on the terminal, the user can
-    /// leaf through them.
+    /// Calls `write` with the current output. If about `lines` lines don't fit on the terminal, they go through the pager.
     pub(crate) fn write(
         &mut self,
         lines: usize,
         write: impl FnOnce(&mut dyn Write) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let is_long = self.manner.is_interactive && self.screen().is_some_and(|(_, height)| lines >= height);
+        let is_long = self.behaviour.is_interactive && self.screen().is_some_and(|(_, height)| lines >= height);
         let mut once = self.once.take();
         let target = once.as_mut().unwrap_or(&mut self.target);
         let program = match target {
@@ -221,7 +208,7 @@ impl Session {
             // Ctrl-C was for the program.
             self.interrupts.clear();
             return match written {
-                // The user has seen enough.
+                // The user has quit the pager.
                 Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
                 written => written,
             };

@@ -86,10 +86,10 @@ fn target(session: &Session, argument: &str) -> Result<Target, Error> {
     }
     if let Some(command) = argument.trim_start().strip_prefix('|') {
         // A script may come from somebody else, who shouldn't run programs here.
-        return match session.sources.is_empty() {
-            true => Ok(Target::Program(command.trim().into())),
-            false => Err(Error::Usage("a script can't start programs; type this, or pipe the output of rqlite".into())),
-        };
+        if !session.sources.is_empty() {
+            return Err(Error::Usage("a script can't start programs; type this, or pipe the output of rqlite".into()));
+        }
+        return Ok(Target::Program(command.trim().into()));
     }
     let name = names::only(argument);
     let file = File::create(&name).map_err(Error::file("open", Path::new(&name)))?;

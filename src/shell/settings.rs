@@ -1,6 +1,6 @@
 //! The settings that can be changed at the prompt: output mode, consistency, timer and so on.
 
-use super::moment::Past;
+use super::recovery_point::RecoveryPoint;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -11,10 +11,10 @@ pub(crate) struct Settings {
     /// Whether tables and CSV begin with the names of the columns.
     pub headers: bool,
     pub mode: Mode,
-    /// What stands for NULL. `None`: what the mode has.
+    /// The text for NULL. `None`: the mode's default.
     pub null: Option<String>,
-    /// The moment that queries see. `None`: the present.
-    pub past: Option<Past>,
+    /// The recovery point that queries see. `None`: the present.
+    pub recovery_point: Option<RecoveryPoint>,
     /// The table's name in the mode `insert`.
     pub table: Option<String>,
     pub timer: bool,
@@ -32,7 +32,7 @@ impl Default for Settings {
             headers: true,
             mode: Mode::default(),
             null: None,
-            past: None,
+            recovery_point: None,
             table: None,
             timer: false,
             widths: Vec::new(),

@@ -1,4 +1,4 @@
-//! Opens the files that people name: compressed ones, pipes, and databases that are in use.
+//! Opens input files, including compressed ones, pipes, and databases that are in use.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek};
@@ -10,8 +10,7 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags};
 use tempfile::NamedTempFile;
 
-use super::error::Error;
-use rqlite_import as intake;
+use super::error::{Cause, Error};
 use rqlite_import::dump::{self, Options};
 use rqlite_import::encoding::{self, Found, Utf8};
 use rqlite_import::packing::{self, Packing};
@@ -20,13 +19,13 @@ use rqlite_storage::db::engine;
 /// The first bytes of a database file.
 const MAGIC: &[u8; 13] = b"SQLite format";
 
-/// How often a file may be compressed, such as a zip archive with a .gz file.
+/// Maximum number of compression layers. A zip archive with a .gz file has two.
 const LAYERS_MAX: usize = 2;
 
-/// SQLite's way to use a file together with other programs. A node's own way locks them out.
+/// SQLite's standard VFS, which shares a file with other processes. The node's VFS locks them out.
 const VFS: &str = "unix";
 
-/// How long an application may write to a database that is copied.
+/// How long the copy waits for an application that is writing to the database.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a file for reading, or the output of a program if the name begins with `|`, as in `sqlite3`. What is compressed, or can be
@@ -55,7 +54,7 @@ pub(crate) fn open(path: &Path) -> Result<File, Error> {
         }
         file.rewind().map_err(Error::file("read", path))?;
         let mut unpacked = temporary()?;
-        packing::unpack(&mut file, packing, &mut unpacked).map_err(in_file(path))?;
+        packing::unpack(&mut file, packing, &mut unpacked).map_err(Error::file_content(path))?;
         file = unpacked;
     }
     file.rewind().map_err(Error::file("read", path))?;
@@ -69,7 +68,7 @@ fn output_of(command: &str) -> Result<File, Error> {
     let status = Command::new("sh").args(["-c", command]).stdin(Stdio::null()).stdout(output).status();
     match status.map_err(Error::Input)? {
         status if status.success() => Ok(file),
-        status => Err(Error::Usage(format!("{command} has failed: {status}"))),
+        status => Err(Error::Program { command: command.into(), status }),
     }
 }
 
@@ -83,7 +82,7 @@ pub(crate) fn open_sql(path: &Path, encoding: Option<&str>) -> Result<BufReader<
         Some(name) => Found::named(name),
         None => encoding::detect(&mut file),
     };
-    let found = found.map_err(in_file(path))?;
+    let found = found.map_err(Error::file_content(path))?;
     if let Some(line) = found.guessed_from {
         let (name, encoding) = (path.display(), found.encoding.name().to_lowercase());
         return Err(Error::Usage(format!(
@@ -92,8 +91,10 @@ pub(crate) fn open_sql(path: &Path, encoding: Option<&str>) -> Result<BufReader<
     }
     file.rewind().map_err(Error::file("read", path))?;
     // A dump of another database begins with DROP TABLE, so nothing of it may run.
-    if let Err(error @ intake::Error::Foreign(_)) = dump::clean(Utf8::new(&file, found), Options::default(), None) {
-        return Err(in_file(path)(error));
+    if let Err(error @ rqlite_import::Error::Foreign(_)) =
+        dump::clean(Utf8::new(&file, found), Options::default(), None)
+    {
+        return Err(Error::file_content(path)(error));
     }
     file.rewind().map_err(Error::file("read", path))?;
     Ok(BufReader::new(Utf8::new(file, found)))
@@ -107,32 +108,29 @@ fn head(file: &mut File, path: &Path) -> Result<Vec<u8>, Error> {
     Ok(head)
 }
 
-/// Whether a file is a database.
 pub(crate) fn is_database(file: &mut File, path: &Path) -> Result<bool, Error> {
     Ok(head(file, path)?.starts_with(MAGIC))
 }
 
-/// Returns a copy of the database at `path`, as it is after its last transaction. An application that has it open may keep the
-/// newest rows in a file beside it, or may just be writing.
+/// Returns a consistent copy of the database at `path`. An application that has it open may keep the newest rows in the
+/// WAL, or may be writing.
 ///
 /// If SQLite can't read the database, the file itself is returned, so that the node says what is wrong with it.
 pub(crate) fn copy_database(path: &Path) -> Result<File, Error> {
-    let copied = copy(path);
-    let error = match copied {
-        Ok(copy) => return Ok(copy),
-        Err(error) => error,
-    };
-    let has_changes = ["-wal", "-journal"].iter().any(|end| {
-        let beside = format!("{}{end}", path.display());
-        fs::metadata(beside).is_ok_and(|file| file.len() > 0)
-    });
-    match has_changes {
-        true => Err(Error::Usage(format!("{} is in use, and can't be copied: {error}", path.display()))),
-        false => File::open(path).map_err(Error::file("open", path)),
+    match copy(path) {
+        Ok(copy) => Ok(copy),
+        Err(source) if pending_changes(path).is_some() => Err(Error::FileInUse { path: path.into(), source }),
+        Err(_) => File::open(path).map_err(Error::file("open", path)),
     }
 }
 
-fn copy(path: &Path) -> Result<File, Box<dyn std::error::Error>> {
+/// Returns the path of the WAL or the rollback journal of the database at `path`, if it has one that isn't empty.
+pub(crate) fn pending_changes(path: &Path) -> Option<String> {
+    let journals = ["-wal", "-journal"].map(|suffix| format!("{}{suffix}", path.display()));
+    journals.into_iter().find(|journal| fs::metadata(journal).is_ok_and(|file| file.len() > 0))
+}
+
+fn copy(path: &Path) -> Result<File, Cause> {
     // SQLite follows symbolic links, but looks for its other files beside the real one.
     let path = path.canonicalize()?;
     engine::initialize(&std::env::temp_dir());
@@ -155,8 +153,17 @@ pub(crate) fn temporary() -> Result<File, Error> {
     tempfile::tempfile().map_err(Error::file("create a temporary file in", &std::env::temp_dir()))
 }
 
-/// Adds the name of the file to an error about its content.
-pub(crate) fn in_file(path: &Path) -> impl Fn(intake::Error) -> Error {
-    let name = path.display().to_string();
-    move |error| Error::Usage(format!("{name}: {error}"))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_keep_their_kind_and_cause() {
+        let file = NamedTempFile::new().unwrap();
+        fs::write(&file, [0x1f, 0x8b, 0]).unwrap();
+        let damaged = open(file.path()).unwrap_err();
+        assert!(matches!(damaged, Error::FileContent { source: rqlite_import::Error::Unusable(_), .. }), "{damaged:?}");
+        let failed = open(Path::new("|exit 3")).unwrap_err();
+        assert!(matches!(failed, Error::Program { status, .. } if status.code() == Some(3)), "{failed:?}");
+    }
 }

@@ -7,92 +7,93 @@ use hyper::StatusCode;
 use super::client::{Request, accepted};
 use super::error::Error;
 use super::explain::{DISALLOWED, explained};
-use super::moment::Past;
 use super::names;
-use super::past;
 use super::query_string::escape;
-use super::ready::Ready;
+use super::recovery_point::RecoveryPoint;
 use super::results::{Names, Sink, Spool, Value, Written};
-use super::script::{is_for_sqlite, is_read};
+use super::runnable::Runnable;
+use super::script::{affects_cluster, is_read};
 use super::session::Session;
 use super::settings::{Consistency, Settings, shows_bytes};
+use super::time_travel;
 use super::transaction;
 use rqlite_base::sql::{Class, Verb, classify, literal, words};
 use rqlite_import::foreign_keys::switched_to;
 
 /// Sends statements, and shows their results.
-pub(crate) async fn run(session: &mut Session, ready: Ready) -> Result<(), Error> {
-    let (mut statements, is_transaction) = match ready {
-        Ready::Statement(statement) => {
-            if !session.sources.is_empty() && !is_for_sqlite(&statement)? {
+pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(), Error> {
+    let (mut statements, is_transaction) = match runnable {
+        Runnable::Statement(statement) => {
+            if !session.sources.is_empty() && !affects_cluster(&statement)? {
                 return Ok(());
             }
-            refuse_counters(&statement)?;
+            refuse_last_insert_rowid(&statement)?;
             (vec![statement], false)
         }
-        Ready::Forgotten(count) => {
+        Runnable::Discarded(count) => {
             eprintln!("The node has not seen what came before ROLLBACK (statements: {count}).");
             return Ok(());
         }
-        Ready::Read(statement, waiting) => {
-            if transaction::reach(session).await? {
-                return transaction::step(session, &statement).await;
+        Runnable::Read(statement, buffered) => {
+            if transaction::open_on_node(session).await? {
+                return transaction::run_and_show(session, &statement).await;
             }
-            if waiting > 0 {
+            if buffered > 0 {
                 eprintln!("This doesn't show the changes of the transaction: they happen at COMMIT.");
             }
             (vec![statement], false)
         }
-        Ready::Transaction(statements) => {
-            let statements = for_sqlite(session, statements)?;
+        Runnable::Transaction(statements) => {
+            let statements = without_no_ops(session, statements)?;
             if statements.is_empty() {
                 return Ok(());
             }
             (statements, true)
         }
-        Ready::Steps => return transaction::steps(session).await,
-        Ready::Commit => return transaction::commit(session).await,
-        Ready::Rollback => {
+        Runnable::Flush => return transaction::flush(session).await,
+        Runnable::Commit => return transaction::commit(session).await,
+        Runnable::Rollback => {
             transaction::roll_back(session).await;
             return Ok(());
         }
-        // A script has had the error that has undone its transaction.
-        Ready::Refused if !session.is_typed() => return Ok(()),
-        Ready::Refused => {
+        // A script has already got the error that aborted its transaction.
+        Runnable::Refused if !session.is_typed() => return Ok(()),
+        Runnable::Refused => {
             let why = match session.script.stage() {
-                Some(_) => "the transaction was undone, so this didn't run; type ROLLBACK, and begin again",
-                None => "there is nothing to commit: the transaction was undone; run it again",
+                Some(_) => "the transaction was rolled back, so this didn't run; type ROLLBACK, and begin again",
+                None => "there is nothing to commit: the transaction was rolled back; run it again",
             };
             return Err(Error::Usage(why.into()));
         }
     };
-    if session.settings.past.is_some() {
+    if session.settings.recovery_point.is_some() {
         if is_transaction {
-            return Err(past::refused());
+            return Err(time_travel::refused());
         }
         let parameters = parameters(&session.settings, None).join("&");
-        return past::run(session, statements.swap_remove(0), &parameters).await;
+        return time_travel::run(session, statements.swap_remove(0), &parameters).await;
     }
     if !session.sources.is_empty() && statements.iter().any(|statement| switched_to(statement) == Some(false)) {
         note_foreign_keys(session).await?;
     }
     let endpoint = if session.settings.force_writes { "db/execute" } else { "db/request" };
-    let mut query = parameters(&session.settings, None);
+    let mut query_string = parameters(&session.settings, None);
     if is_transaction {
-        query.push("transaction=".into());
+        query_string.push("transaction=".into());
     }
-    let path = format!("{endpoint}?{}", query.join("&"));
+    let path = format!("{endpoint}?{}", query_string.join("&"));
     let body = serde_json::to_string(&statements).expect("a list of strings can be written as JSON");
-    let mut answer = session.client.send(Request::post(path).body(body.clone())).await?;
-    if answer.status == StatusCode::UNAUTHORIZED && !is_transaction && is_read(&statements[0]) {
+    let mut response = session.client.send(Request::post(path).body(body.clone())).await?;
+    if response.status == StatusCode::UNAUTHORIZED && !is_transaction && is_read(&statements[0]) {
         // This user may only read.
-        answer = session.client.send(Request::post(format!("db/query?{}", query.join("&"))).body(body)).await?;
+        response =
+            session.client.send(Request::post(format!("db/query?{}", query_string.join("&"))).body(body)).await?;
     }
-    let mut spool = Spool::take(accepted(answer).await?).await?;
+    let mut spool = Spool::take(accepted(response).await?).await?;
     session.show(&mut spool, &statements).map_err(|error| match error {
         Error::Sql(text) if is_transaction => {
             let mut before = Count(0);
-            // It ends at the same error.
+            // This pass stops at the same error.
             let _ = spool.parse(&mut before);
             let text = format!("{text} in statement {}", before.0 + 1);
             Error::Sql(explained(text, &statements) + "; nothing of the transaction was written")
@@ -108,19 +109,19 @@ pub(crate) async fn run(session: &mut Session, ready: Ready) -> Result<(), Error
 }
 
 /// Leaves out the statements of a script that have no effect on a cluster.
-pub(crate) fn for_sqlite(session: &Session, mut statements: Vec<String>) -> Result<Vec<String>, Error> {
+fn without_no_ops(session: &Session, mut statements: Vec<String>) -> Result<Vec<String>, Error> {
     if !session.sources.is_empty() {
-        let are_needed = statements.iter().map(|statement| is_for_sqlite(statement));
+        let are_needed = statements.iter().map(|statement| affects_cluster(statement));
         let mut are_needed = are_needed.collect::<Result<Vec<_>, _>>()?.into_iter();
         statements.retain(|_| are_needed.next() == Some(true));
     }
     Ok(statements)
 }
 
-/// Fails if a statement asks what the one before has done: to the node, each statement is a request of its own. The
-/// value would be 0, and a script would go on with it.
-fn refuse_counters(statement: &str) -> Result<(), Error> {
-    // A trigger asks when it runs.
+/// Fails if a statement calls `last_insert_rowid()` outside of a transaction. Each statement is a request of its own, so
+/// the value would be 0, and a script would continue with it.
+fn refuse_last_insert_rowid(statement: &str) -> Result<(), Error> {
+    // A trigger calls the function when it fires, not now.
     if matches!(classify(statement), Class::Write(Verb::Create, _)) {
         return Ok(());
     }
@@ -140,14 +141,14 @@ fn refuse_counters(statement: &str) -> Result<(), Error> {
 /// it holds for the whole cluster, so [`end_source`] switches them on again.
 async fn note_foreign_keys(session: &mut Session) -> Result<(), Error> {
     let (settings, mut state) = (session.settings.clone(), Names::default());
-    ask(session, &settings, "PRAGMA foreign_keys").await?.parse(&mut state)?;
+    query(session, &settings, "PRAGMA foreign_keys").await?.parse(&mut state)?;
     if let Some(source) = session.sources.last_mut() {
         source.had_foreign_keys |= state.0 == ["1"];
     }
     Ok(())
 }
 
-/// Ends the text that was read last.
+/// Ends the innermost script.
 pub(crate) async fn end_source(session: &mut Session) -> Result<(), Error> {
     if session.sources.pop().is_some_and(|source| source.had_foreign_keys) {
         let body = r#"["PRAGMA foreign_keys=ON"]"#;
@@ -161,10 +162,6 @@ pub(crate) async fn end_source(session: &mut Session) -> Result<(), Error> {
 struct Count(usize);
 
 impl Sink for Count {
-    fn row(&mut self, _row: &[Value]) -> io::Result<()> {
-        Ok(())
-    }
-
     fn end(&mut self, _seconds: Option<f64>) -> io::Result<()> {
         self.0 += 1;
         Ok(())
@@ -180,7 +177,7 @@ pub(crate) async fn tables(session: &mut Session, argument: Option<&str>) -> Res
     let settings = session.settings.clone();
     let like = argument.map_or(String::new(), |pattern| format!(" AND name LIKE {}", literal(&names::only(pattern))));
     let sql = format!("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view'){like} ORDER BY name");
-    let mut spool = ask(session, &settings, &sql).await?;
+    let mut spool = query(session, &settings, &sql).await?;
     session.show(&mut spool, &[])
 }
 
@@ -200,7 +197,7 @@ fn of_table(argument: Option<&str>) -> String {
 async fn definitions(session: &mut Session, which: &str) -> Result<(), Error> {
     let sql = format!("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL AND {which} ORDER BY rowid");
     let settings = session.settings.clone();
-    let mut spool = ask(session, &settings, &sql).await?;
+    let mut spool = query(session, &settings, &sql).await?;
     let mut lines = Definitions { out: &mut io::sink(), lines: 0 };
     spool.parse(&mut lines)?;
     let lines = lines.lines;
@@ -222,27 +219,31 @@ impl Sink for Definitions<'_> {
 }
 
 /// Sends a query, which belongs to the open transaction if there is one.
-pub(crate) async fn ask(session: &mut Session, settings: &Settings, sql: &str) -> Result<Spool, Error> {
+pub(crate) async fn query(session: &mut Session, settings: &Settings, sql: &str) -> Result<Spool, Error> {
     match transaction::query(session, settings, sql).await? {
         Some(results) => Ok(results),
-        None => ask_outside(session, settings, sql).await,
+        None => query_outside_transaction(session, settings, sql).await,
     }
 }
 
 /// Sends a query that doesn't see the open transaction.
-pub(crate) async fn ask_outside(session: &mut Session, settings: &Settings, sql: &str) -> Result<Spool, Error> {
-    let query = parameters(settings, Some(sql)).join("&");
-    let request = || Request::get(format!("db/query?{query}"));
-    let answer = match settings.past {
-        Some(_) => past::send(session, request).await?,
+pub(crate) async fn query_outside_transaction(
+    session: &mut Session,
+    settings: &Settings,
+    sql: &str,
+) -> Result<Spool, Error> {
+    let query_string = parameters(settings, Some(sql)).join("&");
+    let request = || Request::get(format!("db/query?{query_string}"));
+    let response = match settings.recovery_point {
+        Some(_) => time_travel::send(session, request).await?,
         None => session.client.send(request()).await?,
     };
-    Spool::take(accepted(answer).await?).await
+    Spool::take(accepted(response).await?).await
 }
 
 /// Returns the parameters for the settings, sorted by name. `weak` is the server's default, so it is left out.
 fn parameters(settings: &Settings, sql: Option<&str>) -> Vec<String> {
-    let mut parameters: Vec<String> = settings.past.iter().map(Past::parameter).collect();
+    let mut parameters: Vec<String> = settings.recovery_point.iter().map(RecoveryPoint::parameter).collect();
     if shows_bytes(settings) {
         parameters.push("blob_array=".to_string());
     }

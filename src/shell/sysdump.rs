@@ -31,11 +31,11 @@ pub(crate) async fn sysdump(session: &mut Session, argument: Option<&str>) -> Re
 async fn dump_node(session: &mut Session, address: &str, file: &mut TargetFile) -> Result<(), Error> {
     let host = address.split_once("://").map_or(address, |(_, host)| host).trim_end_matches('/');
     for path in PATHS {
-        let answer = session.client.send_to(host, Request::get(path)).await?;
+        let response = session.client.send_to(host, &Request::get(path)).await?;
         let rule = "=========================================";
-        let status = answer.status;
+        let status = response.status;
         let head = format!("\n{rule}\nURL: {address}/{path}\nStatus: {}\n\n", status_line(status));
-        let body = answer.collect().await?;
+        let body = response.collect().await?;
         file.append(head.as_bytes())?;
         if status.is_success() {
             file.append(&body)?;

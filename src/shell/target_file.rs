@@ -30,18 +30,6 @@ enum Kind {
     },
 }
 
-/// Fails if SQLite keeps changes of the database `path` in a file beside it. `why` says what that would do.
-pub(crate) fn refuse_unfinished(path: &Path, why: &str) -> Result<(), Error> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
-    for end in ["-wal", "-journal"] {
-        let beside = format!("{}{end}", path.display());
-        if std::fs::metadata(&beside).is_ok_and(|file| file.len() > 0) {
-            return Err(Error::Usage(format!("{beside} {why}")));
-        }
-    }
-    Ok(())
-}
-
 pub(crate) fn is_standard_output(path: &Path) -> bool {
     path == Path::new("-") || path == Path::new("/dev/stdout")
 }
@@ -49,14 +37,7 @@ pub(crate) fn is_standard_output(path: &Path) -> bool {
 impl TargetFile {
     /// Errors: the same as if the target itself were opened.
     pub(crate) fn create(path: &Path) -> Result<TargetFile, Error> {
-        let opened = match is_standard_output(path) {
-            // A second handle for the same file would write over what is there.
-            true => io::stdout().as_fd().try_clone_to_owned().map(|out| match io::stdout().is_terminal() {
-                true => Kind::Terminal(Screen::new(out.into())),
-                false => Kind::Direct(out.into()),
-            }),
-            false => open(path),
-        };
+        let opened = if is_standard_output(path) { standard_output() } else { open(path) };
         let kind = opened.map_err(Error::file("open", path))?;
         Ok(TargetFile { path: path.to_path_buf(), kind })
     }
@@ -65,8 +46,8 @@ impl TargetFile {
         self.write_all(bytes).map_err(Error::file("write", &self.path))
     }
 
-    /// Returns where the content is so far. `None`: the target isn't a regular file.
-    pub(crate) fn so_far(&self) -> Option<&Path> {
+    /// Returns the path of the temporary file. `None`: the target isn't a regular file.
+    pub(crate) fn temporary_path(&self) -> Option<&Path> {
         match &self.kind {
             Kind::Direct(_) | Kind::Terminal(_) => None,
             Kind::Renamed { file, .. } => Some(file.path()),
@@ -98,6 +79,12 @@ impl Write for TargetFile {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+fn standard_output() -> io::Result<Kind> {
+    // Opening the same file again would overwrite what is there.
+    let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    Ok(if out.is_terminal() { Kind::Terminal(Screen::new(out)) } else { Kind::Direct(out) })
 }
 
 fn open(path: &Path) -> io::Result<Kind> {

@@ -1,4 +1,4 @@
-//! Sends a file to the node, and reads the answer to a load.
+//! Sends a file to the node, and reads the response to a load.
 
 use std::fs::File;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 
 use hyper::StatusCode;
 
-use super::client::{Answer, Content, Pause, Request, ResponseTimeout, status_line};
+use super::client::{Pause, Request, RequestBody, Response, ResponseTimeout, status_line};
 use super::error::Error;
 use super::progress::Progress;
 use super::results::Writes;
@@ -15,34 +15,33 @@ use super::session::Session;
 use super::source_file;
 
 /// A file to send.
-pub(crate) struct Source {
+pub(crate) struct Upload {
     file: File,
     pub(crate) length: u64,
     pub(crate) is_database: bool,
 }
 
-impl Source {
+impl Upload {
     /// Opens a file, or a copy if it is compressed or a database.
-    pub(crate) async fn open(path: &Path) -> Result<Source, Error> {
+    pub(crate) async fn open(path: &Path) -> Result<Upload, Error> {
         let path = path.to_path_buf();
         let open = move || {
             let mut file = source_file::open(&path)?;
             let is_database = source_file::is_database(&mut file, &path)?;
-            // A database in a compressed file is in nobody's use.
+            // Only an uncompressed database can be in use by another process.
             if is_database
                 && source_file::is_database(&mut File::open(&path).map_err(Error::file("open", &path))?, &path)?
             {
                 file = source_file::copy_database(&path)?;
             }
-            Source::new(file, is_database)
+            Upload::new(file, is_database)
         };
         tokio::task::spawn_blocking(open).await.map_err(std::io::Error::other)?
     }
 
-    /// Returns a source with the whole content of `file`.
-    pub(crate) fn new(file: File, is_database: bool) -> Result<Source, Error> {
+    pub(crate) fn new(file: File, is_database: bool) -> Result<Upload, Error> {
         let length = file.metadata().map_err(Error::Input)?.len();
-        Ok(Source { file, length, is_database })
+        Ok(Upload { file, length, is_database })
     }
 
     pub(crate) async fn send(
@@ -50,37 +49,37 @@ impl Source {
         session: &mut Session,
         path: &str,
         content_type: Option<&'static str>,
-    ) -> Result<Answer, Error> {
+    ) -> Result<Response, Error> {
         let sent = Arc::new(AtomicU64::new(0));
-        let content = Content::File {
+        let body = RequestBody::File {
             file: Arc::new(self.file),
             length: self.length,
             position: 0,
             sent: sent.clone(),
             pause: Pause::default(),
         };
-        let request = Request { content_type, content, patience: ResponseTimeout::Unlimited, ..Request::post(path) };
+        let request = Request { content_type, body, timeout: ResponseTimeout::Unlimited, ..Request::post(path) };
         let progress = Progress::new(Some(self.length));
         progress.during(&sent, session.client.send(request)).await
     }
 }
 
 /// Returns the results of a load, or the node's reason for refusing it.
-pub(crate) async fn loaded(answer: Answer) -> Result<Writes, Error> {
-    match answer.status {
-        StatusCode::OK => Writes::take(answer).await,
+pub(crate) async fn loaded(response: Response) -> Result<Writes, Error> {
+    match response.status {
+        StatusCode::OK => response.json().await,
         StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
         status => {
-            let text = answer.error_text().await;
+            let text = response.error_text().await;
             let bare = || format!("server responded with: {}", status_line(status));
             // The parameter of the API is an option here.
             let text = text.replace("add ?encoding=", "use --encoding ");
-            Err(Error::Answer(if text.is_empty() { bare() } else { text }))
+            Err(Error::Response(if text.is_empty() { bare() } else { text }))
         }
     }
 }
 
-/// Shows what the node has to say about a file, such as which indexes it has rebuilt.
+/// Prints the node's warnings about a file, such as which indexes it has rebuilt.
 pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
         eprintln!("Warning: {}", rqlite_base::escape::line(warning));

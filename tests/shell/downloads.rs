@@ -11,7 +11,7 @@ const CHINOOK: &[u8] = include_bytes!("../../fixtures/sqlite/chinook/chinook.sql
 const PAGE: &[u8] = b"<!DOCTYPE html><title>Please sign in</title>";
 
 #[test]
-fn what_is_no_whole_backup_replaces_nothing() {
+fn an_incomplete_backup_replaces_nothing() {
     let half = &CHINOOK[..1 << 19];
     let dump = b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nINSERT INTO t VALUES('a');\nCOMMIT;\n";
     let cut_dump = b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nINSERT INTO t VALUES('a;\nCOMMIT;\n";

@@ -5,14 +5,17 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc;
 
-use crate::process::{self, Node, finish, shell};
+use crate::process::{self, Node, Ran, finish, run_exact, shell};
 use crate::stub::{Reply, Stub, held};
+
+/// Runs commands, and continues after errors.
+fn run_all(node: &Node, directory: &Path, commands: &[&str], input: &str) -> Ran {
+    run_exact(directory, node.address, &[&["--keep-going"], commands].concat(), input)
+}
 
 /// Runs commands, and returns them with what they print.
 fn shown(node: &Node, directory: &Path, commands: &[&str]) -> String {
-    let port = node.address.port().to_string();
-    let arguments = [&["-p", &port, "--keep-going"], commands].concat();
-    let ran = finish(shell(directory, &arguments).spawn().unwrap(), "");
+    let ran = run_all(node, directory, commands, "");
     format!("── {}\n── {}\n{}{}\n", commands.join("\n── "), ran.code, ran.stdout, ran.stderr)
 }
 
@@ -89,11 +92,7 @@ fn imports_and_exports() {
 fn long_imports() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();
-    let port = node.address.port().to_string();
-    let run = |commands: &[&str]| {
-        let arguments = [&["-p", &port], commands].concat();
-        finish(shell(directory.path(), &arguments).spawn().unwrap(), "")
-    };
+    let run = |commands: &[&str]| run_exact(directory.path(), node.address, commands, "");
     for (table, rows, length) in [("short", 5000, 10), ("long", 1000, 20_000)] {
         let lines: String = (1..=rows).map(|row| format!("{row},{}'\n", "x".repeat(length))).collect();
         fs::write(directory.path().join("rows.csv"), format!("id,text\n{lines}")).unwrap();
@@ -117,11 +116,9 @@ fn long_imports() {
 fn a_backup_is_verified_before_it_replaces_another() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();
-    let port = node.address.port().to_string();
     let commands =
         ["CREATE TABLE t(a)", ".backup --verify good.sqlite", ".backup --verify", ".backup --verify /dev/null"];
-    let arguments = [&["-p", &port, "--keep-going"], &commands[..]].concat();
-    let ran = finish(shell(directory.path(), &arguments).spawn().unwrap(), "");
+    let ran = run_all(&node, directory.path(), &commands, "");
     insta::assert_snapshot!(format!("{}{}", ran.stdout, ran.stderr), @r"
     0 row affected
     backup file written successfully
@@ -133,8 +130,7 @@ fn a_backup_is_verified_before_it_replaces_another() {
 
     let damaged = Stub::start(|_| Reply::ok(format!("SQLite format 3\0{}", "x".repeat(5000))));
     fs::write(directory.path().join("old"), "old").unwrap();
-    let port = damaged.address.port().to_string();
-    let ran = finish(shell(directory.path(), &["-p", &port, ".backup --verify old"]).spawn().unwrap(), "");
+    let ran = run_exact(directory.path(), damaged.address, &[".backup --verify old"], "");
     insta::assert_snapshot!(ran.stderr, @"ERR! the backup is damaged: page size 30840 is not a power of two");
     assert_eq!(fs::read_to_string(directory.path().join("old")).unwrap(), "old");
 }
@@ -164,7 +160,6 @@ fn tables_with_any_name() {
 fn exported_sql_restores_every_value() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();
-    let port = node.address.port().to_string();
     let commands = [
         "CREATE TABLE v(x)",
         "INSERT INTO v VALUES(2.0), (1e999), (0.1), (9007199254740993), (NULL), (x'00ff'), (''), ('it''s é'), (char(13, 10)),
@@ -177,7 +172,7 @@ fn exported_sql_restores_every_value() {
         "SELECT count(*) FROM v",
         "SELECT count(*) FROM v JOIN copy ON v.rowid = copy.rowid WHERE typeof(v.x) = typeof(copy.x) AND v.x IS copy.x",
     ];
-    let ran = finish(shell(directory.path(), &[&["-p", &port], &commands[..]].concat()).spawn().unwrap(), "");
+    let ran = run_exact(directory.path(), node.address, &commands, "");
     assert_eq!((ran.code, ran.stderr.as_str()), (0, ""));
     assert!(ran.stdout.ends_with("count(*)\n12\ncount(*)\n12\n"), "{}", ran.stdout);
 }
@@ -207,7 +202,7 @@ fn an_interrupted_import_says_what_is_known() {
     drop(release);
 }
 
-/// What SQLite keeps beside a database belongs to it in a restore, and would damage a backup.
+/// A database's WAL belongs to it in a restore, and would damage a backup.
 #[test]
 fn databases_with_unfinished_changes() {
     let node = Node::start();
@@ -215,10 +210,8 @@ fn databases_with_unfinished_changes() {
     let path = directory.path();
     let database = rusqlite::Connection::open(path.join("used.db")).unwrap();
     database.execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE used(a); INSERT INTO used VALUES(1)").unwrap();
-    let port = node.address.port().to_string();
     let run = |commands: &[&str]| {
-        let arguments = [&["-p", &port, "--keep-going"], commands].concat();
-        let ran = finish(shell(path, &arguments).spawn().unwrap(), "");
+        let ran = run_all(&node, path, commands, "");
         format!("{}{}", ran.stdout, ran.stderr).replace(&format!("{}/", path.canonicalize().unwrap().display()), "")
     };
     insta::assert_snapshot!(run(&[
@@ -260,11 +253,9 @@ fn scripts_for_sqlite3() {
     write("virtual.sql", b"PRAGMA writable_schema=ON;\n");
     write("versions.csv", b"version,empty\n1.9,\n1.10,\n1.1,\n");
     write("large.json", b"[{\"n\": 12345678901234567890}]");
-    let port = node.address.port().to_string();
     let mut transcript = String::new();
     let mut run = |commands: &[&str], input: &str| {
-        let arguments = [&["-p", &port, "--keep-going"], commands].concat();
-        let ran = finish(shell(directory.path(), &arguments).spawn().unwrap(), input);
+        let ran = run_all(&node, directory.path(), commands, input);
         let shown = [&[input], commands].concat().join("\n── ");
         transcript += &format!("── {shown}\n── {}\n{}{}\n", ran.code, ran.stdout, ran.stderr);
     };
@@ -293,10 +284,8 @@ fn scripts_of_other_programs() {
         "recovered.sql",
         b".dbconfig defensive off\n.bail on\nBEGIN;\nCREATE TABLE found(a);\0\nINSERT INTO found VALUES(1);\0\nEND;\n",
     );
-    let port = node.address.port().to_string();
     let run = |commands: &[&str]| {
-        let arguments = [&["-p", &port, "--keep-going", ".mode csv", ".headers off"], commands].concat();
-        let ran = finish(shell(directory.path(), &arguments).spawn().unwrap(), "");
+        let ran = run_all(&node, directory.path(), &[&[".mode csv", ".headers off"], commands].concat(), "");
         ran.stdout + &ran.stderr
     };
     run(&["CREATE TABLE posts(a)", "INSERT INTO posts VALUES(7)"]);

@@ -4,11 +4,11 @@
 mod downloads;
 mod import_and_export;
 mod output;
-mod past;
 mod picture;
 mod process;
 mod stub;
 mod terminal;
+mod time_travel;
 mod transactions;
 
 use std::fs;
@@ -19,7 +19,7 @@ use std::sync::mpsc;
 
 use harness::node::free_address;
 
-use process::{Node, Ran, finish, run, shell};
+use process::{Node, Ran, finish, run, run_exact, shell};
 use stub::{Reply, Stub, held};
 
 #[test]
@@ -124,12 +124,10 @@ fn scripts() {
     .unwrap();
     fs::write(directory.path().join("itself.sql"), ".read itself.sql").unwrap();
     fs::write(directory.path().join("wrong.sql"), "SELECT 1; -- the next one\nSELECT\n  nothing;").unwrap();
-    let port = node.address.port().to_string();
     let mut transcript = String::new();
     let mut pipe = |arguments: &[&str], input: &str| {
-        let arguments = [&["-p", &port], arguments].concat();
-        let ran = finish(shell(directory.path(), &arguments).spawn().unwrap(), input);
-        let arguments: String = arguments[2..].iter().map(|argument| format!(" '{argument}'")).collect();
+        let ran = run_exact(directory.path(), node.address, arguments, input);
+        let arguments: String = arguments.iter().map(|argument| format!(" '{argument}'")).collect();
         transcript += &format!("── rqlite{arguments}\n{input}\n── {}\n{}{}\n", ran.code, ran.stdout, ran.stderr);
     };
     pipe(
@@ -356,30 +354,27 @@ fn another_host_takes_over() {
     let (directory, dead) = (tempfile::tempdir().unwrap(), free_address().parse::<SocketAddr>().unwrap());
     let (stub_address, dead_address) = (stub.address.to_string(), dead.to_string());
     let hide = |text: &str| text.replace(&stub_address, "LIVE").replace(&dead_address, "DEAD");
-    let child = shell(directory.path(), &["-p", &dead.port().to_string(), "-a", &stub_address]).spawn().unwrap();
-    let ran = finish(child, "SELECT 2");
+    let ran = run_exact(directory.path(), dead, &["-a", &stub_address], "SELECT 2");
     assert_eq!(ran.stdout, "+---+\n| 2 |\n+---+\n| 2 |\n+---+\n");
     let (date, log) = (&ran.stderr[..28], hide(&ran.stderr[29..]));
     assert!(date.starts_with("[client] 20"), "{date}");
     assert_eq!(log, "host 'DEAD' is unavailable, retrying with the next available host\n");
     assert_eq!(ran.code, 0);
 
-    let child = shell(directory.path(), &["-p", &dead.port().to_string()]).spawn().unwrap();
-    let ran = finish(child, "SELECT 2");
+    let ran = run_exact(directory.path(), dead, &[], "SELECT 2");
     assert_eq!(hide(&ran.stderr), "ERR! Unable to connect to rqlited at http://DEAD - is it running?\n");
     assert_eq!(ran.code, 1);
-    let child = shell(directory.path(), &["-p", &dead.port().to_string(), "-a", &dead_address]).spawn().unwrap();
-    let ran = finish(child, "SELECT 2");
+    let ran = run_exact(directory.path(), dead, &["-a", &dead_address], "SELECT 2");
     assert_eq!(ran.code, 1);
     assert!(ran.stderr.ends_with("ERR! no host available to perform the request\n"), "{}", ran.stderr);
 }
 
-/// Whoever sends a write again should know that the first one may still happen.
+/// A user who retries a write has to know that the first attempt may still complete.
 #[test]
 fn a_write_without_an_answer() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (directory, port) = (tempfile::tempdir().unwrap(), silent.local_addr().unwrap().port().to_string());
-    let ran = finish(shell(directory.path(), &["-p", &port, "-t", "100ms", "DELETE FROM t"]).spawn().unwrap(), "");
+    let directory = tempfile::tempdir().unwrap();
+    let ran = run_exact(directory.path(), silent.local_addr().unwrap(), &["-t", "100ms", "DELETE FROM t"], "");
     assert_eq!(
         ran.stderr,
         "ERR! no answer within 100ms (-t sets the limit); if this was a write, it may still happen\n"

@@ -1,15 +1,8 @@
 //! What people who know sqlite3 and psql type, and what they expect to see.
 
-use std::fs;
-use std::path::Path;
-
-use crate::process::{Node, Ran, finish, shell};
+use crate::process::{Node, run_exact};
 use crate::stub::{Reply, Stub};
-
-fn run(port: u16, directory: &Path, commands: &[&str], input: &str) -> Ran {
-    let port = port.to_string();
-    finish(shell(directory, &[&["-p", &port], commands].concat()).spawn().unwrap(), input)
-}
+use std::fs;
 
 #[test]
 fn values_are_shown_as_they_are_stored() {
@@ -28,7 +21,7 @@ fn values_are_shown_as_they_are_stored() {
         ".mode quote",
         "SELECT 2.0, 2, 1e999, x'00ff'",
     ];
-    let ran = run(node.address.port(), directory.path(), &commands, "");
+    let ran = run_exact(directory.path(), node.address, &commands, "");
     assert_eq!((ran.code, ran.stderr.as_str()), (0, ""));
     insta::assert_snapshot!(ran.stdout, @r#"
     0 row affected
@@ -49,14 +42,14 @@ fn values_are_shown_as_they_are_stored() {
     "#);
 }
 
-/// Older nodes, and rqlite, ignore the wish for stored values.
+/// Older nodes, and rqlite, ignore the parameter `stored`.
 #[test]
 fn converted_values_are_named() {
     let stub = Stub::start(|_| {
         Reply::ok(r#"{"results":[{"columns":["d"],"types":["date"],"values":[["1970-01-01T00:32:07Z"]]}]}"#)
     });
     let directory = tempfile::tempdir().unwrap();
-    let ran = run(stub.address.port(), directory.path(), &["SELECT d FROM film", "SELECT d FROM film"], "");
+    let ran = run_exact(directory.path(), stub.address, &["SELECT d FROM film", "SELECT d FROM film"], "");
     let why = "Dates and booleans may differ from what is stored: this node can only send them converted.\n";
     assert_eq!((ran.code, ran.stderr.as_str()), (0, why));
 }
@@ -78,7 +71,7 @@ fn results_go_where_people_send_them() {
         ".backup main copy.db",
         ".dump",
     ];
-    let ran = run(node.address.port(), path, &commands, "");
+    let ran = run_exact(path, node.address, &commands, "");
     assert_eq!((ran.code, ran.stderr.as_str()), (0, ""));
     insta::assert_snapshot!(ran.stdout, @r"
     a text
@@ -94,7 +87,7 @@ fn results_go_where_people_send_them() {
     assert_eq!(fs::read_to_string(path.join("once.csv")).unwrap(), "a\n1\n");
     assert!(path.join("copy.db").exists());
 
-    let ran = run(node.address.port(), path, &[], ".once |touch started\nSELECT 1;\n");
+    let ran = run_exact(path, node.address, &[], ".once |touch started\nSELECT 1;\n");
     assert!(ran.stderr.contains("a script can't start programs"), "{}", ran.stderr);
     assert!(!path.join("started").exists());
 }

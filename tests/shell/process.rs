@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use harness::cluster::wait_until_formed;
 use harness::programs;
 
+/// The exit code and the output of a shell.
 pub struct Ran {
     pub code: i32,
     pub stdout: String,
@@ -53,6 +54,13 @@ pub fn run(directory: &Path, address: SocketAddr, arguments: &[&str], lines: &st
     Ran { code, stdout: stdout.replace(&format!(":{port}"), ":PORT"), stderr: String::new() }
 }
 
+/// Runs a shell that is connected to `address`, with `input` as its standard input.
+pub fn run_exact(directory: &Path, address: SocketAddr, arguments: &[&str], input: &str) -> Ran {
+    let port = address.port().to_string();
+    finish(shell(directory, &[&["-p", &port], arguments].concat()).spawn().unwrap(), input)
+}
+
+/// Writes `input` to a shell, and waits until it exits.
 pub fn finish(mut child: Child, input: &str) -> Ran {
     // This fails if the shell ends before it has read everything.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());

@@ -1,4 +1,4 @@
-//! A server that gives prepared answers: those that `rqlited` can't give yet, and those that it never gives.
+//! A server with prepared responses, for cases that `rqlited` can't produce.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -13,7 +13,7 @@ use crate::process::{Node, run, shell};
 use crate::stub::{Reply, Stub, held};
 
 /// Milliseconds that the shell may take to answer, also on a busy machine.
-const PATIENCE: u64 = 60_000;
+const TIMEOUT_MS: u64 = 60_000;
 
 struct Terminal {
     session: PtySession,
@@ -36,7 +36,7 @@ impl Terminal {
         command.env_remove("RQLITE_HOST").env_remove("RQLITE_HISTFILESIZE").env_remove("NO_COLOR");
         // The terminal is inherited.
         command.stdin(Stdio::inherit()).stdout(Stdio::inherit()).stderr(Stdio::inherit());
-        let session = spawn_command(command, Some(PATIENCE)).unwrap();
+        let session = spawn_command(command, Some(TIMEOUT_MS)).unwrap();
         let mut terminal = Terminal { session, rows, columns, output: Vec::new(), port };
         terminal.shows_prompt();
         terminal
@@ -131,7 +131,7 @@ fn errors_in_a_transaction() {
     )
     .unwrap();
     let mut terminal = Terminal::start(directory.path(), node.address, (24, 80), &[]);
-    let (open, undone) = (format!("{}*> ", terminal.port), format!("{}!> ", terminal.port));
+    let (open, aborted) = (format!("{}*> ", terminal.port), format!("{}!> ", terminal.port));
     terminal.runs("CREATE TABLE t(a UNIQUE);");
     terminal.types("BEGIN IMMEDIATE;", &open);
     terminal.types("INSERT INTO t VALUES(1); INSERT INTO t VALUES(1); INSERT INTO t VALUES(2);", "1 row affected");
@@ -141,7 +141,7 @@ fn errors_in_a_transaction() {
     terminal.shows(&open);
     terminal.types("SELECT 'sum', sum(a) FROM t;", " 8 ");
     terminal.types("INSERT OR ROLLBACK INTO t VALUES(1);", "nothing of the transaction was written");
-    terminal.shows(&undone);
+    terminal.shows(&aborted);
     terminal.types("INSERT INTO t VALUES(9);", "type ROLLBACK, and begin again");
     terminal.types("COMMIT;", "nothing to commit");
     terminal.shows_prompt();
@@ -280,25 +280,25 @@ fn the_picture_in_the_guide() {
     assert_eq!(fs::read_to_string(path).unwrap(), picture, "INSTA_UPDATE=always draws docs/guide/shell.svg again");
 }
 
-/// The prompt names the moment, and nothing is replaced before somebody has typed the word.
+/// The prompt names the recovery point, and nothing is replaced before the user has typed the confirmation.
 #[test]
-fn the_past_at_a_terminal() {
+fn time_travel_at_a_terminal() {
     let stub = Stub::start(|request| match request.target.split('?').next().unwrap() {
         "/db/compare" => Reply::ok(r#"{"tables":[{"name":"orders","added":2}]}"#),
         "/db/restore" => Reply::ok(r#"{"tables":[{"name":"orders","added":2}],"undo":"/db/restore?write=57"}"#),
-        _ if request.target.contains("at=%3F") => Reply::status("400 Bad Request", "at: ? is no moment"),
+        _ if request.target.contains("at=%3F") => Reply::status("400 Bad Request", "at: ? is not a recovery point"),
         _ => Reply::ok(r#"{"results":[{"columns":["1"],"types":["integer"],"values":[[1]]}]}"#),
     });
     let directory = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::start(directory.path(), stub.address, (24, 80), &[]);
-    let past = format!("{} at x/8> ", terminal.port);
-    terminal.types(".at x/8", &past);
-    terminal.types(".restore orders", "Type restore to go on: ");
+    let prompt = format!("{} at x/8> ", terminal.port);
+    terminal.types(".at x/8", &prompt);
+    terminal.types(".restore orders", "Type restore to continue: ");
     terminal.types("yes", "nothing was changed");
-    terminal.shows(&past);
+    terminal.shows(&prompt);
     assert!(!stub.requests().contains("POST /db/restore"), "{}", stub.requests());
-    terminal.types(".restore orders", "Type restore to go on: ");
-    terminal.types("restore", "To take this back: .restore --write 57");
+    terminal.types(".restore orders", "Type restore to continue: ");
+    terminal.types("restore", "To undo this: .restore --write 57");
     terminal.shows_prompt();
     assert!(stub.requests().contains("POST /db/restore?at=x%2F8&table=orders "), "{}", stub.requests());
     terminal.exits();

@@ -2,17 +2,16 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout};
 
-use crate::process::{Node, Ran, finish, shell};
+use crate::process::{Node, Ran, run_exact, shell};
 use crate::stub::{Reply, Stub};
 
 /// Runs a script with `arguments`, and results without names and frames.
-fn run(port: u16, directory: &Path, arguments: &[&str], script: &str) -> Ran {
-    let port = port.to_string();
-    let arguments = [&["-p", &port], arguments].concat();
-    finish(shell(directory, &arguments).spawn().unwrap(), &format!(".mode list\n.headers off\n{script}"))
+fn run(address: SocketAddr, directory: &Path, arguments: &[&str], script: &str) -> Ran {
+    run_exact(directory, address, arguments, &format!(".mode list\n.headers off\n{script}"))
 }
 
 /// A program that runs the shell, and decides by its answers what to do next.
@@ -52,7 +51,7 @@ fn a_script_sees_what_it_has_written() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();
     let run = |arguments: &[&str], script: &str| {
-        let ran = run(node.address.port(), directory.path(), arguments, script);
+        let ran = run(node.address, directory.path(), arguments, script);
         format!("{}{}code {}", ran.stdout, ran.stderr, ran.code)
     };
     fs::write(directory.path().join("more.csv"), "id,name\n8,Hal\n9,Ida\n").unwrap();
@@ -92,14 +91,14 @@ fn a_script_sees_what_it_has_written() {
     let ended = run(&["--keep-going"], script);
     assert_eq!(ended, {
         "3 rows affected\n0\nbackup file written successfully\n\
-         This has nothing of the open transaction, which isn't committed yet.\n\
+         The copy lacks the changes of the open transaction, which isn't committed yet.\n\
          ERR! line 7: .stepdown can't be part of a transaction; type COMMIT or ROLLBACK first\n\
          ERR! there was no COMMIT, so 1 statement had no effect\ncode 1"
     });
     assert_eq!(run(&[], "SELECT count(*) FROM crew;"), "3\ncode 0");
 }
 
-/// A node answers in another form within a transaction. Nobody notices.
+/// Within a transaction, results arrive through Hrana. They look the same.
 #[test]
 fn results_look_the_same_in_a_transaction() {
     let node = Node::start();
@@ -111,23 +110,23 @@ fn results_look_the_same_in_a_transaction() {
         ('日本語'), (char(13, 10)), ('[1,2]')";
     let setup =
         format!("CREATE TABLE v(id INTEGER PRIMARY KEY, v, day DATE DEFAULT 1927);\nINSERT INTO v(v) VALUES{rows};\n");
-    run(node.address.port(), directory.path(), &[], &setup);
+    run(node.address, directory.path(), &[], &setup);
     let modes =
         ["box", "table", "column", "markdown", "csv", "json", "jsonl", "line", "list", "tabs", "insert v", "quote"];
     for mode in modes.into_iter().chain(["json\n.blobarray on"]) {
-        let outside = run(node.address.port(), directory.path(), &[], &format!(".headers on\n.mode {mode}\n{query}"));
+        let outside = run(node.address, directory.path(), &[], &format!(".headers on\n.mode {mode}\n{query}"));
         let script = format!(".headers on\n.mode {mode}\nBEGIN;\n{query}ROLLBACK;\n");
-        let inside = run(node.address.port(), directory.path(), &[], &script);
+        let inside = run(node.address, directory.path(), &[], &script);
         assert!(outside.stdout.len() > 100 && outside.stderr.is_empty(), "{}", outside.stderr);
         assert_eq!((inside.stdout, inside.stderr.as_str()), (outside.stdout, ""), "{mode}");
     }
 }
 
 #[test]
-fn a_conflict_is_told_and_nothing_is_written() {
+fn a_conflict_is_reported_and_nothing_is_written() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();
-    let run = |script: &str| run(node.address.port(), directory.path(), &[], script).stdout;
+    let run = |script: &str| run(node.address, directory.path(), &[], script).stdout;
     run("CREATE TABLE account(id, balance); INSERT INTO account VALUES(1, 100), (2, 0);");
     let mut driver = Driver::start(node.address.port(), directory.path());
     assert_eq!(driver.ask("BEGIN; SELECT balance FROM account WHERE id = 1;"), "100");
@@ -159,9 +158,9 @@ fn a_transaction_ends_with_its_node() {
     assert_eq!(said.lines().count(), 1, "{said}");
 }
 
-/// rqlite, and nodes of older versions. What waits is sent at COMMIT, and a SELECT doesn't see it.
+/// With rqlite and older nodes, statements are buffered until COMMIT, and a SELECT doesn't see them.
 #[test]
-fn a_node_without_such_transactions() {
+fn a_node_without_interactive_transactions() {
     let stub = Stub::start(|request| match request.target.as_str() {
         "/v3/cursor" => Reply::status("404 Not Found", ""),
         target if target.contains("transaction") => {
@@ -172,7 +171,7 @@ fn a_node_without_such_transactions() {
     let directory = tempfile::tempdir().unwrap();
     let script = "BEGIN;\nDELETE FROM t;\nSELECT 3;\n.tables\nDELETE FROM u;\nSELECT 3;\nCOMMIT;\n\
         BEGIN;\nDELETE FROM t;\nDELETE FROM u;\nCOMMIT;\nBEGIN;\n.import nosuch.csv t\n";
-    let ran = run(stub.address.port(), directory.path(), &["-u", "a:b"], script);
+    let ran = run(stub.address, directory.path(), &["-u", "a:b"], script);
     assert_eq!(ran.stdout, "3\n3\n3\n2 rows affected\n1 row affected\n2 rows affected\n1 row affected\n");
     let note = "This doesn't show the changes of the transaction: they happen at COMMIT.\n";
     let refused = "ERR! line 15: .import can't be part of a transaction; type COMMIT or ROLLBACK first\n";
@@ -185,14 +184,14 @@ fn a_node_without_such_transactions() {
     assert!(requests.lines().all(|line| line.contains("AUTH=Basic YTpi")), "{requests}");
 }
 
-/// A node keeps only 64 MiB of changes in an open transaction. What is larger waits until COMMIT.
+/// A node keeps only 64 MiB of changes in an open transaction. A larger one is buffered until COMMIT.
 #[test]
 fn a_large_transaction_with_a_read() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();
     let script = "CREATE TABLE t(a);\nBEGIN;\nINSERT INTO t SELECT zeroblob(10000000) FROM json_each('[1,2,3,4,5,6,7,8,9,10]');\n\
         SELECT count(*) FROM t;\nCOMMIT;\nSELECT count(*) FROM t;";
-    let ran = run(node.address.port(), directory.path(), &[], script);
+    let ran = run(node.address, directory.path(), &[], script);
     assert_eq!(ran.stdout, "0 row affected\n0\n10 rows affected\n10\n");
     assert_eq!(ran.stderr, "This doesn't show the changes of the transaction: they happen at COMMIT.\n");
 }
@@ -200,7 +199,7 @@ fn a_large_transaction_with_a_read() {
 /// If the answer to a COMMIT is lost, the same request is sent once more, which the node answers as before.
 #[test]
 fn a_commit_without_an_answer() {
-    for (answers, want) in [(1, ""), (2, "ERR! line 5: transfer broken off: end of file before message length reached")]
+    for (answers, want) in [(1, ""), (2, "ERR! line 5: transfer incomplete: end of file before message length reached")]
     {
         let mut lost = 0;
         let stub = Stub::start(move |request| {
@@ -211,7 +210,7 @@ fn a_commit_without_an_answer() {
             Reply { missing: usize::from(is_lost), ..Reply::ok(lines) }
         });
         let directory = tempfile::tempdir().unwrap();
-        let ran = run(stub.address.port(), directory.path(), &[], "BEGIN;\nSELECT 1;\nCOMMIT;\n");
+        let ran = run(stub.address, directory.path(), &[], "BEGIN;\nSELECT 1;\nCOMMIT;\n");
         let outcome = "; the transaction was written as a whole, or not at all\n";
         assert_eq!(ran.stderr, if want.is_empty() { String::new() } else { format!("{want}{outcome}") });
         let requests = stub.requests();

@@ -1,13 +1,13 @@
-//! Decides from all values of a column what they are: numbers, dates or texts.
+//! Infers a column's type from all of its values: numbers, dates or texts.
 //!
-//! Where a spelling has two meanings, such as `1.234` or `01/02/2024`, the other values of the file decide. If they don't, the
+//! Where a value is ambiguous, such as `1.234` or `01/02/2024`, the other values of the file decide. If they don't, the
 //! file is refused, and the message names the option that decides.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::dates::{self, SPELLINGS, Spelling};
+use super::dates::{self, DATE_FORMATS, DateFormat};
 use super::numbers::{self, Decimal};
 use super::{Cell, Options};
 use crate::Error;
@@ -17,7 +17,7 @@ fn is_day(number: i64) -> bool {
     (20_000..60_000).contains(&number) || ((19_000_101..21_000_101).contains(&number) && number / 100 % 100 <= 12)
 }
 
-/// Number of letters of a value that a message shows.
+/// Number of characters of a value that a message shows.
 const EXAMPLE_MAX: usize = 60;
 
 /// A value, and the line in which it stands.
@@ -25,7 +25,7 @@ type Example = Option<(u64, String)>;
 
 /// What the values of a column have in common, as far as they were read.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Evidence {
+pub(crate) struct ColumnStats {
     /// Number of values that aren't NULL.
     values: u64,
     /// Number of values that are numbers with a decimal point, and with a comma.
@@ -35,7 +35,7 @@ pub(crate) struct Evidence {
     only_point: Example,
     only_comma: Example,
     /// A number that has another value with a point than with a comma.
-    unclear: Example,
+    ambiguous: Example,
     /// A value with digits that isn't a number, such as 007.
     code: Example,
     /// A value that isn't a number at all.
@@ -48,9 +48,9 @@ pub(crate) struct Evidence {
     has_fractions: bool,
     /// The decimals of the numbers, if they have points and if they have commas.
     decimals: [Decimals; 2],
-    /// For each spelling, the number of dates that fit, and one that doesn't fit into any other.
-    dates: [u64; SPELLINGS.len()],
-    only_date: [Example; SPELLINGS.len()],
+    /// For each format, the number of dates that fit, and one that doesn't fit into any other.
+    dates: [u64; DATE_FORMATS.len()],
+    only_date: [Example; DATE_FORMATS.len()],
     any_date: u64,
     /// A text that is no date.
     no_date: Example,
@@ -79,7 +79,7 @@ impl Decimals {
         self.count = Some(digits.len());
         // Programs write 3 as 3.0, but never 3.5 as 3.50.
         if digits.len() > 1 && digits.ends_with('0') {
-            fill(&mut self.ends_with_zero, line, text);
+            keep_first(&mut self.ends_with_zero, line, text);
         }
     }
 }
@@ -92,7 +92,7 @@ pub enum Kind {
     Text,
     Integer(Decimal),
     Number(Decimal),
-    Date(Spelling),
+    Date(DateFormat),
 }
 
 impl Kind {
@@ -124,17 +124,18 @@ impl Kind {
                 Some(number) => serde_json::from_str(&number).unwrap_or(text.into()),
                 None => text.into(),
             },
-            Kind::Date(spelling) => dates::read(&text, spelling).unwrap_or(text).into(),
+            Kind::Date(date_format) => dates::read(&text, date_format).unwrap_or(text).into(),
         }
     }
 }
 
-impl Evidence {
+impl ColumnStats {
     pub(crate) fn add(&mut self, line: u64, cell: &Cell) {
         let (text, is_literal) = match cell {
             Cell::Missing | Cell::Absent => return,
             Cell::Typed(value) => {
-                (self.values, self.typed) = (self.values + 1, self.typed + 1);
+                self.values += 1;
+                self.typed += 1;
                 // The number of digits isn't known, and can't tell versions from prices.
                 self.has_fractions |= value.is_f64();
                 self.days += u64::from(value.as_i64().is_some_and(is_day));
@@ -154,12 +155,10 @@ impl Evidence {
         self.points += u64::from(point.is_some());
         self.commas += u64::from(comma.is_some());
         match (&point, &comma) {
-            (Some(_), None) => fill(&mut self.only_point, line, text),
-            (None, Some(_)) => fill(&mut self.only_comma, line, text),
-            (point, comma) if point != comma => fill(&mut self.unclear, line, text),
-            (Some(number), _) => {
-                self.days += u64::from(number.parse().is_ok_and(is_day));
-            }
+            (Some(_), None) => keep_first(&mut self.only_point, line, text),
+            (None, Some(_)) => keep_first(&mut self.only_comma, line, text),
+            (point, comma) if point != comma => keep_first(&mut self.ambiguous, line, text),
+            (Some(number), _) => self.days += u64::from(number.parse().is_ok_and(is_day)),
             _ => {}
         }
         for (decimals, number) in self.decimals.iter_mut().zip([point, comma]) {
@@ -170,32 +169,28 @@ impl Evidence {
     /// Notes a value that isn't a number.
     fn add_text(&mut self, line: u64, text: &str) {
         if text.contains('\u{a0}') {
-            fill(&mut self.no_break_space, line, text);
+            keep_first(&mut self.no_break_space, line, text);
         }
         if text.trim() != text {
-            fill(&mut self.spaces, line, text);
+            keep_first(&mut self.spaces, line, text);
         }
-        let fits = SPELLINGS.iter().enumerate().filter(|(_, spelling)| dates::read(text, **spelling).is_some());
+        let fits =
+            DATE_FORMATS.iter().enumerate().filter(|(_, date_format)| dates::read(text, **date_format).is_some());
         let fits: Vec<usize> = fits.map(|(index, _)| index).collect();
         fits.iter().for_each(|index| self.dates[*index] += 1);
         if let [only] = fits[..] {
-            fill(&mut self.only_date[only], line, text);
+            keep_first(&mut self.only_date[only], line, text);
         }
         self.any_date += u64::from(!fits.is_empty());
         if fits.is_empty() {
-            fill(&mut self.no_date, line, text);
+            keep_first(&mut self.no_date, line, text);
         }
         self.short_dates += u64::from(dates::is_short(text));
         let with_unit = numbers::unit(text);
-        let is_number =
-            |text| [Decimal::Point, Decimal::Comma].into_iter().any(|decimal| numbers::read(text, decimal).is_some());
-        if let Some((_, unit)) = with_unit.filter(|(number, _)| is_number(number)) {
+        if let Some((_, unit)) = with_unit.filter(|(number, _)| numbers::is_number(number)) {
             *self.units.entry(unit.to_string()).or_default() += 1;
         }
-        match numbers::is_code(text) {
-            true => fill(&mut self.code, line, text),
-            false => fill(&mut self.other, line, text),
-        }
+        keep_first(if numbers::is_code(text) { &mut self.code } else { &mut self.other }, line, text);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -208,22 +203,20 @@ impl Evidence {
     }
 }
 
-/// Keeps the first example.
-fn fill(example: &mut Example, line: u64, text: &str) {
+fn keep_first(example: &mut Example, line: u64, text: &str) {
     example.get_or_insert_with(|| (line, shortened(text)));
 }
 
 /// Returns the beginning of a value, in one line.
 pub(crate) fn shortened(text: &str) -> String {
     let start: String =
-        text.chars().take(EXAMPLE_MAX).map(|letter| if letter == '\n' { ' ' } else { letter }).collect();
+        text.chars().take(EXAMPLE_MAX).map(|character| if character == '\n' { ' ' } else { character }).collect();
     if start.len() < text.len() { start + ".." } else { start }
 }
 
-/// Decides for all columns. `names` are their names. What was kept as it is although it looks like something else is added
-/// to `warnings`.
-pub(crate) fn decide(
-    columns: &[Evidence],
+/// Infers the types of all columns. Adds a warning for values that stay as they are although they look like something else.
+pub(crate) fn infer_kinds(
+    columns: &[ColumnStats],
     names: &[String],
     options: &Options,
     are_commas_separators: bool,
@@ -232,16 +225,16 @@ pub(crate) fn decide(
     if options.as_text {
         return Ok(vec![Kind::Text; columns.len()]);
     }
-    let of_file = Choices::of(columns, options);
+    let file_formats = FileFormats::of(columns, options);
     let mut kinds = Vec::new();
     for (column, name) in columns.iter().zip(names) {
         let kind = match column {
             column if column.is_empty() || (column.literals > 0 && column.typed > 0) => Kind::Any,
-            // Most values are dates, and one spelling fits all of these.
+            // Most values are dates, and one format fits all of these.
             column if column.any_date * 2 > column.values && column.dates.contains(&column.any_date) => {
-                Kind::Date(date(column, name, &of_file)?)
+                Kind::Date(date(column, name, &file_formats)?)
             }
-            column => number(column, name, &of_file, are_commas_separators, warnings)?,
+            column => number(column, name, &file_formats, are_commas_separators, warnings)?,
         };
         warn(column, name, kind, warnings);
         kinds.push(kind);
@@ -249,18 +242,18 @@ pub(crate) fn decide(
     Ok(kinds)
 }
 
-/// What the whole file, or the user, says about spellings with two meanings.
-struct Choices {
+/// How the whole file, or the user, resolves ambiguous numbers and dates.
+struct FileFormats {
     decimal: Option<Decimal>,
     /// Whether the user has said that there are numbers with decimals.
     has_decimals: bool,
-    date: Option<Spelling>,
+    date: Option<DateFormat>,
 }
 
-impl Choices {
-    fn of(columns: &[Evidence], options: &Options) -> Choices {
+impl FileFormats {
+    fn of(columns: &[ColumnStats], options: &Options) -> FileFormats {
         // Only columns with numbers count: 3.1 may also be a chapter.
-        let has = |example: fn(&Evidence) -> &Example| {
+        let has = |example: fn(&ColumnStats) -> &Example| {
             columns.iter().any(|column| column.is_numeric() && example(column).is_some())
         };
         let decimal = match (has(|column| &column.only_point), has(|column| &column.only_comma)) {
@@ -268,24 +261,24 @@ impl Choices {
             (false, true) => Some(Decimal::Comma),
             _ => None,
         };
-        let [day, month] = [Spelling::DayFirst, Spelling::MonthFirst].map(|spelling| {
-            let index = SPELLINGS.iter().position(|known| *known == spelling).expect("all are in the list");
+        let [day, month] = [DateFormat::DayFirst, DateFormat::MonthFirst].map(|date_format| {
+            let index = DATE_FORMATS.iter().position(|known| *known == date_format).expect("all are in the list");
             columns.iter().any(|column| column.only_date[index].as_ref().is_some_and(|(_, text)| !text.contains('.')))
         });
         let date = match (day, month) {
-            (true, false) => Some(Spelling::DayFirst),
-            (false, true) => Some(Spelling::MonthFirst),
+            (true, false) => Some(DateFormat::DayFirst),
+            (false, true) => Some(DateFormat::MonthFirst),
             _ => None,
         };
         let has_decimals = options.decimal.is_some();
-        Choices { decimal: options.decimal.or(decimal), has_decimals, date: options.dates.or(date) }
+        FileFormats { decimal: options.decimal.or(decimal), has_decimals, date: options.dates.or(date) }
     }
 }
 
-fn date(column: &Evidence, name: &str, of_file: &Choices) -> Result<Spelling, Error> {
+fn date(column: &ColumnStats, name: &str, file_formats: &FileFormats) -> Result<DateFormat, Error> {
     let fits = |index: &usize| column.dates[*index] == column.any_date;
-    let fitting: Vec<Spelling> = (0..SPELLINGS.len()).filter(fits).map(|index| SPELLINGS[index]).collect();
-    match (fitting.as_slice(), of_file.date) {
+    let fitting: Vec<DateFormat> = (0..DATE_FORMATS.len()).filter(fits).map(|index| DATE_FORMATS[index]).collect();
+    match (fitting.as_slice(), file_formats.date) {
         ([only], _) => Ok(*only),
         (several, Some(chosen)) if several.contains(&chosen) => Ok(chosen),
         _ => Err(Error::unusable(format!(
@@ -295,9 +288,9 @@ fn date(column: &Evidence, name: &str, of_file: &Choices) -> Result<Spelling, Er
 }
 
 fn number(
-    column: &Evidence,
+    column: &ColumnStats,
     name: &str,
-    of_file: &Choices,
+    file_formats: &FileFormats,
     are_commas_separators: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Kind, Error> {
@@ -306,12 +299,12 @@ fn number(
     if column.code.is_some() || numbers * 2 <= column.values {
         return Ok(Kind::Text);
     }
-    let decimal = match (&column.only_point, &column.only_comma, &column.unclear) {
-        (Some(_), Some(_), _) if of_file.decimal.is_none() => return Ok(Kind::Text),
+    let decimal = match (&column.only_point, &column.only_comma, &column.ambiguous) {
+        (Some(_), Some(_), _) if file_formats.decimal.is_none() => return Ok(Kind::Text),
         (Some(_), None, _) => Decimal::Point,
         (None, Some(_), _) => Decimal::Comma,
-        (.., None) => of_file.decimal.unwrap_or(Decimal::Point),
-        (.., Some((line, text))) => match of_file.decimal {
+        (.., None) => file_formats.decimal.unwrap_or(Decimal::Point),
+        (.., Some((line, text))) => match file_formats.decimal {
             Some(decimal) => decimal,
             // In a file with commas between values, numbers usually have a point.
             None if are_commas_separators && !text.contains(',') => Decimal::Point,
@@ -325,7 +318,7 @@ fn number(
     };
     // Prices such as 1.50 and 2.25 are numbers, but versions such as 1.1 and 1.10 aren't: they would be equal.
     let decimals = &column.decimals[decimal as usize];
-    let is_like_version = decimals.are_mixed && !of_file.has_decimals;
+    let is_like_version = decimals.are_mixed && !file_formats.has_decimals;
     if let Some((line, text)) = decimals.ends_with_zero.as_ref().filter(|_| is_like_version) {
         let shorter = text.trim_end_matches('0');
         warnings.push(format!(
@@ -338,13 +331,13 @@ fn number(
     Ok(if has_fractions { Kind::Number(decimal) } else { Kind::Integer(decimal) })
 }
 
-/// Names what is stored as it is, but may mean something else.
-fn warn(column: &Evidence, name: &str, kind: Kind, warnings: &mut Vec<String>) {
+/// Warns of values that are stored as they are, but may mean something else.
+fn warn(column: &ColumnStats, name: &str, kind: Kind, warnings: &mut Vec<String>) {
     if let (Kind::Integer(_) | Kind::Number(_), Some((line, text))) = (kind, &column.other) {
         warnings.push(format!("line {line}: column {name} has numbers, but here '{text}', which stays text"));
     }
     if let (Kind::Date(_), Some((line, text))) = (kind, &column.no_date)
-        && kind != Kind::Date(Spelling::Iso)
+        && kind != Kind::Date(DateFormat::Iso)
     {
         warnings.push(format!("line {line}: column {name} has dates, but here '{text}', which stays text"));
     }

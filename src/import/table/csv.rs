@@ -1,7 +1,7 @@
 //! Reads the rows of a text with separators: CSV, TSV, and what spreadsheets make of it.
 //!
-//! The crate `csv` follows RFC 4180. People's files don't: there are spaces around quotes, lines end as on Windows or old
-//! Macs, and a message has to name the line that an editor shows.
+//! The crate `csv` follows RFC 4180, but real files don't: they have spaces around quotes and all kinds of line ends. Also,
+//! a message has to name the line that an editor shows.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};

@@ -2,9 +2,9 @@
 
 use chrono::{NaiveDate, NaiveTime};
 
-/// How dates are spelled. A column may fit several of them.
+/// The format of a date. A column may fit several formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spelling {
+pub enum DateFormat {
     /// `2024-01-31`, which is stored as it is.
     Iso,
     /// `2024/01/31` or `2024.1.31`
@@ -17,30 +17,30 @@ pub enum Spelling {
     Name,
 }
 
-pub(crate) const SPELLINGS: &[Spelling] =
-    &[Spelling::Iso, Spelling::YearFirst, Spelling::DayFirst, Spelling::MonthFirst, Spelling::Name];
+pub(crate) const DATE_FORMATS: &[DateFormat] =
+    &[DateFormat::Iso, DateFormat::YearFirst, DateFormat::DayFirst, DateFormat::MonthFirst, DateFormat::Name];
 
 /// Formats of chrono. They accept numbers with and without a leading zero, and months with and without their last letters.
-fn formats(spelling: Spelling) -> &'static [&'static str] {
-    match spelling {
-        Spelling::Iso => &["%Y-%m-%d"],
-        Spelling::YearFirst => &["%Y/%m/%d", "%Y.%m.%d"],
-        Spelling::DayFirst => &["%d.%m.%Y", "%d/%m/%Y", "%d-%m-%Y"],
-        Spelling::MonthFirst => &["%m/%d/%Y", "%m-%d-%Y"],
-        Spelling::Name => &["%d %B %Y", "%d. %B %Y", "%d-%B-%Y", "%B %d, %Y", "%B %d %Y"],
+fn formats(date_format: DateFormat) -> &'static [&'static str] {
+    match date_format {
+        DateFormat::Iso => &["%Y-%m-%d"],
+        DateFormat::YearFirst => &["%Y/%m/%d", "%Y.%m.%d"],
+        DateFormat::DayFirst => &["%d.%m.%Y", "%d/%m/%Y", "%d-%m-%Y"],
+        DateFormat::MonthFirst => &["%m/%d/%Y", "%m-%d-%Y"],
+        DateFormat::Name => &["%d %B %Y", "%d. %B %Y", "%d-%B-%Y", "%B %d, %Y", "%B %d %Y"],
     }
 }
 
 const TIMES: &[&str] = &["%H:%M:%S%.f", "%H:%M", "%I:%M:%S %p", "%I:%M %p"];
 
 /// Reads a date, with or without a time, and returns it as SQLite writes it: `2024-01-31` or `2024-01-31 20:15:00`.
-pub(crate) fn read(text: &str, spelling: Spelling) -> Option<String> {
-    // Most values are no dates.
+pub(crate) fn read(text: &str, date_format: DateFormat) -> Option<String> {
+    // Most values aren't dates, so a cheap test comes first.
     let has_year = || text.as_bytes().windows(4).any(|digits| digits.iter().all(u8::is_ascii_digit));
     if !(8..=40).contains(&text.len()) || !has_year() {
         return None;
     }
-    if spelling == Spelling::Iso {
+    if date_format == DateFormat::Iso {
         let is_date = text.get(..10).is_some_and(|date| NaiveDate::parse_from_str(date, "%Y-%m-%d").is_ok());
         return (is_date && !text[10..].starts_with(|next: char| next.is_ascii_digit())).then(|| text.into());
     }
@@ -52,7 +52,7 @@ pub(crate) fn read(text: &str, spelling: Spelling) -> Option<String> {
         }
         None => (text, None),
     };
-    let date = formats(spelling).iter().find_map(|format| NaiveDate::parse_from_str(date, format).ok())?;
+    let date = formats(date_format).iter().find_map(|format| NaiveDate::parse_from_str(date, format).ok())?;
     // `%Y` also accepts years such as 24.
     let date = Some(date).filter(|date| *date >= NaiveDate::from_ymd_opt(1000, 1, 1).expect("it exists"))?;
     let Some(time) = time else { return Some(date.to_string()) };
@@ -95,8 +95,8 @@ mod tests {
             ("1234567890", ""),
             ("20:15", ""),
         ] {
-            let read = |spelling: &Spelling| Some(format!("{spelling:?} {}", read(text, *spelling)?));
-            let got: Vec<String> = SPELLINGS.iter().filter_map(read).collect();
+            let read = |date_format: &DateFormat| Some(format!("{date_format:?} {}", read(text, *date_format)?));
+            let got: Vec<String> = DATE_FORMATS.iter().filter_map(read).collect();
             assert_eq!(got.join(", "), want, "{text}");
         }
         assert!(is_short("31.01.24") && is_short("1/31/24") && !is_short("1.9.2024") && !is_short("99.99.99"));

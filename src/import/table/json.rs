@@ -37,51 +37,44 @@ impl<R: Read> Read for Counted<'_, R> {
         last.set(buffer[..length].last().copied().unwrap_or_default());
         lines.set(lines.get() + memchr::memchr_iter(b'\n', &buffer[..length]).count() as u64);
         since_object.set(since_object.get() + length);
-        match since_object.get() > self.object_max {
-            true => {
-                let why = format!("an object is longer than {} MiB", self.object_max >> 20);
-                Err(io::Error::new(io::ErrorKind::InvalidData, why))
-            }
-            false => Ok(length),
+        if since_object.get() > self.object_max {
+            let why = format!("an object is longer than {} MiB", self.object_max >> 20);
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
+        Ok(length)
     }
 }
 
-type Take<'a> = &'a mut dyn FnMut(u64, Map<String, Value>) -> Result<bool, Error>;
+type Consumer<'a> = &'a mut dyn FnMut(u64, Map<String, Value>) -> Result<bool, Error>;
 
 /// Calls `take` with each object and its last line, until that returns false. `is_array` says whether the text begins with a
 /// bracket.
-pub(crate) fn each(text: Utf8<impl Read>, is_array: bool, object_max: usize, take: Take<'_>) -> Result<(), Error> {
+pub(crate) fn for_each_object(
+    text: Utf8<impl Read>,
+    is_array: bool,
+    object_max: usize,
+    take: Consumer<'_>,
+) -> Result<(), Error> {
     let position = Position::default();
     let counted = Counted { text: BufReader::new(text), position: &position, object_max };
     let mut deserializer = serde_json::Deserializer::from_reader(counted);
-    let mut ended = Ok(());
+    // The last result of `take`. Only an error can stop the parser, so `pass` makes one up.
+    let mut taken = Ok(true);
     let mut pass = |object| {
         position.since_object.set(0);
-        let taken = take(position.lines.get() + 1, object);
-        let goes_on = matches!(taken, Ok(true));
-        ended = std::mem::replace(&mut ended, Ok(())).and(taken.map(drop));
-        match goes_on {
-            true => Ok(()),
-            false => Err(serde_json::Error::custom("nobody waits for more objects")),
-        }
+        taken = take(position.lines.get() + 1, object);
+        if matches!(taken, Ok(true)) { Ok(()) } else { Err(serde_json::Error::custom("stopped")) }
     };
-    let read = match is_array {
-        true => deserializer.deserialize_seq(Objects(&mut pass)).and_then(|()| deserializer.end()),
-        false => deserializer.into_iter().try_for_each(|object| pass(object?)),
+    let read = if is_array {
+        deserializer.deserialize_seq(Objects(&mut pass)).and_then(|()| deserializer.end())
+    } else {
+        deserializer.into_iter().try_for_each(|object| pass(object?))
     };
-    let has_stopped = read.as_ref().is_err_and(|error| error.to_string().starts_with("nobody waits"));
-    ended?;
-    match read {
-        Err(error) if !has_stopped => {
-            // Python writes NaN, Infinity and None.
-            let is_name = error.is_syntax() && matches!(position.last.get(), b'N' | b'I' | b'n');
-            let remedy =
-                if is_name { "; JSON has neither NaN nor Infinity, and null stands for a missing value" } else { "" };
-            Err(Error::unusable(format!("the JSON isn't valid: {error}{remedy}")))
-        }
-        _ => Ok(()),
-    }
+    let (true, Err(error)) = (taken?, read) else { return Ok(()) };
+    // Python writes NaN, Infinity and None.
+    let is_name = error.is_syntax() && matches!(position.last.get(), b'N' | b'I' | b'n');
+    let remedy = if is_name { "; JSON has neither NaN nor Infinity, and null stands for a missing value" } else { "" };
+    Err(Error::unusable(format!("the JSON isn't valid: {error}{remedy}")))
 }
 
 /// Passes the objects of an array on, one by one.
@@ -109,10 +102,10 @@ pub(crate) fn add_names(names: &mut Vec<String>, object: &Map<String, Value>) ->
             names.push(name.clone());
         }
     }
-    match names.len() > COLUMNS_MAX {
-        true => Err(Error::unusable(format!("the objects have more than {COLUMNS_MAX} different names"))),
-        false => Ok(()),
+    if names.len() > COLUMNS_MAX {
+        return Err(Error::unusable(format!("the objects have more than {COLUMNS_MAX} different names")));
     }
+    Ok(())
 }
 
 /// Returns the values of an object in the order of `names`.

@@ -1,11 +1,10 @@
-//! Finds the names of the columns in a sheet or a text. Above them, people and programs write titles; below them units, and
-//! totals at the end.
+//! Finds the header row of a sheet or a text. There may be titles above it, units below it, and totals at the end.
 
 use super::{Cell, Options, Row};
 use crate::Error;
-use crate::table::numbers::{self, Decimal};
+use crate::table::numbers;
 
-/// Where a table is.
+/// The header row of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Layout {
     /// The line with the names. 0: there is none.
@@ -25,7 +24,7 @@ pub(crate) fn find(rows: &[Row], options: &Options) -> Result<Layout, Error> {
         let width = rows.iter().map(Row::width).max().unwrap_or_default();
         return Ok(Layout { names_line: 0, names: (1..=width).map(|number| format!("column{number}")).collect() });
     }
-    // Who names the line, or says that all lines count, needs no guess.
+    // `--skip` names the header line, so there is nothing to guess.
     if options.skip.is_some() {
         return Ok(Layout::at(first));
     }
@@ -34,9 +33,7 @@ pub(crate) fn find(rows: &[Row], options: &Options) -> Result<Layout, Error> {
     let (mut names, above) = (&rows[at], at.checked_sub(1).map(|above| &rows[above]));
     // A row directly above has some names: those of groups, or all but the first.
     if let Some(above) = above.filter(|above| above.line + 1 == names.line && !above.is_title()) {
-        if !names.are_names() {
-            names = above;
-        } else {
+        if names.are_names() {
             return Err(Error::unusable(format!(
                 "the names of the columns may be in line {} or {}; --skip {} takes the second, and --skip {} the first",
                 above.line,
@@ -45,6 +42,7 @@ pub(crate) fn find(rows: &[Row], options: &Options) -> Result<Layout, Error> {
                 above.line - 1,
             )));
         }
+        names = above;
     }
     let below: Vec<&Row> = rows.iter().filter(|row| row.line > names.line).collect();
     check_names(names, &below)?;
@@ -76,15 +74,15 @@ fn check_names(names: &Row, below: &[&Row]) -> Result<(), Error> {
         let is_number = names.cells[column].is_number();
         names.cells[column].is_missing() || values.all(|cell| cell.is_number() == is_number)
     };
-    match (0..names.width()).all(is_same) {
-        true => Err(Error::unusable(format!(
+    if (0..names.width()).all(is_same) {
+        return Err(Error::unusable(format!(
             "line {0} seems to have values, not the names of the columns; --no-names says that the file has no names, and --skip {1} \
              that these are the names",
             names.line,
             names.line - 1
-        ))),
-        false => Ok(()),
+        )));
     }
+    Ok(())
 }
 
 /// Fails if there are units below the names.
@@ -95,25 +93,25 @@ fn check_units(names: &Row, below: &[&Row]) -> Result<(), Error> {
             others.iter().filter_map(|row| row.cells.get(column)).filter(|cell| !cell.is_missing()).peekable();
         cell.is_missing() || (!cell.is_number() && values.peek().is_some() && values.all(Cell::is_number))
     };
-    match first.count() < names.count() && first.cells.iter().enumerate().all(is_unit) {
-        true => Err(Error::unusable(format!(
+    if first.count() < names.count() && first.cells.iter().enumerate().all(is_unit) {
+        return Err(Error::unusable(format!(
             "line {0} seems to have the units of the numbers below; --without {0} leaves it out, and --all takes every line",
             first.line
-        ))),
-        false => Ok(()),
+        )));
     }
+    Ok(())
 }
 
-/// Fails if the last row has totals of those before. `usual` is the number of columns.
+/// Fails if the last row has the totals of the rows before it.
 pub(crate) fn check_totals(last: &Row, columns: usize) -> Result<(), Error> {
     let first = last.cells.iter().find(|cell| !cell.is_missing()).map(Cell::shown).unwrap_or_default().to_lowercase();
-    match last.count() < columns && TOTALS.contains(&first.trim_end_matches(':')) {
-        true => Err(Error::unusable(format!(
+    if last.count() < columns && TOTALS.contains(&first.trim_end_matches(':')) {
+        return Err(Error::unusable(format!(
             "line {0} seems to have totals; --without {0} leaves it out, and --all takes every line",
             last.line
-        ))),
-        false => Ok(()),
+        )));
     }
+    Ok(())
 }
 
 impl Row {
@@ -146,10 +144,7 @@ impl Cell {
         match self {
             Cell::Typed(value) => value.is_number(),
             Cell::Missing | Cell::Absent => false,
-            Cell::Text(text) | Cell::Literal(text) => {
-                let is_number = |decimal| numbers::read(text, decimal).is_some();
-                is_number(Decimal::Point) || is_number(Decimal::Comma) || numbers::is_code(text)
-            }
+            Cell::Text(text) | Cell::Literal(text) => numbers::is_number(text) || numbers::is_code(text),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Reads a table from a file, as people and spreadsheets save it: a text with separators, JSON, or a workbook.
 //!
-//! The file is read several times: to see where the table begins, to learn what its columns contain, and to get its rows. So
-//! nothing is written before the whole file is understood, and a file of any size fits into memory. Where a file has two
-//! meanings, it is refused, and the message names the option that decides.
+//! The file is read in several passes: to find the header row, to infer the columns' types, and to get the rows. So nothing
+//! is written before the whole file is checked, and memory doesn't grow with its size. An ambiguous file is refused, and
+//! the message names the option that decides.
 
 pub mod column;
 mod csv;
@@ -20,10 +20,10 @@ use std::io::{Read, Seek, SeekFrom};
 
 use serde_json::Value;
 
-use self::column::Evidence;
+use self::column::ColumnStats;
 pub use self::column::Kind;
 use self::csv::SEPARATORS;
-use self::dates::Spelling;
+use self::dates::DateFormat;
 use self::layout::Layout;
 use self::numbers::Decimal;
 pub use self::options::{Options, separator};
@@ -99,9 +99,9 @@ impl Row {
         self.cells.iter().all(Cell::is_missing)
     }
 
-    /// Whether the row isn't a part of the table in any file: the separator for Excel, the fence around text in Markdown, or the
-    /// sign with which old programs end a file.
-    fn is_mark(&self) -> bool {
+    /// Whether the row is never part of a table: Excel's `sep=` line, a Markdown fence, or the end-of-file character of
+    /// DOS.
+    fn is_noise(&self) -> bool {
         let text = self.cells.first().map(Cell::shown).unwrap_or_default();
         (self.line == 1 && text.starts_with("sep="))
             || (self.width() == 1 && (text.starts_with("```") || text == "\u{1a}"))
@@ -113,7 +113,7 @@ impl Row {
 pub struct Column {
     pub name: String,
     pub kind: Kind,
-    /// Its place in the file.
+    /// The column's index in the file.
     at: usize,
 }
 
@@ -133,7 +133,7 @@ impl Default for Limits {
 }
 
 /// Where the rows are.
-enum Source<R> {
+enum RowSource<R> {
     Text { file: R, found: Found, separator: u8 },
     Json { file: R, found: Found, is_array: bool, names: Vec<String> },
     Sheet(Sheet<R>),
@@ -141,14 +141,14 @@ enum Source<R> {
 
 /// A table in a file.
 pub struct Table<R> {
-    source: Source<R>,
+    source: RowSource<R>,
     options: Options,
     limits: Limits,
     names_line: u64,
     pub columns: Vec<Column>,
     /// Number of rows.
     pub count: u64,
-    /// What the file was taken for, in one line.
+    /// The detected format, in one line.
     pub description: String,
     /// What is stored as it is, although it may mean something else.
     pub warnings: Vec<String>,
@@ -168,11 +168,11 @@ impl<R: Read + Seek> Table<R> {
             if !sheet.others.is_empty() {
                 description += &format!(" (it also has {}; --sheet chooses)", sheet.others.join(", "));
             }
-            return Table::new(Source::Sheet(sheet), options, limits, description).learn();
+            return Table::new(RowSource::Sheet(sheet), options, limits, description).infer_columns();
         }
-        // They have no encoding.
+        // These formats are binary, so they are refused before the encoding is detected.
         if head.starts_with(b"SQLite format 3") || head.starts_with(b"%PDF") {
-            refuse_others(&String::from_utf8_lossy(&head))?;
+            refuse_non_tables(&String::from_utf8_lossy(&head))?;
         }
         let found = match options.encoding {
             Some(found) => found,
@@ -182,13 +182,13 @@ impl<R: Read + Seek> Table<R> {
         let text = Utf8::new(from_start(&mut file)?, found);
         text.take(SAMPLE_BYTES).read_to_end(&mut start).map_err(Error::reading)?;
         let start = String::from_utf8_lossy(&start);
-        refuse_others(&start)?;
+        refuse_non_tables(&start)?;
         let name = found.encoding.name();
         if let Some(is_array) = json_start(&start) {
-            let source = Source::Json { file, found, is_array, names: Vec::new() };
+            let source = RowSource::Json { file, found, is_array, names: Vec::new() };
             let mut table = Table::new(source, options, limits, format!("JSON in {name}"));
             table.find_names()?;
-            return table.learn();
+            return table.infer_columns();
         }
         let marked =
             start.strip_prefix("sep=").and_then(|rest| rest.bytes().next()).filter(|byte| !b"\r\n".contains(byte));
@@ -199,22 +199,21 @@ impl<R: Read + Seek> Table<R> {
             (_, Some(words)) => format!("a text in {name} with {words} between the values"),
             (Some(byte), None) => format!("a text in {name} with '{}' between the values", char::from(byte)),
         };
-        let source = Source::Text { file, found, separator: separator.unwrap_or(b',') };
-        Table::new(source, options, limits, description).learn()
+        let source = RowSource::Text { file, found, separator: separator.unwrap_or(b',') };
+        Table::new(source, options, limits, description).infer_columns()
     }
 
-    fn new(source: Source<R>, options: Options, limits: Limits, description: String) -> Table<R> {
-        let (columns, warnings) = (Vec::new(), Vec::new());
-        Table { source, options, limits, names_line: 0, columns, count: 0, description, warnings }
+    fn new(source: RowSource<R>, options: Options, limits: Limits, description: String) -> Table<R> {
+        Table { source, options, limits, names_line: 0, columns: vec![], count: 0, description, warnings: vec![] }
     }
 
     /// Finds the names and kinds of the columns.
-    fn learn(mut self) -> Result<Table<R>, Error> {
+    fn infer_columns(mut self) -> Result<Table<R>, Error> {
         let names = match &self.source {
-            Source::Json { names, .. } => names.clone(),
+            RowSource::Json { names, .. } => names.clone(),
             _ => {
                 let (mut sample, mut bytes, most) = (Vec::new(), 0, self.limits.row);
-                self.each(&mut |row| {
+                self.for_each_row(&mut |row| {
                     bytes += row.bytes();
                     sample.push(row);
                     Ok(sample.len() < SAMPLE_ROWS && bytes < most)
@@ -228,16 +227,16 @@ impl<R: Read + Seek> Table<R> {
             return Err(Error::unusable("the file has no rows"));
         }
         let guessed = match &self.source {
-            Source::Text { found, .. } | Source::Json { found, .. } => {
+            RowSource::Text { found, .. } | RowSource::Json { found, .. } => {
                 found.guessed_from.map(|line| (line, found.encoding.name()))
             }
-            Source::Sheet(_) => None,
+            RowSource::Sheet(_) => None,
         };
         // The first value that shows whether the guess is right.
-        let mut letters = None;
-        let (mut columns, mut last) = (vec![Evidence::default(); names.len()], None);
+        let mut non_ascii = None;
+        let (mut columns, mut last) = (vec![ColumnStats::default(); names.len()], None);
         let (mut count, mut wrong) = (0, Vec::new());
-        self.each(&mut |row| {
+        self.for_each_row(&mut |row| {
             count += 1;
             let has = if row.width() > names.len() { row.width() } else { row.cells.len() };
             if has < names.len() || row.width() > names.len() {
@@ -247,8 +246,8 @@ impl<R: Read + Seek> Table<R> {
             for (column, cell) in columns.iter_mut().zip(&row.cells) {
                 column.add(row.line, cell);
             }
-            if guessed.is_some() && letters.is_none() {
-                letters = row.cells.iter().map(Cell::shown).find(|text| !text.is_ascii());
+            if guessed.is_some() && non_ascii.is_none() {
+                non_ascii = row.cells.iter().map(Cell::shown).find(|text| !text.is_ascii());
             }
             last = Some(row);
             Ok(wrong.len() < ROWS_NAMED)
@@ -257,7 +256,7 @@ impl<R: Read + Seek> Table<R> {
             return Err(Error::unusable(wrong.join("\n")));
         }
         if let Some((line, name)) = guessed {
-            let reads = letters.map_or(String::new(), |text| format!(", which reads '{}'", column::shortened(&text)));
+            let reads = non_ascii.map_or(String::new(), |text| format!(", which reads '{}'", column::shortened(&text)));
             let why =
                 format!("line {line} isn't UTF-8, so the encoding is a guess: {name}{reads}; --encoding names another");
             self.warnings.push(why);
@@ -265,13 +264,13 @@ impl<R: Read + Seek> Table<R> {
         if count == 0 {
             self.warnings.push("the file has names of columns, but no rows".into());
         }
-        let is_json = matches!(self.source, Source::Json { .. });
+        let is_json = matches!(self.source, RowSource::Json { .. });
         if let Some(last) = last.filter(|_| !is_json && !self.options.all) {
             layout::check_totals(&last, names.len())?;
         }
-        let is_comma = matches!(self.source, Source::Text { separator: b',', .. });
+        let is_comma = matches!(self.source, RowSource::Text { separator: b',', .. });
         let names = unique(names, &columns);
-        let kinds = column::decide(&columns, &names, &self.options, is_comma, &mut self.warnings)?;
+        let kinds = column::infer_kinds(&columns, &names, &self.options, is_comma, &mut self.warnings)?;
         let all = names.into_iter().zip(kinds).enumerate();
         // Spreadsheets add empty columns at the end.
         self.columns =
@@ -281,7 +280,7 @@ impl<R: Read + Seek> Table<R> {
         Ok(self)
     }
 
-    /// Adds to the description what isn't usual.
+    /// Adds unusual findings to the description.
     fn describe(&mut self) {
         if self.names_line > 1 {
             self.description += &format!(", names in line {}", self.names_line);
@@ -291,13 +290,13 @@ impl<R: Read + Seek> Table<R> {
             self.description += ", decimal commas";
         }
         let dates: Vec<&str> = [
-            (Spelling::YearFirst, "2024/12/31"),
-            (Spelling::DayFirst, "31/12/2024"),
-            (Spelling::MonthFirst, "12/31/2024"),
-            (Spelling::Name, "31 Dec 2024"),
+            (DateFormat::YearFirst, "2024/12/31"),
+            (DateFormat::DayFirst, "31/12/2024"),
+            (DateFormat::MonthFirst, "12/31/2024"),
+            (DateFormat::Name, "31 Dec 2024"),
         ]
         .into_iter()
-        .filter(|(spelling, _)| kinds().any(|kind| kind == Kind::Date(*spelling)))
+        .filter(|(date_format, _)| kinds().any(|kind| kind == Kind::Date(*date_format)))
         .map(|(_, example)| example)
         .collect();
         if !dates.is_empty() {
@@ -307,8 +306,8 @@ impl<R: Read + Seek> Table<R> {
 
     /// Collects the names in all objects.
     fn find_names(&mut self) -> Result<(), Error> {
-        let Source::Json { file, found, is_array, names } = &mut self.source else { return Ok(()) };
-        json::each(Utf8::new(from_start(file)?, *found), *is_array, self.limits.row, &mut |_, object| {
+        let RowSource::Json { file, found, is_array, names } = &mut self.source else { return Ok(()) };
+        json::for_each_object(Utf8::new(from_start(file)?, *found), *is_array, self.limits.row, &mut |_, object| {
             json::add_names(names, &object)?;
             Ok(true)
         })
@@ -318,9 +317,10 @@ impl<R: Read + Seek> Table<R> {
     /// empty text for each other column of the database's table.
     pub fn keep_texts(&mut self, texts: &[String]) {
         for (at, column) in self.columns.iter_mut().enumerate() {
-            let takes_text = match self.options.has_names {
-                true => texts.contains(&column.name.to_ascii_lowercase()),
-                false => texts.get(at).is_some_and(|name| !name.is_empty()),
+            let takes_text = if self.options.has_names {
+                texts.contains(&column.name.to_ascii_lowercase())
+            } else {
+                texts.get(at).is_some_and(|name| !name.is_empty())
             };
             if takes_text && matches!(column.kind, Kind::Integer(_) | Kind::Number(_)) {
                 column.kind = Kind::Text;
@@ -332,7 +332,7 @@ impl<R: Read + Seek> Table<R> {
     /// nothing about this column.
     pub fn rows(&mut self, take: &mut dyn FnMut(u64, Vec<Option<Value>>) -> Result<bool, Error>) -> Result<(), Error> {
         let columns = std::mem::take(&mut self.columns);
-        let taken = self.each(&mut |Row { line, mut cells }| {
+        let taken = self.for_each_row(&mut |Row { line, mut cells }| {
             let value =
                 |column: &Column| match cells.get_mut(column.at).map(|cell| std::mem::replace(cell, Cell::Missing)) {
                     Some(Cell::Absent) => None,
@@ -345,11 +345,11 @@ impl<R: Read + Seek> Table<R> {
     }
 
     /// Calls `take` with each row below the names that belongs to the table, until it returns false.
-    fn each(&mut self, take: &mut dyn FnMut(Row) -> Result<bool, Error>) -> Result<(), Error> {
+    fn for_each_row(&mut self, take: &mut dyn FnMut(Row) -> Result<bool, Error>) -> Result<(), Error> {
         let (options, names_line, row_max) = (&self.options, self.names_line, self.limits.row);
         let first = names_line.max(options.skip.unwrap_or(0));
         let mut take = |mut row: Row| {
-            if row.line <= first || row.is_empty() || row.is_mark() || options.without.contains(&row.line) {
+            if row.line <= first || row.is_empty() || row.is_noise() || options.without.contains(&row.line) {
                 return Ok(true);
             }
             // MySQL and PostgreSQL write \N for NULL.
@@ -358,7 +358,7 @@ impl<R: Read + Seek> Table<R> {
             take(row)
         };
         match &mut self.source {
-            Source::Text { file, found, separator } => {
+            RowSource::Text { file, found, separator } => {
                 let mut rows = csv::Rows::new(Utf8::new(from_start(file)?, *found), *separator, row_max);
                 while let Some(row) = rows.next()? {
                     if !take(row)? {
@@ -367,12 +367,12 @@ impl<R: Read + Seek> Table<R> {
                 }
                 Ok(())
             }
-            Source::Json { file, found, is_array, names } => {
-                json::each(Utf8::new(from_start(file)?, *found), *is_array, row_max, &mut |line, object| {
+            RowSource::Json { file, found, is_array, names } => {
+                json::for_each_object(Utf8::new(from_start(file)?, *found), *is_array, row_max, &mut |line, object| {
                     take(Row { line, cells: json::cells(object, names) })
                 })
             }
-            Source::Sheet(sheet) => sheet.each(row_max, &mut take),
+            RowSource::Sheet(sheet) => sheet.for_each_row(row_max, &mut take),
         }
     }
 }
@@ -384,9 +384,9 @@ fn from_start<R: Seek>(file: &mut R) -> Result<&mut R, Error> {
 
 /// Names the columns that have none, and gives each name only once. A column without a name and without values has none
 /// afterwards.
-fn unique(names: Vec<String>, columns: &[Evidence]) -> Vec<String> {
+fn unique(names: Vec<String>, columns: &[ColumnStats]) -> Vec<String> {
     let mut known = BTreeSet::new();
-    let name = |(at, (name, column)): (usize, (String, &Evidence))| {
+    let name = |(at, (name, column)): (usize, (String, &ColumnStats))| {
         if name.is_empty() && column.is_empty() {
             return name;
         }
@@ -411,8 +411,8 @@ fn json_start(start: &str) -> Option<bool> {
 
 const FENCE: &str = "the file has a Markdown fence around its JSON; remove its first and its last line";
 
-/// Fails if a text is no table. Otherwise it would become one with a single column.
-fn refuse_others(start: &str) -> Result<(), Error> {
+/// Fails if a text isn't a table. Otherwise it would be imported as a single column.
+fn refuse_non_tables(start: &str) -> Result<(), Error> {
     let text = start.trim_start();
     let has = |beginning: &str| text.get(..beginning.len()).is_some_and(|start| start.eq_ignore_ascii_case(beginning));
     let others = [

@@ -1,6 +1,6 @@
 //! Numbers as people and spreadsheets write them: `1234.5`, `1,234.5`, `1.234,5` and `1 234,5`.
 
-/// Which sign stands before the decimals.
+/// The decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decimal {
     Point,
@@ -48,8 +48,12 @@ pub(crate) fn read(text: &str, decimal: Decimal) -> Option<String> {
     (whole.len() + fraction.len() < FRACTION_MAX).then(|| format!("{sign}{whole}.{fraction}"))
 }
 
-/// Removes the signs between thousands: a comma or a point, a space, or the apostrophe of Switzerland. There is only one kind
-/// in a number.
+/// Whether a text is a number with either decimal separator.
+pub(crate) fn is_number(text: &str) -> bool {
+    read(text, Decimal::Point).is_some() || read(text, Decimal::Comma).is_some()
+}
+
+/// Removes the thousands separators: a comma or a point, a space, or the Swiss apostrophe. A number has only one kind.
 fn ungrouped(whole: &str, group: char) -> Option<String> {
     let Some(sign) = whole.chars().find(|sign| !sign.is_ascii_digit()) else { return Some(whole.into()) };
     if !matches!(sign, ' ' | '\u{a0}' | '\u{202f}' | '\'' | '\u{2019}') && sign != group {
@@ -68,10 +72,11 @@ fn are_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Whether a text has digits only, perhaps with signs between them, but would lose something as a number: a postal code, a
+/// Whether a text has digits only, perhaps with punctuation between them, but would lose something as a number: a postal code, a
 /// phone number, or an id with many digits.
 pub(crate) fn is_code(text: &str) -> bool {
-    let is_part = |letter: char| letter.is_ascii_digit() || matches!(letter, '+' | '-' | ' ' | '/' | '(' | ')' | '.');
+    let is_part =
+        |character: char| character.is_ascii_digit() || matches!(character, '+' | '-' | ' ' | '/' | '(' | ')' | '.');
     text.chars().all(is_part)
         && text.starts_with(|first: char| first != '(' || text.len() > 5)
         && text.bytes().any(|byte| byte.is_ascii_digit())
@@ -79,7 +84,7 @@ pub(crate) fn is_code(text: &str) -> bool {
 
 /// Splits a value such as `$3.50` or `12 kg` into its number and its unit.
 pub(crate) fn unit(text: &str) -> Option<(&str, &str)> {
-    let is_digit = |letter: char| letter.is_ascii_digit();
+    let is_digit = |character: char| character.is_ascii_digit();
     let (start, end) = (text.find(is_digit)?, text.rfind(is_digit)? + 1);
     let (before, after) = (text[..start].trim_matches([' ', '-', '\u{a0}']), text[end..].trim());
     let unit = if before.is_empty() { after } else { before };

@@ -1,14 +1,14 @@
-//! What people say about a file that is read as a table. The shell and the console have the same options.
+//! The options for reading a table, which the shell and the console share.
 
 use std::collections::BTreeSet;
 
-use super::dates::Spelling;
+use super::dates::DateFormat;
 use super::numbers::Decimal;
 use crate::Error;
 use crate::encoding::Found;
 use crate::words;
 
-/// What the user says about a file. The rest is found out.
+/// What the user has specified about a file. The rest is detected.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub encoding: Option<Found>,
@@ -24,7 +24,7 @@ pub struct Options {
     /// Whether units and totals are rows like others.
     pub all: bool,
     pub decimal: Option<Decimal>,
-    pub dates: Option<Spelling>,
+    pub dates: Option<DateFormat>,
     /// Whether all values are stored as they are written.
     pub as_text: bool,
     /// The text that stands for NULL, beside an empty one.
@@ -84,8 +84,8 @@ impl Options {
                 }
                 "dates" => {
                     self.dates = Some(match value()?.as_str() {
-                        "dmy" => Spelling::DayFirst,
-                        "mdy" => Spelling::MonthFirst,
+                        "dmy" => DateFormat::DayFirst,
+                        "mdy" => DateFormat::MonthFirst,
                         other => return Err(unknown(other, "dmy or mdy")),
                     });
                 }
@@ -110,7 +110,7 @@ pub fn separator(text: &str) -> Result<u8, Error> {
     match text.as_bytes() {
         b"tab" | b"\\t" | b"\t" => Ok(b'\t'),
         [byte] if byte.is_ascii() && !byte.is_ascii_alphanumeric() && *byte != b'"' => Ok(*byte),
-        _ => Err(Error::unusable(format!("'{text}' can't separate values; use one sign, or 'tab'"))),
+        _ => Err(Error::unusable(format!("'{text}' can't separate values; use a single character, or 'tab'"))),
     }
 }
 
@@ -126,7 +126,7 @@ mod tests {
         check("--separator ; --without 3,9 --all a.csv t", "a.csv t separator=; without=3,9 all");
         check("--separator tab", " separator=\t");
         check("--dates ymd a.csv t", "--dates ymd is unknown; use dmy or mdy");
-        check("--separator x a.csv t", "'x' can't separate values; use one sign, or 'tab'");
+        check("--separator x a.csv t", "'x' can't separate values; use a single character, or 'tab'");
         check("--skip", "--skip needs a value");
         check("--skip two a.csv t", "'two' is not the number of a line");
 

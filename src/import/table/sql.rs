@@ -9,8 +9,8 @@ use super::Table;
 use crate::Error;
 
 /// Number of rows that one statement inserts, and of bytes after which the next one begins.
-const ROWS: usize = 500;
-const BYTES: usize = 256 << 10;
+const ROWS_MAX: usize = 500;
+const BYTES_MAX: usize = 256 << 10;
 
 impl<R: Read + Seek> Table<R> {
     /// Writes all rows as statements for the table `target`.
@@ -24,7 +24,7 @@ impl<R: Read + Seek> Table<R> {
             // In JSON, a row may lack columns. They get their defaults.
             let (given, values): (Vec<&str>, Vec<Value>) =
                 names.iter().zip(row).filter_map(|(name, value)| Some((name.as_str(), value?))).unzip();
-            if count == ROWS || length > BYTES || last.as_ref() != Some(&given) {
+            if count == ROWS_MAX || length > BYTES_MAX || last.as_ref() != Some(&given) {
                 text += &format!(";\nINSERT INTO {target}{} VALUES", columns(&given));
                 (last, count, length) = (Some(given), 0, 0);
             } else {
@@ -63,7 +63,7 @@ pub fn columns(names: &[&str]) -> String {
     }
 }
 
-/// Returns a value as SQL has it.
+/// Returns a value as an SQL literal.
 pub fn literal(value: &Value) -> String {
     match value {
         // A text in SQL ends at a zero byte.
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn statements_stay_short() {
         let rows: String = (0..1200).map(|row| format!("{row}\n")).collect();
-        let long = format!("{}\n", "x".repeat(BYTES)).repeat(2);
+        let long = format!("{}\n", "x".repeat(BYTES_MAX)).repeat(2);
         for (file, want) in [("id\n".to_string() + &rows, 3), ("note\n".to_string() + &long, 2)] {
             let mut sql = Vec::new();
             let mut table = Table::open(Cursor::new(file), Options::default(), Limits::default()).unwrap();

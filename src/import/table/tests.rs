@@ -146,7 +146,7 @@ fn what_is_ambiguous_is_refused_or_named() {
 #[test]
 fn options_decide() {
     let options = Options::default;
-    let dmy = Options { dates: Some(Spelling::DayFirst), ..options() };
+    let dmy = Options { dates: Some(DateFormat::DayFirst), ..options() };
     check("day\n01/02/2024\n", dmy, "day TEXT\n[\"2024-02-01\"]\n");
     let comma = Options { decimal: Some(Decimal::Comma), ..options() };
     check("id;n\n1;1.234\n2;5,50\n3;7\n", options(), "id INTEGER, n NUMERIC\n[1,1234.0]\n[2,5.5]\n[3,7.0]\n");

@@ -1,7 +1,7 @@
 //! Reads the sheets of Excel and LibreOffice.
 //!
-//! Workbooks of Excel since 2007 are read cell by cell, each time anew, so that a sheet needn't fit into memory. The others are
-//! held as a whole.
+//! XLSX workbooks are streamed cell by cell in each pass, so that a sheet needn't fit into memory. Other formats are loaded
+//! whole.
 
 use std::io::{BufReader, Cursor, Read, Seek, SeekFrom};
 use std::sync::Arc;
@@ -41,7 +41,7 @@ struct Extent {
 }
 
 /// What the choice of a sheet depends on.
-struct Overview {
+struct SheetSummary {
     name: String,
     is_visible: bool,
     extent: Extent,
@@ -72,9 +72,9 @@ impl<R: Read + Seek> Sheet<R> {
                 extent.add(column);
                 Ok(true)
             })?;
-            sheets.push(Overview { name: sheet.name, is_visible: sheet.visible == SheetVisible::Visible, extent });
+            sheets.push(SheetSummary { name: sheet.name, is_visible: sheet.visible == SheetVisible::Visible, extent });
         }
-        let (Overview { name, extent, .. }, others) = choose(sheets, name)?;
+        let (SheetSummary { name, extent, .. }, others) = choose(sheets, name)?;
         Ok(Sheet { name, others, content: Content::Cells { workbook: Box::new(workbook), extent } })
     }
 
@@ -88,16 +88,16 @@ impl<R: Read + Seek> Sheet<R> {
             let range = workbook.worksheet_range(&sheet.name).map_err(unreadable)?;
             let values = range.used_cells().count() as u64;
             let extent = Extent { values, first: 0, last: range.width().saturating_sub(1) };
-            sheets.push(Overview { name: sheet.name, is_visible: sheet.visible == SheetVisible::Visible, extent });
+            sheets.push(SheetSummary { name: sheet.name, is_visible: sheet.visible == SheetVisible::Visible, extent });
         }
-        let (Overview { name, .. }, others) = choose(sheets, name)?;
+        let (SheetSummary { name, .. }, others) = choose(sheets, name)?;
         let range = workbook.worksheet_range(&name).map_err(unreadable)?;
         Ok(Sheet { name, others, content: Content::Whole(range) })
     }
 
     /// Calls `take` with each row that has values, until it returns false. Fails if the texts of a row have more than `row_max`
     /// bytes: many cells may refer to the same text.
-    pub(crate) fn each(
+    pub(crate) fn for_each_row(
         &mut self,
         row_max: usize,
         take: &mut dyn FnMut(Row) -> Result<bool, Error>,
@@ -114,12 +114,12 @@ impl<R: Read + Seek> Sheet<R> {
             }
             Content::Cells { workbook, extent: Extent { first, last, .. } } => {
                 let new = |line| Row { line, cells: vec![Cell::Missing; *last - *first + 1] };
-                let (mut row, mut goes_on, mut bytes) = (new(0), true, 0);
+                let (mut row, mut continues, mut bytes) = (new(0), true, 0);
                 each_cell(workbook, &self.name, &mut |(line, column), value| {
                     if line != row.line {
                         bytes = 0;
                         let done = std::mem::replace(&mut row, new(line));
-                        goes_on = done.line == 0 || take(done)?;
+                        continues = done.line == 0 || take(done)?;
                     }
                     if let Data::String(text) = &value {
                         bytes += text.len();
@@ -129,9 +129,9 @@ impl<R: Read + Seek> Sheet<R> {
                         return Err(Error::unusable(format!("line {line}: a row is longer than {most} MiB")));
                     }
                     row.cells[column - *first] = cell(&value);
-                    Ok(goes_on)
+                    Ok(continues)
                 })?;
-                if goes_on && row.line > 0 {
+                if continues && row.line > 0 {
                     take(row)?;
                 }
                 Ok(())
@@ -156,7 +156,7 @@ fn each_cell<R: Read + Seek>(
 ) -> Result<(), Error> {
     let mut cells = match workbook.worksheet_cells_reader(sheet) {
         Ok(cells) => cells,
-        // It has a chart.
+        // The sheet is a chart.
         Err(XlsxError::NotAWorksheet(_)) => return Ok(()),
         Err(error) => return Err(unreadable(error)),
     };
@@ -178,28 +178,25 @@ fn unreadable(error: impl std::fmt::Display) -> Error {
 }
 
 /// Returns the sheet with this name, or the one with the most values, and the names of the others that have some.
-fn choose(mut sheets: Vec<Overview>, name: Option<&str>) -> Result<(Overview, Vec<String>), Error> {
+fn choose(mut sheets: Vec<SheetSummary>, name: Option<&str>) -> Result<(SheetSummary, Vec<String>), Error> {
     sheets.retain(|sheet| sheet.extent.values > 0);
-    let names = |sheets: Vec<Overview>| sheets.into_iter().map(|sheet| sheet.name).collect::<Vec<_>>();
+    let names = |sheets: &[SheetSummary]| sheets.iter().map(|sheet| sheet.name.clone()).collect::<Vec<_>>();
     let at = match name {
-        Some(name) => match sheets.iter().position(|sheet| sheet.name == name) {
-            Some(at) => at,
-            None => {
-                let known = names(sheets).join(", ");
-                return Err(Error::unusable(format!("the workbook has no sheet '{name}' with values, but {known}")));
-            }
-        },
+        Some(name) => sheets.iter().position(|sheet| sheet.name == name).ok_or_else(|| {
+            let known = names(&sheets).join(", ");
+            Error::unusable(format!("the workbook has no sheet '{name}' with values, but {known}"))
+        })?,
         // Notes often have a single column. The first sheet counts if two have as many values.
         None => (0..sheets.len())
             .rev()
             .max_by_key(|at| {
-                let Overview { is_visible, extent, .. } = &sheets[*at];
+                let SheetSummary { is_visible, extent, .. } = &sheets[*at];
                 (*is_visible, extent.last > extent.first, extent.values)
             })
             .ok_or_else(|| Error::unusable("the workbook is empty"))?,
     };
     let chosen = sheets.remove(at);
-    Ok((chosen, names(sheets)))
+    Ok((chosen, names(&sheets)))
 }
 
 fn cell(data: &Data) -> Cell {
@@ -207,7 +204,7 @@ fn cell(data: &Data) -> Cell {
         Data::Empty => Cell::Missing,
         Data::String(text) => Cell::text(text.trim()),
         Data::Int(number) => Cell::Typed((*number).into()),
-        // A sheet has no integers of its own.
+        // A sheet stores integers as floats.
         Data::Float(number) if number.fract() == 0.0 && number.abs() < 1e15 => Cell::Typed((*number as i64).into()),
         Data::Float(number) => {
             Number::from_f64(*number).map_or(Cell::Missing, |number| Cell::Typed(Value::Number(number)))

@@ -1,5 +1,5 @@
-//! Finds workbooks that would take much memory. A file of a few kilobytes may unpack to gigabytes, or announce them, and a node
-//! that runs out of memory ends.
+//! Refuses workbooks that would take too much memory. A file of a few kilobytes may unpack to gigabytes, or announce them,
+//! and a node that runs out of memory is killed.
 
 use std::io::{Read, Seek, SeekFrom};
 
@@ -9,16 +9,16 @@ use super::workbook;
 use crate::Error;
 
 /// The parts of a workbook that are in memory as a whole while a sheet is read.
-const HELD: &[&str] = &["sharedstrings.xml", "styles.xml", "workbook.xml", ".rels"];
+const IN_MEMORY_PARTS: &[&str] = &["sharedstrings.xml", "styles.xml", "workbook.xml", ".rels"];
 
 /// How much more memory the values of such a part may take than its text.
-const GROWTH: u64 = 4;
+const MEMORY_FACTOR: u64 = 4;
 
-/// The attribute that says for how many texts there must be room.
-const COUNT: &[u8] = b"uniqueCount";
+/// The attribute with the number of shared strings, for which the reader allocates memory in advance.
+const COUNT_ATTRIBUTE: &[u8] = b"uniqueCount";
 
 /// Number of bytes that are unpacked at once.
-const PIECE: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// Fails if reading the workbook could take more than `bytes_max` of memory.
 pub(crate) fn check(file: &mut (impl Read + Seek), bytes_max: u64) -> Result<(), Error> {
@@ -34,42 +34,44 @@ pub(crate) fn check(file: &mut (impl Read + Seek), bytes_max: u64) -> Result<(),
     for index in 0..archive.len() {
         let mut part = archive.by_index(index).map_err(damaged)?;
         let name = part.name().map_err(damaged)?.to_lowercase();
-        let is_held = HELD.iter().any(|end| name.ends_with(end));
+        let is_held = IN_MEMORY_PARTS.iter().any(|end| name.ends_with(end));
         // A single cell may be as long as its sheet.
-        let most = if is_held { (bytes_max - held) / GROWTH } else { bytes_max };
-        let length = measure(&mut part, most).map_err(|_| Error::unusable("the workbook is damaged"))?.ok_or_else(|| {
+        let length_max = if is_held { (bytes_max - held) / MEMORY_FACTOR } else { bytes_max };
+        let length = measure(&mut part, length_max).map_err(|_| Error::unusable("the workbook is damaged"))?.ok_or_else(|| {
             Error::unusable(
                 "the workbook takes more memory than this node has for it; save the sheet as CSV, or use .import in the shell rqlite",
             )
         })?;
-        held += if is_held { length * GROWTH } else { 0 };
+        held += if is_held { length * MEMORY_FACTOR } else { 0 };
     }
     Ok(())
 }
 
-/// Returns the length of a part. `None`: it is longer than `most`, or announces more texts than that.
-fn measure(part: &mut impl Read, most: u64) -> std::io::Result<Option<u64>> {
-    let (mut length, mut piece, mut kept) = (0, vec![0; PIECE], 0);
+/// Returns the length of a part. `None`: it is longer than `length_max`, or announces more texts than that.
+fn measure(part: &mut impl Read, length_max: u64) -> std::io::Result<Option<u64>> {
+    let (mut length, mut chunk, mut kept) = (0, vec![0; CHUNK_BYTES], 0);
     loop {
-        let read = part.read(&mut piece[kept..])?;
+        let read = part.read(&mut chunk[kept..])?;
         length += read as u64;
-        let bytes = &piece[..kept + read];
-        if length > most || memchr::memmem::find_iter(bytes, COUNT).any(|at| announced(&bytes[at..]) > most) {
+        let bytes = &chunk[..kept + read];
+        if length > length_max
+            || memchr::memmem::find_iter(bytes, COUNT_ATTRIBUTE).any(|at| announced(&bytes[at..]) > length_max)
+        {
             return Ok(None);
         }
         if read == 0 {
             return Ok(Some(length));
         }
-        // The attribute may continue in the next piece.
+        // The attribute may continue in the next chunk.
         let end = bytes.len();
-        kept = end.min(2 * COUNT.len() + 24);
-        piece.copy_within(end - kept..end, 0);
+        kept = end.min(2 * COUNT_ATTRIBUTE.len() + 24);
+        chunk.copy_within(end - kept..end, 0);
     }
 }
 
 /// Returns the number in an attribute such as `uniqueCount="12"`.
 fn announced(attribute: &[u8]) -> u64 {
-    let digits = attribute[COUNT.len()..].iter().skip_while(|byte| !byte.is_ascii_digit());
+    let digits = attribute[COUNT_ATTRIBUTE.len()..].iter().skip_while(|byte| !byte.is_ascii_digit());
     let digits: Vec<u8> = digits.take_while(|byte| byte.is_ascii_digit()).take(20).copied().collect();
     std::str::from_utf8(&digits).ok().and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
@@ -109,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn an_attribute_between_two_pieces_is_found() {
-        for before in PIECE - 30..PIECE + 5 {
+    fn an_attribute_between_two_chunks_is_found() {
+        for before in CHUNK_BYTES - 30..CHUNK_BYTES + 5 {
             let text = format!("{}uniqueCount=\"99999999999\"{}", " ".repeat(before), " ".repeat(100));
             assert_eq!(measure(&mut text.as_bytes(), 1 << 30).unwrap(), None, "{before}");
         }

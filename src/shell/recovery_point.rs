@@ -1,4 +1,4 @@
-//! A moment of the past, as people type it.
+//! Parses recovery points as the user types them.
 
 use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeDelta, TimeZone, Utc};
 
@@ -6,21 +6,24 @@ use super::error::Error;
 use super::query_string::escape;
 use rqlite_base::go;
 
-/// A moment, as the user has chosen it.
+/// A recovery point that the user has chosen.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Past {
-    /// As the node takes it: a time with its zone, or `LINE/INDEX`.
-    pub(crate) moment: String,
+pub(crate) struct RecoveryPoint {
+    /// The value of the parameter `at`: a time with its zone, or `TIMELINE/INDEX`.
+    pub(crate) value: String,
     /// What the prompt shows.
     pub(crate) label: String,
 }
 
-impl Past {
-    /// Parses a time of day, a date with a time, a time with its zone, how long ago something was, or what `.log` shows. Times without a
-    /// zone are those of `now`.
-    pub(crate) fn parse<Z: TimeZone<Offset: std::fmt::Display>>(text: &str, now: &DateTime<Z>) -> Result<Past, Error> {
+impl RecoveryPoint {
+    /// Parses a time of day, a date with a time, an RFC 3339 time, a duration before now, or what `.log` shows. The default
+    /// time zone is that of `now`.
+    pub(crate) fn parse<Z: TimeZone<Offset: std::fmt::Display>>(
+        text: &str,
+        now: &DateTime<Z>,
+    ) -> Result<RecoveryPoint, Error> {
         if text.contains('/') {
-            return Ok(Past { moment: text.into(), label: text.into() });
+            return Ok(RecoveryPoint { value: text.into(), label: text.into() });
         }
         let zone = now.timezone();
         let local = |time: NaiveDateTime| zone.from_local_datetime(&time).earliest();
@@ -42,21 +45,20 @@ impl Past {
         };
         let time = time.ok_or_else(|| {
             Error::Usage(format!(
-                "{text} is no moment; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows"
+                "{text} is not a recovery point; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows"
             ))
         })?;
         if time > *now {
-            return Err(Error::Usage(format!("{text} is still to come")));
+            return Err(Error::Usage(format!("{text} is in the future")));
         }
         let day = if time.date_naive() == now.date_naive() { "" } else { "%Y-%m-%d " };
         let format = if time.naive_local().format("%S%.f").to_string() == "00" { "%H:%M" } else { "%H:%M:%S" };
         let label = time.format(&format!("{day}{format}")).to_string();
-        Ok(Past { moment: time.with_timezone(&Utc).to_rfc3339_opts(SecondsFormat::AutoSi, true), label })
+        Ok(RecoveryPoint { value: time.with_timezone(&Utc).to_rfc3339_opts(SecondsFormat::AutoSi, true), label })
     }
 
-    /// Returns the parameters for a request about this moment.
     pub(crate) fn parameter(&self) -> String {
-        format!("at={}", escape(&self.moment))
+        format!("at={}", escape(&self.value))
     }
 }
 
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_as_people_type_them() {
+    fn recovery_points_are_parsed() {
         check("14:02", "2026-12-22T13:02:00Z", "14:02");
         check("14:02:05", "2026-12-22T13:02:05Z", "14:02:05");
         check("23:50", "2026-12-21T22:50:00Z", "2026-12-21 23:50");
@@ -76,21 +78,23 @@ mod tests {
         check("2026-12-22T14:02:05.25", "2026-12-22T13:02:05.250Z", "14:02:05");
         check("2026-12-22T14:02:05Z", "2026-12-22T14:02:05Z", "15:02:05");
         check("9f2c/120", "9f2c/120", "9f2c/120");
-        check("2027-01-01 00:00", "2027-01-01 00:00 is still to come", "");
+        check("2027-01-01 00:00", "2027-01-01 00:00 is in the future", "");
         check(
             "25:00",
-            "25:00 is no moment; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows",
+            "25:00 is not a recovery point; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows",
             "",
         );
 
         #[track_caller]
-        fn check(text: &str, moment: &str, label: &str) {
+        fn check(text: &str, value: &str, label: &str) {
             let zone = FixedOffset::east_opt(3600).unwrap();
             let now = zone.with_ymd_and_hms(2026, 12, 22, 15, 30, 0).unwrap() + TimeDelta::milliseconds(500);
-            let parsed = Past::parse(text, &now);
-            let shown =
-                parsed.map_or_else(|error| (error.to_string(), String::new()), |past| (past.moment, past.label));
-            assert_eq!(shown, (moment.into(), label.into()), "{text}");
+            let parsed = RecoveryPoint::parse(text, &now);
+            let shown = parsed.map_or_else(
+                |error| (error.to_string(), String::new()),
+                |recovery_point| (recovery_point.value, recovery_point.label),
+            );
+            assert_eq!(shown, (value.into(), label.into()), "{text}");
         }
     }
 }

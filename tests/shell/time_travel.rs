@@ -1,4 +1,4 @@
-//! `.at`, `.compare` and `.restore`: the shell looks at the database as it was, and takes data back.
+//! Time-travel queries and undo: `.at`, `.compare` and `.restore`.
 
 use std::fs;
 use std::path::Path;
@@ -8,11 +8,11 @@ use serde_json::json;
 use crate::process::{Node, run};
 use crate::stub::{Reply, Stub};
 
-/// What a node answers that restores the moment first.
+/// The response of a node that is still restoring the recovery point.
 const BUSY: &str = "503 Service Unavailable\r\nRetry-After: 5";
 
 #[test]
-fn a_mistake_is_taken_back() {
+fn a_mistake_is_undone() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let sub = json!({"dir": path.join("store"), "name": "db.gz"});
@@ -21,8 +21,8 @@ fn a_mistake_is_taken_back() {
     let node = Node::start_with(&["-auto-backup", path.join("backup.json").to_str().unwrap()]);
     let shell = |lines: &str| run(path, node.address, &[], lines).stdout;
     shell("CREATE TABLE orders(id INTEGER PRIMARY KEY, customer)");
-    // The history begins a moment after the first write.
-    assert!((0..1000).any(|_| shell(".at 1ms").starts_with("Queries now show")), "the history never began");
+    // The log archive begins shortly after the first write.
+    assert!((0..1000).any(|_| shell(".at 1ms").starts_with("Queries now show")), "the log archive never began");
     shell("INSERT INTO orders(customer) VALUES('Ada'), ('Bo'), ('Ada')\nDELETE FROM orders WHERE customer = 'Ada'");
     shell("INSERT INTO orders VALUES(7, 'Cleo')");
 
@@ -30,21 +30,21 @@ fn a_mistake_is_taken_back() {
     let words: Vec<&str> = log.split_whitespace().collect();
     let before = words[words.iter().position(|word| *word == "it:").unwrap() + 1];
     let write = words[1];
-    let told = shell(&format!(
+    let printed = shell(&format!(
         ".at {before}\n.mode list\nSELECT * FROM orders\nDELETE FROM orders\nBEGIN\nSELECT 1\n.backup x\n.tables\n.at now\n\
          SELECT count(*) FROM orders\n.restore --write {write}\nSELECT * FROM orders\n.at {before}\n.compare orders"
     ));
-    let hidden = told.replace(before, "LINE/INDEX").replace(&format!("write {write} "), "write INDEX ");
+    let hidden = printed.replace(before, "TIMELINE/INDEX").replace(&format!("write {write} "), "write INDEX ");
     let hidden = regex_lite::Regex::new(r"about [0-9]+ s|--write [0-9]+").unwrap().replace_all(&hidden, "…");
     insta::assert_snapshot!(hidden, @r"
-    Queries now show the database as it was at LINE/INDEX. Nothing can be written until .at now
+    Queries now show the database as it was at TIMELINE/INDEX. Nothing can be written until .at now
     id|customer
     1|Ada
     2|Bo
     3|Ada
-    ERR! line 4: the past can't be changed; .at now leads back to the present
-    ERR! line 6: the past can't be changed; .at now leads back to the present
-    ERR! line 7: .backup works only in the present; type .at now first
+    ERR! line 4: time-travel queries are read-only; type .at now first
+    ERR! line 6: time-travel queries are read-only; type .at now first
+    ERR! line 7: .backup doesn't work during time travel; type .at now first
     name
     orders
     count(*)
@@ -55,14 +55,14 @@ fn a_mistake_is_taken_back() {
         + id=3 customer=Ada
     Restored.
       orders: rows 2 added
-    To take this back: .restore …
+    To undo this: .restore …
     id|customer
     1|Ada
     2|Bo
     3|Ada
     7|Cleo
-    Queries now show the database as it was at LINE/INDEX. Nothing can be written until .at now
-    A restore of orders from LINE/INDEX would change, in …:
+    Queries now show the database as it was at TIMELINE/INDEX. Nothing can be written until .at now
+    A restore of orders from TIMELINE/INDEX would change, in …:
       orders: rows 1 removed
         - id=7 customer=Cleo
     ");
@@ -70,7 +70,7 @@ fn a_mistake_is_taken_back() {
 }
 
 #[test]
-fn who_asks_for_the_past_waits_for_it() {
+fn the_shell_waits_until_a_recovery_point_is_restored() {
     let mut asked = 0;
     let stub = Stub::start(move |request| match request.target.as_str() {
         "/db/query?at=%3F&q=SELECT+1" => Reply::status("400 Bad Request", "at: ? is neither a time"),
@@ -96,20 +96,20 @@ fn who_asks_for_the_past_waits_for_it() {
     let ran = run(directory.path(), stub.address, &[], lines);
     let change = "  a: rows 1 changed\n    ~ id=1 v=old  (now id=1 v=new)\n";
     let wanted = format!(
-        "ERR! line 3: choose a moment first, as in .at 14:02, or a write, as in --write 57\n\
-         ERR! line 4: noon is no moment; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows\n\
+        "ERR! line 3: choose a recovery point first, as in .at 14:02, or a write, as in --write 57\n\
+         ERR! line 4: noon is not a recovery point; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows\n\
          Queries now show the database as it was at x/8. Nothing can be written until .at now\n\
          x/8\n\
          1\n\
          A restore of a, b c from x/8 would change, in about 3 s:\n{change}\
          A restore of a, b c from x/8 would change, in about 3 s:\n{change}\
-         Restored.\n  a: rows 1 changed\nTo take this back: .restore --write 57\n\
+         Restored.\n  a: rows 1 changed\nTo undo this: .restore --write 57\n\
          now\n\
          A restore of write 9 would change nothing\n\
          ERR! line 12: please specify an input file to restore from\n"
     );
     assert_eq!(ran.stdout, wanted);
-    // The node was asked again until it had restored the moment.
+    // The node was asked again until it had restored the recovery point.
     let requests = stub.requests();
     let asked = |target: &str| requests.lines().filter(|line| line.split(' ').nth(1) == Some(target)).count();
     assert_eq!(asked("/db/query?at=x%2F8&timeout=1s&q=SELECT+1"), 3, "{requests}");
@@ -118,8 +118,8 @@ fn who_asks_for_the_past_waits_for_it() {
 }
 
 #[test]
-fn an_older_node_shows_no_past() {
+fn an_older_node_has_no_time_travel() {
     let stub = Stub::start(|_| Reply::ok(r#"{"results":[{"columns":["1"],"types":["integer"],"values":[[1]]}]}"#));
     let ran = run(tempfile::tempdir().unwrap().path(), stub.address, &[], ".at 10m\n.at");
-    assert_eq!(ran.stdout, "ERR! line 1: this node is too old to show the past\nnow\n");
+    assert_eq!(ran.stdout, "ERR! line 1: this node is too old for time-travel queries\nnow\n");
 }
