@@ -16,11 +16,12 @@ pub fn run(checks: &[String]) -> anyhow::Result<()> {
 mod tests {
     use std::fs;
 
+    use crate::step::ROOT;
+
     #[test]
     fn the_libraries_to_watch_are_used() {
-        let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-        let page = fs::read_to_string(format!("{root}/docs/design/dependencies.md")).unwrap();
-        let used = fs::read_to_string(format!("{root}/Cargo.lock")).unwrap();
+        let page = fs::read_to_string(format!("{ROOT}/docs/design/dependencies.md")).unwrap();
+        let used = fs::read_to_string(format!("{ROOT}/Cargo.lock")).unwrap();
         let (_, table) = page.split_once("## Libraries that read what others send").unwrap();
         let cells = table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" |"));
         let names: Vec<&str> = cells.flat_map(|(cell, _)| cell.split('`').step_by(2)).collect();

@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: makes the packages of a release, and tries the Debian package in a copy of this system.
+//! `cargo xtask dist`: makes the packages of a release, and tests the Debian package in a copy of this system.
 
 mod profile;
 
@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 
-use crate::step::{cargo, output};
+use crate::step::{ROOT, cargo, output, run_to};
 use crate::test::{install, install_from_pypi, is_installed};
 use crate::tool;
 
@@ -30,26 +30,26 @@ const CARGO_PROFILE: &str = "packages";
 const DEB: &str = "3.8.0";
 const ZIGBUILD: &str = "0.25.0";
 
-/// Programs that make the Debian package and try it, and their packages.
-const TO_MAKE: [(&str, &str); 2] = [("dpkg-shlibdeps", "dpkg-dev"), ("xz", "xz-utils")];
-const TO_TRY: [(&str, &str); 4] = [("systemctl", "systemd"), ("ps", "procps"), ("ip", "iproute2"), ("curl", "curl")];
+/// Programs that make the Debian package and test it, and their packages.
+const BUILD_TOOLS: [(&str, &str); 2] = [("dpkg-shlibdeps", "dpkg-dev"), ("xz", "xz-utils")];
+const TEST_TOOLS: [(&str, &str); 4] =
+    [("systemctl", "systemd"), ("ps", "procps"), ("ip", "iproute2"), ("curl", "curl")];
 
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
-    env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))?;
+    env::set_current_dir(ROOT)?;
     if Path::new(DIRECTORY).exists() {
         fs::remove_dir_all(DIRECTORY)?;
     }
-    let is_tried = match arguments {
+    let is_tested = match arguments {
         [] => true,
         [flag] if flag == "--no-test" => false,
         _ => bail!("the only argument is --no-test"),
     };
-    let to_try: &[_] = if is_tried { &TO_TRY } else { &[] };
-    install_tools(&[&TO_MAKE, to_try].concat())?;
+    let test_tools: &[_] = if is_tested { &TEST_TOOLS } else { &[] };
+    install_tools(&[&BUILD_TOOLS, test_tools].concat())?;
     // These two use the libraries of `cargo build --release`.
     cargo(&["build", "--release", "--package", "bench", "--package", "manuals"])?;
-    let written = Command::new("target/release/manuals").arg(format!("{DIRECTORY}/manuals")).status();
-    ensure!(written.context("the program `manuals` didn't start")?.success(), "cannot write the manuals");
+    run_to("write the manuals", Command::new("target/release/manuals").arg(format!("{DIRECTORY}/manuals")))?;
     let target = format!("{ARCH}-unknown-linux-gnu");
     build(&target)?;
 
@@ -66,19 +66,17 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     make_archive(version, &target)?;
     fs::copy("packaging/entrypoint.sh", format!("{DIRECTORY}/entrypoint.sh"))?;
     let python = format!("{ENVIRONMENT}/bin/python");
-    let collected =
-        Command::new("packaging/extensions.sh").args([&format!("{DIRECTORY}/extensions"), &python]).status();
-    ensure!(
-        collected.context("extensions.sh didn't start")?.success(),
-        "cannot collect the SQLite extensions of the image"
-    );
-    if !is_tried {
+    let extensions = format!("{DIRECTORY}/extensions");
+    run_to(
+        "collect the image's SQLite extensions",
+        Command::new("packaging/extensions.sh").args([extensions, python]),
+    )?;
+    if !is_tested {
         return Ok(());
     }
-    // A tilde comes before everything else in the order of versions.
+    // In Debian's versions, a tilde sorts before everything else.
     let older = package(&format!("{version}~older"), &["--fast"])?;
-    let tried = Command::new("packaging/debian/try.sh").args([&older, &debian]).status();
-    ensure!(tried.context("try.sh didn't start")?.success(), "the Debian package doesn't work");
+    run_to("install and run the Debian package", Command::new("packaging/debian/try.sh").args([&older, &debian]))?;
     fs::remove_file(older).context("the older package is there")
 }
 
@@ -106,7 +104,7 @@ fn build(target: &str) -> anyhow::Result<()> {
     let commit = output(Command::new("git").args(["rev-parse", "--short", "HEAD"]))?;
     let variables = [
         ("PATH", path.as_str()),
-        // The history names it, for restores with the same SQLite.
+        // The log archive records the commit, so that a restore can use the same SQLite.
         ("RQLITE_COMMIT", commit.as_str()),
     ];
     // The profile was recorded with this setting, which zigbuild switches off. Without it, each crate that uses a procedural
@@ -120,8 +118,7 @@ fn build(target: &str) -> anyhow::Result<()> {
     // with the debug information of libraries.
     zig("rustc", &["--bin", "rqlited", "--", "-Cstrip=none"])?;
     let server = program(target, "rqlited");
-    let stripped = Command::new("strip").args(["--strip-debug", &server]).status();
-    ensure!(stripped.context("strip didn't start")?.success(), "cannot strip {server}");
+    run_to(&format!("strip {server}"), Command::new("strip").args(["--strip-debug", &server]))?;
     profile.check(&server)
 }
 
@@ -149,6 +146,6 @@ fn make_archive(version: &str, target: &str) -> anyhow::Result<()> {
     let archive = format!("{name}.tar.gz");
     let mut pack = Command::new("tar");
     pack.args(["-C", DIRECTORY, "--owner=0", "--group=0", "-czf", &format!("{DIRECTORY}/{archive}"), &name]);
-    ensure!(pack.status()?.success(), "cannot make {archive}");
+    run_to(&format!("make {archive}"), &mut pack)?;
     fs::remove_dir_all(root).context("the directory is there")
 }

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+use crate::step::ROOT;
 
-/// Beginnings of what looks like a path in the source, but is none.
+/// Prefixes of texts that look like source paths, but aren't.
 const NOT_SOURCE: [&[&str]; 5] = [
     // What a build or a node makes.
     &["target/", "raft/vote"],
@@ -39,7 +39,7 @@ fn files() -> Vec<String> {
 fn anchors(page: &str) -> BTreeSet<String> {
     let headings = page.lines().filter(|line| line.starts_with('#')).map(|line| {
         let title = line.trim_start_matches('#').trim().to_lowercase();
-        let kept = title.chars().filter(|letter| letter.is_alphanumeric() || " -_".contains(*letter));
+        let kept = title.chars().filter(|character| character.is_alphanumeric() || " -_".contains(*character));
         kept.collect::<String>().replace(' ', "-")
     });
     let named = page.split("<a id=\"").skip(1).filter_map(|rest| Some(rest.split_once('"')?.0.to_string()));
@@ -50,14 +50,14 @@ fn anchors(page: &str) -> BTreeSet<String> {
 fn references<'a>(path: &Path, text: &'a str) -> Vec<&'a str> {
     let links = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
     let links = links.filter(|link| path.extension().is_some_and(|ending| ending == "md") && !link.contains("://"));
-    let ends = |letter: char| !(letter.is_alphanumeric() || "/.-_#".contains(letter));
+    let ends = |character: char| !(character.is_alphanumeric() || "/.-_#".contains(character));
     let paths = text.match_indices("docs/").map(|(at, _)| text[at..].split(ends).next().unwrap_or_default());
     let paths = paths.filter(|found| found.contains(".md")).map(|found| found.trim_end_matches('.'));
     links.chain(paths).collect()
 }
 
 /// Returns `path` without `.` and `..`.
-fn normal(path: &Path) -> PathBuf {
+fn normalized(path: &Path) -> PathBuf {
     let mut parts = Vec::new();
     for part in path.components() {
         match part {
@@ -77,7 +77,7 @@ fn every_reference_leads_somewhere() {
         for reference in references(path, text) {
             let (page, anchor) = reference.split_once('#').unwrap_or((reference, ""));
             let folder = if page.starts_with("docs/") { Path::new("") } else { path.parent().unwrap() };
-            let target = if page.is_empty() { path.clone() } else { normal(&folder.join(page)) };
+            let target = if page.is_empty() { path.clone() } else { normalized(&folder.join(page)) };
             let exists = match texts.get(&target) {
                 Some(page) => anchor.is_empty() || anchors(page).contains(anchor),
                 None => anchor.is_empty() && Path::new(ROOT).join(&target).exists(),
@@ -101,9 +101,10 @@ fn cited_sources(line: &str) -> Vec<&str> {
             _ => cited.ends_with("Cargo.toml") || cited.starts_with(".ci/"),
         }
     };
-    let is_name = |part: &str| part.len() > 1 && part.chars().all(|letter| matches!(letter, 'a'..='z' | '_'));
+    let is_name = |part: &str| part.len() > 1 && part.chars().all(|character| matches!(character, 'a'..='z' | '_'));
     let is_module = |cited: &str| cited.contains('/') && cited.split('/').all(is_name);
-    let is_path = |cited: &&str| cited.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter));
+    let is_path =
+        |cited: &&str| cited.chars().all(|character| character.is_ascii_alphanumeric() || "/._-".contains(character));
     let is_ours = |cited: &&str| !NOT_SOURCE.into_iter().flatten().any(|beginning| cited.starts_with(beginning));
     let between = line.rsplit_once('`').into_iter().flat_map(|(before, _)| before.split('`').skip(1));
     let paths = between.filter(is_path).filter(is_ours).map(|cited| cited.trim_end_matches('/'));
@@ -119,7 +120,7 @@ fn is_meant(file: &str, cited: &str) -> bool {
 fn every_cited_source_file_exists() {
     let files = files();
     let mut missing = Vec::new();
-    // The list of changes tells of the past.
+    // The changelog may name files that no longer exist.
     for (path, text) in texts().iter().filter(|(path, _)| !path.ends_with("CHANGELOG.md")) {
         let is_page = path.extension().is_some_and(|ending| ending == "md");
         let is_comment = |line: &str| ["//", "/*", "* ", "# "].iter().any(|mark| line.trim_start().starts_with(mark));
@@ -131,7 +132,7 @@ fn every_cited_source_file_exists() {
 }
 
 #[test]
-fn sources_are_told_from_other_paths() {
+fn source_paths_are_distinguished_from_others() {
     let line =
         "`db/check`, `log.rs` and `src/raft/`, not db/wal, `tmp/`, `LINE/INDEX`, `raft/peers.json` or `text/plain`";
     assert_eq!(cited_sources(line), ["db/check", "log.rs", "src/raft"]);
@@ -146,7 +147,7 @@ fn no_comment_has_a_bare_number() {
     let mut bare = Vec::new();
     for (path, text) in texts().iter().filter(|(path, _)| path.extension().is_some_and(|ending| ending == "rs")) {
         for comment in text.lines().filter(|line| line.trim_start().starts_with("//")) {
-            let words = comment.split(|letter: char| !(letter.is_alphanumeric() || letter == '#'));
+            let words = comment.split(|character: char| !(character.is_alphanumeric() || character == '#'));
             let is_number = |word: &&str| {
                 // Amazon's store has the name of a known bug.
                 let digits = word.strip_prefix(['H', 'S']).filter(|_| *word != "S3");

@@ -4,20 +4,20 @@
 //! `cargo install` doesn't read `.cargo/config.toml`, and packagers set flags for the C compiler. The programs must still
 //! compute the same, otherwise their nodes couldn't be in a cluster with others.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs};
 
 use anyhow::{Context, ensure};
 use harness::node::{self, Node};
 
-use crate::step::{build_release, plain_cargo};
+use crate::step::{ROOT, build_release, plain_cargo, run_to};
 
 /// What packagers set, and what would change results if SQLite were compiled with it.
 const CFLAGS: &str = "-O2 -g -march=native -fstack-protector-strong -ffast-math -funsigned-char";
 
 pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
-    let root = fs::canonicalize(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))?;
+    let root = fs::canonicalize(ROOT)?;
     let directory = tempfile::tempdir()?;
     let installed = install(&root, directory.path())?;
 
@@ -25,9 +25,9 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     try_readme(&root, &installed, &directory.path().join("readme"))?;
 
     let [ours, theirs] = [("checkout", build_release()?), ("installed", installed)].map(|(name, programs)| {
-        let engine = engine(&programs.join("rqlited"), &directory.path().join(name));
-        eprintln!("{name:>9}: {engine}");
-        engine
+        let fingerprint = fingerprint(&programs.join("rqlited"), &directory.path().join(name));
+        eprintln!("{name:>9}: {fingerprint}");
+        fingerprint
     });
     ensure!(ours == theirs, "the installed program has another fingerprint");
     Ok(())
@@ -36,8 +36,7 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
 /// Installs the last commit from a clone, and returns the folder with the programs.
 fn install(root: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
     let clone = directory.join("clone");
-    let cloned = Command::new("git").args(["clone", "--quiet"]).args([root, &clone]).status();
-    ensure!(cloned.context("git didn't start")?.success(), "cannot clone {}", root.display());
+    run_to("clone the repository", Command::new("git").args(["clone", "--quiet"]).args([root, &clone]))?;
 
     let url = format!("file://{}", clone.display());
     eprintln!("── CFLAGS='{CFLAGS}' cargo install --locked --git {url} rqlite");
@@ -45,7 +44,7 @@ fn install(root: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
     let mut install = plain_cargo();
     install.args(["install", "--quiet", "--locked", "--git", &url, "rqlite", "--root"]).arg(directory);
     install.current_dir(directory).env("CFLAGS", CFLAGS).env_remove("RUSTFLAGS");
-    ensure!(install.status().context("cargo didn't start")?.success(), "cargo install failed");
+    run_to("install the programs", &mut install)?;
     Ok(directory.join("bin"))
 }
 
@@ -68,16 +67,16 @@ fn try_readme(root: &Path, programs: &Path, directory: &Path) -> anyhow::Result<
 }
 
 /// Returns the fingerprint of a server's SQLite.
-fn engine(program: &Path, directory: &Path) -> String {
+fn fingerprint(program: &Path, directory: &Path) -> String {
     fs::create_dir_all(directory).expect("the folder can be made");
     let mut node = Node::new(directory, &[]);
     node.program = program.into();
     node.start();
-    let engine = |node: &Node| {
+    let fingerprint = |node: &Node| {
         let status = node::try_get(&node.agent(), &node.url("/status")).expect("the node answers").json();
         status["store"]["sqlite3"]["engine"].as_str().expect("the status has the fingerprint").to_string()
     };
-    // The node is ready a moment before its cluster has one.
-    node.wait_until(|node| !engine(node).is_empty());
-    engine(&node)
+    // The node is ready shortly before its cluster has a fingerprint.
+    node.wait_until(|node| !fingerprint(node).is_empty());
+    fingerprint(&node)
 }

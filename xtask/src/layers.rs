@@ -10,9 +10,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::step::ROOT;
 use imports::Crate;
-
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Dependencies, and the only crates of the product that may have them. Tests may have more.
 const ONLY_FOR: [(&str, &[&str]); 6] = [
@@ -33,14 +32,14 @@ const NEVER: [(&[&str], &[&str]); 3] = [
 
 /// The modules of the crates that hold several subjects. Each uses only those after it.
 const ORDERS: [(&str, &[&str]); 3] = [
-    ("base", &["metrics", "panics", "reload", "world", "trust", "split", "escape", "secret", "go", "level", "version"]),
+    ("base", &["metrics", "panics", "reload", "world", "trust", "sql", "escape", "secret", "go", "level", "version"]),
     ("storage", &["db", "changes", "command"]),
     ("net", &["objects", "auth", "otlp", "tls", "web"]),
 ];
 
 /// Modules that use no other module, and no other crate of the product.
-const ALONE: [(&str, &[&str]); 2] =
-    [("base", &["panics", "world", "split", "secret", "go", "level", "version"]), ("storage", &["command"])];
+const SELF_CONTAINED: [(&str, &[&str]); 2] =
+    [("base", &["panics", "world", "sql", "secret", "go", "level", "version"]), ("storage", &["command"])];
 
 /// Returns the packages of the workspace, as cargo describes them.
 fn packages() -> Vec<Value> {
@@ -102,7 +101,7 @@ fn modules_dont_use_what_they_must_not_know() {
             assert_eq!(order[..at].iter().find(|it| used.contains(**it)), None, "{module} uses it");
         }
     }
-    for (name, modules) in ALONE {
+    for (name, modules) in SELF_CONTAINED {
         let library = library(name);
         for module in modules {
             assert_eq!(library.used_by(module), BTreeSet::new(), "{module} uses these");

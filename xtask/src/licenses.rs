@@ -2,18 +2,18 @@
 //! with their licenses, and then the texts of these.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::Path;
-use std::process::Command;
-use std::{env, fs};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde_json::Value;
+
+use crate::step::{output, plain_cargo};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/http/licenses.txt");
 
 const HEAD: &str = "rqlite, in Rust: MIT\nSQLite: public domain, https://sqlite.org/copyright.html\n";
 
-/// Writes the file.
 pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     fs::write(FILE, document()?).context(FILE)
 }
@@ -21,12 +21,12 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
 fn document() -> anyhow::Result<String> {
     let format = "{p}: {l}, {r}";
     let tree = ["tree", "--package=rqlite", "--edges=normal", "--target=all", "--prefix=none", "--format", format];
-    let text = cargo(&tree)?;
+    let text = output(plain_cargo().args(tree))?;
     // `(*)` marks a crate that was listed before. Lines with a local path are our own packages.
     let is_foreign = |line: &&str| !line.is_empty() && !line.contains(" (/");
     let crates: BTreeSet<&str> = text.lines().map(|line| line.trim_end_matches(" (*)")).filter(is_foreign).collect();
 
-    let metadata: Value = serde_json::from_str(&cargo(&["metadata", "--format-version=1"])?)?;
+    let metadata: Value = serde_json::from_str(&output(plain_cargo().args(["metadata", "--format-version=1"]))?)?;
     let mut texts = BTreeMap::<String, (String, Vec<String>)>::new();
     for package in metadata["packages"].as_array().context("cargo metadata lists no packages")? {
         let field = |name: &str| package[name].as_str().unwrap_or_default();
@@ -61,14 +61,6 @@ fn licenses(folder: &Path) -> anyhow::Result<Vec<String>> {
         names.retain(|(name, _)| name.contains("MIT"));
     }
     names.iter().map(|(_, path)| Ok(String::from_utf8_lossy(&fs::read(path)?).replace('\r', ""))).collect()
-}
-
-fn cargo(arguments: &[&str]) -> anyhow::Result<String> {
-    let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-    let output = Command::new(cargo).args(arguments).current_dir(root).output().context("cargo didn't start")?;
-    ensure!(output.status.success(), "cargo {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
 }
 
 #[cfg(test)]

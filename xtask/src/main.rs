@@ -34,7 +34,6 @@ use std::process::ExitCode;
 /// Name, description and function of a verb. The function gets the arguments after the verb.
 type Verb = (&'static str, &'static str, fn(&[String]) -> anyhow::Result<()>);
 
-/// All verbs.
 const VERBS: &[Verb] = &[
     ("check", "format, lints, tests, a short simulation sweep; writes nothing", check::run),
     ("test", "[ARGUMENTS]: installs what the tests need, then runs `cargo test --workspace ARGUMENTS`", test::run),
@@ -58,13 +57,13 @@ const VERBS: &[Verb] = &[
         bench::run,
     ),
     ("fuzz", "[--minutes 10] [TARGET...]: gives random input to all parsers, or to some", fuzz::run),
-    ("dist", "[--no-test]: makes the packages of a release in target/dist, and tries the Debian package", dist::run),
+    ("dist", "[--no-test]: makes the packages of a release in target/dist, and tests the Debian package", dist::run),
     ("install", "installs the last commit as users do, and compares it with a build in the checkout", install::run),
     ("audit", "[CHECK...]: checks the licenses and sources of all dependencies", audit::run),
     ("sbom", "lists everything that the programs contain, in CycloneDX's format", sbom::run),
     (
         "upgrade",
-        "COMMIT...: takes a cluster from an older version to this one and back, while clients write",
+        "COMMIT...: tests a rolling upgrade from an older version, and the rollback, while clients write",
         upgrade::run,
     ),
     ("old-data", "COMMIT: makes fixtures with the data of an older version, which tests open", old_data::run),

@@ -1,5 +1,5 @@
-//! `cargo xtask old-data COMMIT`: lets an older version write what people have of it, for `tests/it/old_data.rs`, which
-//! opens all of it with the current version.
+//! `cargo xtask old-data COMMIT`: makes an older version write data directories and backups for `tests/it/old_data.rs`,
+//! which opens all of them with the current version.
 //!
 //! `fixtures/old-data/COMMIT.tar.xz` contains a directory for each case:
 //!
@@ -22,16 +22,15 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
 use harness::node::{Node, try_get, try_post};
 use serde_json::json;
 
 use crate::older;
+use crate::step::run_to;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/old-data");
 
-/// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Twice as much as a segment of the log can grow to during a load.
 const LOAD_BYTES: usize = 64 << 20;
@@ -40,19 +39,19 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     let [commit] = arguments else { anyhow::bail!("which older commit?") };
     let old = older::build(commit)?;
     let directory = tempfile::tempdir()?;
-    let maker = Maker { program: old.program, directory: directory.path().into() };
-    maker.stopped();
-    maker.killed();
-    maker.loading();
-    maker.cluster();
-    if maker.has("-cdc-config") {
-        maker.changes();
+    let writer = FixtureWriter { program: old.program, directory: directory.path().into() };
+    writer.stopped();
+    writer.killed();
+    writer.loading();
+    writer.cluster();
+    if writer.supports("-cdc-config") {
+        writer.changes();
     }
-    if maker.has("-auto-backup") {
-        maker.history();
+    if writer.supports("-auto-backup") {
+        writer.archive();
     }
-    if maker.has("-auth") {
-        maker.users()?;
+    if writer.supports("-auth") {
+        writer.users()?;
     }
 
     let archive = format!("{FIXTURES}/{}.tar.xz", old.commit);
@@ -61,29 +60,29 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     // The log is allocated in advance, so most of it is a hole.
     pack.args(["--sparse", "--hole-detection=raw", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]);
     pack.args(["--use-compress-program=xz -9e", "-cf", &archive, "-C"]).arg(directory.path()).arg(".");
-    ensure!(pack.status().context("tar didn't start")?.success(), "cannot make {archive}");
+    run_to(&format!("make {archive}"), &mut pack)?;
     eprintln!("{archive}: {} KB", fs::metadata(&archive)?.len() >> 10);
     Ok(())
 }
 
-struct Maker {
+struct FixtureWriter {
     program: PathBuf,
     directory: PathBuf,
 }
 
-impl Maker {
+impl FixtureWriter {
     /// Whether the version offers what this flag turns on.
-    fn has(&self, flag: &str) -> bool {
+    fn supports(&self, flag: &str) -> bool {
         // A version may create its data directory before it reads the file.
         let scratch = tempfile::tempdir().unwrap();
         let mut node = Node::new(scratch.path(), &[flag, "no such file"]);
         node.program = self.program.clone();
         let tried = node.command().output().unwrap();
-        let has = !String::from_utf8_lossy(&tried.stderr).contains("not supported yet");
-        if !has {
+        let supports = !String::from_utf8_lossy(&tried.stderr).contains("not supported yet");
+        if !supports {
             eprintln!("{flag} is left out: this version doesn't support it");
         }
-        has
+        supports
     }
 
     fn node(&self, name: &str, flags: &[&str]) -> Node {
@@ -170,7 +169,7 @@ impl Maker {
         self.keep_content("changes");
     }
 
-    fn history(&self) {
+    fn archive(&self) {
         let directory = self.directory.join("history");
         let scratch = tempfile::tempdir().unwrap();
         let config = scratch.path().join("backup.json");
@@ -189,20 +188,20 @@ impl Maker {
                 backups["history"]["index"].as_u64() >= changed && backup >= changed
             });
             let status = try_get(&node.agent(), &node.url("/status")).unwrap().json();
-            let history = &status["auto_backups"]["history"];
-            format!("{}/{}", history["line"].as_str().unwrap(), history["index"])
+            let archive = &status["auto_backups"]["history"];
+            format!("{}/{}", archive["line"].as_str().unwrap(), archive["index"])
         };
         let before = complete();
         node.execute("DELETE FROM orders");
         let after = complete();
         node.kill();
         self.keep_content("history");
-        for moment in [before, after] {
-            let file = directory.join("moments").join(format!("{moment}.sqlite"));
+        for point in [before, after] {
+            let file = directory.join("moments").join(format!("{point}.sqlite"));
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             let mut restore = Command::new(&self.program);
-            restore.args(["-restore-from", &config, "-at", &moment]).arg(file).stdout(Stdio::null());
-            assert!(restore.status().unwrap().success(), "cannot restore {moment}");
+            restore.args(["-restore-from", &config, "-at", &point]).arg(file).stdout(Stdio::null());
+            assert!(restore.status().unwrap().success(), "cannot restore {point}");
         }
     }
 
@@ -228,7 +227,7 @@ impl Maker {
         self.remove_log(name);
     }
 
-    /// Removes what a node has logged, which is no part of its data.
+    /// Removes the node's log output, which isn't part of its data.
     fn remove_log(&self, name: &str) {
         fs::remove_file(self.directory.join(name).join("log")).unwrap();
     }
@@ -248,7 +247,7 @@ fn backup(node: &Node, parameters: &str) -> Vec<u8> {
 fn eventually(what: &str, holds: impl Fn() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "not in time: {what}");
+        assert!(began.elapsed() < TIMEOUT, "not in time: {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }

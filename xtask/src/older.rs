@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::step::{ROOT, output, plain_cargo};
+use crate::step::{ROOT, output, plain_cargo, run_to};
 
 /// An older server handles only some thousand requests, so optimising it would take longer than it saves. These settings
 /// change the release profile, because that has no debug assertions, and optimises few packages on their own.
@@ -49,7 +49,7 @@ pub fn build(commit: &str) -> anyhow::Result<Older> {
     // Cargo would also read the settings of all directories above the current one, and so those of this commit.
     cargo.arg("--config").arg(source.join(".cargo/config.toml")).current_dir("/");
     cargo.arg("--target-dir").arg(&target).env("RQLITE_COMMIT", &commit);
-    ensure!(cargo.status().context("cargo didn't start")?.success(), "cannot build {commit}");
+    run_to(&format!("build {commit}"), &mut cargo)?;
 
     fs::copy(target.join("release/rqlited"), directory.join("rqlited.new"))?;
     fs::rename(directory.join("rqlited.new"), &program)?;
@@ -61,8 +61,7 @@ pub fn build(commit: &str) -> anyhow::Result<Older> {
 pub fn current() -> anyhow::Result<PathBuf> {
     // With a test, cargo uses what it has built for all tests. Otherwise it would build everything again, with fewer features.
     crate::step::cargo(&["build", "--workspace", "--bin", "rqlited", "--test", "guides"])?;
-    let program = fs::canonicalize(ROOT)?.join("target/debug/rqlited");
-    Ok(program)
+    Ok(fs::canonicalize(ROOT)?.join("target/debug/rqlited"))
 }
 
 /// Writes the files of `commit` to `source`.

@@ -16,7 +16,7 @@ pub struct Sweep {
     pub took: Duration,
     pub passed: u64,
     pub failed: Vec<Failure>,
-    /// The first failed run, cut down, in words.
+    /// The first failed run, shrunk, in words.
     pub smallest: Option<String>,
     /// Simulated time of the runs that passed. The counts below are also of these runs only.
     pub simulated: Duration,
@@ -89,7 +89,7 @@ impl Sweep {
             page += "```\n";
         }
         if let Some(smallest) = &self.smallest {
-            page += &format!("\n## The first one, cut down\n\n```text\n{smallest}\n```\n");
+            page += &format!("\n## The first one, shrunk\n\n```text\n{smallest}\n```\n");
         }
         let missed = self.missed().join("\n- ");
         if !missed.is_empty() {
@@ -141,7 +141,7 @@ seed 8 FAILED: no end
   sim --seed 8
 ```
 
-## The first one, cut down
+## The first one, shrunk
 
 ```text
 n1: power loss

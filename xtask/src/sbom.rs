@@ -6,14 +6,13 @@ use std::path::Path;
 use anyhow::Context;
 use serde_json::Value;
 
-use crate::step::{output, plain_cargo};
+use crate::step::{ROOT, output, plain_cargo};
 use crate::tool;
 
-/// Where the list goes.
 const FILE: &str = "target/rqlite.cdx.json";
 
 pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has a parent")?.canonicalize()?;
+    let root = fs::canonicalize(ROOT)?;
     let options = ["--format", "json", "--spec-version", "1.5", "--no-build-deps", "--manifest-path", "Cargo.toml"];
     tool::run("cyclonedx", "0.5.10", &options, &[])?;
     let written = root.join("rqlite.cdx.json");

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
+use crate::step::run_to;
 use crate::test::{TARGET, apt_get, install, is_installed};
 
 /// The folder in `target`, a program that the tests expect there, and Debian's packages.
@@ -34,10 +35,8 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     }
     let conda = ["micromamba", "mamba", "conda"].into_iter().find(|program| is_installed(program));
     let conda = conda.context("SeaweedFS comes from conda-forge: install micromamba, then run this again")?;
-    let created =
-        Command::new(conda).args(["create", "-q", "-y", "-p", &directory, "-c", "conda-forge", SEAWEEDFS]).status()?;
-    ensure!(created.success(), "cannot install {SEAWEEDFS}");
-    Ok(())
+    let create = ["create", "-q", "-y", "-p", &directory, "-c", "conda-forge", SEAWEEDFS];
+    run_to(&format!("install {SEAWEEDFS}"), Command::new(conda).args(create))
 }
 
 /// Unpacks `packages` into `directory`, with the dependencies that the system lacks.
@@ -53,9 +52,10 @@ fn unpack(directory: &str, packages: &[&str]) -> anyhow::Result<()> {
     fs::create_dir_all(&partial)?;
     let script =
         r#"apt-get download -q "$@" && for deb in *.deb; do dpkg --extract "$deb" . && rm "$deb" || exit; done"#;
-    let unpacked =
-        Command::new("sh").args(["-c", script, "sh"]).args(packages).args(missing).current_dir(&partial).status()?;
-    ensure!(unpacked.success(), "{unpacked}");
+    run_to(
+        "download them",
+        Command::new("sh").args(["-c", script, "sh"]).args(packages).args(missing).current_dir(&partial),
+    )?;
     if fs::exists(directory)? {
         fs::remove_dir_all(directory)?;
     }

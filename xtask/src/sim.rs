@@ -2,9 +2,9 @@
 //!
 //! The simulation counts what happens in a run. A long sweep fails if something that should happen never did. With
 //! `--minutes`, the results are also written to a report. Unless `--seeds A..` says which seeds to run, such a sweep begins
-//! with those in `sim/corpus.txt`, and goes on with new ones that `guide` chooses. `--corpus` runs only the former.
+//! with those in `sim/corpus.txt`, and continues with new ones that `guide` chooses. `--corpus` runs only the former.
 //!
-//! After a sweep, the first failed seed is cut down to the smallest run that fails in the same way (`shrink`).
+//! After a sweep, the first failed seed is shrunk to the smallest run that fails in the same way (`shrink`).
 //!
 //! With `--every-operation`, a short run of one seed is repeated for each change that it makes on the disk, and this
 //! change fails. There are three ways to fail, so there are three runs for each change.
@@ -29,20 +29,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail, ensure};
 
 use crate::report::{self, Counts, Failure, Sweep};
-use crate::step::plain_cargo;
+use crate::step::{ROOT, plain_cargo, run_to};
 use child::Ended;
-use guide::{Guide, Run};
+use guide::{Coverage, Guide};
 use seeds::{CORPUS_SEEDS, Seeds};
 
 /// Fewest lines that a trace must have: comparing two shorter ones would prove nothing.
 const TRACE_LINES_MIN: u64 = 10_000;
 /// A sweep with at least this many seeds must reach everything that `sim/src/reached.rs` lists.
 const SWEEP_MIN: u64 = 200;
-/// How long the first failed seed of a sweep may be cut down.
+/// How long the first failed seed of a sweep may be shrunk.
 const SHRINK_TIME: Duration = Duration::from_secs(180);
 
 struct Options {
-    what: What,
+    variation: Variation,
     seeds: Seeds,
     /// No run starts after this time.
     time: Option<Duration>,
@@ -54,7 +54,7 @@ struct Options {
 
 /// What changes from one run to the next.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum What {
+enum Variation {
     Seeds,
     /// The disk operation that fails. The seed is always this one.
     Operations(u64),
@@ -63,7 +63,7 @@ enum What {
 /// Ways in which an operation can fail: values for `--error` of the simulation.
 const ERRORS: [&str; 3] = ["power", "io", "space"];
 
-impl What {
+impl Variation {
     /// Returns the seed and the other arguments of the run with this number.
     fn arguments(self, number: u64) -> (u64, Vec<String>) {
         match self {
@@ -81,7 +81,7 @@ impl What {
 pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     let mut options = parse(arguments)?;
     let binary = build()?;
-    if let What::Operations(seed) = options.what {
+    if let Variation::Operations(seed) = options.variation {
         // This operation is far behind the end of the run, so nothing fails, and the run tells how many operations
         // there are.
         let far = ["--fail-at", "1000000"].map(String::from);
@@ -92,7 +92,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     }
     let version = report::version();
     let path = match (&options.report, options.time) {
-        (None, Some(_)) if options.what == What::Seeds => Some(directory(&binary)?.join("report.md")),
+        (None, Some(_)) if options.variation == Variation::Seeds => Some(directory(&binary)?.join("report.md")),
         (path, _) => path.clone(),
     };
     // Open the file before the sweep: after an hour it would be too late to find out that the report can't be written.
@@ -103,8 +103,8 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     std::fs::copy(&binary, &running)?;
     let mut sweep = sweep(&options, &binary, &running)?;
     if let Some(Failure { seed, extra, .. }) = sweep.failed.first() {
-        sweep.smallest = shrink::shrink((&binary, &running), &directory(&binary)?, (*seed, extra), SHRINK_TIME);
-        println!("{}", sweep.smallest.as_deref().unwrap_or("the first failed seed can't be cut down"));
+        sweep.smallest = shrink::shrink(&binary, &running, &directory(&binary)?, *seed, extra, SHRINK_TIME);
+        println!("{}", sweep.smallest.as_deref().unwrap_or("the first failed seed can't be shrunk"));
     }
     std::fs::remove_file(&running)?;
     for Failure { replay, .. } in &sweep.failed {
@@ -119,7 +119,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
         println!("report: {}", path.display());
     }
     let missed = sweep.missed();
-    if options.what == What::Seeds && sweep.passed >= SWEEP_MIN && !missed.is_empty() {
+    if options.variation == Variation::Seeds && sweep.passed >= SWEEP_MIN && !missed.is_empty() {
         println!("never reached: {}", missed.join(", "));
         return Ok(false);
     }
@@ -137,15 +137,13 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
                 seeds.next(guide, running)?
             };
             let Some(number) = next else { break };
-            let (seed, extra) = options.what.arguments(number);
-            let result = match options.is_twice {
-                true => run_twice(running, seed),
-                false => run_once(running, seed, &extra, None),
-            };
+            let (seed, extra) = options.variation.arguments(number);
+            let result =
+                if options.is_twice { run_twice(running, seed) } else { run_once(running, seed, &extra, None) };
             let (sweep, _, guide) = &mut *state.lock().expect("no thread panics");
             match result {
                 Ok(ran) => {
-                    if options.what == What::Seeds {
+                    if options.variation == Variation::Seeds {
                         println!("{}", ran.verdict);
                     }
                     sweep.passed += 1;
@@ -176,7 +174,8 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
 }
 
 fn parse(arguments: &[String]) -> anyhow::Result<Options> {
-    let mut options = Options { what: What::Seeds, seeds: Seeds::default(), time: None, report: None, is_twice: false };
+    let mut options =
+        Options { variation: Variation::Seeds, seeds: Seeds::default(), time: None, report: None, is_twice: false };
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         if argument == "--twice" {
@@ -193,7 +192,7 @@ fn parse(arguments: &[String]) -> anyhow::Result<Options> {
                 let seed = value.parse()?;
                 options.seeds.rest = seed..seed + 1;
             }
-            "--every-operation" => options.what = What::Operations(value.parse()?),
+            "--every-operation" => options.variation = Variation::Operations(value.parse()?),
             "--seeds" => {
                 let (start, end) = value.split_once("..").context("--seeds A..B")?;
                 options.seeds.rest = start.parse()?..if end.is_empty() { u64::MAX } else { end.parse()? };
@@ -203,16 +202,19 @@ fn parse(arguments: &[String]) -> anyhow::Result<Options> {
             other => bail!("unknown argument {other}"),
         }
     }
-    if options.what == What::Seeds && options.seeds.rest.is_empty() && options.seeds.known.is_empty() {
+    if options.variation == Variation::Seeds && options.seeds.rest.is_empty() && options.seeds.known.is_empty() {
         let needed = "one of --seed N, --seeds A..B, --corpus, --minutes M, --every-operation N is needed";
         ensure!(options.time.is_some(), needed);
         // Use the current time as the first seed, so that each sweep has new ones. It looks at far fewer than one in a millisecond.
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
         options.seeds = Seeds { known: seeds::corpus()?, rest: now.as_millis() as u64..u64::MAX, is_guided: true };
     }
-    ensure!(options.what == What::Seeds || options.report.is_none(), "--report can't be used with --every-operation");
     ensure!(
-        options.what == What::Seeds || options.seeds.known.is_empty(),
+        options.variation == Variation::Seeds || options.report.is_none(),
+        "--report can't be used with --every-operation"
+    );
+    ensure!(
+        options.variation == Variation::Seeds || options.seeds.known.is_empty(),
         "--corpus can't be used with --every-operation"
     );
     ensure!(options.seeds.rest.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
@@ -221,12 +223,11 @@ fn parse(arguments: &[String]) -> anyhow::Result<Options> {
 
 /// Builds the simulation, and returns the path of its binary.
 fn build() -> anyhow::Result<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has a parent")?;
+    let root = std::fs::canonicalize(ROOT)?;
     // `--test` makes cargo build everything with the same features as `cargo test --workspace`, instead of a second
     // time with others.
-    let what = ["build", "--quiet", "--workspace", "--bin", "sim", "--test", "guides"];
-    let status = plain_cargo().args(what).current_dir(root).status()?;
-    ensure!(status.success(), "the simulation doesn't build");
+    let build = ["build", "--quiet", "--workspace", "--bin", "sim", "--test", "guides"];
+    run_to("build the simulation", plain_cargo().args(build).current_dir(&root))?;
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
     Ok(target.join("debug/sim"))
 }
@@ -239,7 +240,7 @@ fn directory(binary: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Results that a child has printed at its end.
-struct Ran {
+struct RunResult {
     /// The line with the hash of the trace.
     digest: String,
     verdict: String,
@@ -248,10 +249,10 @@ struct Ran {
     simulated: Duration,
     faults: Counts,
     reached: Counts,
-    run: Run,
+    run: Coverage,
 }
 
-fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) -> anyhow::Result<Ran> {
+fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) -> anyhow::Result<RunResult> {
     let mut arguments = vec!["--seed".to_string(), seed.to_string()];
     arguments.extend_from_slice(extra);
     arguments.extend(trace.map(|trace| format!("--trace={}", trace.display())));
@@ -270,14 +271,14 @@ fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) ->
         let counts = lines.iter().filter_map(|line| line.strip_prefix(start)?.split_once(' '));
         counts.map(|(times, what)| Ok((what.to_string(), times.parse()?))).collect::<anyhow::Result<Counts>>()
     };
-    Ok(Ran {
+    Ok(RunResult {
         digest: find("trace ").unwrap_or_default(),
         verdict,
         changes,
         simulated: Duration::from_secs(seconds),
         faults: counts("fault ")?,
         reached: counts("reached ")?,
-        run: Run {
+        run: Coverage {
             seed,
             traits: seeds::traits(&find("traits ").unwrap_or_default()),
             pairs: lines.iter().filter_map(|line| line.strip_prefix("pair ")).map(str::to_string).collect(),
@@ -286,7 +287,7 @@ fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) ->
     })
 }
 
-fn run_twice(binary: &Path, seed: u64) -> anyhow::Result<Ran> {
+fn run_twice(binary: &Path, seed: u64) -> anyhow::Result<RunResult> {
     let trace = Some(Path::new("/dev/null"));
     let (first, second) = (run_once(binary, seed, &[], trace)?, run_once(binary, seed, &[], trace)?);
     if first.digest != second.digest {
@@ -299,7 +300,7 @@ fn run_twice(binary: &Path, seed: u64) -> anyhow::Result<Ran> {
     }
     let lines: u64 = first.digest.split(' ').nth(1).and_then(|lines| lines.parse().ok()).unwrap_or_default();
     ensure!(lines >= TRACE_LINES_MIN, "seed {seed} FAILED: only {lines} lines of trace were compared");
-    Ok(Ran { verdict: format!("{} twice: trace {}", first.verdict, first.digest), ..first })
+    Ok(RunResult { verdict: format!("{} twice: trace {}", first.verdict, first.digest), ..first })
 }
 
 /// Runs the seed twice more, writes both traces, and returns the first line in which they differ.

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 /// The root of the workspace.
 pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -28,7 +28,7 @@ pub fn plain(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Makes the README's build, and returns the directory with its programs.
+/// Builds the release profile as the README does, and returns the directory with its programs.
 pub fn build_release() -> anyhow::Result<PathBuf> {
     cargo(&["build", "--release"])?;
     Ok(fs::canonicalize(ROOT)?.join("target/release"))
@@ -50,10 +50,15 @@ pub fn run_shown(shown: &str, command: &mut Command) -> anyhow::Result<()> {
     let started = Instant::now();
 
     let status = command.current_dir(ROOT).status().with_context(|| format!("{shown} didn't start"))?;
-    if !status.success() {
-        bail!("{shown}: {status}");
-    }
+    ensure!(status.success(), "{shown}: {status}");
     eprintln!("── {:.1} s", started.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// Runs a command without changing its directory. If it fails, the error reads "cannot `what`".
+pub fn run_to(what: &str, command: &mut Command) -> anyhow::Result<()> {
+    let status = command.status().with_context(|| format!("{} didn't start", command.get_program().display()))?;
+    ensure!(status.success(), "cannot {what}: {status}");
     Ok(())
 }
 

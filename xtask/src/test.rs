@@ -6,8 +6,9 @@ pub mod schedule;
 use std::process::{Command, Stdio};
 use std::{env, fs, thread};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
+use crate::step::run_to;
 use schedule::OnFailure;
 
 /// Programs that the tests run, and their packages. Python is needed too.
@@ -25,8 +26,8 @@ const PROGRAMS: [(&str, &str); 11] = [
     ("hostname", "hostname"),
 ];
 
-/// What the tests use from PyPI: object stores, clients of rqlite and of libSQL, a check of manifests, a collector and a parser of
-/// metrics, and a program that tries whatever a description of an API allows.
+/// What the tests use from PyPI: object stores, clients of rqlite and libSQL, a validator of Kubernetes manifests, an OTLP
+/// collector, a parser of metrics, and an OpenAPI fuzzer.
 const FROM_PYPI: [&str; 13] = [
     "moto[server]==5.2.7",
     "gcp-storage-emulator==2026.7.19",
@@ -54,7 +55,7 @@ pub const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
 /// Clients in Go, which are built from `fixtures/clients`, and the folder in which the tests expect their programs.
 const GO_CLIENTS: [&str; 2] = ["gorqlite", "libsql"];
 const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/clients");
-const PROGRAMS_OF_CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/clients");
+const CLIENT_PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/clients");
 
 /// What clients in JavaScript need, and the folder in which the tests expect it, with a client that has to be beside it.
 const FROM_NPM: [&str; 3] = ["rqlite-js@2.5.7", "@babel/runtime@8.1.8", "@libsql/client@0.18.0"];
@@ -66,10 +67,10 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     if let [first, rest @ ..] = arguments
         && first == programs::AS_RUNNER
     {
-        return programs::note(rest);
+        return programs::record_command(rest);
     }
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let on_failure = if arguments.contains(&"--no-fail-fast") { OnFailure::GoOn } else { OnFailure::Stop };
+    let on_failure = if arguments.contains(&"--no-fail-fast") { OnFailure::Continue } else { OnFailure::Stop };
     // Cargo has failed if something doesn't compile, and then there are no programs, or if a doc test has failed.
     let (by_cargo, programs) = prepare(|| programs::collect(&arguments))?;
     if by_cargo.is_err() && on_failure == OnFailure::Stop {
@@ -106,10 +107,8 @@ pub fn install_all() -> anyhow::Result<()> {
 }
 
 fn build_go_client(name: &str) -> anyhow::Result<()> {
-    let (program, source) = (format!("{PROGRAMS_OF_CLIENTS}/{name}"), format!("{CLIENTS}/{name}"));
-    let built = Command::new("go").args(["build", "-o", &program, "."]).current_dir(&source).status();
-    ensure!(built.context("go didn't start")?.success(), "cannot build {source}");
-    Ok(())
+    let (program, source) = (format!("{CLIENT_PROGRAMS}/{name}"), format!("{CLIENTS}/{name}"));
+    run_to(&format!("build {source}"), Command::new("go").args(["build", "-o", &program, "."]).current_dir(&source))
 }
 
 fn install_js_clients() -> anyhow::Result<()> {
@@ -117,7 +116,7 @@ fn install_js_clients() -> anyhow::Result<()> {
     if !fs::read_to_string(&installed).is_ok_and(|versions| versions == wanted) {
         let mut npm = Command::new("npm");
         npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix", JS_CLIENTS]).args(FROM_NPM);
-        ensure!(npm.status().context("npm didn't start")?.success(), "cannot install {wanted}");
+        run_to(&format!("install {wanted}"), &mut npm)?;
         fs::write(installed, wanted)?;
     }
     // It finds its libraries only from here.
@@ -137,9 +136,7 @@ fn unpack(package: &str, program: &str) -> anyhow::Result<()> {
         ensure!(download(), "cannot download Debian's package {package}, which the tests need");
     }
     let unpack = "dpkg --extract *.deb . && rm *.deb";
-    let unpacked = Command::new("sh").args(["-c", unpack]).current_dir(&directory).status()?;
-    ensure!(unpacked.success(), "cannot unpack the package {package}");
-    Ok(())
+    run_to(&format!("unpack {package}"), Command::new("sh").args(["-c", unpack]).current_dir(&directory))
 }
 
 pub fn is_installed(program: &str) -> bool {
@@ -158,37 +155,26 @@ pub fn install_from_pypi(environment: &str, packages: &[&str]) -> anyhow::Result
         return Ok(());
     }
     eprintln!("── pip install {wanted}");
-    let made = Command::new("python3").args(["-m", "venv", "--clear", environment]).status()?;
-    let pip = || {
-        Command::new(format!("{environment}/bin/pip")).args(["install", "-q", "--no-compile"]).args(packages).status()
-    };
-    if !made.success() || !pip()?.success() {
-        bail!("cannot install {} from PyPI, which the tests need", packages.join(" and "));
-    }
+    run_to("make a Python environment", Command::new("python3").args(["-m", "venv", "--clear", environment]))?;
+    let mut pip = Command::new(format!("{environment}/bin/pip"));
+    run_to(&format!("install {wanted} from PyPI"), pip.args(["install", "-q", "--no-compile"]).args(packages))?;
     fs::write(installed, wanted).context("cannot note what is installed")
 }
 
 /// Installs packages with apt-get, if the system has it.
 pub fn install(programs: &[&str]) -> anyhow::Result<()> {
-    if !is_installed("apt-get") {
-        bail!("this system has no apt-get");
-    }
+    ensure!(is_installed("apt-get"), "this system has no apt-get");
     apt_get(&["update", "-q"])?;
     apt_get(&[&["install", "-q", "-y", "--no-install-recommends"], programs].concat())
 }
 
 pub fn apt_get(arguments: &[&str]) -> anyhow::Result<()> {
-    let mut command = match is_root() {
-        true => Command::new("apt-get"),
-        false => Command::new("sudo"),
-    };
+    let mut command = Command::new(if is_root() { "apt-get" } else { "sudo" });
     if !is_root() {
         command.arg("apt-get");
     }
     eprintln!("── apt-get {}", arguments.join(" "));
-    let status = command.args(arguments).status()?;
-    ensure!(status.success(), "apt-get {}: {status}", arguments.join(" "));
-    Ok(())
+    run_to(&format!("run apt-get {}", arguments.join(" ")), command.args(arguments))
 }
 
 fn is_root() -> bool {

@@ -1,5 +1,5 @@
-//! `cargo xtask upgrade COMMIT...`: takes a cluster of real processes from an older version to the current one and back,
-//! while clients write.
+//! `cargo xtask upgrade COMMIT...`: tests a rolling upgrade of real processes from an older version to the current one, and
+//! the rollback, while clients write.
 
 mod cluster;
 mod writers;
@@ -9,12 +9,12 @@ use std::path::Path;
 use anyhow::ensure;
 
 use crate::older::{self, Older};
-use cluster::{Cluster, Stop, highest_level};
+use cluster::{Cluster, Stop, highest_format_version};
 
 /// The nodes that form the cluster. One more joins it later.
 const NODES: usize = 3;
 
-/// A version that stops when its cluster changes to another SQLite. So no node can go back to it once most have the new
+/// A version that stops when its cluster changes to another SQLite. So no node can roll back to it once most have the new
 /// version.
 const WITHOUT_CHANGE: &str = "43bccee";
 
@@ -24,9 +24,9 @@ pub fn run(commits: &[String]) -> anyhow::Result<()> {
     let current = older::current()?;
     let older = commits.iter().map(|commit| older::build(commit)).collect::<anyhow::Result<Vec<_>>>()?;
     for old in &older {
-        for stop in [Stop::InOrder, Stop::Killed] {
+        for stop in [Stop::Graceful, Stop::Killed] {
             eprintln!("── {} and back, nodes are {stop}", old.commit);
-            there_and_back(old, &current, stop);
+            upgrade_and_roll_back(old, &current, stop);
         }
         eprintln!("── {} to the current version, all nodes are killed at once", old.commit);
         all_at_once(old, &current);
@@ -35,17 +35,17 @@ pub fn run(commits: &[String]) -> anyhow::Result<()> {
 }
 
 /// Fails with a panic, which ends all processes.
-fn there_and_back(old: &Older, current: &Path, stop: Stop) {
-    let level = highest_level(current);
+fn upgrade_and_roll_back(old: &Older, current: &Path, stop: Stop) {
+    let format_version = highest_format_version(current);
     let mut cluster = Cluster::form(NODES, &old.program, stop);
-    let old_level = cluster.level(0);
+    let old_format_version = cluster.format_version(0);
     // What the clients notice of this is what they may notice of an upgrade.
     cluster.step("restart node 1", |cluster| cluster.restart(0, &old.program));
 
     cluster.step("upgrade node 1", |cluster| cluster.restart(0, current));
     cluster.step("load SQL", |cluster| cluster.load_text(0));
     cluster.replace_by_backup(1, 0);
-    // As long as a node runs the old version, the others can go back to it.
+    // As long as a node runs the old version, the others can roll back to it.
     if old.commit == WITHOUT_CHANGE {
         cluster.step("node 4 joins", |cluster| cluster.join(&old.program));
     } else {
@@ -64,12 +64,12 @@ fn there_and_back(old: &Older, current: &Path, stop: Stop) {
         cluster.step(&format!("upgrade node {}", at + 1), |cluster| cluster.restart(at, current));
     }
     cluster.replace_by_backup(3, 1);
-    if old_level == level {
-        eprintln!("both versions have level {level} of format, so nodes can still go back");
+    if old_format_version == format_version {
+        eprintln!("both versions have format version {format_version}, so nodes can still roll back");
     } else {
-        cluster.wait_for_level(level);
-        cluster.step("the old version is refused", |cluster| cluster.try_to_go_back(2, &old.program, current));
-        cluster.step("a new node with the old version is refused", |cluster| cluster.refuse_to_join(&old.program));
+        cluster.wait_for_format_version(format_version);
+        cluster.step("the old version is refused", |cluster| cluster.expect_rollback_to_fail(2, &old.program, current));
+        cluster.step("a new node with the old version is refused", |cluster| cluster.expect_join_to_fail(&old.program));
     }
     cluster.step("node 5 joins", |cluster| cluster.join(current));
     cluster.check();

@@ -24,12 +24,7 @@ const ROW: u64 = 320;
 struct Memory(Vec<(&'static str, u64)>);
 
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let directory = &options.directory;
-    let _ = fs::remove_dir_all(directory);
-    fs::create_dir_all(directory)?;
-    let measured = measure(options, directory);
-    let _ = fs::remove_dir_all(directory);
-    measured
+    options.in_directory(|directory| measure(options, directory))
 }
 
 fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {

@@ -1,9 +1,9 @@
-//! `cargo xtask bench large [--size 5g]`: shows that writes go on beside everything that happens to a large database.
+//! `cargo xtask bench large [--size 5g]`: shows that writes continue beside everything that happens to a large database.
 //!
-//! A node gets a database of orders, events, texts and pictures. Then everything is done to it that happens to a node in two years, while
-//! one client writes steadily, and another one asks whether the node is ready and reads. Each line shows how long the work took,
-//! the longest time that a write and a question had to wait meanwhile, the most memory above that of an idle node, and the most disk
-//! space. A long statement of a client holds up writes by itself, so only the time after it counts.
+//! A node gets a database of orders, events, texts and pictures. Then it goes through all operations of two years, while
+//! one client writes steadily and another one sends probes: readiness checks and reads. Each line shows how long the work
+//! took, the maximum latency of writes and of probes meanwhile, the peak memory above that of an idle node, and the peak
+//! disk space. A client's long statement blocks writes by itself, so only the time after it counts.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,7 @@ use anyhow::{Context, bail, ensure};
 use harness::usage;
 
 use super::Options;
-use super::node::{Node, has_history};
+use super::node::{Node, has_archive};
 
 /// Sizes of the databases, unless the command line names one.
 const SIZES: [u64; 2] = [512 << 20, 5 << 30];
@@ -33,15 +33,15 @@ const THREE_NODES_MAX: u64 = 1 << 30;
 /// The longest wait that is good enough.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// How long to look after a long statement.
-const AFTER: Duration = Duration::from_secs(15);
+/// How long the node is monitored after a long statement.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 
-/// Pauses of the clients, and between two looks at the node's memory and disk.
-const PAUSE: Duration = Duration::from_millis(10);
-const LOOK: Duration = Duration::from_millis(200);
+/// Pause between a client's requests, and between two samples of the node's memory and disk.
+const CLIENT_PAUSE: Duration = Duration::from_millis(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) const WRITE: &str = r#"["INSERT INTO written VALUES(1)"]"#;
-const QUESTIONS: [&str; 2] = ["/readyz?sync", "/db/query?level=linearizable&q=SELECT%201"];
+const PROBES: [&str; 2] = ["/readyz?sync", "/db/query?level=linearizable&q=SELECT%201"];
 
 /// A line of the table.
 struct Row {
@@ -57,16 +57,21 @@ struct Call {
 }
 
 #[derive(Default)]
-struct Seen {
+struct Samples {
     writes: Vec<Call>,
-    questions: Vec<Call>,
-    /// Memory in KiB, and bytes on the disk.
-    sizes: Vec<(Instant, u64, u64)>,
+    probes: Vec<Call>,
+    sizes: Vec<Usage>,
 }
 
-/// Two clients, and somebody who looks at the node's memory and disk, until this is dropped.
-struct Watch {
-    seen: Arc<Mutex<Seen>>,
+struct Usage {
+    at: Instant,
+    memory_kib: u64,
+    disk_bytes: u64,
+}
+
+/// Two clients, and a thread that samples the node's memory and disk. They run until this is dropped.
+struct Monitor {
+    samples: Arc<Mutex<Samples>>,
     is_over: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
     idle_kib: u64,
@@ -79,12 +84,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     ensure!(sizes.iter().all(|size| size * 8 <= SPACE_MAX), "the largest size is {} GiB", SPACE_MAX >> 33);
     let mut tables = Vec::new();
     for &size in &sizes {
-        let directory = &options.directory;
-        let _ = fs::remove_dir_all(directory);
-        fs::create_dir_all(directory)?;
         let mut rows = Vec::new();
-        let measured = measure(directory, size, deadline, &mut rows);
-        let _ = fs::remove_dir_all(directory);
+        let measured = options.in_directory(|directory| measure(directory, size, deadline, &mut rows));
         measured.with_context(|| format!("with {} MiB", size >> 20))?;
         tables.push(rows);
     }
@@ -104,7 +105,7 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
     let (source, data, store) = (path("source.sqlite"), path("node"), path("store"));
     make(&source, size)?;
     let size = fs::metadata(&source)?.len();
-    println!("  database of {} MiB{:>34} write  question    memory   disk", size >> 20, "time");
+    println!("  database of {} MiB{:>34} write     probe    memory   disk", size >> 20, "time");
 
     let began = Instant::now();
     fs::copy(&source, path("copy"))?;
@@ -112,11 +113,11 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
     rows.push(Row::alone("for comparison: cp and sync", began));
     fs::remove_file(path("copy"))?;
 
-    let start = |name: &str, flags: &[&str]| -> anyhow::Result<(Node, Watch)> {
+    let start = |name: &str, flags: &[&str]| -> anyhow::Result<(Node, Monitor)> {
         let node = Node::start(&path(name), flags)?;
         node.post("/db/execute", r#"["CREATE TABLE IF NOT EXISTS written(n)"]"#)?;
-        let watch = Watch::start(&node, directory.to_path_buf(), size, deadline)?;
-        Ok((node, watch))
+        let monitor = Monitor::start(&node, directory.to_path_buf(), size, deadline)?;
+        Ok((node, monitor))
     };
     let load = |node: &Node| {
         let answer = node.post_file("/db/load", &source)?;
@@ -124,42 +125,40 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
         Ok(())
     };
     if size <= THREE_NODES_MAX {
-        let (node, watch) = start("first", &[])?;
+        let (node, monitor) = start("first", &[])?;
         let join = |name: &str, id| Node::start(&path(name), &["-node-id", id, "-join", &node.process.raft()]);
         let _others = [join("second", "2")?, join("third", "3")?];
-        watch.row(rows, "load into three nodes", || load(&node))?;
+        monitor.row(rows, "load into three nodes", || load(&node))?;
     }
     for name in ["first", "second", "third"] {
         // A larger database wasn't loaded there.
         let _ = fs::remove_dir_all(path(name));
     }
 
-    let (node, watch) = start("node", &[])?;
-    watch.row(rows, "load", || load(&node))?;
+    let (node, monitor) = start("node", &[])?;
+    monitor.row(rows, "load", || load(&node))?;
     fs::remove_file(&source)?;
-    watch.row(rows, "after the load", || {
-        sleep(AFTER);
+    let settle = || {
+        sleep(SETTLE_TIME);
         Ok(())
-    })?;
+    };
+    monitor.row(rows, "after the load", settle)?;
     for (what, after, sql) in [
         ("UPDATE of a tenth", "after the UPDATE", "UPDATE picture SET data = randomblob(8000) WHERE id % 10 = 0"),
         ("DELETE of a tenth", "after the DELETE", "DELETE FROM picture WHERE id % 10 = 1"),
         ("VACUUM", "after the VACUUM", "VACUUM"),
     ] {
-        watch.statement(rows, what, || node.post("/db/execute", &format!(r#"["{sql}"]"#)))?;
-        watch.row(rows, after, || {
-            sleep(AFTER);
-            Ok(())
-        })?;
+        monitor.statement(rows, what, || node.post("/db/execute", &format!(r#"["{sql}"]"#)))?;
+        monitor.row(rows, after, settle)?;
     }
-    watch.row(rows, "compressed backup", || node.get("/db/backup?compress", &mut io::sink()).map(drop))?;
-    watch.row(rows, "another node joins", || {
+    monitor.row(rows, "compressed backup", || node.get("/db/backup?compress", &mut io::sink()).map(drop))?;
+    monitor.row(rows, "another node joins", || {
         let joined =
             Node::start(&path("joined"), &["-node-id", "2", "-join", &node.process.raft(), "-raft-non-voter"])?;
         joined.get("/readyz?sync", &mut io::sink()).map(drop)
     })?;
     fs::remove_dir_all(path("joined"))?;
-    drop(watch);
+    drop(monitor);
     // This kills the process.
     drop(node);
 
@@ -171,13 +170,13 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
     let flags = ["-auto-backup", config.to_str().context("the path is text")?];
     let mut node = Node::start(&data, &flags)?;
     rows.push(Row::alone("start after SIGKILL", began));
-    let watch = Watch::start(&node, directory.to_path_buf(), size, deadline)?;
-    watch.row(rows, "automatic backup, history and a SQL dump", || {
+    let monitor = Monitor::start(&node, directory.to_path_buf(), size, deadline)?;
+    monitor.row(rows, "automatic backup, archive and a SQL dump", || {
         node.get("/db/backup?fmt=sql", &mut io::sink())?;
-        wait(deadline, || store.join("db.sqlite.gz").exists() && has_history(&node))
+        wait(deadline, || store.join("db.sqlite.gz").exists() && has_archive(&node))
     })?;
     wait(deadline, || uploads(&store) > 0)?;
-    drop(watch);
+    drop(monitor);
     let began = Instant::now();
     node.process.stop();
     rows.push(Row::alone("stop during an automatic backup", began));
@@ -203,63 +202,64 @@ fn uploads(store: &Path) -> usize {
 fn wait(deadline: Instant, is_done: impl Fn() -> bool) -> anyhow::Result<()> {
     while !is_done() {
         ensure!(Instant::now() < deadline, "there is no time left");
-        sleep(PAUSE);
+        sleep(CLIENT_PAUSE);
     }
     Ok(())
 }
 
-impl Watch {
+impl Monitor {
     fn start(node: &Node, directory: PathBuf, size: u64, deadline: Instant) -> anyhow::Result<Self> {
-        let (seen, is_over) = (Arc::<Mutex<Seen>>::default(), Arc::<AtomicBool>::default());
-        let client = |mut call: Box<dyn FnMut() -> bool + Send>, calls: fn(&mut Seen) -> &mut Vec<Call>| {
-            let (seen, is_over) = (seen.clone(), is_over.clone());
+        let (samples, is_over) = (Arc::<Mutex<Samples>>::default(), Arc::<AtomicBool>::default());
+        let client = |mut call: Box<dyn FnMut() -> bool + Send>, calls: fn(&mut Samples) -> &mut Vec<Call>| {
+            let (samples, is_over) = (samples.clone(), is_over.clone());
             thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
                     let began = Instant::now();
                     let is_ok = call();
                     let call = Call { began, took: began.elapsed(), is_ok };
-                    calls(&mut seen.lock().expect("no client panics")).push(call);
-                    sleep(PAUSE);
+                    calls(&mut samples.lock().expect("no client panics")).push(call);
+                    sleep(CLIENT_PAUSE);
                 }
             })
         };
         let (writer, reader, http, mut asked) = (ureq::agent(), ureq::agent(), node.process.http().to_owned(), 0);
-        let (execute, http) = (format!("http://{http}/db/execute"), http);
+        let execute = format!("http://{http}/db/execute");
         let write = move || {
             let answer = writer.post(&execute).send(WRITE).and_then(|answer| answer.into_body().read_to_string());
             answer.is_ok_and(|answer| !answer.contains("error"))
         };
-        let ask = move || {
+        let send_probe = move || {
             asked += 1;
-            let url = format!("http://{http}{}", QUESTIONS[asked % QUESTIONS.len()]);
+            let url = format!("http://{http}{}", PROBES[asked % PROBES.len()]);
             reader.get(&url).call().and_then(|answer| answer.into_body().read_to_string()).is_ok()
         };
         let (idle_kib, process) = (node.process.memory("VmRSS:") >> 10, node.process.process_id());
-        let looking = {
-            let (seen, is_over) = (seen.clone(), is_over.clone());
+        let sampler = {
+            let (samples, is_over) = (samples.clone(), is_over.clone());
             thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
-                    let (memory, disk) = (usage::memory(process, "VmRSS:").unwrap_or(0) >> 10, used(&directory));
-                    if disk > SPACE_MAX || Instant::now() > deadline {
+                    let memory_kib = usage::memory(process, "VmRSS:").unwrap_or(0) >> 10;
+                    let usage = Usage { at: Instant::now(), memory_kib, disk_bytes: disk_usage(&directory) };
+                    if usage.disk_bytes > SPACE_MAX || Instant::now() > deadline {
                         println!("  the node is killed, because the benchmark takes too long or too much space");
                         let _ = Command::new("kill").args(["-KILL", &process.to_string()]).status();
                         return;
                     }
-                    seen.lock().expect("no client panics").sizes.push((Instant::now(), memory, disk));
-                    sleep(LOOK);
+                    samples.lock().expect("no client panics").sizes.push(usage);
+                    sleep(SAMPLE_INTERVAL);
                 }
             })
         };
         let threads = vec![
-            client(Box::new(write), |seen| &mut seen.writes),
-            client(Box::new(ask), |seen| &mut seen.questions),
-            looking,
+            client(Box::new(write), |samples| &mut samples.writes),
+            client(Box::new(send_probe), |samples| &mut samples.probes),
+            sampler,
         ];
-        Ok(Self { seen, is_over, threads, idle_kib, size })
+        Ok(Self { samples, is_over, threads, idle_kib, size })
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().expect("no client panics")
+    fn samples(&self) -> MutexGuard<'_, Samples> {
+        self.samples.lock().expect("no client panics")
     }
 
     /// Does some work, and prints its line.
@@ -298,35 +298,36 @@ impl Watch {
         let ended = Instant::now();
         // What the clients have begun meanwhile belongs to this work, even if it ends later.
         let has_later = |calls: &[Call]| calls.last().is_some_and(|call| call.began > ended);
-        while !has_later(&self.seen().writes) || !has_later(&self.seen().questions) {
+        while !has_later(&self.samples().writes) || !has_later(&self.samples().probes) {
             if self.threads.iter().any(JoinHandle::is_finished) {
                 bail!("{what}: the node was killed");
             }
-            sleep(PAUSE);
+            sleep(CLIENT_PAUSE);
         }
-        let seen = self.seen();
+        let samples = self.samples();
         let during = |at: Instant| (began..=ended).contains(&at);
         let longest = |calls: &[Call]| {
             let calls = calls.iter().filter(|call| during(call.began));
             let failed = calls.clone().filter(|call| !call.is_ok).count();
             (calls.map(|call| call.took).max().unwrap_or_default(), failed)
         };
-        let ((write, failed), (question, unanswered)) = (longest(&seen.writes), longest(&seen.questions));
-        let sizes = seen.sizes.iter().filter(|(at, ..)| during(*at));
-        let (memory, disk) = sizes.fold((0, 0), |most, (_, memory, disk)| (most.0.max(*memory), most.1.max(*disk)));
+        let ((write, failed), (probe, unanswered)) = (longest(&samples.writes), longest(&samples.probes));
+        let sizes = samples.sizes.iter().filter(|usage| during(usage.at));
+        let memory = sizes.clone().map(|usage| usage.memory_kib).max().unwrap_or(0);
+        let disk = sizes.map(|usage| usage.disk_bytes).max().unwrap_or(0);
         let write_shown = if writes_count { format!("{} ms", write.as_millis()) } else { "its own".into() };
-        let is_good = (!writes_count || write <= WAIT_MAX) && question <= WAIT_MAX && failed + unanswered == 0;
+        let is_good = (!writes_count || write <= WAIT_MAX) && probe <= WAIT_MAX && failed + unanswered == 0;
         println!(
             "  {what:<44} {:>7.1} s {write_shown:>10} {:>6} ms {:>5} MiB {:>4.1} x  {}{}",
             (ended - began).as_secs_f64(),
-            question.as_millis(),
+            probe.as_millis(),
             memory.saturating_sub(self.idle_kib) >> 10,
             disk as f64 / self.size as f64,
             if is_good { "ok" } else { "OVER" },
             if failed + unanswered == 0 {
                 String::new()
             } else {
-                format!(", {failed} writes and {unanswered} questions failed")
+                format!(", {failed} writes and {unanswered} probes failed")
             },
         );
         rows.push(Row { what, took: ended - began });
@@ -334,7 +335,7 @@ impl Watch {
     }
 }
 
-impl Drop for Watch {
+impl Drop for Monitor {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
@@ -345,11 +346,11 @@ impl Drop for Watch {
 }
 
 /// Returns how many bytes the files below `directory` take on the disk.
-fn used(directory: &Path) -> u64 {
+fn disk_usage(directory: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(meta) if meta.is_dir() => used(&entry.path()),
+        Ok(meta) if meta.is_dir() => disk_usage(&entry.path()),
         Ok(meta) => meta.blocks() * 512,
         // It was removed just now.
         Err(_) => 0,

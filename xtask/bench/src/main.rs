@@ -14,10 +14,11 @@
 mod backup;
 mod large;
 mod node;
-mod past;
 mod speed;
 mod table;
+mod time_travel;
 
+use std::fs;
 use std::path::{self, Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -35,7 +36,7 @@ type Bench = (&'static str, &'static str, fn(&Options) -> anyhow::Result<()>);
 const BENCHES: &[Bench] = &[
     ("backup", "backups, loads and dumps compared with cp, sync and the sqlite3 shell; their memory", backup::run),
     (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
-    ("past", "a query of an earlier moment of a large database, and taking back a write", past::run),
+    ("past", "time-travel queries and undo in a large database", time_travel::run),
     ("speed", "requests per second compared with a server that has the same libraries, but no Raft", speed::run),
 ];
 
@@ -59,15 +60,24 @@ impl Options {
     fn is_chosen(&self, line: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|part| line.contains(part.as_str()))
     }
+
+    /// Runs `work` in the benchmark's directory, which is empty before and removed afterwards.
+    fn in_directory(&self, work: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let _ = fs::remove_dir_all(&self.directory);
+        fs::create_dir_all(&self.directory)?;
+        let outcome = work(&self.directory);
+        let _ = fs::remove_dir_all(&self.directory);
+        outcome
+    }
 }
 
 fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let directory = Path::new(ROOT).canonicalize()?.join("target/bench");
     match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        // It is started like a node.
-        [.., "-http-addr", address, "-raft-addr", _, speed::floor::FLAG, data] => {
-            speed::floor::serve(address, Path::new(data))
+        // The baseline is started with the flags of a node.
+        [.., "-http-addr", address, "-raft-addr", _, speed::baseline::FLAG, data] => {
+            speed::baseline::serve(address, Path::new(data))
         }
         ["--train"] => speed::train(&directory),
         _ => run(&arguments, directory),

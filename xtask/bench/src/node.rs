@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::Context;
 
-/// Bytes that are read at once from an answer.
-const PIECE: usize = 256 << 10;
+/// Bytes that are read at once from a response.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A running node. It is killed when it is dropped.
 pub struct Node {
@@ -25,29 +25,29 @@ impl Node {
         Ok(Self { idle: process.memory("VmRSS:"), process })
     }
 
-    /// Writes the body of a successful answer to `out`, and returns its length.
+    /// Writes the body of a successful response to `out`, and returns its length.
     pub fn get(&self, path: &str, out: &mut dyn Write) -> anyhow::Result<u64> {
         let mut answer = ureq::get(self.process.url(path)).call()?;
         let mut body = answer.body_mut().as_reader();
-        let (mut piece, mut length) = (vec![0; PIECE], 0);
+        let (mut chunk, mut length) = (vec![0; CHUNK_BYTES], 0);
         loop {
-            match body.read(&mut piece)? {
+            match body.read(&mut chunk)? {
                 0 => return Ok(length),
                 count => {
-                    out.write_all(&piece[..count])?;
+                    out.write_all(&chunk[..count])?;
                     length += count as u64;
                 }
             }
         }
     }
 
-    /// Sends a file as the body of a POST request, and returns the answer.
+    /// Sends a file as the body of a POST request, and returns the response.
     pub fn post_file(&self, path: &str, file: &Path) -> anyhow::Result<String> {
         let answer = ureq::post(self.process.url(path)).send(File::open(file)?)?;
         Ok(answer.into_body().read_to_string()?)
     }
 
-    /// Sends a short POST request, and returns the answer.
+    /// Sends a short POST request, and returns the response.
     pub fn post(&self, path: &str, body: &str) -> anyhow::Result<String> {
         let answer = ureq::post(self.process.url(path)).send(body)?;
         Ok(answer.into_body().read_to_string()?)
@@ -59,12 +59,12 @@ impl Node {
     }
 }
 
-/// Whether the history has begun.
-pub fn has_history(node: &Node) -> bool {
+/// Whether the log archive has begun.
+pub fn has_archive(node: &Node) -> bool {
     get(node, "/status?key=auto_backups.history.line").is_ok_and(|line| line != "")
 }
 
-/// Returns the answer to a GET of `path` as JSON.
+/// Returns the response to a GET of `path` as JSON.
 pub fn get(node: &Node, path: &str) -> anyhow::Result<serde_json::Value> {
     let mut answer = Vec::new();
     node.get(path, &mut answer).with_context(|| path.to_string())?;

@@ -1,16 +1,16 @@
-//! `cargo xtask bench speed`: compares rqlited with a minimal server, the baseline ([`floor`]).
+//! `cargo xtask bench speed`: compares rqlited with a minimal server, the baseline ([`baseline`]).
 //!
 //! Both are measured in turn, in the same run. The result is the ratio of their rates, because machines are noisy. The
-//! server's CPU time for each answer is also shown, because it is less noisy. Client and server share the machine's
+//! server's CPU time for each response is also shown, because it is less noisy. Client and server share the machine's
 //! cores, in both cases. After a whole run, the results are also drawn ([`plot`]).
 
 mod alone;
+mod archive;
 mod attestation;
+pub mod baseline;
 mod client;
 mod cluster;
 mod distance;
-pub mod floor;
-mod history;
 mod plot;
 mod postgres;
 mod server;
@@ -27,12 +27,13 @@ use harness::node::Node;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
+use crate::table::{Ratio, median};
 use crate::{Options, ROOT};
-use client::Ask;
+use client::Request;
 use plot::{Bar, Group};
 
-/// The ratio that a server should reach if another build of it is the baseline.
-const SAME: f64 = 0.95;
+/// The ratio that a server should reach if another build of it is the baseline (`--against`).
+const REGRESSION_RATIO_MIN: f64 = 0.95;
 
 const MANY: usize = 64;
 
@@ -40,12 +41,12 @@ const MANY: usize = 64;
 struct Comparison {
     name: &'static str,
     /// The request to rqlited.
-    ours: Ask,
+    ours: Request,
     /// The request to the baseline.
-    floors: Ask,
+    theirs: Request,
     connections: usize,
     /// The ratio that rqlited should reach.
-    aim: f64,
+    target: f64,
 }
 
 pub fn run(options: &Options) -> anyhow::Result<()> {
@@ -57,7 +58,11 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         other.program.clone_from(program);
         other.start();
         server::create(&other);
-        let chosen = chosen.map(|comparison| Comparison { floors: comparison.ours.clone(), aim: SAME, ..comparison });
+        let chosen = chosen.map(|comparison| Comparison {
+            theirs: comparison.ours.clone(),
+            target: REGRESSION_RATIO_MIN,
+            ..comparison
+        });
         let bars = runtime.block_on(compare(directory, chosen, &other, options.rounds));
         ensure!(!bars.is_empty(), "--only chooses none of the lines that have a server as their baseline");
         return Ok(());
@@ -67,12 +72,12 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let beside_postgres = runtime.block_on(alone::run(&directory.join("alone"), options));
     runtime.block_on(transactions::run(&directory.join("transactions"), options));
     runtime.block_on(tls::run(&directory.join("tls"), options));
-    runtime.block_on(history::run(&directory.join("history"), options));
+    runtime.block_on(archive::run(&directory.join("history"), options));
 
-    let mut floor = server::prepare(&directory.join("floor"), &[floor::FLAG]);
-    floor.program = env::current_exe()?;
-    floor.start();
-    let bars = runtime.block_on(compare(directory, chosen, &floor, options.rounds));
+    let mut baseline = server::prepare(&directory.join("floor"), &[baseline::FLAG]);
+    baseline.program = env::current_exe()?;
+    baseline.start();
+    let bars = runtime.block_on(compare(directory, chosen, &baseline, options.rounds));
     if options.only.is_empty() {
         let mut groups = vec![Group { other: "a minimal server without Raft", bars }];
         if !beside_postgres.is_empty() {
@@ -105,7 +110,7 @@ async fn compare(
     let ours = server::start(&directory.join("node"), &[]);
     server::create(&ours);
     for server in [baseline, &ours] {
-        let insert = Ask::post("/db/execute", inserts(100));
+        let insert = Request::post("/db/execute", inserts(100));
         client::rate(server.http(), 1, &insert, Duration::from_nanos(1)).await;
     }
     let mut bars = Vec::new();
@@ -116,16 +121,16 @@ async fn compare(
 }
 
 fn comparisons() -> Vec<Comparison> {
-    let hello = Ask::get("/hello");
-    let write = Ask::post("/db/execute", inserts(1));
-    let batch = Ask::post("/db/execute", inserts(100));
-    let read = |level: &str| Ask::get(&format!("/db/query?level={level}&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1"));
-    let compare = |name, ours: &Ask, floors: &Ask, connections, aim| Comparison {
+    let hello = Request::get("/hello");
+    let write = Request::post("/db/execute", inserts(1));
+    let batch = Request::post("/db/execute", inserts(100));
+    let read = |level: &str| Request::get(&format!("/db/query?level={level}&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1"));
+    let compare = |name, ours: &Request, theirs: &Request, connections, target| Comparison {
         name,
         ours: ours.clone(),
-        floors: floors.clone(),
+        theirs: theirs.clone(),
         connections,
-        aim,
+        target,
     };
     vec![
         compare("write, 1 connection", &write, &write, 1, 0.60),
@@ -135,7 +140,7 @@ fn comparisons() -> Vec<Comparison> {
         compare("read weak", &read("weak"), &read("none"), MANY, 0.70),
         compare("read linearizable", &read("linearizable"), &read("none"), MANY, 0.50),
         compare("read strong / write", &read("strong"), &write, MANY, 0.60),
-        compare("queued write / empty", &Ask::post("/db/execute?queue", inserts(1)), &hello, MANY, 0.80),
+        compare("queued write / empty", &Request::post("/db/execute?queue", inserts(1)), &hello, MANY, 0.80),
     ]
 }
 
@@ -148,28 +153,22 @@ fn inserts(count: usize) -> String {
 }
 
 impl Comparison {
-    async fn run(&self, ours: &Node, floor: &Node, count: usize) -> Bar {
+    async fn run(&self, ours: &Node, baseline: &Node, count: usize) -> Bar {
         let mut rounds = Vec::new();
         let mut cpu = [Vec::new(), Vec::new()];
         for _ in 0..count {
-            let floors = server::measure(floor, self.connections, &self.floors, &mut cpu[1]).await;
+            let theirs = server::measure(baseline, self.connections, &self.theirs, &mut cpu[1]).await;
             let ours = server::measure(ours, self.connections, &self.ours, &mut cpu[0]).await;
-            rounds.push((ours / floors, ours, floors));
+            rounds.push((ours, theirs));
         }
-        rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (ratio, ours, floors) = rounds[count / 2];
-        let [our_cpu, floors_cpu] = cpu.map(|mut cpu| {
-            cpu.sort_by(f64::total_cmp);
-            cpu[count / 2]
-        });
+        let Ratio { ratio, ours, theirs, min, max } = Ratio::of(rounds);
+        let [our_cpu, their_cpu] = cpu.map(median);
         println!(
-            "{:<24} {ours:>8.0}/s {our_cpu:>5.0} us   baseline {floors:>8.0}/s {floors_cpu:>5.0} us   ratio {ratio:.2} ({:.2}..{:.2}), \
+            "{:<24} {ours:>8.0}/s {our_cpu:>5.0} us   baseline {theirs:>8.0}/s {their_cpu:>5.0} us   ratio {ratio:.2} ({min:.2}..{max:.2}), \
              at least {:.2}  {}",
             self.name,
-            rounds[0].0,
-            rounds[count - 1].0,
-            self.aim,
-            verdict(ratio >= self.aim),
+            self.target,
+            verdict(ratio >= self.target),
         );
         Bar { name: self.name, rate: ours, ratio }
     }

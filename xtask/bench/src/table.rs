@@ -1,4 +1,4 @@
-//! Measured times, and the line that compares them.
+//! Summaries of measured rounds, and the line that compares two times.
 
 use std::time::{Duration, Instant};
 
@@ -9,43 +9,56 @@ pub fn timed<R>(work: impl FnOnce() -> anyhow::Result<R>) -> anyhow::Result<Dura
     Ok(began.elapsed())
 }
 
+pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// The round with the median ratio of our result to the baseline's, and the range of all ratios.
+pub struct Ratio {
+    pub ratio: f64,
+    pub ours: f64,
+    pub theirs: f64,
+    pub min: f64,
+    pub max: f64,
+}
+
+impl Ratio {
+    /// Takes our result and the baseline's for each round.
+    pub fn of(mut rounds: Vec<(f64, f64)>) -> Self {
+        let ratio = |&(ours, theirs): &(f64, f64)| ours / theirs;
+        rounds.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));
+        let (ours, theirs) = rounds[rounds.len() / 2];
+        Self { ratio: ours / theirs, ours, theirs, min: ratio(&rounds[0]), max: ratio(&rounds[rounds.len() - 1]) }
+    }
+}
+
 /// A comparison of our times with a baseline's. Each round adds a pair.
 pub struct Comparison {
     pub what: String,
     /// Name of the baseline, whose times ours are divided by.
-    pub reference: String,
+    pub baseline: String,
     /// Largest ratio that is good enough.
     pub bound: f64,
     pub pairs: Vec<(Duration, Duration)>,
 }
 
 impl Comparison {
-    pub fn new(what: &str, reference: &str, bound: f64) -> Self {
-        Self { what: what.into(), reference: reference.into(), bound, pairs: Vec::new() }
+    pub fn new(what: &str, baseline: &str, bound: f64) -> Self {
+        Self { what: what.into(), baseline: baseline.into(), bound, pairs: Vec::new() }
     }
 
-    /// Prints the line for this comparison.
     pub fn print(&self) {
-        let mut ratios: Vec<f64> =
-            self.pairs.iter().map(|(ours, theirs)| ours.as_secs_f64() / theirs.as_secs_f64()).collect();
-        ratios.sort_by(f64::total_cmp);
-        let median = ratios[ratios.len() / 2];
-        let mark = if median <= self.bound { "ok" } else { "OVER" };
+        let seconds: Vec<_> =
+            self.pairs.iter().map(|(ours, theirs)| (ours.as_secs_f64(), theirs.as_secs_f64())).collect();
+        let ours = median(seconds.iter().map(|pair| pair.0));
+        let theirs = median(seconds.iter().map(|pair| pair.1));
+        let Ratio { ratio, min, max, .. } = Ratio::of(seconds);
+        let mark = if ratio <= self.bound { "ok" } else { "OVER" };
         println!(
-            "  {:<24} {:>6.2} s   {:<22} {:>6.2} s   ratio {median:>5.2} ({:.2}..{:.2}), at most {:.2}  {mark}",
-            self.what,
-            middle(self.pairs.iter().map(|pair| pair.0)),
-            self.reference,
-            middle(self.pairs.iter().map(|pair| pair.1)),
-            ratios[0],
-            ratios[ratios.len() - 1],
-            self.bound,
+            "  {:<24} {ours:>6.2} s   {:<22} {theirs:>6.2} s   ratio {ratio:>5.2} ({min:.2}..{max:.2}), at most {:.2}  {mark}",
+            self.what, self.baseline, self.bound,
         );
     }
-}
-
-fn middle(times: impl Iterator<Item = Duration>) -> f64 {
-    let mut times: Vec<Duration> = times.collect();
-    times.sort();
-    times[times.len() / 2].as_secs_f64()
 }

@@ -143,15 +143,15 @@ mod tests {
     }
 
     #[test]
-    fn slices_take_turns_also_on_one_day() {
+    fn slices_rotate_also_on_one_day() {
         let mut record = Record(vec![pass("a", "2026-02-01", None), pass("c", "2026-01-31", None)]);
-        let mut turns = String::new();
+        let mut order = String::new();
         for _ in 0..8 {
             let oldest = record.oldest(["a", "b", "c", "d"].into_iter()).unwrap();
             record.add(pass(oldest, "2026-02-01", None));
-            turns += oldest;
+            order += oldest;
         }
-        assert_eq!(turns, "bdcabdca");
+        assert_eq!(order, "bdcabdca");
     }
 
     #[test]

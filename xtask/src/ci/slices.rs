@@ -56,7 +56,7 @@ pub const SLICES: &[Slice] = &[
             // This is enough for 300 seeds. From 200 on, a sweep also fails if it hasn't reached everything.
             Step { name: "sweep", minutes: 12, work: Work::Xtask(&["sim", "--seeds", "0.."]) },
             Step {
-                name: "shared stores, the past and transactions",
+                name: "shared stores, time travel and transactions",
                 minutes: 8,
                 work: Work::Tests(
                     &["sim::it::shared_store::", "any_moment_is_as_it_was", "transactions_are_strictly_serializable"],
@@ -86,7 +86,7 @@ pub const SLICES: &[Slice] = &[
                 work: Work::Tests(&["parts_change_no_row_for_long"], Development, Seconds("VACUUM_SECONDS")),
             },
             Step {
-                name: "dumps, judged by stock SQLite",
+                name: "dumps, checked by stock SQLite",
                 minutes: 6,
                 work: Work::Tests(&["random_databases_come_back"], Release, Seeds("SEEDS")),
             },
@@ -99,7 +99,7 @@ pub const SLICES: &[Slice] = &[
     },
     Slice {
         name: "history",
-        about: "any moment is restored correctly while leaders are killed",
+        about: "any recovery point is restored correctly while leaders are killed",
         steps: &[Step {
             name: "in S3 and in a directory",
             minutes: 18,
@@ -152,7 +152,7 @@ pub const SLICES: &[Slice] = &[
     },
     Slice {
         name: "upgrade",
-        about: "a cluster goes from older versions to this one and back",
+        about: "rolling upgrades from older versions, and their rollback",
         steps: &[
             xtask("from before 0.1.0", &["upgrade", "43bccee"]),
             xtask("from 0.1.0", &["upgrade", "dd4e581"]),

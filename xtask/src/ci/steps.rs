@@ -45,10 +45,10 @@ fn run_tests(filters: &[&str], server: Server, length: Length, time: Duration) -
         for program in &mut programs {
             program.environment.insert(name.into(), (&value).into());
         }
-        schedule::run(&programs, OnFailure::GoOn).with_context(|| format!("with {name}={value}"))
+        schedule::run(&programs, OnFailure::Continue).with_context(|| format!("with {name}={value}"))
     };
     match length {
-        Length::Fixed => schedule::run(&programs, OnFailure::GoOn),
+        Length::Fixed => schedule::run(&programs, OnFailure::Continue),
         Length::Seconds(name) => run_with(name, time.as_secs().max(1).to_string()),
         Length::Seeds(name) => {
             let first = UNIX_EPOCH.elapsed()?.as_secs() / 86_400 * SEEDS_PER_DAY;

@@ -1,7 +1,8 @@
-//! Records which parts of the server run how often, so that the compiler can optimise for that (PGO).
+//! Records the profile for profile-guided optimisation (PGO) of the server.
 //!
-//! A first build of the server counts its branches while the benchmark's load runs (`xtask/bench/src/speed/training.rs`).
-//! It needs the same profile of cargo as the second one, LTO included, because the symbols depend on that.
+//! An instrumented build of the server counts its branches under the training workload
+//! (`xtask/bench/src/speed/training.rs`). It needs the same cargo profile as the final build, LTO included, because the
+//! symbols depend on that.
 
 use std::collections::HashSet;
 use std::path::{self, Path, PathBuf};
@@ -19,8 +20,8 @@ const DIRECTORY: &str = "target/profile";
 /// A recorded profile.
 pub struct Profile {
     file: PathBuf,
-    /// The program that reads it.
-    merger: PathBuf,
+    /// The program `llvm-profdata`.
+    profdata: PathBuf,
 }
 
 impl Profile {
@@ -34,7 +35,7 @@ impl Profile {
     /// The compiler finds them there by their symbols, which change with features and with settings of cargo. It says nothing
     /// about those that it doesn't find.
     pub fn check(&self, program: &str) -> anyhow::Result<()> {
-        let recorded = output(Command::new(&self.merger).args(["show", "--all-functions"]).arg(&self.file))?;
+        let recorded = output(Command::new(&self.profdata).args(["show", "--all-functions"]).arg(&self.file))?;
         let (recorded, built) = (own_symbols(&recorded), output(Command::new("nm").arg(program))?);
         let built = own_symbols(&built);
         let known = built.intersection(&recorded).count();
@@ -56,9 +57,9 @@ fn own_symbols(text: &str) -> HashSet<&str> {
 
 /// Records a profile for this `target`. `target/release/bench` must have been built.
 pub fn record(target: &str) -> anyhow::Result<Profile> {
-    let merger = merger()?;
-    let counting = with_flag("-Cprofile-generate");
-    cargo(&["build", "--profile", CARGO_PROFILE, "--bin", "rqlited", "--target", target, "--config", &counting])?;
+    let profdata = profdata()?;
+    let instrumented = with_flag("-Cprofile-generate");
+    cargo(&["build", "--profile", CARGO_PROFILE, "--bin", "rqlited", "--target", target, "--config", &instrumented])?;
 
     let directory = path::absolute(DIRECTORY)?;
     if directory.exists() {
@@ -70,8 +71,8 @@ pub fn record(target: &str) -> anyhow::Result<Profile> {
     run_shown("bench --train", train.env("LLVM_PROFILE_FILE", format!("{counts}/%p.profraw")))?;
 
     let file = directory.join("rqlited.profdata");
-    output(Command::new(&merger).arg("merge").arg("-o").arg(&file).arg(&counts))?;
-    Ok(Profile { file, merger })
+    output(Command::new(&profdata).arg("merge").arg("-o").arg(&file).arg(&counts))?;
+    Ok(Profile { file, profdata })
 }
 
 /// Returns a value for `--config` that adds a flag to those of `.cargo/config.toml`. RUSTFLAGS would replace them.
@@ -80,7 +81,7 @@ fn with_flag(flag: &str) -> String {
 }
 
 /// Returns an `llvm-profdata` of the compiler's version of LLVM: rustup's if it is there, or else Debian's.
-fn merger() -> anyhow::Result<PathBuf> {
+fn profdata() -> anyhow::Result<PathBuf> {
     let libraries = rustc(&["--print", "target-libdir"])?;
     let of_rustup = Path::new(&libraries).with_file_name("bin").join("llvm-profdata");
     if of_rustup.exists() {

@@ -1,4 +1,4 @@
-//! Chooses seeds whose runs are likely to reach rare pairs of a fault and an event.
+//! Coverage guidance: chooses seeds whose runs are likely to reach rare pairs of a fault and an event.
 //!
 //! The options of a run follow from its seed, and cost nothing to look at. So the guide looks at the *traits* of several new seeds, such
 //! as `read-replica` or `FullDisk`, and takes the one whose traits have paid best so far. A pair that `n` runs have reached is worth `1/n`
@@ -12,8 +12,8 @@ pub const CANDIDATES: u64 = 16;
 /// Each trait begins as if it had been in this many average runs, and missing from as many. So no single run decides.
 const AVERAGE_RUNS: f64 = 3.0;
 
-/// A run that has passed.
-pub struct Run {
+/// What a passed run has reached, and what it has cost.
+pub struct Coverage {
     pub seed: u64,
     pub traits: Vec<String>,
     pub pairs: Vec<String>,
@@ -23,7 +23,7 @@ pub struct Run {
 /// What the runs so far have reached.
 #[derive(Default)]
 pub struct Guide {
-    runs: Vec<Run>,
+    runs: Vec<Coverage>,
     /// How many runs have reached each pair.
     reached: BTreeMap<String, u32>,
 }
@@ -36,7 +36,7 @@ struct Yield {
 }
 
 impl Guide {
-    pub fn learn(&mut self, run: Run) {
+    pub fn learn(&mut self, run: Coverage) {
         run.pairs.iter().for_each(|pair| *self.reached.entry(pair.clone()).or_default() += 1);
         self.runs.push(run);
     }
@@ -76,7 +76,7 @@ impl Guide {
     pub fn best(&self, most: usize) -> Vec<u64> {
         let mut covered = BTreeSet::<&String>::new();
         let next = || {
-            let new = |run: &Run| run.pairs.iter().filter(|pair| !covered.contains(pair)).count();
+            let new = |run: &Coverage| run.pairs.iter().filter(|pair| !covered.contains(pair)).count();
             let rates = self.runs.iter().map(|run| (run, new(run) as f64 / run.took.as_secs_f64()));
             let (run, _) = rates.filter(|(_, rate)| *rate > 0.0).max_by(|a, b| a.1.total_cmp(&b.1))?;
             covered.extend(&run.pairs);
@@ -96,7 +96,7 @@ mod tests {
 
     fn learn(guide: &mut Guide, traits: &str, pairs: &str, seconds: u64) {
         let (seed, took) = (guide.runs.len() as u64, Duration::from_secs(seconds));
-        guide.learn(Run { seed, traits: words(traits), pairs: words(pairs), took });
+        guide.learn(Coverage { seed, traits: words(traits), pairs: words(pairs), took });
     }
 
     #[test]

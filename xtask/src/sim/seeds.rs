@@ -33,9 +33,13 @@ impl Seeds {
         }
         let (first, count) = (self.rest.start, CANDIDATES.min(self.rest.end - self.rest.start));
         self.rest.start += count;
-        let told = child::run(binary, &[format!("--seed={first}"), format!("--traits={count}")])?;
-        ensure!(told.status.success(), "the simulation doesn't tell the traits of seeds: {}", told.errors.join("\n"));
-        let candidates: Vec<_> = told.lines.iter().map(|line| traits(line)).collect();
+        let output = child::run(binary, &[format!("--seed={first}"), format!("--traits={count}")])?;
+        ensure!(
+            output.status.success(),
+            "the simulation doesn't tell the traits of seeds: {}",
+            output.errors.join("\n")
+        );
+        let candidates: Vec<_> = output.lines.iter().map(|line| traits(line)).collect();
         Ok(Some(first + guide.choose(&candidates) as u64))
     }
 
@@ -59,7 +63,7 @@ pub fn traits(line: &str) -> Vec<String> {
 pub fn corpus() -> anyhow::Result<VecDeque<u64>> {
     let lines = include_str!("../../../sim/corpus.txt").lines().filter(|line| !line.starts_with('#'));
     let seeds = lines.flat_map(str::split_whitespace);
-    seeds.map(|seed| seed.parse().with_context(|| format!("sim/corpus.txt: {seed} is no seed"))).collect()
+    seeds.map(|seed| seed.parse().with_context(|| format!("sim/corpus.txt: {seed} is not a seed"))).collect()
 }
 
 #[cfg(test)]

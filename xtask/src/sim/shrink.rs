@@ -1,4 +1,4 @@
-//! Cuts a failed run down: leaves out clients, nodes and faults, as long as the run fails in the same way.
+//! Shrinks a failed run: leaves out clients, nodes and faults, as long as the run fails in the same way.
 //!
 //! Each run prints its parts. This tries to leave out half of them at once, then a quarter, and so on ("delta
 //! debugging"). After any change, everything else in a run happens at other times, so a bug may hide although all its
@@ -29,9 +29,11 @@ struct Run {
 /// Finds the smallest failing run that it can within `time`. Returns what happens in it, and the command that repeats it.
 /// `None`: the seed doesn't fail by itself. `running` is a copy of `binary`, and a trace goes to `directory`.
 pub fn shrink(
-    (binary, running): (&Path, &Path),
+    binary: &Path,
+    running: &Path,
     directory: &Path,
-    (seed, extra): (u64, &[String]),
+    seed: u64,
+    extra: &[String],
     time: Duration,
 ) -> Option<String> {
     let started = Instant::now();
@@ -41,7 +43,7 @@ pub fn shrink(
     };
     let mut smallest = run(&[], 0)?;
     let (kind, all) = (kind(&smallest.verdict), smallest.parts.len());
-    println!("seed {seed} is being cut down, for at most {time:?}; it has {all} parts");
+    println!("seed {seed} is being shrunk, for at most {time:?}; it has {all} parts");
     let cores = thread::available_parallelism().map_or(1, usize::from) as u64;
     // Leaves out `group` too, and returns the first run that still fails in the same way.
     let try_without = |smallest: &Run, group: &[String]| {
@@ -78,7 +80,7 @@ pub fn shrink(
     let trace = directory.join(format!("seed-{seed}-small.trace"));
     let mut arguments = arguments(seed, extra, &smallest.left_out, smallest.luck);
     arguments.push(format!("--trace={}", trace.display()));
-    let story = child::run(running, &arguments).and_then(|_| Ok(story::tell(BufReader::new(File::open(&trace)?))));
+    let story = child::run(running, &arguments).and_then(|_| Ok(story::summarize(BufReader::new(File::open(&trace)?))));
     Some(format!(
         "{} of {all} parts are left: {}\n{}{}\nreplay: {} {}",
         smallest.parts.len(),

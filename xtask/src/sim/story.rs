@@ -1,32 +1,32 @@
-//! Tells in words what happens in a run, from its trace (`sim/src/world/trace.rs`).
+//! Summarizes a run in words, from its trace (`sim/src/world/trace.rs`).
 
 use std::collections::VecDeque;
 use std::io::BufRead;
 
-/// Most events that are told. Those before them are left out.
+/// Most events that are shown. Those before them are left out.
 const EVENTS_MAX: usize = 60;
-/// Most calls and answers that are told, from the end of the run.
+/// Most calls and answers that are shown, from the end of the run.
 const CALLS_MAX: usize = 6;
 
 /// Returns a line for each event that matters: faults, starts and stops, new leaders, and the last calls.
-pub fn tell(trace: impl BufRead) -> String {
+pub fn summarize(trace: impl BufRead) -> String {
     let (mut events, mut calls) = (VecDeque::new(), VecDeque::new());
     for (number, line) in trace.lines().map_while(Result::ok).enumerate() {
         let Some((time, event)) = line.split_once(' ') else { continue };
         let time = time.parse::<f64>().unwrap_or_default() / 1e6;
-        let (told, most, sentence) = match sentence(event) {
+        let (kept, count_max, sentence) = match sentence(event) {
             Some(sentence) => (&mut events, EVENTS_MAX, sentence),
             None if is_call(event) => (&mut calls, CALLS_MAX, event.to_string()),
             None => continue,
         };
-        told.push_back((number, format!("{time:9.3} s  {sentence}\n")));
-        if told.len() > most {
-            told.pop_front();
+        kept.push_back((number, format!("{time:9.3} s  {sentence}\n")));
+        if kept.len() > count_max {
+            kept.pop_front();
         }
     }
-    let mut told: Vec<_> = events.into_iter().chain(calls).collect();
-    told.sort();
-    told.into_iter().map(|(_, line)| line).collect()
+    let mut kept: Vec<_> = events.into_iter().chain(calls).collect();
+    kept.sort();
+    kept.into_iter().map(|(_, line)| line).collect()
 }
 
 fn is_call(event: &str) -> bool {
@@ -96,8 +96,8 @@ mod tests {
     0.900 s  n1: over: power loss midway
     4.000 s  c1 call 4 POST /db/execute 12 00ff
 ";
-        let told = tell(format!("{trace}{calls}").as_bytes());
-        assert_eq!(told.lines().count(), 6 + CALLS_MAX);
-        assert!(told.starts_with(expected), "{told}");
+        let kept = summarize(format!("{trace}{calls}").as_bytes());
+        assert_eq!(kept.lines().count(), 6 + CALLS_MAX);
+        assert!(kept.starts_with(expected), "{kept}");
     }
 }

@@ -60,16 +60,16 @@ impl Program {
 
 /// Runs `cargo test --workspace ARGUMENTS`. Returns how that ended, and the programs that are left to run.
 pub fn collect(arguments: &[&str]) -> anyhow::Result<(anyhow::Result<()>, Vec<Program>)> {
-    let notes = tempfile::NamedTempFile::new()?;
+    let records = tempfile::NamedTempFile::new()?;
     // `current_exe` names no file any more once cargo has built this program again.
     let this = path::absolute(env::args_os().next().context("this program has no name")?)?;
-    let runner = format!("target.'cfg(all())'.runner={}", json!([this, "test", AS_RUNNER, notes.path()]));
+    let runner = format!("target.'cfg(all())'.runner={}", json!([this, "test", AS_RUNNER, records.path()]));
     let mut cargo = plain_cargo();
     cargo.args(["test", "--workspace", "--config", &runner]).args(arguments);
     let ended = run_shown(&format!("cargo test --workspace {}", arguments.join(" ")), &mut cargo);
 
     let mut programs = Vec::new();
-    for line in fs::read_to_string(notes.path())?.lines() {
+    for line in fs::read_to_string(records.path())?.lines() {
         let (path, arguments, directory, environment): (_, _, _, Vec<_>) = serde_json::from_str(line)?;
         programs.push(Program { path, arguments, directory, environment: environment.into_iter().collect() });
     }
@@ -77,8 +77,8 @@ pub fn collect(arguments: &[&str]) -> anyhow::Result<(anyhow::Result<()>, Vec<Pr
 }
 
 /// Acts as cargo's runner. The arguments are the file for the notes, the program, and its arguments.
-pub fn note(arguments: &[String]) -> anyhow::Result<()> {
-    let [notes, program, arguments @ ..] = arguments else { bail!("only cargo uses {AS_RUNNER}") };
+pub fn record_command(arguments: &[String]) -> anyhow::Result<()> {
+    let [records, program, arguments @ ..] = arguments else { bail!("only cargo uses {AS_RUNNER}") };
     // The program of a doc test is in a temporary directory, which rustdoc removes afterwards.
     if !Path::new(program).parent().is_some_and(|directory| directory.ends_with("deps")) {
         return Err(Command::new(program).args(arguments).exec()).context(program.clone());
@@ -86,5 +86,5 @@ pub fn note(arguments: &[String]) -> anyhow::Result<()> {
     let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
     let environment: Vec<_> = env::vars_os().collect();
     let line = serde_json::to_string(&(path::absolute(program)?, arguments, env::current_dir()?, environment))?;
-    Ok(writeln!(File::options().append(true).open(notes)?, "{line}")?)
+    Ok(writeln!(File::options().append(true).open(records)?, "{line}")?)
 }

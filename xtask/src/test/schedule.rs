@@ -1,4 +1,4 @@
-//! Runs test programs side by side. Most tests of real processes only wait, so one program leaves the cores idle.
+//! Runs test programs in parallel. Most tests of real processes only wait, so one program leaves the cores idle.
 //!
 //! ```text
 //! limits │ it ─────────────────────────────
@@ -26,16 +26,16 @@ const LONGEST: [&str; 6] =
     ["sim::it", "rqlite::it", "rqlite::guides", "rqlite::engine", "rqlite::shell", "rqlite-storage::rqlite_storage"];
 
 /// Its tests measure time and memory, and put the machine under load. Only the simulation runs beside it.
-const ALONE: &str = "rqlite::limits";
+const EXCLUSIVE: &str = "rqlite::limits";
 
 /// How many other programs run at a time. Each one runs as many tests at a time as there are cores.
-const LANES: usize = 2;
+const WORKERS: usize = 2;
 
 /// What happens to the programs that haven't started when one fails.
 #[derive(Clone, Copy, PartialEq)]
 pub enum OnFailure {
     Stop,
-    GoOn,
+    Continue,
 }
 
 /// Runs the programs, and prints the output of each one when it has ended.
@@ -45,29 +45,33 @@ pub fn run(programs: &[Program], on_failure: OnFailure) -> anyhow::Result<()> {
     };
     let failures = Failures { on_failure, names: Mutex::default() };
     if programs.len() == 1 || programs.iter().any(is_watched) {
-        failures.run_lane(&Mutex::new(programs.iter()), |program| {
+        failures.run_queue(&Mutex::new(programs.iter()), |program| {
             eprintln!("── {}", program.name());
             program.command().args(&program.arguments).status()
         });
     } else {
-        side_by_side(programs, &failures, run_captured);
+        run_in_parallel(programs, &failures, run_captured);
     }
     let names = failures.names.into_inner()?;
     ensure!(names.is_empty(), "tests failed in {}", names.join(", "));
     Ok(())
 }
 
-fn side_by_side(programs: &[Program], failures: &Failures, start: impl Fn(&Program) -> io::Result<ExitStatus> + Sync) {
+fn run_in_parallel(
+    programs: &[Program],
+    failures: &Failures,
+    start: impl Fn(&Program) -> io::Result<ExitStatus> + Sync,
+) {
     let mut programs: Vec<&Program> = programs.iter().collect();
     programs.sort_by_key(|program| LONGEST.iter().position(|name| *name == program.name()).unwrap_or(LONGEST.len()));
     let (simulated, real): (Vec<_>, Vec<_>) = programs.into_iter().partition(|program| is_simulated(program));
-    let (alone, others): (Vec<_>, Vec<_>) = real.into_iter().partition(|program| program.name() == ALONE);
+    let (alone, others): (Vec<_>, Vec<_>) = real.into_iter().partition(|program| program.name() == EXCLUSIVE);
     let [simulated, alone, others] = [simulated, alone, others].map(|queue| Mutex::new(queue.into_iter()));
     thread::scope(|scope| {
-        scope.spawn(|| failures.run_lane(&simulated, &start));
-        failures.run_lane(&alone, &start);
-        for _ in 0..LANES {
-            scope.spawn(|| failures.run_lane(&others, &start));
+        scope.spawn(|| failures.run_queue(&simulated, &start));
+        failures.run_queue(&alone, &start);
+        for _ in 0..WORKERS {
+            scope.spawn(|| failures.run_queue(&others, &start));
         }
     });
 }
@@ -83,19 +87,19 @@ struct Failures {
 
 impl Failures {
     /// Runs programs of a queue, one after the other, and notes those that fail.
-    fn run_lane<'a>(
+    fn run_queue<'a>(
         &self,
         queue: &Mutex<impl Iterator<Item = &'a Program>>,
         start: impl Fn(&Program) -> io::Result<ExitStatus>,
     ) {
-        while self.on_failure == OnFailure::GoOn || self.names.lock().expect("no lane panics").is_empty() {
-            let Some(program) = queue.lock().expect("no lane panics").next() else { return };
+        while self.on_failure == OnFailure::Continue || self.names.lock().expect("no worker panics").is_empty() {
+            let Some(program) = queue.lock().expect("no worker panics").next() else { return };
             let why = match start(program) {
                 Ok(status) if status.success() => continue,
                 Ok(status) => status.to_string(),
                 Err(error) => error.to_string(),
             };
-            self.names.lock().expect("no lane panics").push(format!("{} ({why})", program.name()));
+            self.names.lock().expect("no worker panics").push(format!("{} ({why})", program.name()));
         }
     }
 }
@@ -142,10 +146,10 @@ mod tests {
     fn ended(names: &[&str], on_failure: OnFailure, work: impl Fn(&str) + Sync) -> (Vec<String>, Vec<String>) {
         let programs: Vec<_> = names.iter().map(|name| Program::fake("rqlite", name)).collect();
         let (failures, ended) = (Failures { on_failure, names: Mutex::default() }, Mutex::new(Vec::new()));
-        side_by_side(&programs, &failures, |program| {
+        run_in_parallel(&programs, &failures, |program| {
             work(&program.name());
             ended.lock().unwrap().push(program.name());
-            Ok(ExitStatus::from_raw(if program.name() == ALONE { 101 << 8 } else { 0 }))
+            Ok(ExitStatus::from_raw(if program.name() == EXCLUSIVE { 101 << 8 } else { 0 }))
         });
         (ended.into_inner().unwrap(), failures.names.into_inner().unwrap())
     }
@@ -153,24 +157,24 @@ mod tests {
     #[test]
     fn limits_run_alone_and_then_the_longest_side_by_side() {
         let both = Barrier::new(2);
-        let (ended, failed) = ended(&["unit", "guides", "limits", "it"], OnFailure::GoOn, |name| {
+        let (ended, failed) = ended(&["unit", "guides", "limits", "it"], OnFailure::Continue, |name| {
             if LONGEST.contains(&name) {
                 both.wait();
             }
         });
-        assert_eq!((ended.len(), &*ended[0]), (4, ALONE));
+        assert_eq!((ended.len(), &*ended[0]), (4, EXCLUSIVE));
         assert_ne!(ended[1], "rqlite::unit");
         assert_eq!(failed, ["rqlite::limits (exit status: 101)"]);
     }
 
     #[test]
     fn a_failure_stops_the_rest_if_that_is_wanted() {
-        assert_eq!(ended(&["it", "limits"], OnFailure::Stop, |_| {}).0, [ALONE]);
+        assert_eq!(ended(&["it", "limits"], OnFailure::Stop, |_| {}).0, [EXCLUSIVE]);
     }
 
     #[test]
     fn a_program_that_cannot_start_is_a_failure() {
-        let error = run(&[Program::fake("rqlite", "missing")], OnFailure::GoOn).unwrap_err();
+        let error = run(&[Program::fake("rqlite", "missing")], OnFailure::Continue).unwrap_err();
         assert!(error.to_string().starts_with("tests failed in rqlite::missing"), "{error}");
     }
 }

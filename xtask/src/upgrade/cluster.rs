@@ -13,7 +13,7 @@ use serde_json::json;
 use super::writers::Writers;
 
 /// How much longer than at a restart with the same version clients may wait.
-const LONGER: Duration = Duration::from_secs(5);
+const EXTRA_DOWNTIME_MAX: Duration = Duration::from_secs(5);
 
 /// Writes that have to succeed after each step.
 const WRITES: usize = 100;
@@ -38,7 +38,7 @@ const SCHEMA: [&str; 6] = [
 /// How a node ends before another program takes its place.
 #[derive(Clone, Copy)]
 pub enum Stop {
-    InOrder,
+    Graceful,
     Killed,
 }
 
@@ -54,7 +54,7 @@ pub struct Cluster {
 impl Display for Stop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Stop::InOrder => "stopped in order",
+            Stop::Graceful => "stopped gracefully",
             Stop::Killed => "killed",
         })
     }
@@ -84,7 +84,7 @@ impl Cluster {
             gap.as_secs_f64()
         );
         let usual = *self.usual_gap.get_or_insert(gap);
-        assert!(gap <= usual + LONGER, "clients waited for {gap:?}; at a restart it was {usual:?}");
+        assert!(gap <= usual + EXTRA_DOWNTIME_MAX, "clients waited for {gap:?}; at a restart it was {usual:?}");
     }
 
     /// Starts `program` in the place of a node.
@@ -107,7 +107,7 @@ impl Cluster {
 
     fn end(&mut self, at: usize) {
         self.members.nodes[at].signal(match self.stop {
-            Stop::InOrder => libc::SIGTERM,
+            Stop::Graceful => libc::SIGTERM,
             Stop::Killed => libc::SIGKILL,
         });
         self.members.nodes[at].wait();
@@ -159,21 +159,21 @@ impl Cluster {
         eprintln!("backup from node {}, loaded through node {}", from + 1, to + 1);
     }
 
-    /// The cluster's level of format, as a node says.
-    pub fn level(&self, at: usize) -> u64 {
-        level(&self.members.nodes[at])
+    /// The cluster's format version, as a node says.
+    pub fn format_version(&self, at: usize) -> u64 {
+        format_version(&self.members.nodes[at])
     }
 
-    /// Waits until all nodes have this level of format.
-    pub fn wait_for_level(&self, level: u64) {
-        eventually("the cluster's level of format rises", || {
-            (0..self.members.nodes.len()).all(|at| self.level(at) == level)
+    /// Waits until all nodes have this format version.
+    pub fn wait_for_format_version(&self, format_version: u64) {
+        eventually("the cluster's format version rises", || {
+            (0..self.members.nodes.len()).all(|at| self.format_version(at) == format_version)
         });
     }
 
-    /// Starts the old version on a node of a cluster whose level of format has risen, which must fail. Then the node goes on
-    /// with the current version.
-    pub fn try_to_go_back(&mut self, at: usize, old: &Path, current: &Path) {
+    /// Starts the old version on a node of a cluster whose format version has risen, which must fail. Then the node
+    /// restarts with the current version.
+    pub fn expect_rollback_to_fail(&mut self, at: usize, old: &Path, current: &Path) {
         self.end(at);
         let before = self.members.nodes[at].log().len();
         self.members.nodes[at].program = old.into();
@@ -188,7 +188,7 @@ impl Cluster {
     }
 
     /// Starts a new node with the old version, which the cluster must refuse.
-    pub fn refuse_to_join(&mut self, old: &Path) {
+    pub fn expect_join_to_fail(&mut self, old: &Path) {
         let mut node = self.newcomer(old);
         node.spawn();
         let refusal = |node: &Node| {
@@ -248,19 +248,19 @@ impl Drop for Cluster {
     }
 }
 
-/// Returns the highest level of format that the current version knows. A new cluster goes there in one step.
-pub fn highest_level(current: &Path) -> u64 {
+/// Returns the highest format version that the current version knows. A new cluster goes there in one step.
+pub fn highest_format_version(current: &Path) -> u64 {
     let cluster = form(1, current);
-    cluster.nodes[0].wait_until(|node| level(node) > 1);
-    level(&cluster.nodes[0])
+    cluster.nodes[0].wait_until(|node| format_version(node) > 1);
+    format_version(&cluster.nodes[0])
 }
 
 fn form(count: usize, program: &Path) -> harness::cluster::Cluster {
     harness::cluster::Cluster::form_in(tempfile::tempdir().unwrap(), count, |node| node.program = program.into())
 }
 
-/// Versions before 0.2.0 say nothing about it.
-fn level(node: &Node) -> u64 {
+/// Versions before 0.2.0 don't report their format version.
+fn format_version(node: &Node) -> u64 {
     get(node, "/status?key=store").json()["level"].as_u64().unwrap_or(1)
 }
 

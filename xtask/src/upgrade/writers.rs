@@ -9,7 +9,7 @@ use harness::node::try_post;
 use serde_json::json;
 use ureq::Agent;
 
-/// Each client begins with another node, and goes on with the next one after a failure.
+/// Each client begins with another node, and continues with the next one after a failure.
 const WRITERS: usize = 4;
 
 /// After this time without an answer, a client asks another node.

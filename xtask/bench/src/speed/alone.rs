@@ -1,5 +1,5 @@
-//! Writes of a client that sends one after the other, as most applications do. They are compared with those of
-//! PostgreSQL, and with a bare write and sync on the same file system.
+//! Write latency for a client that sends one request at a time, as most applications do. It is compared with that of
+//! PostgreSQL, and with a bare write and fsync on the same file system.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -8,12 +8,13 @@ use std::time::Instant;
 
 use harness::node::Node;
 
-use super::client::{self, Ask};
+use super::client::{self, Request};
 use super::plot::Bar;
 use super::postgres::Postgres;
 use super::server::{self, TIME, create, leader_first, three};
 use super::{MANY, inserts, verdict};
 use crate::Options;
+use crate::table::median;
 
 /// How much longer a write may take than a bare sync, in microseconds, on one node and on three.
 const OVER_SYNC_US: f64 = 150.0;
@@ -54,13 +55,10 @@ pub async fn run(directory: &Path, options: &Options) -> Vec<Bar> {
     create(&node);
     let cluster = three(&directory.join("three"));
     let [leader, ..] = leader_first(&cluster);
-    let write = Ask::post("/db/execute", inserts(1));
+    let write = Request::post("/db/execute", inserts(1));
     let mut rounds = Vec::new();
     for _ in 0..options.rounds {
-        let took = async |node: &Node| {
-            let (address, write) = (node.http().to_owned(), write.clone());
-            tokio::task::spawn_blocking(move || client::took_us(&address, &write, TIME)).await.unwrap()
-        };
+        let took = async |node: &Node| client::latency_us(node.http(), &write, TIME).await;
         let sync_us = sync_us(directory);
         let before = node.switches();
         let ours_us = took(&node).await;
@@ -75,11 +73,7 @@ pub async fn run(directory: &Path, options: &Options) -> Vec<Bar> {
             postgres: postgres.rate(MANY, INSERT),
         });
     }
-    let median = |of: fn(&Round) -> f64| {
-        let mut values: Vec<f64> = rounds.iter().map(of).collect();
-        values.sort_by(f64::total_cmp);
-        values[options.rounds / 2]
-    };
+    let median = |of: fn(&Round) -> f64| median(rounds.iter().map(of));
     let sync = median(|round| round.sync_us);
     let alone = median(|round| round.postgres_us / round.ours_us);
     let over = median(|round| round.ours_us - round.sync_us);

@@ -1,8 +1,7 @@
 //! What it costs that each node keeps a digest of its results (`docs/design/attestation.md`).
 //!
-//! A server can't do without it, so this compares two databases to which the same log is applied. One of them belongs to
-//! a cluster with the last level of format that had no digests. To apply an entry is only a part of a write, so a whole
-//! write loses less than this shows.
+//! A server can't switch digests off, so this applies the same log to two databases. One of them has the last format
+//! version without digests. Applying an entry is only a part of a write, so a whole write loses less than this shows.
 
 use std::fs;
 use std::path::Path;
@@ -34,7 +33,7 @@ pub fn run(directory: &Path, options: &Options) {
     let mut with = Log::begin(&directory.join("with"), LEVEL);
     let mut rounds = Vec::new();
     for round in 0..ROUNDS {
-        // Whoever comes first may find other conditions.
+        // The order alternates, because the first run may meet other conditions.
         let (ours, theirs) = if round % 2 == 0 {
             let theirs = without.rate();
             (with.rate(), theirs)
@@ -60,7 +59,7 @@ struct Log {
 }
 
 impl Log {
-    /// Creates a database that belongs to a cluster with this level of format.
+    /// Creates a database that belongs to a cluster with this format version.
     fn begin(directory: &Path, level: u32) -> Self {
         let paths = Paths::new(directory);
         fs::create_dir_all(paths.directory()).unwrap();

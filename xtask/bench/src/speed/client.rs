@@ -5,22 +5,21 @@ use std::time::{Duration, Instant};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::TlsConnector;
 
-/// A request.
 #[derive(Clone)]
-pub struct Ask {
+pub struct Request {
     pub method: Method,
     pub path: String,
     pub body: Bytes,
 }
 
-impl Ask {
+impl Request {
     pub fn get(path: &str) -> Self {
         Self { method: Method::GET, path: path.into(), body: Bytes::new() }
     }
@@ -28,9 +27,14 @@ impl Ask {
     pub fn post(path: &str, body: String) -> Self {
         Self { method: Method::POST, path: path.into(), body: body.into() }
     }
+
+    fn to_http(&self, address: &str) -> hyper::Request<Full<Bytes>> {
+        let request = hyper::Request::builder().method(&self.method).uri(&self.path).header("host", address);
+        request.header("content-type", "application/json").body(Full::new(self.body.clone())).unwrap()
+    }
 }
 
-/// A connection for requests that depend on earlier answers.
+/// A connection for requests that depend on earlier responses.
 pub struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     address: String,
@@ -41,17 +45,17 @@ impl Connection {
         Self { sender: connect(None, address).await.unwrap().0, address: address.into() }
     }
 
-    /// Returns the body of the answer.
-    pub async fn ask(&mut self, ask: &Ask) -> Bytes {
-        let (status, body) = send(&mut self.sender, &self.address, ask).await;
-        assert_eq!(status, 200, "{}: {}", ask.path, String::from_utf8_lossy(&body));
+    /// Returns the body of the response.
+    pub async fn send(&mut self, request: &Request) -> Bytes {
+        let (status, body) = send(&mut self.sender, &self.address, request).await;
+        assert_eq!(status, 200, "{}: {}", request.path, String::from_utf8_lossy(&body));
         body
     }
 }
 
-/// Returns the number of answers per second over `connections` connections.
-pub async fn rate(address: &str, connections: usize, ask: &Ask, time: Duration) -> f64 {
-    rate_over(None, address, connections, ask, time).await
+/// Returns the number of responses per second over `connections` connections.
+pub async fn rate(address: &str, connections: usize, request: &Request, time: Duration) -> f64 {
+    rate_over(None, address, connections, request, time).await
 }
 
 /// Does the same as [`rate`], over TLS if there is a connector.
@@ -59,45 +63,56 @@ pub async fn rate_over(
     tls: Option<&TlsConnector>,
     address: &str,
     connections: usize,
-    ask: &Ask,
+    request: &Request,
     time: Duration,
 ) -> f64 {
     let started = Instant::now();
-    let total = times(tls, address, connections, ask, started + time).await.len();
+    let total = times(tls, address, connections, request, started + time).await.len();
     total as f64 / started.elapsed().as_secs_f64()
 }
 
-/// Returns the number of answers per second, and how many microseconds the slowest hundredth of them took at least.
-pub async fn rate_and_slowest_us(address: &str, connections: usize, ask: &Ask, time: Duration) -> (f64, f64) {
+/// Returns the number of responses per second, and their p99 latency in microseconds.
+pub async fn rate_and_p99_us(address: &str, connections: usize, request: &Request, time: Duration) -> (f64, f64) {
     let started = Instant::now();
-    let mut times = times(None, address, connections, ask, started + time).await;
+    let mut times = times(None, address, connections, request, started + time).await;
     let rate = times.len() as f64 / started.elapsed().as_secs_f64();
     times.sort_unstable();
     (rate, f64::from(times[times.len() * 99 / 100]))
 }
 
-/// Returns how many microseconds each answer took.
-async fn times(tls: Option<&TlsConnector>, address: &str, connections: usize, ask: &Ask, until: Instant) -> Vec<u32> {
+/// Returns how many microseconds each response took.
+async fn times(
+    tls: Option<&TlsConnector>,
+    address: &str,
+    connections: usize,
+    request: &Request,
+    until: Instant,
+) -> Vec<u32> {
     let mut tasks = JoinSet::new();
     for _ in 0..connections {
-        let (tls, address, ask) = (tls.cloned(), address.to_owned(), ask.clone());
-        tasks.spawn(async move { ask_until(tls.as_ref(), &address, &ask, until).await });
+        let (tls, address, request) = (tls.cloned(), address.to_owned(), request.clone());
+        tasks.spawn(async move { send_until(tls.as_ref(), &address, &request, until).await });
     }
     tasks.join_all().await.concat()
 }
 
-/// Returns how many microseconds an answer takes, over one connection. The client has a single thread: with several,
+/// Returns how many microseconds a response takes, over one connection. The client has a single thread: with several,
 /// waking them would take longer than the node's work.
-pub fn took_us(address: &str, ask: &Ask, time: Duration) -> f64 {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    1e6 / runtime.block_on(rate(address, 1, ask, time))
+pub async fn latency_us(address: &str, request: &Request, time: Duration) -> f64 {
+    let address = address.to_owned();
+    let request = request.clone();
+    let measure = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        1e6 / runtime.block_on(rate(&address, 1, &request, time))
+    };
+    tokio::task::spawn_blocking(measure).await.unwrap()
 }
 
-async fn ask_until(tls: Option<&TlsConnector>, address: &str, ask: &Ask, until: Instant) -> Vec<u32> {
+async fn send_until(tls: Option<&TlsConnector>, address: &str, request: &Request, until: Instant) -> Vec<u32> {
     let (mut sender, driver) = connect(tls, address).await.unwrap();
     let (mut times, mut asked) = (Vec::new(), Instant::now());
     loop {
-        answer(&mut sender, address, ask).await;
+        send_checked(&mut sender, address, request).await;
         let now = Instant::now();
         times.push((now - asked).as_micros() as u32);
         if now >= until {
@@ -131,38 +146,34 @@ where
     Some((sender, tokio::spawn(async { drop(connection.await) })))
 }
 
-/// Sends the request, and panics unless the answer is free of errors.
-async fn answer(sender: &mut http1::SendRequest<Full<Bytes>>, address: &str, ask: &Ask) {
-    let (status, body) = send(sender, address, ask).await;
-    assert!(is_good(status, &body), "{}: {status} {}", ask.path, String::from_utf8_lossy(&body));
+/// Sends the request, and panics unless the response is free of errors.
+async fn send_checked(sender: &mut http1::SendRequest<Full<Bytes>>, address: &str, request: &Request) {
+    let (status, body) = send(sender, address, request).await;
+    assert!(is_good(status, &body), "{}: {status} {}", request.path, String::from_utf8_lossy(&body));
 }
 
-async fn send(sender: &mut http1::SendRequest<Full<Bytes>>, address: &str, ask: &Ask) -> (StatusCode, Bytes) {
-    let request = Request::builder().method(&ask.method).uri(&ask.path).header("host", address);
-    let request = request.header("content-type", "application/json").body(Full::new(ask.body.clone())).unwrap();
+async fn send(sender: &mut http1::SendRequest<Full<Bytes>>, address: &str, request: &Request) -> (StatusCode, Bytes) {
     sender.ready().await.unwrap();
-    let answer = sender.send_request(request).await.unwrap();
-    (answer.status(), answer.into_body().collect().await.unwrap().to_bytes())
+    let response = sender.send_request(request.to_http(address)).await.unwrap();
+    (response.status(), response.into_body().collect().await.unwrap().to_bytes())
 }
 
-/// Whether the answer is free of errors. The benchmark's own data doesn't contain the word.
+/// Whether the response is free of errors. The benchmark's own data doesn't contain the word.
 fn is_good(status: StatusCode, body: &[u8]) -> bool {
     status == 200 && !body.windows(7).any(|window| window == b"\"error\"")
 }
 
-/// Sends a request over a new connection. Returns the answer's body, or `None` after any error.
-pub async fn try_once(address: &str, ask: &Ask) -> Option<Bytes> {
-    try_over(None, address, ask).await
+/// Sends a request over a new connection. Returns the response's body, or `None` after any error.
+pub async fn try_once(address: &str, request: &Request) -> Option<Bytes> {
+    try_over(None, address, request).await
 }
 
 /// Does the same as [`try_once`], over TLS if there is a connector.
-pub async fn try_over(tls: Option<&TlsConnector>, address: &str, ask: &Ask) -> Option<Bytes> {
+pub async fn try_over(tls: Option<&TlsConnector>, address: &str, request: &Request) -> Option<Bytes> {
     let (mut sender, driver) = connect(tls, address).await?;
-    let request = Request::builder().method(&ask.method).uri(&ask.path).header("host", address);
-    let request = request.header("content-type", "application/json").body(Full::new(ask.body.clone())).unwrap();
-    let answer = sender.send_request(request).await.ok()?;
-    let status = answer.status();
-    let body = answer.into_body().collect().await.ok()?.to_bytes();
+    let response = sender.send_request(request.to_http(address)).await.ok()?;
+    let status = response.status();
+    let body = response.into_body().collect().await.ok()?.to_bytes();
     driver.abort();
     is_good(status, &body).then_some(body)
 }

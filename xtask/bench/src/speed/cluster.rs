@@ -4,16 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use harness::node::{Node, free_address};
 
-use super::client::{self, Ask};
+use super::client::{self, Request};
 use super::server::{self, TIME, create, leader_first, mebibytes, three};
 use super::{MANY, distance, inserts, verdict};
 use crate::Options;
+use crate::table::{Ratio, median};
 
 /// The default of `-raft-election-timeout`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 const KILLS: usize = 20;
 
 /// Delay between the follower and the leader, in one direction.
-const FAR: Duration = Duration::from_millis(20);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(20);
 
 const CHECKPOINTS: usize = 50;
 
@@ -57,7 +58,7 @@ async fn writes(directory: &Path, options: &Options) {
     let cluster = leader_first(&cluster);
     let single = server::start(&directory.join("single"), &[]);
     create(&single);
-    let write = Ask::post("/db/execute", inserts(1));
+    let write = Request::post("/db/execute", inserts(1));
     let mut rounds = Vec::new();
     let mut threads = [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
     for _ in 0..options.rounds {
@@ -70,13 +71,11 @@ async fn writes(directory: &Path, options: &Options) {
                 *sum.entry(name).or_insert(0.0) += time.as_secs_f64() - before.as_secs_f64();
             }
         }
-        rounds.push((three / one, three, one));
+        rounds.push((three, one));
     }
-    rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let (ratio, three, one) = rounds[options.rounds / 2];
-    let (least, most) = (rounds[0].0, rounds[options.rounds - 1].0);
+    let Ratio { ratio, ours: three, theirs: one, min, max } = Ratio::of(rounds);
     println!(
-        "cluster writes           {three:>8.0}/s   one node {one:>8.0}/s   ratio {ratio:.2} ({least:.2}..{most:.2}), at least 0.35  {}",
+        "cluster writes           {three:>8.0}/s   one node {one:>8.0}/s   ratio {ratio:.2} ({min:.2}..{max:.2}), at least 0.35  {}",
         verdict(ratio >= 0.35)
     );
     let seconds = options.rounds as f64 * TIME.as_secs_f64();
@@ -90,10 +89,10 @@ async fn writes(directory: &Path, options: &Options) {
 }
 
 /// Compares reads through a follower with reads at the leader. The first time both are on this machine without a delay,
-/// so a round trip is nothing but their own work. The second time they are [`FAR`] apart, and the proxy's timers make
+/// so a round trip is nothing but their own work. The second time they are [`ONE_WAY_DELAY`] apart, and the proxy's timers make
 /// the third digit inexact. `sim/tests/it/round_trips.rs` counts round trips exactly.
 async fn forwarded(directory: &Path, options: &Options) {
-    for (n, delay) in [None, Some(FAR)].into_iter().enumerate() {
+    for (n, delay) in [None, Some(ONE_WAY_DELAY)].into_iter().enumerate() {
         let far = async |address: &str| match delay {
             None => address.to_owned(),
             Some(delay) => distance::to(address, delay).await,
@@ -112,18 +111,15 @@ async fn forwarded(directory: &Path, options: &Options) {
 
 /// Measures one of the two cases. `http` is the leader's API, as far away as the leader is from the follower.
 async fn through(leader: &Node, follower: &Node, http: &str, what: &str, options: &Options) {
-    let read = Ask::get("/db/query?level=weak&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1");
-    let took = async |address: &str, ask: &Ask| {
-        let (address, ask) = (address.to_owned(), ask.clone());
-        tokio::task::spawn_blocking(move || client::took_us(&address, &ask, TIME)).await.unwrap()
-    };
+    let read = Request::get("/db/query?level=weak&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1");
+    let took = async |address: &str, request: &Request| client::latency_us(address, request, TIME).await;
     let mut rounds = Vec::new();
     for _ in 0..options.rounds {
         let direct = took(leader.http(), &read).await;
         // Use the connection between the nodes once before: if it was idle for a while, a ping goes first.
         client::try_once(follower.http(), &read).await.expect("the follower answers");
         let forwarded = took(follower.http(), &read).await;
-        let trip = took(http, &Ask::get("/readyz?noleader")).await;
+        let trip = took(http, &Request::get("/readyz?noleader")).await;
         rounds.push(((forwarded - direct) / trip, direct, forwarded, trip));
     }
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
@@ -144,18 +140,18 @@ async fn checkpoints(directory: &Path) {
          SELECT i + 1 FROM n WHERE i < {ITEMS}) INSERT INTO item SELECT i, zeroblob({}) FROM n\"]",
         ROW - 20
     );
-    client::try_once(node.http(), &Ask::post("/db/execute", fill)).await.expect("the table was created");
+    client::try_once(node.http(), &Request::post("/db/execute", fill)).await.expect("the table was created");
     let change = format!("[\"UPDATE item SET body = randomblob({}) WHERE id = abs(random() % {ITEMS})\"]", ROW - 20);
-    let change = Ask::post("/db/execute", change);
+    let change = Request::post("/db/execute", change);
     let (mut pauses, mut last) = (Vec::new(), 0);
     while pauses.len() < CHECKPOINTS {
-        let looking = async {
+        let status = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            let ask = Ask::get("/status?key=store.checkpoints");
-            let answer = client::try_once(node.http(), &ask).await.unwrap_or_default();
+            let request = Request::get("/status?key=store.checkpoints");
+            let answer = client::try_once(node.http(), &request).await.unwrap_or_default();
             serde_json::from_slice::<serde_json::Value>(&answer).unwrap_or_default()
         };
-        let (_, seen) = tokio::join!(client::rate(node.http(), MANY, &change, Duration::from_millis(20)), looking);
+        let (_, seen) = tokio::join!(client::rate(node.http(), MANY, &change, Duration::from_millis(20)), status);
         let done = seen["done"].as_u64().unwrap_or(last);
         if done > last {
             // The first checkpoint doesn't count, because it copies the whole table.
@@ -176,7 +172,7 @@ async fn checkpoints(directory: &Path) {
 /// Kills the leader again and again, and measures how long it takes until the next write is acknowledged.
 async fn failover(directory: &Path) {
     let mut cluster = three(directory);
-    let write = Ask::post("/db/execute", inserts(1));
+    let write = Request::post("/db/execute", inserts(1));
     let mut took = Vec::new();
     for _ in 0..KILLS {
         let leader = cluster.leader(0);
@@ -196,10 +192,10 @@ async fn failover(directory: &Path) {
 }
 
 /// Tries the write on all nodes except the killed one. Returns whether one of them acknowledged it.
-async fn acknowledged(cluster: &[Node], killed: usize, write: &Ask) -> bool {
+async fn acknowledged(cluster: &[Node], killed: usize, write: &Request) -> bool {
     for (n, node) in cluster.iter().enumerate() {
-        let patience = Duration::from_millis(200);
-        let answer = async { tokio::time::timeout(patience, client::try_once(node.http(), write)).await };
+        let timeout = Duration::from_millis(200);
+        let answer = async { tokio::time::timeout(timeout, client::try_once(node.http(), write)).await };
         if n != killed && answer.await.is_ok_and(|answer| answer.is_some()) {
             return true;
         }
@@ -209,7 +205,7 @@ async fn acknowledged(cluster: &[Node], killed: usize, write: &Ask) -> bool {
 }
 
 /// Reads the file, and uses as much memory for copies of it as the next step will need. The host of a virtual machine
-/// takes back free memory, and returns it page by page. The next step would then run at a third of the speed of `cp`.
+/// reclaims free memory, and returns it page by page. The next step would then run at a third of the speed of `cp`.
 fn warm(main: &Path, copy: &Path) {
     let copies = [1, 2, 3].map(|n| copy.with_extension(n.to_string()));
     for copy in &copies {
@@ -240,10 +236,7 @@ async fn snapshot(directory: &Path, options: &Options) {
             took.push(began.elapsed().as_secs_f64() * 1000.0);
         }
     }
-    let [large, small_ms] = starts.map(|mut took| {
-        took.sort_by(f64::total_cmp);
-        took[options.rounds / 2]
-    });
+    let [large, small_ms] = starts.map(median);
     drop(small);
     println!(
         "start of a 1 GB node     {large:.0} ms after kill -9, an empty one {small_ms:.0} ms; at most 1000  {}",
@@ -267,7 +260,7 @@ async fn snapshot(directory: &Path, options: &Options) {
         first.start();
         // The log still holds the load in chunks. Without this purge, the new node would get them instead of a
         // snapshot.
-        client::try_once(first.http(), &Ask::post("/snapshot?trailing_logs=0", String::new()))
+        client::try_once(first.http(), &Request::post("/snapshot?trailing_logs=0", String::new()))
             .await
             .expect("the log was purged");
         let idle = mebibytes(&first, "VmRSS:");
@@ -283,7 +276,7 @@ async fn snapshot(directory: &Path, options: &Options) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let began = Instant::now();
-        let count = Ask::get("/db/query?level=none&q=SELECT%20max(id)%20FROM%20item");
+        let count = Request::get("/db/query?level=none&q=SELECT%20max(id)%20FROM%20item");
         let expected = format!("[[{}]]", LARGE / ROW);
         let is_there = |body: &[u8]| String::from_utf8_lossy(body).contains(&expected);
         while !client::try_once(late.http(), &count).await.is_some_and(|body| is_there(&body)) {
@@ -295,7 +288,8 @@ async fn snapshot(directory: &Path, options: &Options) {
         memory[1] = memory[1].max(mebibytes(&late, "VmHWM:") - idle);
         drop(late);
         fs::remove_dir_all(directory.join(&id)).unwrap();
-        let remove = Ask { method: hyper::Method::DELETE, ..Ask::post("/remove", format!(r#"{{"id":"{id}"}}"#)) };
+        let remove =
+            Request { method: hyper::Method::DELETE, ..Request::post("/remove", format!(r#"{{"id":"{id}"}}"#)) };
         client::try_once(first.http(), &remove).await.expect("the node was removed");
     }
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
@@ -313,7 +307,7 @@ async fn snapshot(directory: &Path, options: &Options) {
     );
 }
 
-fn make(path: &PathBuf) {
+fn make(path: &Path) {
     let database = rusqlite::Connection::open(path).unwrap();
     let rows = LARGE / ROW;
     let sql = format!(

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use harness::cluster::Cluster;
 use harness::node::Node;
 
-use super::client::{self, Ask};
+use super::client::{self, Request};
 
 /// Duration of one measurement.
 pub const TIME: Duration = Duration::from_secs(2);
@@ -44,10 +44,10 @@ pub fn create(node: &Node) {
     node.execute("CREATE TABLE foo(id INTEGER NOT NULL PRIMARY KEY, name TEXT)");
 }
 
-/// Returns the number of answers per second. Adds the server's CPU time for each answer, in microseconds, to `cpu`.
-pub async fn measure(server: &Node, connections: usize, ask: &Ask, cpu: &mut Vec<f64>) -> f64 {
+/// Returns the number of responses per second. Adds the server's CPU time for each response, in microseconds, to `cpu`.
+pub async fn measure(server: &Node, connections: usize, request: &Request, cpu: &mut Vec<f64>) -> f64 {
     let (before, began) = (server.processor_time(), Instant::now());
-    let rate = client::rate(server.http(), connections, ask, TIME).await;
+    let rate = client::rate(server.http(), connections, request, TIME).await;
     cpu.push((server.processor_time() - before).as_secs_f64() * 1e6 / (rate * began.elapsed().as_secs_f64()));
     rate
 }

@@ -10,10 +10,11 @@ use rcgen::CertifiedKey;
 use rqlite::trust;
 use tokio_rustls::TlsConnector;
 
-use super::client::{self, Ask};
+use super::client::{self, Request};
 use super::server::{self, TIME};
 use super::{MANY, inserts};
 use crate::Options;
+use crate::table::Ratio;
 
 /// Runs the benchmark if it is chosen.
 pub async fn run(directory: &Path, options: &Options) {
@@ -24,28 +25,27 @@ pub async fn run(directory: &Path, options: &Options) {
     let plain = server::start(&directory.join("plain"), &[]);
     fill(&plain, None).await;
     let both = [(&plain, None), (&encrypted, Some(&tls))];
-    for (what, ask) in asks() {
+    for (what, request) in requests() {
         let mut rounds = Vec::new();
         for _ in 0..options.rounds {
             let mut rates = Vec::new();
             for (node, tls) in both {
-                rates.push(client::rate_over(tls, node.http(), MANY, &ask, TIME).await);
+                rates.push(client::rate_over(tls, node.http(), MANY, &request, TIME).await);
             }
-            rounds.push((rates[1] / rates[0], rates[1], rates[0]));
+            rounds.push((rates[1], rates[0]));
         }
-        rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (ratio, https, http) = rounds[options.rounds / 2];
+        let Ratio { ratio, ours: https, theirs: http, .. } = Ratio::of(rounds);
         println!("https, {what:<17} {https:>8.0}/s   http {http:>8.0}/s   ratio {ratio:.2}");
     }
 }
 
 /// Returns a read and a write, with their names.
-pub fn asks() -> [(&'static str, Ask); 2] {
-    let read = Ask::get("/db/query?level=none&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1");
-    [("reads", read), ("writes", Ask::post("/db/execute", inserts(1)))]
+pub fn requests() -> [(&'static str, Request); 2] {
+    let read = Request::get("/db/query?level=none&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1");
+    [("reads", read), ("writes", Request::post("/db/execute", inserts(1)))]
 }
 
-/// Starts a node with HTTPS, which is ready for [`asks`]. Also returns a connector that trusts it.
+/// Starts a node with HTTPS, which is ready for [`requests`]. Also returns a connector that trusts it.
 pub async fn node(directory: &Path) -> (Node, TlsConnector) {
     fs::create_dir_all(directory).unwrap();
     let CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
@@ -63,7 +63,7 @@ pub async fn node(directory: &Path) -> (Node, TlsConnector) {
 async fn fill(node: &Node, tls: Option<&TlsConnector>) {
     let create =
         "[\"CREATE TABLE foo(id INTEGER NOT NULL PRIMARY KEY, name TEXT)\", \"INSERT INTO foo VALUES(1, 'fiona')\"]";
-    while client::try_over(tls, node.http(), &Ask::post("/db/execute", create.into())).await.is_none() {
+    while client::try_over(tls, node.http(), &Request::post("/db/execute", create.into())).await.is_none() {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -1,7 +1,7 @@
-//! The load from which `cargo xtask dist` records a profile for the compiler.
+//! The training workload for profile-guided optimisation (PGO) in `cargo xtask dist`.
 //!
 //! The compiler optimises for size what never runs here. So beside the benchmark's requests, this has everything else
-//! whose speed matters: a cluster, TLS, large results, backups, loads and the history.
+//! whose speed matters: a cluster, TLS, large results, backups, loads and the log archive.
 
 use std::fs;
 use std::path::Path;
@@ -13,9 +13,9 @@ use harness::node::Node;
 use harness::programs;
 use serde_json::json;
 
-use super::client::{self, Ask, Connection};
+use super::client::{self, Connection, Request};
 use super::server::{self, create, leader_first, three};
-use super::{MANY, comparisons, history, inserts, tls, transactions};
+use super::{MANY, archive, comparisons, inserts, tls, transactions};
 
 /// How long each kind of request is sent.
 const TIME: Duration = Duration::from_millis(700);
@@ -25,7 +25,7 @@ const ITEMS: &str = "[\"CREATE TABLE item(id INTEGER PRIMARY KEY, name TEXT, pri
     \"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50000) \
     INSERT INTO item SELECT i, 'item ' || hex(randomblob(50)), i / 7.0, randomblob(60) FROM n\"]";
 
-/// Sends the load. Each server is stopped in order, because only then it writes its counts.
+/// Runs the workload. Each server is shut down cleanly, because only then does it write its profile.
 pub async fn run(directory: &Path) {
     let mut alone = server::start(&directory.join("alone"), &[]);
     create(&alone);
@@ -45,8 +45,8 @@ pub async fn run(directory: &Path) {
     }
 
     let (mut encrypted, tls) = tls::node(&directory.join("tls")).await;
-    for (_, ask) in tls::asks() {
-        client::rate_over(Some(&tls), encrypted.http(), MANY, &ask, TIME).await;
+    for (_, request) in tls::requests() {
+        client::rate_over(Some(&tls), encrypted.http(), MANY, &request, TIME).await;
     }
     encrypted.stop();
 
@@ -54,16 +54,16 @@ pub async fn run(directory: &Path) {
 }
 
 async fn requests(node: &Node) {
-    let parameters = Ask::post("/db/execute", json!([["INSERT INTO foo(name) VALUES(?)", "fiona"]]).to_string());
-    let posted = Ask::post("/db/query", json!([["SELECT * FROM foo WHERE id = ?", 1]]).to_string());
-    for ask in comparisons().into_iter().map(|comparison| comparison.ours).chain([parameters, posted]) {
+    let parameters = Request::post("/db/execute", json!([["INSERT INTO foo(name) VALUES(?)", "fiona"]]).to_string());
+    let posted = Request::post("/db/query", json!([["SELECT * FROM foo WHERE id = ?", 1]]).to_string());
+    for request in comparisons().into_iter().map(|comparison| comparison.ours).chain([parameters, posted]) {
         for connections in [1, MANY] {
-            client::rate(node.http(), connections, &ask, TIME).await;
+            client::rate(node.http(), connections, &request, TIME).await;
         }
     }
 }
 
-/// Has a node make encrypted backups and a history, moves its data out and in, and restores the last moment.
+/// Has a node make encrypted backups and a log archive, moves its data out and in, and restores the latest recovery point.
 async fn backups(directory: &Path) {
     let (store, key, file) = (directory.join("store"), directory.join("key"), directory.join("backup.json"));
     fs::create_dir_all(&store).unwrap();
@@ -79,23 +79,23 @@ async fn backups(directory: &Path) {
     create(&node);
 
     let mut connection = Connection::open(node.http()).await;
-    connection.ask(&Ask::post("/db/execute", ITEMS.into())).await;
+    connection.send(&Request::post("/db/execute", ITEMS.into())).await;
     for path in ["/db/query?q=SELECT%20*%20FROM%20item", "/db/query?associative&q=SELECT%20*%20FROM%20item"] {
-        connection.ask(&Ask::get(path)).await;
+        connection.send(&Request::get(path)).await;
     }
     for format in ["", "?fmt=sql", "?compress", "?vacuum"] {
-        let body = connection.ask(&Ask::get(&format!("/db/backup{format}"))).await;
-        let drop = Ask::post("/db/execute", json!(["DROP TABLE item", "DROP TABLE foo"]).to_string());
-        connection.ask(&drop).await;
-        let load = Ask { body, ..Ask::post("/db/load", String::new()) };
+        let body = connection.send(&Request::get(&format!("/db/backup{format}"))).await;
+        let drop = Request::post("/db/execute", json!(["DROP TABLE item", "DROP TABLE foo"]).to_string());
+        connection.send(&drop).await;
+        let load = Request { body, ..Request::post("/db/load", String::new()) };
         client::try_once(node.http(), &load).await.expect("the backup was loaded");
     }
-    client::rate(node.http(), MANY, &Ask::post("/db/execute", inserts(1)), 3 * TIME).await;
-    let (line, index) = history::end(&node).await;
+    client::rate(node.http(), MANY, &Request::post("/db/execute", inserts(1)), 3 * TIME).await;
+    let (timeline, index) = archive::wait_until_archived(&node).await;
     node.stop();
 
     let mut restore = Command::new(programs::rqlited());
-    restore.args(["-restore-from", file, "-at", &format!("{line}/{index}")]).arg(directory.join("restored"));
+    restore.args(["-restore-from", file, "-at", &format!("{timeline}/{index}")]).arg(directory.join("restored"));
     let output = restore.output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }

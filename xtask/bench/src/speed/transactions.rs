@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::MANY;
-use super::client::{self, Ask, Connection};
+use super::client::{self, Connection, Request};
 use super::postgres::Postgres;
 use super::server::{self, TIME};
 use crate::Options;
+use crate::table::Ratio;
 
 const ACCOUNTS: u64 = 10_000;
 
@@ -44,17 +45,16 @@ pub async fn run(directory: &Path, options: &Options) {
             let count: u64 = tasks.join_all().await.into_iter().sum();
             let ours = count as f64 / began.elapsed().as_secs_f64();
             let theirs = postgres.rate(clients, &script);
-            rounds.push((ours / theirs, ours, theirs));
+            rounds.push((ours, theirs));
             committed += count;
         }
-        rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (ratio, ours, theirs) = rounds[options.rounds / 2];
-        let (least, most) = (rounds[0].0, rounds[options.rounds - 1].0);
+        let Ratio { ratio, ours, theirs, min, max } = Ratio::of(rounds);
         println!(
-            "transaction, {clients:>2} at once  {ours:>8.0}/s   PostgreSQL {theirs:>8.0}/s   ratio {ratio:.2} ({least:.2}..{most:.2})"
+            "transaction, {clients:>2} at once  {ours:>8.0}/s   PostgreSQL {theirs:>8.0}/s   ratio {ratio:.2} ({min:.2}..{max:.2})"
         );
     }
-    let sum = client::try_once(node.http(), &Ask::get("/db/query?q=SELECT+sum(balance)+FROM+account")).await.unwrap();
+    let sum =
+        client::try_once(node.http(), &Request::get("/db/query?q=SELECT+sum(balance)+FROM+account")).await.unwrap();
     let sum: Value = serde_json::from_slice(&sum).unwrap();
     assert_eq!(sum["results"][0]["values"][0][0], committed, "each transaction counts once");
 }
@@ -91,7 +91,7 @@ async fn increment(connection: &mut Connection, id: u64) -> Option<()> {
         let args: Vec<Value> =
             values.iter().map(|value| json!({"type": "integer", "value": value.to_string()})).collect();
         let request = json!({"baton": baton, "requests": [{"type": "execute", "stmt": {"sql": sql, "args": args}}]});
-        let answer = connection.ask(&Ask::post("/v3/pipeline", request.to_string())).await;
+        let answer = connection.send(&Request::post("/v3/pipeline", request.to_string())).await;
         let mut answer: Value = serde_json::from_slice(&answer).unwrap();
         baton = answer["baton"].take();
         let result = answer["results"][0].take();

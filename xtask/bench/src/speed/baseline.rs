@@ -39,7 +39,7 @@ struct Read {
 }
 
 #[derive(Clone)]
-struct Lanes {
+struct Queues {
     log: Sender<Change>,
     read: Sender<Read>,
 }
@@ -61,17 +61,17 @@ pub fn serve(address: &str, directory: &Path) -> anyhow::Result<()> {
     // The file has its full size from the start, as the log segments of rqlited have.
     file.set_len(LOG_BYTES).unwrap();
     file.sync_all().unwrap();
-    thread::spawn(move || log_lane(&file, &logged, &apply));
-    thread::spawn(move || apply_lane(&writer, &applied));
+    thread::spawn(move || write_log(&file, &logged, &apply));
+    thread::spawn(move || apply_writes(&writer, &applied));
     let path = database(directory);
-    thread::spawn(move || read_lane(&path, &reads));
+    thread::spawn(move || serve_reads(&path, &reads));
 
     let router = Router::new()
         .route("/readyz", get(|| async { "" }))
         .route("/hello", get(|| async { "{}" }))
         .route("/db/execute", post(execute))
         .route("/db/query", get(query))
-        .with_state(Lanes { log, read });
+        .with_state(Queues { log, read });
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = tokio::net::TcpListener::bind(address).await?;
@@ -90,19 +90,19 @@ fn database(directory: &Path) -> PathBuf {
     directory.join("db.sqlite")
 }
 
-async fn execute(State(lanes): State<Lanes>, body: Bytes) -> String {
+async fn execute(State(queues): State<Queues>, body: Bytes) -> String {
     let statements = serde_json::from_slice(&body).unwrap();
     let (answer, answered) = oneshot::channel();
-    lanes.log.send(Change { statements, answer }).unwrap();
+    queues.log.send(Change { statements, answer }).unwrap();
     answered.await.unwrap()
 }
 
-async fn query(State(lanes): State<Lanes>, RawQuery(query): RawQuery) -> String {
+async fn query(State(queues): State<Queues>, RawQuery(query): RawQuery) -> String {
     let query = query.unwrap();
     let sql = query.split('&').find_map(|parameter| parameter.strip_prefix("q=")).unwrap();
     let sql = percent_encoding::percent_decode_str(sql).decode_utf8().unwrap().into_owned();
     let (answer, answered) = oneshot::channel();
-    lanes.read.send(Read { sql, answer }).unwrap();
+    queues.read.send(Read { sql, answer }).unwrap();
     answered.await.unwrap()
 }
 
@@ -124,7 +124,7 @@ fn prepared<'a, 'c>(
     known.get_mut(sql).unwrap()
 }
 
-fn log_lane(file: &File, queue: &Receiver<Change>, apply: &Sender<Vec<Change>>) {
+fn write_log(file: &File, queue: &Receiver<Change>, apply: &Sender<Vec<Change>>) {
     let (mut offset, mut bytes) = (0, Vec::new());
     while let Some(writes) = drain(queue) {
         bytes.clear();
@@ -139,7 +139,7 @@ fn log_lane(file: &File, queue: &Receiver<Change>, apply: &Sender<Vec<Change>>) 
     }
 }
 
-fn apply_lane(connection: &Connection, queue: &Receiver<Vec<Change>>) {
+fn apply_writes(connection: &Connection, queue: &Receiver<Vec<Change>>) {
     let mut known = HashMap::new();
     while let Some(batches) = drain(queue) {
         connection.execute_batch("BEGIN").unwrap();
@@ -162,7 +162,7 @@ fn apply_lane(connection: &Connection, queue: &Receiver<Vec<Change>>) {
     }
 }
 
-fn read_lane(path: &Path, queue: &Receiver<Read>) {
+fn serve_reads(path: &Path, queue: &Receiver<Read>) {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags).unwrap();
     let mut known = HashMap::new();

@@ -1,7 +1,7 @@
-//! `cargo xtask bench past [--size 1g]`: how long somebody waits who looks at the past of a large database, and takes back a mistake.
+//! `cargo xtask bench past [--size 1g]`: the latency of time-travel queries and of undo in a large database.
 //!
-//! The history has a copy of the database, and the writes of an hour behind it. The baseline is `gzip -d` of that copy, which any restore
-//! has to do.
+//! The log archive has a base backup, and an hour of writes after it. The baseline is `gzip -d` of that backup, which any
+//! restore has to do.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::Options;
 use super::large::{WRITE, make};
-use super::node::{Node, get, has_history};
+use super::node::{Node, get, has_archive};
 
 const SIZE: u64 = 1 << 30;
 
@@ -22,17 +22,11 @@ const SIZE: u64 = 1 << 30;
 const WRITES: usize = 36_000;
 const CLIENTS: usize = 8;
 
-/// Longest wait for the history, and the pause between two looks at it.
-const PATIENCE: Duration = Duration::from_secs(600);
-const PAUSE: Duration = Duration::from_millis(100);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let directory = &options.directory;
-    let _ = fs::remove_dir_all(directory);
-    fs::create_dir_all(directory)?;
-    let measured = measure(directory, options.size.unwrap_or(SIZE));
-    let _ = fs::remove_dir_all(directory);
-    measured
+    options.in_directory(|directory| measure(directory, options.size.unwrap_or(SIZE)))
 }
 
 fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
@@ -45,9 +39,9 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
     let node = Node::start(&directory.join("node"), &["-auto-backup", config.to_str().context("the path is text")?])?;
     let began = Instant::now();
     // The first backup is read back, too.
-    while !has_history(&node) || get(&node, "/debug/vars")?["uploader"]["num_verifications_ok"] == 0 {
-        ensure!(began.elapsed() < PATIENCE, "the history doesn't begin");
-        sleep(PAUSE);
+    while !has_archive(&node) || get(&node, "/debug/vars")?["uploader"]["num_verifications_ok"] == 0 {
+        ensure!(began.elapsed() < ARCHIVE_TIMEOUT, "the log archive doesn't begin");
+        sleep(POLL_INTERVAL);
     }
     let write = || {
         let (agent, url) = (ureq::agent(), node.process.url("/db/execute"));
@@ -65,17 +59,17 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
     node.post("/db/execute", r#"["DELETE FROM purchase WHERE customer = 7"]"#)?;
 
     let mistake = timed("find the write", || get(&node, "/db/log?deleted=0&limit=1"))?["writes"][0].take();
-    let (before, index) = (mistake["before"].as_str().context("the write is in the history")?, &mistake["index"]);
+    let (before, index) = (mistake["before"].as_str().context("the write is in the log archive")?, &mistake["index"]);
     let query = format!("/db/query?at={before}&timeout=10m&q=SELECT+count(*)+FROM+purchase+WHERE+customer=7");
-    let found = timed("first query of the moment before it", || get(&node, &query))?;
+    let found = timed("first query at the recovery point before it", || get(&node, &query))?;
     ensure!(found["results"][0]["values"][0][0] == mistake["rows_deleted"], "{found}, but {mistake}");
     timed("second query", || get(&node, &query))?;
     let earlier = format!("/db/query?at={earlier}&timeout=10m&q=SELECT+count(*)+FROM+written");
-    let found = timed("first query of a moment from the store", || get(&node, &earlier))?;
+    let found = timed("first query at a point from the store", || get(&node, &earlier))?;
     ensure!(found["results"][0]["values"][0][0] == WRITES, "{found}");
-    timed("compare one table with that moment", || get(&node, &format!("/db/compare?at={before}&table=purchase")))?;
+    timed("compare one table with that point", || get(&node, &format!("/db/compare?at={before}&table=purchase")))?;
     timed("compare before and after the write", || get(&node, &format!("/db/compare?write={index}&timeout=10m")))?;
-    timed("take the write back", || node.post(&format!("/db/restore?write={index}&timeout=10m"), ""))?;
+    timed("undo the write", || node.post(&format!("/db/restore?write={index}&timeout=10m"), ""))?;
     timed("for comparison: gzip -d of the backup", || {
         let mut gzip = Command::new("gzip");
         let status = gzip.arg("-dc").arg(directory.join("store/db.gz")).stdout(File::create(&source)?).status()?;

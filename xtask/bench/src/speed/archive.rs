@@ -1,5 +1,5 @@
-//! What the history beside the automatic backups costs: writes with it and without it, what is uploaded, and how long a
-//! replay takes.
+//! The cost of point-in-time recovery: writes with and without the log archive, the uploaded bytes, and the time of a
+//! replay.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use harness::node::Node;
 use harness::programs;
 use serde_json::{Value, json};
 
-use super::client::{self, Ask};
+use super::client::{self, Request};
 use super::server::{self, TIME, create, mebibytes};
 use super::{MANY, inserts, verdict};
 use crate::Options;
@@ -35,15 +35,15 @@ pub async fn run(directory: &Path, options: &Options) {
     let with = server::start(&directory.join("2"), &["-auto-backup", &file]);
     create(&without);
     create(&with);
-    let write = Ask::post("/db/execute", inserts(1));
-    let (mut rates, mut slowest) = (Vec::new(), Vec::new());
+    let write = Request::post("/db/execute", inserts(1));
+    let (mut rates, mut p99) = (Vec::new(), Vec::new());
     for _ in 0..options.rounds {
-        let (rate, slow_us) = client::rate_and_slowest_us(without.http(), MANY, &write, TIME).await;
-        let ours = client::rate_and_slowest_us(with.http(), MANY, &write, TIME).await;
+        let (rate, p99_us) = client::rate_and_p99_us(without.http(), MANY, &write, TIME).await;
+        let ours = client::rate_and_p99_us(with.http(), MANY, &write, TIME).await;
         rates.push((ours.0 / rate, ours.0, rate));
-        slowest.push((slow_us / ours.1, ours.1, slow_us));
+        p99.push((p99_us / ours.1, ours.1, p99_us));
     }
-    for (what, unit, mut rounds) in [("writes", "/s", rates), ("the slowest hundredth", " us", slowest)] {
+    for (what, unit, mut rounds) in [("writes", "/s", rates), ("p99 latency", " us", p99)] {
         rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
         let (ratio, with, without) = rounds[options.rounds / 2];
         println!(
@@ -52,12 +52,12 @@ pub async fn run(directory: &Path, options: &Options) {
         );
     }
 
-    let (line, index) = end(&with).await;
+    let (timeline, index) = wait_until_archived(&with).await;
     let bytes = size(&store.join("db.gz.history"), "log") as f64 * 100_000.0 / index as f64;
     println!("  uploaded for 100,000 writes   {:.1} MB", bytes / 1e6);
     let more = mebibytes(&with, "VmHWM:") - mebibytes(&without, "VmHWM:");
     println!("  more memory at the peak       {more:.0} MiB, at most 64  {}", verdict(more <= 64.0));
-    let (at, target) = (format!("{line}/{index}"), directory.join("restored"));
+    let (at, target) = (format!("{timeline}/{index}"), directory.join("restored"));
     let began = Instant::now();
     let output =
         Command::new(programs::rqlited()).args(["-restore-from", &file, "-at", &at]).arg(target).output().unwrap();
@@ -66,16 +66,16 @@ pub async fn run(directory: &Path, options: &Options) {
     println!("  replay of a day, 10 writes/s  {seconds:.0} s, at most 60  {}", verdict(seconds <= 60.0));
 }
 
-/// Waits until everything is archived. Returns the name of the line and its last entry.
-pub async fn end(node: &Node) -> (String, u64) {
+/// Waits until everything is archived. Returns the name of the timeline and its last entry.
+pub async fn wait_until_archived(node: &Node) -> (String, u64) {
     loop {
-        let status = client::try_once(node.http(), &Ask::get("/status")).await.unwrap_or_default();
+        let status = client::try_once(node.http(), &Request::get("/status")).await.unwrap_or_default();
         let status: Value = serde_json::from_slice(&status).unwrap_or_default();
-        let history = &status["auto_backups"]["history"];
-        if let (Some(line), Some(index)) = (history["line"].as_str(), history["index"].as_u64())
+        let archive = &status["auto_backups"]["history"];
+        if let (Some(timeline), Some(index)) = (archive["line"].as_str(), archive["index"].as_u64())
             && Some(index) >= status["store"]["db_applied_index"].as_u64()
         {
-            return (line.into(), index);
+            return (timeline.into(), index);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -85,11 +85,10 @@ pub async fn end(node: &Node) -> (String, u64) {
 fn size(directory: &Path, name: &str) -> u64 {
     let sizes = fs::read_dir(directory).unwrap().map(|entry| {
         let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => size(&path, name),
-            false if directory.ends_with(name) => path.metadata().unwrap().len(),
-            false => 0,
+        if path.is_dir() {
+            return size(&path, name);
         }
+        if directory.ends_with(name) { path.metadata().unwrap().len() } else { 0 }
     });
     sizes.sum()
 }
