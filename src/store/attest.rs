@@ -131,10 +131,7 @@ impl Attester {
     async fn inspect(&self) -> Result<u64, Error> {
         // An older version would stop at such an entry.
         if !self.format_version.has_level(LEVEL).await? {
-            let release = level::release(LEVEL);
-            return Err(Error::Raft(format!(
-                "nodes can be compared only once all of them run rqlited {release} or later"
-            )));
+            return Err(Error::AttestationNotReady(level::release(LEVEL)));
         }
         let (mut next, mut last) = (Some(1), 0);
         while let Some(first) = next {

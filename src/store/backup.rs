@@ -148,7 +148,7 @@ impl Backups {
         let Some(state) = state(&applied) else { return Ok(None) };
         let producer = self.producer(lease, options.format).await?;
         let backup = Backup::new(self, producer, options.compress, running);
-        let seal = backup.lane.call(Producer::seal).await.map_err(failed)?;
+        let seal = backup.lane.call(Producer::seal).await.map_err(Error::io("backup"))?;
         Ok(Some(Sealed { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
     }
 
@@ -217,7 +217,7 @@ impl Backups {
     async fn producer(&self, lease: Arc<Lease>, format: Format) -> Result<Producer, Error> {
         let (disk, copy) = (self.world.disk.clone(), self.temporaries.path("backup"));
         let opener = Lane::background(&*self.world.lanes, "backup", ());
-        opener.call(move |_| Producer::start(lease, &format, &disk, copy)).await.map_err(failed)
+        opener.call(move |_| Producer::start(lease, &format, &disk, copy)).await.map_err(Error::io("backup"))
     }
 
     /// Takes a lease on the main file, and returns it with the replicated state that the file holds.
@@ -276,10 +276,6 @@ fn gzip(world: &World) -> Gzip {
     Gzip::new(world.lanes.clone(), world.lanes.cores())
 }
 
-fn failed(error: io::Error) -> Error {
-    Error::Backup(error.to_string())
-}
-
 impl Backup {
     fn new(backups: &Backups, producer: Producer, compress: bool, running: RunningBackup) -> Self {
         Self {
@@ -303,10 +299,10 @@ impl Backup {
         }
         self.lane.call(|producer| producer.read_twice()).await;
         let mut size = 0;
-        while let Some(bytes) = self.next().await.map_err(failed)? {
+        while let Some(bytes) = self.next().await.map_err(Error::io("backup"))? {
             size += bytes.len() as u64;
         }
-        self.lane.call(Producer::rewind).await.map_err(failed)?;
+        self.lane.call(Producer::rewind).await.map_err(Error::io("backup"))?;
         self.gzip = self.gzip.take().map(|_| gzip(&self.world));
         self.is_done = false;
         self.size = Some(size);

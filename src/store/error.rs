@@ -1,8 +1,14 @@
 //! Errors of the store.
 
+use std::io;
+use std::path::PathBuf;
+
 use rqlite_raft::consensus;
 use rqlite_raft::machine::StartError;
-use rqlite_storage::db::database::OpenError;
+use rqlite_storage::db::database::{Fault, OpenError};
+
+/// An error of a lower layer that callers only display.
+pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// Where rqlite has the same error, the text is rqlite's to the byte, because clients match it.
 #[derive(Debug, thiserror::Error)]
@@ -64,8 +70,28 @@ pub enum Error {
     /// The client disconnected before its load was complete.
     #[error("client gone")]
     ClientGone,
-    #[error("backup: {0}")]
-    Backup(String),
+    /// This node, or another voter, can't take the file of a load. Nothing was changed.
+    #[error("{0}")]
+    LoadRefused(#[source] Cause),
+    /// A file could not be read or written. `action` says what for.
+    #[error("{action}: {source}")]
+    Io { action: &'static str, source: io::Error },
+    /// A database file other than the node's own could not be checked, built or prepared.
+    #[error("{action}: {source}")]
+    Database { action: &'static str, source: Cause },
+    /// Entries could not be applied to a copy of the database. The node itself goes on.
+    #[error("{0}")]
+    Replay(#[source] Fault),
+    #[error("log entry {0} isn't there any more")]
+    EntryPurged(u64),
+    /// Archived entries may need SQLite extensions that this program doesn't have. Both fields are fingerprints.
+    #[error(
+        "this history belongs to a cluster with other SQLite extensions ({theirs}, and this rqlited has {ours}); start it \
+         with the -extensions-path of the cluster"
+    )]
+    OtherExtensions { ours: String, theirs: String },
+    #[error("nodes can be compared only once all of them run rqlited {0} or later")]
+    AttestationNotReady(&'static str),
     /// The database could not be opened for reading.
     #[error("{0}")]
     Sql(#[from] rqlite_storage::db::SqlError),
@@ -73,7 +99,7 @@ pub enum Error {
     #[error("{0}")]
     Stopped(String),
     #[error("{0}")]
-    Raft(String),
+    Raft(#[source] consensus::Error),
     #[error("{0}")]
     Log(#[from] rqlite_raft::log::Error),
     #[error(transparent)]
@@ -83,8 +109,13 @@ pub enum Error {
     /// The data directory is a copy of a running node's directory.
     #[error("node id {id} is in use at {address}")]
     InUse { id: String, address: String },
-    #[error("{what}")]
-    Incomplete { what: String },
+    /// Entries are missing between the end of the database and the beginning of the log.
+    #[error(
+        "{}: the log begins at entry {first}, but the database needs entry {next} first; restore the whole data \
+         directory, or empty it and let the node join its cluster again",
+        directory.display()
+    )]
+    Incomplete { directory: PathBuf, first: u64, next: u64 },
 }
 
 impl From<consensus::Error> for Error {
@@ -92,13 +123,23 @@ impl From<consensus::Error> for Error {
         match error {
             consensus::Error::NotLeader => Self::LeaderNotFound,
             consensus::Error::Discarded => Self::LeadershipLost,
-            consensus::Error::Stopped(why) => Self::Stopped(why),
-            consensus::Error::Other(why) => Self::Raft(why),
+            consensus::Error::Stopped(_) => Self::Stopped(error.to_string()),
+            error => Self::Raft(error),
         }
     }
 }
 
 impl Error {
+    /// Returns a function that makes an [`Error::Io`].
+    pub(crate) fn io(action: &'static str) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| Self::Io { action, source }
+    }
+
+    /// Returns a function that makes an [`Error::Database`].
+    pub(crate) fn database<E: Into<Cause>>(action: &'static str) -> impl Fn(E) -> Self {
+        move |source| Self::Database { action, source: source.into() }
+    }
+
     /// Whether opening the store fails for a reason that more disk space doesn't change.
     pub fn is_lasting(&self) -> bool {
         match self {
@@ -115,5 +156,21 @@ impl Error {
     /// Whether the write was certainly not proposed, so that it may be tried again (`docs/design/hazards.md#h14`).
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::LeaderNotFound | Self::NotReady | Self::EnqueueTimeout | Self::TooBusy | Self::DiskLow)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error as _;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_file_operation_keeps_its_cause() {
+        let error = Error::io("copying the file to load")(io::Error::new(io::ErrorKind::StorageFull, "disk full"));
+        assert_eq!(error.to_string(), "copying the file to load: disk full");
+        let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+        assert_eq!(cause.map(io::Error::kind), Some(io::ErrorKind::StorageFull));
+        assert!(!error.is_refusal());
     }
 }

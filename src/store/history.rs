@@ -20,7 +20,7 @@ use super::role::Leadership;
 use rqlite_base::version;
 use rqlite_raft::Raft;
 use rqlite_raft::applied::Applied;
-use rqlite_raft::convert::log_id;
+use rqlite_raft::convert::{self, log_id};
 use rqlite_raft::observed::Observed;
 use rqlite_raft::types::proto;
 use rqlite_storage::command::{Kind, Settings};
@@ -78,6 +78,19 @@ pub struct Base {
     pub(crate) applied: Applied,
 }
 
+/// Why the description of a base backup can't be used.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidDescription {
+    #[error("{0}")]
+    Encoding(#[from] prost::DecodeError),
+    #[error("{0}")]
+    State(#[from] convert::Error),
+    #[error("it has no replicated state")]
+    NoState,
+    #[error("nothing was applied yet")]
+    NothingApplied,
+}
+
 impl Base {
     /// Encodes the description for the archive.
     pub fn encode(&self) -> Vec<u8> {
@@ -92,11 +105,10 @@ impl Base {
     }
 
     /// Decodes what [`Base::encode`] returned.
-    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let message = proto::Base::decode(bytes).map_err(|error| error.to_string())?;
-        let applied = message.applied.ok_or("it has no replicated state")?;
-        let applied = Applied::try_from(applied).map_err(|error| error.to_string())?;
-        let base = Self::new(applied, message.version)?;
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidDescription> {
+        let message = proto::Base::decode(bytes)?;
+        let applied = Applied::try_from(message.applied.ok_or(InvalidDescription::NoState)?)?;
+        let base = Self::new(applied, message.version).ok_or(InvalidDescription::NothingApplied)?;
         let latest = base.latest.max(Duration::from_millis(message.latest_ms));
         Ok(Self { previous: (message.previous, message.previous_end), latest, ..base })
     }
@@ -116,9 +128,10 @@ impl Base {
         self.engine_since == progress.engine_since && self.applied.skipped == progress.skipped
     }
 
-    pub(crate) fn new(applied: Applied, version: String) -> Result<Self, String> {
-        let last = applied.last_applied.ok_or("nothing was applied yet")?;
-        Ok(Self {
+    /// Returns `None` if nothing was applied yet.
+    pub(crate) fn new(applied: Applied, version: String) -> Option<Self> {
+        let last = applied.last_applied?;
+        Some(Self {
             term: last.leader_id.term,
             index: last.index,
             changed: applied.last_change.map_or(0, |id| id.index),
@@ -250,7 +263,7 @@ impl Archive {
         let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
         let (backup, applied) = self.backups.backup_with_state(options).await?;
         let version = format!("{} (commit {})", version::RELEASE, version::COMMIT);
-        let base = Base::new(applied, version).map_err(Error::Backup)?;
+        let base = Base::new(applied, version).ok_or(Error::NotReady)?;
         Ok((base, backup))
     }
 

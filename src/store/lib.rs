@@ -68,7 +68,7 @@ use rqlite_storage::command::Author;
 use rqlite_storage::db::readers::Bounds;
 use timing::Timing;
 
-pub use error::Error;
+pub use error::{Cause, Error};
 pub use rqlite_raft::types::Node;
 
 /// Settings of the store.

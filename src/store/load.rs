@@ -227,7 +227,8 @@ impl Loads {
         // If this node can't take the file, the load must fail before the commit. The file is valid, so the reason is a problem of
         // this node. All nodes sync their files at the same time.
         let index = self.raft.machine.call(|machine| machine.applied().last_applied.map_or(0, |id| id.index)).await;
-        let staged_here = self.raft.machine.call(move |machine| machine.stage(load_id)).map_err(Error::Raft);
+        let staged_here =
+            self.raft.machine.call(move |machine| machine.stage(load_id)).map_err(|why| Error::LoadRefused(why.into()));
         if let Err(error) = try_join(staged_here, self.staged_elsewhere(load_id, index)).await {
             return Err(self.abort(load_id, error).await);
         }
@@ -252,19 +253,16 @@ impl Loads {
 
     async fn send_chunks(&self, load_id: u64, path: PathBuf, size: u64) -> Result<(), Error> {
         let disk = self.world.disk.clone();
+        let failed = Error::io("reading the file to load");
         let lane = Lane::start(&*self.world.lanes, "send", None::<Box<dyn File>>);
-        let opened = lane.call(move |file| {
-            *file = Some(disk.open(&path, Open::Read)?);
-            Ok::<_, io::Error>(())
-        });
-        opened.await.map_err(|error| Error::Raft(error.to_string()))?;
+        lane.call(move |file| disk.open(&path, Open::Read).map(|opened| *file = Some(opened))).await.map_err(failed)?;
         let (mut offset, mut window) = (0, WINDOW);
         while offset < size {
             let began = Instant::now();
             let chunks = lane
                 .call(move |file| read_chunks(&**file.as_ref().expect("opened above"), load_id, offset..size, window))
                 .await
-                .map_err(|error| Error::Raft(error.to_string()))?;
+                .map_err(failed)?;
             offset = chunks.last().map_or(size, |chunk| chunk.offset + chunk.data.len() as u64);
             let payloads = chunks
                 .into_iter()

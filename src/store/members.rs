@@ -71,8 +71,8 @@ impl From<consensus::Error> for Error {
     fn from(error: consensus::Error) -> Self {
         match error {
             consensus::Error::NotLeader | consensus::Error::Discarded => Self::NotLeader,
-            consensus::Error::Stopped(why) => Self::Stopped(why),
-            consensus::Error::Other(why) => Self::Raft(why),
+            consensus::Error::Stopped(_) => Self::Stopped(error.to_string()),
+            error => Self::Raft(error.to_string()),
         }
     }
 }

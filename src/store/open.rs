@@ -82,7 +82,7 @@ async fn read(lane: &Lane<()>, world: &World, options: &Options, on_fatal: OnFat
             machine.limit_changes(most);
         }
         machine.introduce(&instance);
-        machine.skip(&skipped).map_err(|fault| Error::Stopped(fault.0))?;
+        machine.skip(&skipped).map_err(|fault| Error::Stopped(fault.to_string()))?;
         match Attempt::open(&*world.disk, &paths.attempt()) {
             Ok(attempt) => machine.note_attempts(attempt),
             Err(error) => tracing::warn!(
@@ -101,13 +101,7 @@ async fn read(lane: &Lane<()>, world: &World, options: &Options, on_fatal: OnFat
 fn check_log_reaches_database(log: &Log, machine: &Machine, directory: &Path) -> Result<(), Error> {
     let next = machine.applied().last_applied.map_or(0, |id| id.index + 1);
     match log.stats().first {
-        Some(first) if first > next => Err(Error::Incomplete {
-            what: format!(
-                "{}: the log begins at entry {first}, but the database needs entry {next} first; restore the whole \
-                 data directory, or empty it and let the node join its cluster again",
-                directory.display()
-            ),
-        }),
+        Some(first) if first > next => Err(Error::Incomplete { directory: directory.into(), first, next }),
         _ => Ok(()),
     }
 }

@@ -87,7 +87,7 @@ impl TimeTravel {
         // Readers look for this name.
         let disk = &self.world.disk;
         let renamed = disk.create_dir(&paths.directory()).and_then(|()| disk.rename(file, &paths.main(0)));
-        renamed.map_err(|error| Error::Backup(format!("cannot rename {}: {error}", file.display())))?;
+        renamed.map_err(Error::io("renaming the copy of the database"))?;
         let Bounds { memory: Limits { together, alone }, .. } = self.options.readers;
         let memory = Limits { together: together / MEMORY_PART, alone: alone / MEMORY_PART };
         let bounds = Bounds { readers: READERS, memory, ..self.options.readers };

@@ -18,6 +18,7 @@
 //! Source: `docs/reference/server.md`; hashicorp/raft `ReadConfigJSON`. What can go wrong: `docs/design/hazards.md#h19`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -42,9 +43,26 @@ use rqlite_storage::db::database::Fault;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to read peers file: {0}")]
-    Read(String),
+    Read(#[source] io::Error),
+    #[error("failed to read peers file: {0}")]
+    Invalid(#[from] InvalidFile),
     #[error("failed to recover node: {0}")]
-    Recover(String),
+    Io(#[source] io::Error),
+    #[error("failed to recover node: {0}")]
+    Fault(#[from] Fault),
+    /// The file doesn't fit this node, or would split a running cluster. The text says what to do.
+    #[error("failed to recover node: {0}")]
+    Refused(String),
+}
+
+/// Why the file can't be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidFile {
+    #[error("{0}")]
+    Json(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The members are no valid configuration. The text is rqlite's.
+    #[error("{0}")]
+    Members(String),
 }
 
 /// A member in the file.
@@ -76,14 +94,14 @@ pub(crate) async fn check_cluster_is_down(
     log: &Log,
 ) -> Result<(), Error> {
     let path = raft.join("peers.json");
-    let Some(bytes) = read_small(disk, &path).map_err(|error| Error::Read(error.to_string()))? else { return Ok(()) };
+    let Some(bytes) = read_small(disk, &path).map_err(Error::Read)? else { return Ok(()) };
     // `run` reports what is wrong with the file.
     let Ok(listed) = parse(&bytes) else { return Ok(()) };
     if listed.iter().any(|peer| peer.force) {
         return Ok(());
     }
     // The log may name newer members than the last checkpoint.
-    let newer = log.last_membership(applied.last_applied).await.map_err(|error| Error::Recover(error.to_string()))?;
+    let newer = log.last_membership(applied.last_applied).await.map_err(Error::Io)?;
     let members = newer.unwrap_or_else(|| applied.membership.membership().clone());
     let ours = client.identity().hello();
     let others: Vec<_> = members.nodes().filter(|(id, _)| id.as_str() != ours.node_id).collect();
@@ -95,7 +113,7 @@ pub(crate) async fn check_cluster_is_down(
     let has_majority = |voters: &BTreeSet<NodeId>| voters.intersection(&running).count() > voters.len() / 2;
     if !running.is_empty() && members.get_joint_config().iter().all(has_majority) {
         let running: Vec<&str> = running.iter().map(NodeId::as_str).collect();
-        return Err(Error::Recover(format!(
+        return Err(Error::Refused(format!(
             "the other nodes of the cluster are running ({}): remove {} to start this node as one of them, or stop all \
              nodes before you recover them",
             running.join(", "),
@@ -110,7 +128,7 @@ pub(crate) async fn check_cluster_is_down(
     let asked = left_out.map(|(id, node)| has_data(client, id, &node.raft_addr));
     match join_all(asked).await.into_iter().flatten().next() {
         None => Ok(()),
-        Some((id, address)) => Err(Error::Recover(format!(
+        Some((id, address)) => Err(Error::Refused(format!(
             "node {id} is running at {address}, but {} leaves it out, so there could be two clusters: name all nodes that \
              are left in the file, and give each of them the same file; or stop node {id} for good. If you are sure that \
              this node has to go on without it, add \"force\": true to a node in the file",
@@ -157,29 +175,29 @@ pub fn run(
     (id, node): &(String, Node),
 ) -> Result<bool, Error> {
     let path = raft.join("peers.json");
-    let failed = |error: &dyn std::fmt::Display| Error::Recover(error.to_string());
-    let fault = |fault: Fault| Error::Recover(fault.0);
-    let Some(bytes) = read_small(disk, &path).map_err(|error| Error::Read(error.to_string()))? else {
+    let Some(bytes) = read_small(disk, &path).map_err(Error::Read)? else {
         // A previous start has renamed the file, but stopped before the last step.
         if !machine.applied().recovering.is_empty() {
-            done(disk, raft, machine).map_err(fault)?;
+            done(disk, raft, machine)?;
         }
         return Ok(false);
     };
-    let peers = parse(&bytes).map_err(Error::Read)?;
-    check_addresses(&peers).map_err(Error::Recover)?;
+    let peers = parse(&bytes)?;
+    if let Some(why) = peers.iter().find_map(address_problem) {
+        return Err(Error::Refused(why));
+    }
     if !peers.iter().any(|peer| peer.id == *id) {
-        return Err(Error::Recover(format!("this node ({id}) is not in {}", path.display())));
+        return Err(Error::Refused(format!("this node ({id}) is not in {}", path.display())));
     }
     // The same file may be here again because an earlier start crashed half way, or because the operator recovers the
     // cluster once more. Only in the first case the state still names the file, and has the new members already.
     let recovering = digest("", &peers);
     if machine.applied().recovering != recovering {
         let applied = recovered(machine.applied(), &peers, last, id, node);
-        machine.replace_applied(Applied { recovering, ..applied }).map_err(fault)?;
+        machine.replace_applied(Applied { recovering, ..applied })?;
     }
-    disk.rename(&path, &raft.join("peers.info")).map_err(|error| failed(&error))?;
-    done(disk, raft, machine).map_err(fault)?;
+    disk.rename(&path, &raft.join("peers.info")).map_err(Error::Io)?;
+    done(disk, raft, machine)?;
     tracing::info!("replaced the cluster's members as {} said; the file is now called peers.info", path.display());
     if peers.len() > 1 {
         let all: Vec<_> = peers.iter().map(|peer| format!("{} at {}", peer.id, peer.address)).collect();
@@ -234,40 +252,37 @@ fn digest(parent: &str, peers: &[Peer]) -> String {
 }
 
 /// Parses the members in a `peers.json`.
-pub fn parse(bytes: &[u8]) -> Result<Vec<Peer>, String> {
-    let value = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-    let peers: Vec<Peer> = decode(value)?;
+pub fn parse(bytes: &[u8]) -> Result<Vec<Peer>, InvalidFile> {
+    let value = serde_json::from_slice(bytes).map_err(|error| InvalidFile::Json(error.into()))?;
+    let peers: Vec<Peer> = decode(value).map_err(|error| InvalidFile::Json(error.into()))?;
+    let invalid = |why| Err(InvalidFile::Members(why));
     let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
     for peer in &peers {
         if peer.id.is_empty() {
-            return Err(format!("empty ID in configuration: {}", configuration(&peers)));
+            return invalid(format!("empty ID in configuration: {}", configuration(&peers)));
         }
         if peer.address.is_empty() {
-            return Err(format!("empty address in configuration: {}", server(peer)));
+            return invalid(format!("empty address in configuration: {}", server(peer)));
         }
         if !ids.insert(&peer.id) {
-            return Err(format!("found duplicate ID in configuration: {}", peer.id));
+            return invalid(format!("found duplicate ID in configuration: {}", peer.id));
         }
         if !addresses.insert(&peer.address) {
-            return Err(format!("found duplicate address in configuration: {}", peer.address));
+            return invalid(format!("found duplicate address in configuration: {}", peer.address));
         }
     }
     if peers.iter().all(|peer| peer.non_voter) {
-        return Err(format!("need at least one voter in configuration: {}", configuration(&peers)));
+        return invalid(format!("need at least one voter in configuration: {}", configuration(&peers)));
     }
     Ok(peers)
 }
 
-fn check_addresses(peers: &[Peer]) -> Result<(), String> {
-    for Peer { address, .. } in peers {
-        if address.contains("://") {
-            return Err(format!("protocol specified in address: {address}"));
-        }
-        if split_host_port(address).is_none() {
-            return Err(format!("invalid address in configuration: {address}"));
-        }
+/// Returns what is wrong with a member's address, in rqlite's words.
+fn address_problem(Peer { address, .. }: &Peer) -> Option<String> {
+    if address.contains("://") {
+        return Some(format!("protocol specified in address: {address}"));
     }
-    Ok(())
+    split_host_port(address).is_none().then(|| format!("invalid address in configuration: {address}"))
 }
 
 /// Formats the members as Go prints them.
@@ -313,8 +328,11 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: &str) {
-            let result = parse(text.as_bytes()).and_then(|peers| check_addresses(&peers));
-            assert_eq!(result.err().unwrap_or_default(), want);
+            let problem = match parse(text.as_bytes()) {
+                Ok(peers) => peers.iter().find_map(address_problem).unwrap_or_default(),
+                Err(error) => error.to_string(),
+            };
+            assert_eq!(problem, want);
         }
     }
 

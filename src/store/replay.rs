@@ -59,7 +59,7 @@ pub struct Replay {
 impl Replay {
     /// Begins with the database at `file`, which `base` describes. `directory` is empty, and on the same disk.
     pub async fn begin(world: &World, directory: &Path, file: PathBuf, base: &Base) -> Result<Self, Error> {
-        difference(world, base).map_err(Error::Backup)?;
+        difference(world, base)?;
         let paths = Paths::new(directory);
         let lane = Lane::start(&*world.lanes, "replay", None);
         // Without an agreement on a certain SQLite, any may apply the entries.
@@ -69,12 +69,12 @@ impl Replay {
         let begun = lane.call(move |machine: &mut Option<Machine>| {
             let disk = &world.disk;
             for directory in [of_lane.directory(), of_lane.temporary()] {
-                disk.create_dir(&directory).map_err(|error| Error::Backup(error.to_string()))?;
+                disk.create_dir(&directory).map_err(Error::io("creating a directory for the replay"))?;
             }
             check::prepare(&**disk, &file).map_err(Error::Sql)?;
             let mut opened = Machine::open(&world, &of_lane, Default::default())?;
             opened.expect_entries_of(&written_for);
-            opened.install(&file, None, applied).map_err(stopped)?;
+            opened.install(&file, None, applied).map_err(Error::Replay)?;
             *machine = Some(opened);
             Ok::<_, Error>(())
         });
@@ -107,7 +107,7 @@ impl Replay {
             }
             Ok(())
         });
-        applied.await.map_err(stopped)
+        applied.await.map_err(Error::Replay)
     }
 
     /// Ends the replay, and returns the path of the database. If a load isn't complete, that is the state before it.
@@ -121,7 +121,7 @@ impl Replay {
                 other => Err(Fault(format!("the last checkpoint failed: {other:?}"))),
             }
         });
-        let generation = ended.await.map_err(stopped)?;
+        let generation = ended.await.map_err(Error::Replay)?;
         Ok(self.paths.main(generation))
     }
 }
@@ -133,17 +133,13 @@ pub(crate) fn extensions(engine: &str) -> Option<&str> {
 
 /// Returns what the operator has to know if this program has another SQLite than the one that the entries after `base` belong
 /// to. Fails if the entries may need extensions that this program doesn't have.
-pub fn difference(world: &World, base: &Base) -> Result<Option<String>, String> {
+pub fn difference(world: &World, base: &Base) -> Result<Option<String>, Error> {
     let ours = world.chaos.engine(fingerprint::engine());
     if base.engine == ours {
         return Ok(None);
     }
     if extensions(&base.engine) != extensions(&ours) {
-        return Err(format!(
-            "this history belongs to a cluster with other SQLite extensions ({}, and this rqlited has {ours}); start it \
-             with the -extensions-path of the cluster",
-            base.engine
-        ));
+        return Err(Error::OtherExtensions { ours, theirs: base.engine.clone() });
     }
     Ok(Some(format!(
         "this history was written by rqlited {} with another SQLite ({}); the SQLite of this rqlited ({ours}) applies it again, so \
@@ -160,8 +156,4 @@ pub async fn are_equal(world: &World, files: [PathBuf; 2]) -> Result<bool, Error
         Ok::<_, SqlError>(one? == other?)
     });
     Ok(compared.await?)
-}
-
-fn stopped(fault: Fault) -> Error {
-    Error::Stopped(fault.0)
 }

@@ -13,11 +13,11 @@ use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use super::Error;
 use super::fatal::Fatal;
 use super::free_space::FreeSpace;
 use super::proposer::Proposer;
 use super::temporaries::Temporaries;
+use super::{Cause, Error};
 use rqlite_base::world::disk::is_full;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
 use rqlite_import::own_dump::TextEncoding;
@@ -105,7 +105,7 @@ impl Uploads {
                 Ok::<_, io::Error>(())
             })
             .await;
-        opened.map_err(|error| self.spool_error(&error, 0, announced))?;
+        opened.map_err(|error| self.spool_error(error, 0, announced))?;
 
         // The beginning of the body.
         let mut head = Vec::new();
@@ -121,7 +121,7 @@ impl Uploads {
                 head.extend_from_slice(&bytes[..bytes.len().min(HEADER)]);
             }
             let written = lane.call(move |receiver| receiver.as_mut().expect("opened above").write(&bytes)).await;
-            written.map_err(|error| self.spool_error(&error, length, announced))?;
+            written.map_err(|error| self.spool_error(error, length, announced))?;
         }
         if head.is_empty() {
             return Ok(None);
@@ -136,12 +136,12 @@ impl Uploads {
         Ok(Some(receiver.finish(content)))
     }
 
-    fn spool_error(&self, error: &io::Error, received: u64, announced: Option<u64>) -> Error {
-        if is_full(error) {
+    fn spool_error(&self, error: io::Error, received: u64, announced: Option<u64>) -> Error {
+        if is_full(&error) {
             let free = self.free_space.bytes().unwrap_or(0);
             return Error::DiskSpace { need: announced.unwrap_or(received), free };
         }
-        Error::Raft(format!("storing the file to load: {error}"))
+        Error::Io { action: "storing the file to load", source: error }
     }
 
     /// Makes a database file of the SQL text at `path`.
@@ -163,14 +163,14 @@ impl Uploads {
         let lane = Lane::background(&*self.world.lanes, "build", ());
         let built = lane.call(move |_| {
             if text_encoding != TextEncoding::Utf8 {
-                load_text::create(&*disk, &target, text_encoding).map_err(|error| error.message)?;
+                load_text::create(&*disk, &target, text_encoding)?;
             }
-            let executed = load_text::build(&*disk, &path, length, &target, &context).map_err(|fault| fault.0)?;
-            prepare(&*disk, &target).map_err(|error| error.message)?;
-            let received = measure(&*disk, &target).map_err(|error| error.to_string())?;
-            Ok::<_, String>((received, executed))
+            let executed = load_text::build(&*disk, &path, length, &target, &context)?;
+            prepare(&*disk, &target)?;
+            let received = measure(&*disk, &target)?;
+            Ok::<_, Cause>((received, executed))
         });
-        let (received, executed) = built.await.map_err(|why| Error::Raft(format!("building the database: {why}")))?;
+        let (received, executed) = built.await.map_err(Error::database("building the database"))?;
         Ok((file, received, executed))
     }
 }

@@ -47,7 +47,7 @@ impl AppliedLog {
     /// Returns the last entries before the one at `end` as the archive has them, in the order of the log, up to [`PIECE`] bytes.
     /// None means that the log begins there. The caller makes sure that they are applied.
     pub async fn entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
-        let mut entries = self.raft.log.before(end, PIECE).await.map_err(|error| Error::Raft(error.to_string()))?;
+        let mut entries = self.raft.log.before(end, PIECE).await.map_err(Error::io("reading the log"))?;
         let skipped = self.members.identity().hello().skipped;
         for entry in entries.iter_mut().filter(|entry| skipped.contains(&entry.index)) {
             entry.command = None;

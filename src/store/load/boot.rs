@@ -86,7 +86,7 @@ impl Loads {
         let lane = Lane::start(&*self.world.lanes, "boot", ());
         let (disk, path) = (self.world.disk.clone(), file.path().to_path_buf());
         let prepared = lane.call(move |_| check::prepare(&*disk, &path)).await;
-        prepared.map_err(|error| Error::Raft(format!("preparing the new database: {error}")))?;
+        prepared.map_err(Error::database("preparing the new database"))?;
 
         self.archive.wait_for_archive(ARCHIVE_TIMEOUT).await;
         let spool = self.world.entropy.next_u64();

@@ -11,7 +11,7 @@ impl Loads {
     /// Asks the other voters whether they can take the load `load_id`, whose last chunk is at `index`. This node can
     /// take it.
     ///
-    /// Errors: [`Error::Raft`] with the reason if a voter refuses; [`Error::LeaderNotFound`] if too few voters answer.
+    /// Errors: [`Error::LoadRefused`] with the reason if a voter refuses; [`Error::LeaderNotFound`] if too few voters answer.
     pub(super) async fn staged_elsewhere(&self, load_id: u64, index: u64) -> Result<(), Error> {
         let others: Vec<(Target, String)> = {
             let state = self.raft.state();
@@ -23,7 +23,7 @@ impl Loads {
         let voters = others.len() + 1;
         let staged = stage::ask(&self.members.client, others, load_id, index).await;
         match staged.refusal {
-            Some(refusal) => Err(Error::Raft(refusal)),
+            Some(refusal) => Err(Error::LoadRefused(refusal.into())),
             None if (staged.ready + 1) * 2 <= voters => Err(Error::LeaderNotFound),
             None => Ok(()),
         }

@@ -66,7 +66,7 @@ impl TimeTravel {
         let file = self.temporaries.file("backup");
         let copy = move |(): &mut ()| lease.copy_to(&*disk, file.path()).map(|()| file);
         let copied = Lane::background(&*self.world.lanes, "backup", ()).call(copy).await;
-        self.keep_file(copied.map_err(|error| Error::Backup(error.to_string()))?, Some(time))
+        self.keep_file(copied.map_err(Error::io("copying the database"))?, Some(time))
     }
 
     /// Checks and opens a database file. It has the state of `time`, if that is known. `permit` is held until the work has ended.
@@ -84,7 +84,7 @@ impl TimeTravel {
             check::prepare(&*disk, file.path()).map(|()| file)
         };
         let prepared = Lane::background(&*self.world.lanes, "check", ()).call(prepare).await;
-        Ok((self.keep_file(prepared.map_err(|error| Error::Backup(error.message))?, time)?, warnings))
+        Ok((self.keep_file(prepared.map_err(Error::database("preparing the file to open"))?, time)?, warnings))
     }
 
     fn keep_file(&self, file: TemporaryFile, time: Option<Duration>) -> Result<PastDatabase, Error> {

@@ -1,6 +1,5 @@
 //! Restores a moment from what this node has: the main file as of the last checkpoint, and the log behind it.
 
-use std::io;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -26,11 +25,11 @@ impl TimeTravel {
             return Ok(None);
         };
         let Some((lease, applied)) = leased.map_err(|fault| self.fatal.stop(fault))? else { return Ok(None) };
-        let Some(base) = Base::new(applied, String::new()).ok().filter(|base| base.index <= index) else {
+        let Some(base) = Base::new(applied, String::new()).filter(|base| base.index <= index) else {
             return Ok(None);
         };
 
-        let failed = |error: io::Error| Error::Backup(error.to_string());
+        let failed = Error::io("copying the database");
         let directory = self.temporaries.directory();
         let (disk, file) = (self.world.disk.clone(), directory.path().join("base.sqlite"));
         disk.create_dir(directory.path()).map_err(failed)?;
@@ -40,8 +39,13 @@ impl TimeTravel {
         let mut replay = Replay::begin(&self.world, directory.path(), file, &base).await?;
         let (mut entries, mut time) = (self.archive.archived(base.index + 1, index).await, base.time);
         for next in base.index + 1..=index {
-            let entry = entries.next().await.transpose().map_err(failed)?.filter(|entry| entry.index == next);
-            let entry = entry.ok_or_else(|| Error::Backup(format!("log entry {next} isn't there any more")))?;
+            let entry = entries
+                .next()
+                .await
+                .transpose()
+                .map_err(Error::io("reading the log"))?
+                .filter(|entry| entry.index == next);
+            let entry = entry.ok_or(Error::EntryPurged(next))?;
             time = entry.time().unwrap_or(time);
             replay.apply(entry).await?;
         }

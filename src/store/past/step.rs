@@ -130,8 +130,7 @@ impl Undo {
                 duplicate(&*disk, &copy.file, &path)?;
                 measure(&*disk, &path)
             });
-            let mut received =
-                copied.await.map_err(|error| Error::Raft(format!("copying the file to load: {error}")))?;
+            let mut received = copied.await.map_err(Error::io("copying the file to load"))?;
             self.uploads.check_received(file.path(), &mut received, ()).await?;
             self.loads.replicate(file, received, None).await.map(|(_, index)| index)
         };

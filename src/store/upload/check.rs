@@ -71,13 +71,13 @@ impl Uploads {
     pub(crate) async fn measure(&self, path: &Path) -> Result<Received, Error> {
         let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
         let measured = Lane::background(&*self.world.lanes, "load", ()).call(move |()| measure(&*disk, &path)).await;
-        measured.map_err(|error| Error::Raft(format!("reading the file to load: {error}")))
+        measured.map_err(Error::io("reading the file to load"))
     }
 }
 
 fn refusal(error: CheckError) -> Error {
     match error {
         CheckError::Invalid(why) => Error::InvalidData(why),
-        CheckError::Unreadable(why) => Error::Raft(format!("checking the file to load: {why}")),
+        CheckError::Unreadable(why) => Error::database("checking the file to load")(why),
     }
 }

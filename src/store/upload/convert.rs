@@ -84,8 +84,8 @@ impl Uploads {
     pub(crate) fn refused(&self, failure: Failure) -> Error {
         match failure {
             Failure::Unfit(Unfit::Unusable(why) | Unfit::Foreign(why) | Unfit::NoTable(why)) => Error::InvalidData(why),
-            Failure::Unfit(Unfit::Read(error)) => Error::Raft(format!("reading the file to load: {error}")),
-            Failure::Unfit(Unfit::Write(error)) => self.spool_error(&error, 0, None),
+            Failure::Unfit(Unfit::Read(error)) => Error::io("reading the file to load")(error),
+            Failure::Unfit(Unfit::Write(error)) => self.spool_error(error, 0, None),
             Failure::Other(error) => error,
         }
     }
