@@ -28,38 +28,38 @@ use rqlite_raft::observed::Observed;
 use rqlite_storage::command::{Distrust, Inspect, Kind};
 
 /// How often the leader compares the nodes.
-const LOOK: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The leader asks for another digest after this time, even if a node hasn't answered.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Bytes of the database file that one entry inspects. Writes wait for about five milliseconds meanwhile.
-const PIECE: u32 = 2 << 20;
+const INSPECT_BYTES: u32 = 2 << 20;
 
-/// After each piece, others have the writer's lane for so many times as long as the piece took.
-const GIVE_WAY: u32 = 9;
+/// After each piece, the inspection pauses this many times as long as the piece took, so that writes go on.
+const PAUSE_FACTOR: u32 = 9;
 
 /// What the digests of the nodes say.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     /// Nobody differs, but some nodes haven't answered yet.
-    Open,
+    Pending,
     Equal,
     /// These nodes differ from most voters.
     Wrong(Vec<String>),
     /// These nodes differ from the leader, but no data has a majority.
-    Unclear(Vec<String>),
+    NoMajority(Vec<String>),
 }
 
 /// A node, and its digest if it has answered.
-struct Answer {
+struct NodeDigest {
     id: String,
     is_voter: bool,
     digest: Option<Digest>,
 }
 
 /// Compares digests after the same entry. The leader's is the first of `answers`.
-fn judge(answers: &[Answer]) -> Verdict {
+fn compare(answers: &[NodeDigest]) -> Verdict {
     let voters = answers.iter().filter(|answer| answer.is_voter);
     let mut counts = BTreeMap::new();
     for digest in voters.clone().filter_map(|voter| voter.digest) {
@@ -72,9 +72,9 @@ fn judge(answers: &[Answer]) -> Verdict {
     };
     match (right, differs(right.or(answers[0].digest))) {
         (Some(_), wrong) if !wrong.is_empty() => Verdict::Wrong(wrong),
-        (None, different) if !different.is_empty() => Verdict::Unclear(different),
+        (None, different) if !different.is_empty() => Verdict::NoMajority(different),
         _ if answers.iter().all(|answer| answer.digest.is_some()) => Verdict::Equal,
-        _ => Verdict::Open,
+        _ => Verdict::Pending,
     }
 }
 
@@ -119,7 +119,7 @@ impl Attester {
                 if !self.leadership.is_leader() {
                     return Err(Error::LeadershipLost);
                 }
-                sleep(LOOK / 4).await;
+                sleep(COMPARE_INTERVAL / 4).await;
             }
             Ok(())
         };
@@ -130,17 +130,17 @@ impl Attester {
     /// Adds the content of the whole database to the digests. Returns the index of the last entry for that.
     async fn inspect(&self) -> Result<u64, Error> {
         // An older version would stop at such an entry.
-        if !self.format_version.has_level(LEVEL).await? {
+        if !self.format_version.is_at_least(LEVEL).await? {
             return Err(Error::AttestationNotReady(level::release(LEVEL)));
         }
         let (mut next, mut last) = (Some(1), 0);
         while let Some(first) = next {
             let began = Instant::now();
-            let inspect = Kind::Inspect(Inspect { first, bytes: PIECE });
+            let inspect = Kind::Inspect(Inspect { first, bytes: INSPECT_BYTES });
             let Proposed { index, response } = self.proposer.propose(inspect).await?;
             let Response::Inspected(then) = response else { return Err(Error::LeadershipLost) };
             (next, last) = (then, index);
-            sleep(began.elapsed() * GIVE_WAY).await;
+            sleep(began.elapsed() * PAUSE_FACTOR).await;
         }
         Ok(last)
     }
@@ -156,23 +156,23 @@ impl Attester {
     }
 
     /// The digests of all members after the entry of `ours`, which is this node's.
-    fn answers(&self, ours: Mark) -> Vec<Answer> {
+    fn answers(&self, ours: Mark) -> Vec<NodeDigest> {
         let others = self.members.others();
         let other = |Member { id, is_voter, .. }| {
             let report = self.raft.network.reports.of(&id);
             let mark = report.and_then(|report| report.digest).filter(|mark| mark.index == ours.index);
-            Answer { id, is_voter, digest: mark.map(|mark| mark.digest) }
+            NodeDigest { id, is_voter, digest: mark.map(|mark| mark.digest) }
         };
-        let this = Answer { id: self.options.node_id.clone(), is_voter: true, digest: Some(ours.digest) };
+        let this = NodeDigest { id: self.options.node_id.clone(), is_voter: true, digest: Some(ours.digest) };
         std::iter::once(this).chain(others.map(other)).collect()
     }
 
-    async fn conclude(&self, verdict: &Verdict) -> Result<(), Error> {
+    async fn act_on(&self, verdict: &Verdict) -> Result<(), Error> {
         let Findings { wanted, different: known, .. } = self.attestation().findings();
         let different = match verdict {
-            Verdict::Open => return Ok(()),
+            Verdict::Pending => return Ok(()),
             Verdict::Equal => &Vec::new(),
-            Verdict::Wrong(different) | Verdict::Unclear(different) => different,
+            Verdict::Wrong(different) | Verdict::NoMajority(different) => different,
         };
         let now = self.world.clock.unix_now().as_millis() as u64;
         self.attestation().update(|findings| {
@@ -183,7 +183,7 @@ impl Attester {
         });
         let nodes = different.join(", ");
         match verdict {
-            Verdict::Unclear(_) if known != *different => tracing::error!(
+            Verdict::NoMajority(_) if known != *different => tracing::error!(
                 "the data of node {nodes} differs from that of this node, at or before log entry {wanted}. No data has a majority, \
                  so all go on. Find out which data is right, remove the other node, and let it join with an empty data directory"
             ),
@@ -204,7 +204,7 @@ impl Attester {
     async fn compare_always(&self) {
         let mut asked_at = Instant::now();
         loop {
-            sleep(LOOK).await;
+            sleep(COMPARE_INTERVAL).await;
             if !self.leadership.is_leader() {
                 self.leadership.wait_for_leadership().await;
                 continue;
@@ -213,13 +213,13 @@ impl Attester {
                 continue;
             }
             let attestation = self.attestation();
-            let verdict = attestation.wanted().map(|ours| judge(&self.answers(ours)));
+            let verdict = attestation.wanted().map(|ours| compare(&self.answers(ours)));
             if let Some(verdict) = &verdict
-                && let Err(error) = self.conclude(verdict).await
+                && let Err(error) = self.act_on(verdict).await
             {
                 tracing::debug!(%error, "the nodes with wrong data can't be told yet");
             }
-            if !matches!(verdict, Some(Verdict::Open)) || asked_at.elapsed() > PATIENCE {
+            if !matches!(verdict, Some(Verdict::Pending)) || asked_at.elapsed() > ANSWER_TIMEOUT {
                 asked_at = Instant::now();
                 let last = attestation.last().map_or(0, |last| last.index);
                 attestation.update(|findings| findings.wanted = last);
@@ -233,32 +233,32 @@ impl Attester {
         // When this process began to lead, and the cluster's SQLite then.
         let mut began = None;
         while !interval.is_zero() {
-            sleep(LOOK).await;
+            sleep(COMPARE_INTERVAL).await;
             if !self.leadership.is_leader() || self.attestation().last().is_none() || self.members.list().len() < 2 {
                 began = None;
                 self.leadership.wait_for_leadership().await;
                 continue;
             }
-            let engine = self.observed.lock().engine.clone();
-            let (since, known) = began.get_or_insert_with(|| (Instant::now(), engine.clone()));
+            let fingerprint = self.observed.lock().engine.clone();
+            let (since, known) = began.get_or_insert_with(|| (Instant::now(), fingerprint.clone()));
             let age = match self.attestation().findings().inspected_ms {
                 // A cluster that has just started has other work first.
                 0 => since.elapsed() * 10,
                 last => self.world.clock.unix_now().saturating_sub(Duration::from_millis(last)),
             };
-            if age < interval && *known == engine {
+            if age < interval && *known == fingerprint {
                 continue;
             }
-            *known = engine;
+            *known = fingerprint;
             match self.inspect().await {
                 Ok(last) => {
                     while self.leadership.is_leader() && !self.note_inspection(last) {
-                        sleep(LOOK).await;
+                        sleep(COMPARE_INTERVAL).await;
                     }
                 }
                 Err(error) => {
                     tracing::debug!(%error, "the content of the nodes could not be compared; trying again");
-                    sleep(PATIENCE).await;
+                    sleep(ANSWER_TIMEOUT).await;
                 }
             }
         }
@@ -287,31 +287,31 @@ mod tests {
     #[test]
     fn most_voters_are_right() {
         let wrong = |ids: &[&str]| Verdict::Wrong(ids.iter().map(|id| id.to_string()).collect());
-        let unclear = |ids: &[&str]| Verdict::Unclear(ids.iter().map(|id| id.to_string()).collect());
+        let no_majority = |ids: &[&str]| Verdict::NoMajority(ids.iter().map(|id| id.to_string()).collect());
         check("a", Verdict::Equal);
         check("a a", Verdict::Equal);
-        check("a a ?", Verdict::Open);
-        check("a ? ?", Verdict::Open);
-        check("a b", unclear(&["1"]));
+        check("a a ?", Verdict::Pending);
+        check("a ? ?", Verdict::Pending);
+        check("a b", no_majority(&["1"]));
         check("a a b", wrong(&["2"]));
         check("a b b", wrong(&["0"]));
-        check("a b ?", unclear(&["1"]));
-        check("a b c", unclear(&["1", "2"]));
+        check("a b ?", no_majority(&["1"]));
+        check("a b c", no_majority(&["1", "2"]));
         check("a a a b c", wrong(&["3", "4"]));
         // Nodes without a vote don't count, but can be wrong.
         check("a a B", wrong(&["2"]));
-        check("a b B", unclear(&["1", "2"]));
-        check("a A ?", Verdict::Open);
+        check("a b B", no_majority(&["1", "2"]));
+        check("a A ?", Verdict::Pending);
 
         /// Each node is described by its data, in capitals if it has no vote, or by `?`.
         #[track_caller]
         fn check(nodes: &str, want: Verdict) {
-            let answer = |(n, data): (usize, &str)| Answer {
+            let answer = |(n, data): (usize, &str)| NodeDigest {
                 id: n.to_string(),
                 is_voter: data.to_lowercase() == data,
                 digest: (data != "?").then(|| [data.to_lowercase().as_bytes()[0]; 32]),
             };
-            assert_eq!(judge(&nodes.split(' ').enumerate().map(answer).collect::<Vec<_>>()), want, "{nodes}");
+            assert_eq!(compare(&nodes.split(' ').enumerate().map(answer).collect::<Vec<_>>()), want, "{nodes}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Backups: copies of the database at one index of the log. They read the main file under a lease, while writes go on.
+//! Backups: copies of the database at one index of the log. They pin the main file and read it while writes go on.
 
 mod gzip;
 
@@ -28,25 +28,25 @@ use rqlite_storage::db::lease::{Lease, Leases, RunningBackup};
 use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::temporary::is_temporary;
 
-/// How long to wait before looking again whether a load or a long read has ended.
-const RETRY: Duration = Duration::from_millis(10);
+/// How long to wait before checking again whether a load or a long read has ended.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long backups may take to end when the node stops. An upload first removes what the store has received.
-const LAST_PIECES: Duration = Duration::from_secs(2);
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often to check whether the copies for slow clients leave enough disk space.
-const LOOK: Duration = Duration::from_secs(10);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Ends backups whose clients have stopped reading, when disk space is short. Never returns.
 pub async fn watch(store: Store) {
     let Backups { world, paths, machine, .. } = &**store.backups();
     loop {
-        tokio::time::sleep(LOOK).await;
-        let leases = machine.call(|machine| machine.leases().clone()).await;
-        if !leases.is_empty() {
+        tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+        let pins = machine.call(|machine| machine.leases().clone()).await;
+        if !pins.is_empty() {
             let (disk, directory) = (world.disk.clone(), paths.temporary());
             let lane = Lane::background(&*world.lanes, "spool", ());
-            lane.call(move |_| leases.make_room(&disk, &directory)).await;
+            lane.call(move |_| pins.make_room(&disk, &directory)).await;
         }
     }
 }
@@ -63,7 +63,7 @@ pub struct Options {
     pub timeout: Duration,
 }
 
-/// Tells which state of which cluster a database is in.
+/// Identifies a state of a cluster's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     pub cluster_id: String,
@@ -79,7 +79,7 @@ pub struct Sealed {
     pub backup: Backup,
 }
 
-/// A backup in progress. Dropping it ends its lease.
+/// A backup in progress. Dropping it releases its pin.
 pub struct Backup {
     /// Index of the last log entry that the backup contains.
     pub index: u64,
@@ -101,7 +101,7 @@ pub struct Backups {
     pub(crate) paths: Paths,
     pub(crate) machine: Lane<Machine>,
     pub(crate) readers: Readers,
-    pub(crate) leases: Leases,
+    pub(crate) pins: Leases,
     pub(crate) fatal: Fatal,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) temporaries: Arc<Temporaries>,
@@ -132,8 +132,8 @@ impl Backups {
             self.consistency.read_index(options.timeout).await?;
             Some(self.leadership.term())
         };
-        let (Leased { lease, index }, applied, running) = self.lease(deadline).await?;
-        let producer = self.producer(lease, options.format).await?;
+        let (Leased { lease: pin, index }, applied, running) = self.pin_main_file(deadline).await?;
+        let producer = self.producer(pin, options.format).await?;
         let backup = Backup::new(self, producer, options.compress, running);
         Ok((Backup { index: index.unwrap_or(0), term, ..backup }, applied))
     }
@@ -144,9 +144,9 @@ impl Backups {
         let deadline = Instant::now() + options.timeout;
         self.consistency.read_index(options.timeout).await?;
         let term = Some(self.leadership.term());
-        let (Leased { lease, index }, applied, running) = self.lease(deadline).await?;
+        let (Leased { lease: pin, index }, applied, running) = self.pin_main_file(deadline).await?;
         let Some(state) = state(&applied) else { return Ok(None) };
-        let producer = self.producer(lease, options.format).await?;
+        let producer = self.producer(pin, options.format).await?;
         let backup = Backup::new(self, producer, options.compress, running);
         let seal = backup.lane.call(Producer::seal).await.map_err(Error::io("backup"))?;
         Ok(Some(Sealed { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
@@ -154,7 +154,7 @@ impl Backups {
 
     /// Receives a backup of another node into a temporary file, so that its size is known before it is passed on.
     pub async fn spool_backup(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
-        let running = self.leases.begin_backup();
+        let running = self.pins.begin_backup();
         let (disk, path) = (self.world.disk.clone(), self.temporaries.path("backup"));
         let lane = Lane::background(&*self.world.lanes, "backup", ());
         let mut spool = lane.call(move |()| Spool::create(&disk, path)).await?;
@@ -177,16 +177,16 @@ impl Backups {
     /// Ends the backups that still run, because the node stops. Otherwise its last checkpoint would have to copy the whole database for
     /// them first.
     pub(crate) async fn end_backups(&self) {
-        self.leases.close();
+        self.pins.close();
         let lane = Lane::start(&*self.world.lanes, "spool", ());
         // Nobody waits for this, because a long statement may still run on the writer's lane.
         self.machine.submit(move |machine| {
-            let leases = machine.leases().clone();
-            lane.submit(move |()| leases.end_all());
+            let pins = machine.leases().clone();
+            lane.submit(move |()| pins.end_all());
         });
         let began = Instant::now();
-        while !self.leases.have_no_backups() && began.elapsed() < LAST_PIECES {
-            tokio::time::sleep(RETRY).await;
+        while !self.pins.have_no_backups() && began.elapsed() < END_TIMEOUT {
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -211,28 +211,28 @@ impl Backups {
 
     /// Returns a path for a copy of `size` bytes, if the disk has room for it.
     pub fn room_for(&self, size: u64) -> Option<PathBuf> {
-        self.free_space.admit(size.saturating_mul(2)).is_ok().then(|| self.temporaries.path("backup"))
+        self.free_space.ensure_free(size.saturating_mul(2)).is_ok().then(|| self.temporaries.path("backup"))
     }
 
-    async fn producer(&self, lease: Arc<Lease>, format: Format) -> Result<Producer, Error> {
+    async fn producer(&self, pin: Arc<Lease>, format: Format) -> Result<Producer, Error> {
         let (disk, copy) = (self.world.disk.clone(), self.temporaries.path("backup"));
         let opener = Lane::background(&*self.world.lanes, "backup", ());
-        opener.call(move |_| Producer::start(lease, &format, &disk, copy)).await.map_err(Error::io("backup"))
+        opener.call(move |_| Producer::start(pin, &format, &disk, copy)).await.map_err(Error::io("backup"))
     }
 
-    /// Takes a lease on the main file, and returns it with the replicated state that the file holds.
+    /// Pins the main file, and returns the pin with the replicated state that the file holds.
     ///
     /// If a quorum has confirmed before that this node leads, the file has everything that was acknowledged until then. So the
     /// backup stays valid if another node leads later, and goes on.
-    pub(crate) async fn lease(&self, deadline: Instant) -> Result<(Leased, Applied, RunningBackup), Error> {
-        let running = self.leases.begin_backup();
+    pub(crate) async fn pin_main_file(&self, deadline: Instant) -> Result<(Leased, Applied, RunningBackup), Error> {
+        let running = self.pins.begin_backup();
         let (mut readers, mut checkpoints) = (BlockingReaders::default(), 0);
         loop {
             running.may_go_on().map_err(|error| Error::Stopped(error.to_string()))?;
-            let leased =
+            let pinned =
                 self.machine.call(move |machine| (machine.lease_soon(checkpoints), machine.applied().clone())).await;
-            let refused = match leased.0.map_err(|fault| self.fatal.stop(fault))? {
-                Some(Ok(lease)) => return Ok((lease, leased.1, running)),
+            let refused = match pinned.0.map_err(|fault| self.fatal.stop(fault))? {
+                Some(Ok(pin)) => return Ok((pin, pinned.1, running)),
                 Some(Err(refused)) => refused,
                 None => {
                     checkpoints += 1;
@@ -244,14 +244,14 @@ impl Backups {
             };
             if refused == Checkpoint::Running {
                 // It ends by itself. For a large database, that may take longer than the client would wait for others.
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
             if refused == Checkpoint::Leased {
-                self.checkpointer.spool_leases().await;
+                self.checkpointer.spool_pins().await;
                 continue;
             }
-            if refused == Checkpoint::Busy && readers.make_way(&self.readers).await {
+            if refused == Checkpoint::Busy && readers.drain(&self.readers).await {
                 continue;
             }
             if Instant::now() >= deadline {
@@ -260,7 +260,7 @@ impl Backups {
                     _ => Error::TooBusy,
                 });
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }

@@ -4,7 +4,7 @@
 //! needs only the log after the checkpoint. rqlite calls this a snapshot. Backups make checkpoints too, and so does the
 //! writer when disk space is low (`raft/machine`).
 //!
-//! Most of the copying happens beside the writer (`raft/machine/steps`). What /status and /debug/vars say about the duration
+//! Most of the copying happens in the background (`raft/machine/steps`). What /status and /debug/vars say about the duration
 //! of a checkpoint is only the longest time for which writes stop.
 
 mod purge;
@@ -32,34 +32,34 @@ use rqlite_storage::db::readers::{Closed, Readers};
 const PAGE_SIZE: u64 = 4096;
 
 /// How long readers of an older state may take to end by themselves.
-const GRACE: Duration = Duration::from_millis(100);
+const READER_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// How long Raft may take to register a checkpoint.
-const NOTED: Duration = Duration::from_secs(10);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Longest time for which new reads wait until older ones have ended.
 const GATE_MAX: Duration = Duration::from_secs(1);
 
 /// Pause before the next attempt while another checkpoint is running.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long Raft may take to purge a part of the log.
-const PURGED: Duration = Duration::from_secs(1);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// While the WAL is shortened or the log purged, writes have the disk for themselves for this long after each step.
-const BREATH: Duration = Duration::from_millis(10);
+const STEP_PAUSE: Duration = Duration::from_millis(10);
 
 /// Attempts to shorten the WAL after a checkpoint. The next checkpoint tries it again.
-const CUTS: usize = 3;
+const SHORTEN_ATTEMPTS: usize = 3;
 
-/// If backups still have to read so many bytes of the main file, the checkpoint waits for them.
-const UNREAD_MANY: u64 = 256 << 20;
+/// If backups still have to read this many bytes of the main file, the checkpoint waits for them.
+const UNREAD_BYTES_MIN: u64 = 256 << 20;
 
-/// It waits until the WAL has this size, or a quarter of what is still to be read.
+/// The checkpoint then waits until the WAL has this size, or a quarter of what is still to be read.
 const WAL_MAX: u64 = 256 << 20;
 
-/// Pause before looking again how far these backups have got.
-const LEASED: Duration = Duration::from_secs(1);
+/// How often the progress of these backups is checked.
+const PIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of attempts in one round. The next round begins after the usual interval.
 const ATTEMPTS: usize = 20;
@@ -113,10 +113,10 @@ pub(crate) enum BlockingReaders {
 
 impl BlockingReaders {
     /// The first call waits for a while. The next one makes the readers leave, and returns false if they don't.
-    pub(crate) async fn make_way(&mut self, readers: &Readers) -> bool {
+    pub(crate) async fn drain(&mut self, readers: &Readers) -> bool {
         match self {
             Self::Unknown => {
-                tokio::time::sleep(GRACE).await;
+                tokio::time::sleep(READER_GRACE_PERIOD).await;
                 *self = Self::Waited;
                 true
             }
@@ -134,7 +134,7 @@ impl BlockingReaders {
     }
 
     /// Lets reads begin again, because a long copy follows. They read the newest state, so they don't hold it up.
-    fn let_in(&mut self) {
+    fn reopen(&mut self) {
         if let Self::Gone { .. } = self {
             *self = Self::Waited;
         }
@@ -168,10 +168,10 @@ impl Checkpointer {
                     return self.purge_log(index, purge).await;
                 }
                 Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen) => return,
-                Ok(Checkpoint::Leased) => self.spool_leases().await,
-                Ok(Checkpoint::Busy) if readers.make_way(&self.readers).await => {}
+                Ok(Checkpoint::Leased) => self.spool_pins().await,
+                Ok(Checkpoint::Busy) if readers.drain(&self.readers).await => {}
                 Ok(Checkpoint::Busy) => break,
-                Ok(Checkpoint::Running) => tokio::time::sleep(RETRY).await,
+                Ok(Checkpoint::Running) => tokio::time::sleep(RETRY_INTERVAL).await,
                 Err(fault) => {
                     self.fatal.stop(fault);
                     return;
@@ -193,8 +193,8 @@ impl Checkpointer {
         if !asked && !self.is_due().await? {
             return Ok(());
         }
-        if self.waits_for_leases().await? {
-            tokio::time::sleep(LEASED).await;
+        if self.waits_for_pins().await? {
+            tokio::time::sleep(PIN_POLL_INTERVAL).await;
         } else {
             self.run(Purge::Window).await;
         }
@@ -217,26 +217,26 @@ impl Checkpointer {
 
     /// Whether a periodic checkpoint had better wait until backups have read the main file. It would have to copy the rest of the
     /// file first, and for a large database that takes more time and space than a WAL that grows for a while.
-    async fn waits_for_leases(&self) -> Result<bool, Fault> {
-        let leases = self.raft.machine.call(|machine| machine.leases().clone()).await;
-        if !leases.any_reads_main_file() {
+    async fn waits_for_pins(&self) -> Result<bool, Fault> {
+        let pins = self.raft.machine.call(|machine| machine.leases().clone()).await;
+        if !pins.any_reads_main_file() {
             return Ok(false);
         }
-        let unread = Lane::start(&*self.world.lanes, "spool", ()).call(move |_| leases.unread()).await;
+        let unread = Lane::start(&*self.world.lanes, "spool", ()).call(move |_| pins.unread()).await;
         let wal = self.world.disk.stat(&self.paths.wal(self.readers.generation())).map_or(0, |stat| stat.size);
-        if unread < UNREAD_MANY || wal >= WAL_MAX.min(unread / 4) {
+        if unread < UNREAD_BYTES_MIN || wal >= WAL_MAX.min(unread / 4) {
             return Ok(false);
         }
         // Without enough disk space, entries aren't applied before the checkpoint.
         Ok(self.raft.machine.call(|machine| machine.make_room()).await? != Room::None)
     }
 
-    /// Copies what backups have not read yet, so that no lease reads the main file any more.
-    pub(crate) async fn spool_leases(&self) {
-        let leases = self.raft.machine.call(|machine| machine.leases().clone()).await;
+    /// Copies what backups have not read yet, so that no pin reads the main file any more.
+    pub(crate) async fn spool_pins(&self) {
+        let pins = self.raft.machine.call(|machine| machine.leases().clone()).await;
         let (disk, directory) = (self.world.disk.clone(), self.paths.temporary());
         let lane = Lane::start(&*self.world.lanes, "spool", ());
-        lane.call(move |_| leases.spool(&disk, &directory)).await;
+        lane.call(move |_| pins.spool(&disk, &directory)).await;
     }
 
     /// Tries to make a checkpoint, step by step.
@@ -261,7 +261,7 @@ impl Checkpointer {
                     synced.map_err(|error| Fault(format!("checkpoint: {error}")))?;
                 }
                 Step::Copy(background) => {
-                    readers.let_in();
+                    readers.reopen();
                     let copier = Lane::start(&*self.world.lanes, "checkpoint", ());
                     let copying = copier.call(move |()| {
                         let copied = background.copy();
@@ -273,7 +273,7 @@ impl Checkpointer {
                 }
             }
         };
-        self.paused(pause);
+        self.record_pause(pause);
         if progress.leaves_long_wal && matches!(outcome, Checkpoint::Clean(_)) {
             self.shorten_wal().await?;
         }
@@ -282,9 +282,9 @@ impl Checkpointer {
 
     /// Gives back the space of the WAL after a checkpoint, bit by bit.
     async fn shorten_wal(&self) -> Result<(), Fault> {
-        for _ in 0..CUTS {
+        for _ in 0..SHORTEN_ATTEMPTS {
             while self.raft.machine.call(|machine| machine.shorten_wal()).await? {
-                tokio::time::sleep(BREATH).await;
+                tokio::time::sleep(STEP_PAUSE).await;
             }
             if self.raft.machine.call(|machine| machine.empty_short_wal()).await? {
                 break;
@@ -296,7 +296,7 @@ impl Checkpointer {
         Ok(())
     }
 
-    fn paused(&self, pause: Duration) {
+    fn record_pause(&self, pause: Duration) {
         self.last_pause_us.store(pause.as_micros() as u64, Ordering::Relaxed);
         self.metrics.times.checkpoint_pause.took(pause);
         self.metrics.db.checkpoints.increment();
@@ -304,7 +304,7 @@ impl Checkpointer {
     }
 
     async fn purge_log(&self, index: u64, purge: Purge) {
-        if let Err(error) = self.raft.register_checkpoint(index, NOTED).await {
+        if let Err(error) = self.raft.register_checkpoint(index, REGISTER_TIMEOUT).await {
             tracing::debug!(%error, "Raft has not registered the checkpoint in time, so the log may not be purged");
         }
         // As in rqlite, the window is 1.25 times the number of entries after which a checkpoint is due.
@@ -313,9 +313,9 @@ impl Checkpointer {
             Purge::Keep(entries) => entries,
             Purge::Window => self.options.checkpoint.entries + self.options.checkpoint.entries / 4,
         };
-        let need = self.need(index, window);
-        let upto = need.purge();
-        if need.is_past_a_follower(upto) {
+        let retention = self.retention(index, window);
+        let upto = retention.purge();
+        if retention.is_past_a_follower(upto) {
             self.world.chaos.reached("log purged past a follower");
         }
         if upto > 0
@@ -331,8 +331,8 @@ impl Checkpointer {
             self.raft.purge(step).await?;
             let has_gone = || self.raft.log.stats().first.is_none_or(|first| first > step);
             let began = Instant::now();
-            while step < upto && !has_gone() && began.elapsed() < PURGED {
-                tokio::time::sleep(BREATH).await;
+            while step < upto && !has_gone() && began.elapsed() < PURGE_TIMEOUT {
+                tokio::time::sleep(STEP_PAUSE).await;
             }
             if step == upto || !has_gone() {
                 // Raft may still be sending these entries to a follower. Then it purges them later.
@@ -340,7 +340,7 @@ impl Checkpointer {
             }
             // The files are removed when this returns. An error stops the node by itself.
             let _ = self.raft.log.sync().await;
-            tokio::time::sleep(BREATH).await;
+            tokio::time::sleep(STEP_PAUSE).await;
         }
     }
 

@@ -10,11 +10,11 @@ use super::Store;
 use super::checkpoint::Purge;
 
 /// How long a leader that stops waits until the archive has its last writes.
-const LAST_UPLOAD: Duration = Duration::from_secs(3);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long closing the store may take, and how much of it the last checkpoint has at least.
-const CLOSE: Duration = Duration::from_secs(8);
-const LAST_CHECKPOINT: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
+const CHECKPOINT_TIME_MIN: Duration = Duration::from_secs(1);
 
 impl Store {
     /// Waits until this node can't go on, and returns the reason.
@@ -32,7 +32,7 @@ impl Store {
 
     /// Does the same as [`Store::close_by`], within some seconds.
     pub async fn close(&self) {
-        self.close_by(Instant::now() + CLOSE).await;
+        self.close_by(Instant::now() + CLOSE_TIMEOUT).await;
     }
 
     /// Ends the work that still runs, makes a last checkpoint, so that the next start has nothing to replay, and shuts Raft down. What
@@ -40,14 +40,14 @@ impl Store {
     pub async fn close_by(&self, deadline: Instant) {
         let archive = async {
             if self.parts.leadership.is_leader() {
-                self.parts.archive.wait_for_archive(LAST_UPLOAD).await;
+                self.parts.archive.wait_for_archive(ARCHIVE_TIMEOUT).await;
             }
             self.parts.sqlite_upgrade.finish_log().await;
         };
         // The archive may be waiting for a part of the log. A copy of the whole database would take too long.
         let _ = timeout_at(deadline, async { tokio::join!(archive, self.parts.backups.end_backups()) }).await;
         let checkpoint = self.parts.checkpointer.run(Purge::Window);
-        let is_clean = timeout_at(deadline.max(Instant::now() + LAST_CHECKPOINT), checkpoint).await.is_ok();
+        let is_clean = timeout_at(deadline.max(Instant::now() + CHECKPOINT_TIME_MIN), checkpoint).await.is_ok();
         if !is_clean {
             tracing::info!("stopping without a last checkpoint, which would take long; the next start makes up for it");
         }
@@ -62,7 +62,7 @@ impl Store {
     /// Stops Raft, because this node can't write. The node still answers reads of its own data, and of the cluster's data if
     /// there are no other voters.
     pub async fn only_read(&self) {
-        self.parts.free_space.give_up();
+        self.parts.free_space.mark_full();
         // Mostly Raft has stopped already, because of the same error.
         let _ = self.parts.raft.shutdown().await;
         self.parts.machine.call(|machine| machine.read_on()).await;

@@ -19,11 +19,8 @@ use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
 use rqlite_storage::command::{Barrier, Kind};
 
-/// How long [`Consistency::confirmed_index`] waits for a quorum.
-const CONFIRMATION: Duration = Duration::from_secs(1);
-
-/// How long a read whose lease has run out waits for a quorum.
-const UPHOLD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a leader without a valid read lease waits for a quorum to confirm it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -154,7 +151,7 @@ impl Consistency {
     /// may not know of the last writes.
     pub async fn confirmed_index(&self) -> Result<u64, Error> {
         if !self.leadership.has_read_lease() {
-            self.read_index(CONFIRMATION).await?;
+            self.read_index(CONFIRM_TIMEOUT).await?;
         }
         Ok(self.acknowledged_index())
     }
@@ -171,7 +168,7 @@ impl Consistency {
     }
 
     /// Waits until this node may answer at `level`, and returns why it may.
-    pub(crate) async fn reach(&self, level: Level, timeout: Duration) -> Result<Grounds, Error> {
+    pub(crate) async fn wait_until_readable(&self, level: Level, timeout: Duration) -> Result<Grounds, Error> {
         if !self.is_ready() {
             // After a start this takes only a moment, as soon as the cluster has a leader.
             let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
@@ -182,7 +179,7 @@ impl Consistency {
         match level {
             Level::None => Ok(Grounds::Own),
             // Raft has stopped, so it can confirm nothing. A valid lease then means that this node is the only voter.
-            _ if self.free_space.is_used_up() => {
+            _ if self.free_space.is_full() => {
                 self.leadership.read_lease_term().map(Grounds::Lease).ok_or(Error::LeaderNotFound)
             }
             Level::Auto if !self.leadership.is_voter() => Ok(Grounds::Own),
@@ -204,13 +201,13 @@ impl Consistency {
     /// Checks that the rows read so far may be sent. The process may have stood still between checking its lease and
     /// reading. If the lease has run out meanwhile, a quorum has to confirm that this node still leads in the same
     /// term.
-    pub(crate) async fn confirm_lease(&self, grounds: Grounds) -> Result<(), Error> {
-        let Grounds::Lease(term) = grounds else { return Ok(()) };
+    pub(crate) async fn confirm_lease(&self, basis: Grounds) -> Result<(), Error> {
+        let Grounds::Lease(term) = basis else { return Ok(()) };
         if self.leadership.read_lease_term() == Some(term) {
             return Ok(());
         }
         self.world.chaos.reached("reads: the lease had run out");
-        self.read_index(UPHOLD_TIMEOUT).await?;
+        self.read_index(CONFIRM_TIMEOUT).await?;
         // In a new term, another node may have led in between.
         if self.raft.state().term() == term { Ok(()) } else { Err(Error::LeaderNotFound) }
     }

@@ -29,52 +29,52 @@ use rqlite_raft::Raft;
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::{Kind, Recompute, Settings};
 
-/// How often a leader looks at the versions of the others.
-const LOOK: Duration = Duration::from_millis(250);
+/// How often a leader checks the versions of the others.
+const LEADER_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often a follower looks whether others lack its database.
-const FOLLOWER_LOOK: Duration = Duration::from_secs(1);
+/// How often a follower checks whether others lack its database.
+const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a voter may take to take over leadership.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a node that stops waits for the last entries of its log.
-const LAST_ENTRIES: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a leader that can't apply the log waits for members that it hasn't heard: one of them may be able to.
-const UNHEARD: Duration = Duration::from_secs(30);
+const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long it waits for members that have another SQLite, and may send their database.
-const HELP: Duration = Duration::from_secs(300);
+/// How long that leader waits for members that have another SQLite, and may send their database.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Another node, as far as this leader knows.
 #[derive(Clone, Debug)]
-struct Other {
+struct MemberStatus {
     id: String,
     /// Fingerprint of its SQLite, as it last reported.
-    engine: Option<String>,
+    fingerprint: Option<String>,
     /// Whether it has passed over entries, and so lacks the current database. `None`: it hasn't said so lately.
     is_waiting: Option<bool>,
     /// Whether it was chosen to apply what nobody else can.
     is_chosen: bool,
 }
 
-impl Other {
-    /// Whether this node can't help a leader whose engine is `ours`, and that has waited for the time `stuck`.
-    fn is_helpless(&self, ours: &str, stuck: Duration) -> bool {
+impl MemberStatus {
+    /// Whether this node can't help a leader whose SQLite fingerprint is `ours`, and that has waited for the time `stuck`.
+    fn cannot_help(&self, ours: &str, stuck: Duration) -> bool {
         match self.is_waiting {
-            None => stuck > UNHEARD,
+            None => stuck > SILENT_MEMBER_TIMEOUT,
             // This is a node without a vote. It sends its database only if it has another SQLite than the others (`follow`).
-            Some(false) => self.engine.as_deref() == Some(ours),
-            Some(true) if self.engine.as_deref() == Some(ours) => !self.is_chosen,
-            Some(true) => stuck > HELP,
+            Some(false) => self.fingerprint.as_deref() == Some(ours),
+            Some(true) if self.fingerprint.as_deref() == Some(ours) => !self.is_chosen,
+            Some(true) => stuck > DATABASE_TIMEOUT,
         }
     }
 }
 
 /// What a leader does about the cluster's SQLite.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum Action {
     /// The cluster requires this SQLite from now on.
     Require(String),
     /// Another voter can lead, but this one can't.
@@ -83,35 +83,45 @@ enum Step {
     Recompute,
 }
 
-/// Decides for a leader whose engine is `ours`. `agreed` is the one that the log requires at its end. `stuck`: for how long this
+/// Decides for a leader whose SQLite fingerprint is `ours`. `agreed` is the one that the log requires at its end. `stuck`: for how long this
 /// leader has lacked the current database; `None` if it has it.
-fn decide(ours: &str, agreed: &str, stuck: Option<Duration>, voters: &[Other], replicas: &[Other]) -> Option<Step> {
+fn decide(
+    ours: &str,
+    agreed: &str,
+    stuck: Option<Duration>,
+    voters: &[MemberStatus],
+    replicas: &[MemberStatus],
+) -> Option<Action> {
     let mut ready = voters.iter().filter(|voter| voter.is_waiting == Some(false));
     if let Some(stuck) = stuck {
         if let Some(voter) = ready.next() {
-            return Some(Step::HandOver(voter.id.clone()));
+            return Some(Action::HandOver(voter.id.clone()));
         }
         // A node without a vote can't lead. But it sends its database to the others once they have the cluster's SQLite.
-        let can_send = |replica: &Other| replica.is_waiting == Some(false) && replica.engine.as_deref() != Some(ours);
+        let can_send =
+            |replica: &MemberStatus| replica.is_waiting == Some(false) && replica.fingerprint.as_deref() != Some(ours);
         if replicas.iter().any(can_send) && agreed != ours {
-            return Some(Step::Require(ours.into()));
+            return Some(Action::Require(ours.into()));
         }
-        let is_alone = voters.iter().chain(replicas).all(|other| other.is_helpless(ours, stuck));
-        return is_alone.then_some(Step::Recompute);
+        let is_alone = voters.iter().chain(replicas).all(|other| other.cannot_help(ours, stuck));
+        return is_alone.then_some(Action::Recompute);
     }
     let mut counts = BTreeMap::from([(ours, 1)]);
-    for engine in voters.iter().filter_map(|voter| voter.engine.as_deref()) {
-        *counts.entry(engine).or_insert(0) += 1;
+    for fingerprint in voters.iter().filter_map(|voter| voter.fingerprint.as_deref()) {
+        *counts.entry(fingerprint).or_insert(0) += 1;
     }
-    let most = counts.into_iter().find(|(_, count)| count * 2 > voters.len() + 1).map_or(agreed, |(engine, _)| engine);
+    let most = counts
+        .into_iter()
+        .find(|(_, count)| count * 2 > voters.len() + 1)
+        .map_or(agreed, |(fingerprint, _)| fingerprint);
     if most != agreed {
-        return Some(Step::Require(most.into()));
+        return Some(Action::Require(most.into()));
     }
-    let able = ready.find(|voter| voter.engine.as_deref() == Some(agreed)).filter(|_| ours != agreed);
-    able.map(|voter| Step::HandOver(voter.id.clone()))
+    let able = ready.find(|voter| voter.fingerprint.as_deref() == Some(agreed)).filter(|_| ours != agreed);
+    able.map(|voter| Action::HandOver(voter.id.clone()))
 }
 
-/// Watches over the cluster's SQLite. Never returns.
+/// Changes the cluster's SQLite when most voters have another one, and sends the database to nodes that lack it. Never returns.
 pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move { store.sqlite_upgrade().watch().await })
 }
@@ -141,7 +151,7 @@ impl SqliteUpgrade {
             .any(|member| self.members.hello(&member.id).is_some_and(|hello| hello.engine != ours))
         {
             let last = self.raft.log.last().map(|last| last.index);
-            let _ = self.raft.wait_applied(last, LAST_ENTRIES).await;
+            let _ = self.raft.wait_applied(last, APPLY_TIMEOUT).await;
         }
     }
 
@@ -151,17 +161,17 @@ impl SqliteUpgrade {
             (self.members.identity().engine(), self.agreed(), self.others());
         let stuck = is_waiting.then_some(Duration::ZERO);
         let required = match decide(ours, &agreed, stuck, &voters, &replicas) {
-            Some(Step::Require(engine)) => engine,
+            Some(Action::Require(fingerprint)) => fingerprint,
             _ => agreed,
         };
         self.leadership.is_leader() && (is_waiting || required != ours)
     }
 
     async fn watch(&self) {
-        let (mut stuck_since, mut has_told) = (None, false);
+        let (mut stuck_since, mut has_logged) = (None, false);
         loop {
             let is_leader = self.leadership.is_leader();
-            sleep(if is_leader { LOOK } else { FOLLOWER_LOOK }).await;
+            sleep(if is_leader { LEADER_INTERVAL } else { FOLLOWER_INTERVAL }).await;
             if self.observed.lock().is_waiting && self.raft.machine.call(|machine| machine.missing()).await.is_some() {
                 // This node was chosen to apply what nobody else can.
                 let _ = self.raft.catch_up().await;
@@ -171,17 +181,17 @@ impl SqliteUpgrade {
                 stuck_since.get_or_insert_with(Instant::now);
             }
             let stuck = stuck_since.map(|since| since.elapsed());
-            has_told &= stuck.is_some();
-            let looked = if is_leader { self.lead(stuck, &mut has_told).await } else { self.follow().await };
-            if let Err(error) = looked {
+            has_logged &= stuck.is_some();
+            let checked = if is_leader { self.lead(stuck, &mut has_logged).await } else { self.follow().await };
+            if let Err(error) = checked {
                 tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
             }
         }
     }
 
     /// Requires another SQLite if most voters have it, hands over leadership if another voter can lead and this one can't, and
-    /// gives others the database that they lack. `has_told`: whether the log says that only the operator can help.
-    async fn lead(&self, stuck: Option<Duration>, has_told: &mut bool) -> Result<(), Error> {
+    /// gives others the database that they lack. `has_logged`: whether the log says that only the operator can help.
+    async fn lead(&self, stuck: Option<Duration>, has_logged: &mut bool) -> Result<(), Error> {
         let (agreed, _) = self.agreed();
         if agreed.is_empty() {
             // A new leader proposes it with the other settings.
@@ -190,27 +200,27 @@ impl SqliteUpgrade {
         let (voters, replicas) = self.others();
         match decide(self.members.identity().engine(), &agreed, stuck, &voters, &replicas) {
             // A load that is on its way could not be completed.
-            Some(Step::Require(_)) if self.raft.machine.call(|machine| machine.open_load()).await.is_some() => {
+            Some(Action::Require(_)) if self.raft.machine.call(|machine| machine.open_load()).await.is_some() => {
                 return Ok(());
             }
-            Some(Step::Require(engine)) => {
-                tracing::info!("the cluster now requires this version of SQLite: {engine}");
-                let settings = Settings { engine: Some(engine), ..Settings::default() };
+            Some(Action::Require(fingerprint)) => {
+                tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
+                let settings = Settings { engine: Some(fingerprint), ..Settings::default() };
                 self.proposer.propose(Kind::Settings(settings)).await?;
                 self.world.chaos.reached("engines: changed");
                 self.archive.wake();
                 return Ok(());
             }
-            Some(Step::HandOver(to)) => {
+            Some(Action::HandOver(to)) => {
                 tracing::info!("handing leadership to node {to}, which has the SQLite that the cluster requires");
-                if let Err(error) = self.members.step_down(Some(&to), TIMEOUT).await {
+                if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
                     tracing::warn!("node {to} did not take over leadership: {error}");
                 }
                 return Ok(());
             }
             // Writes that need the functions of an extension would fail without it, although clients were told that they succeeded.
-            Some(Step::Recompute) if self.has_other_extensions() => {
-                if !std::mem::replace(has_told, true) {
+            Some(Action::Recompute) if self.has_other_extensions() => {
+                if !std::mem::replace(has_logged, true) {
                     tracing::error!(
                         "no node can apply the log, because it was written with other SQLite extensions; start all nodes with the \
                          -extensions-path that they had before, and change it once /readyz?sync answers 200"
@@ -218,15 +228,16 @@ impl SqliteUpgrade {
                 }
                 return Ok(());
             }
-            Some(Step::Recompute) => {
-                let (engine, instance) = (self.members.identity().engine().into(), self.options.node.instance.clone());
-                let recompute = Recompute { engine, instance, level: LEVEL };
+            Some(Action::Recompute) => {
+                let (fingerprint, instance) =
+                    (self.members.identity().engine().into(), self.options.node.instance.clone());
+                let recompute = Recompute { engine: fingerprint, instance, level: LEVEL };
                 self.proposer.propose(Kind::Recompute(recompute)).await?;
                 return Ok(());
             }
             None => {}
         }
-        let needs = |node: &Other| node.is_waiting == Some(true) && node.engine.as_ref() == Some(&agreed);
+        let needs = |node: &MemberStatus| node.is_waiting == Some(true) && node.fingerprint.as_ref() == Some(&agreed);
         let nodes = voters.into_iter().chain(replicas).filter(needs);
         self.share(nodes.map(|node| node.id).collect()).await
     }
@@ -244,15 +255,15 @@ impl SqliteUpgrade {
     }
 
     /// Returns the other voters, and then the nodes without a vote.
-    fn others(&self) -> (Vec<Other>, Vec<Other>) {
+    fn others(&self) -> (Vec<MemberStatus>, Vec<MemberStatus>) {
         let others = self.members.others();
         let (voters, replicas): (Vec<Member>, Vec<Member>) = others.partition(|member| member.is_voter);
         let chosen = self.observed.lock().chosen.clone();
         let other = |member: Member| {
             let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
-            let engine = self.members.hello(&member.id).map(|hello| hello.engine);
+            let fingerprint = self.members.hello(&member.id).map(|hello| hello.engine);
             let is_waiting = self.raft.network.reports.of(&member.id).map(|report| report.is_waiting);
-            Other { id: member.id, engine, is_waiting, is_chosen }
+            MemberStatus { id: member.id, fingerprint, is_waiting, is_chosen }
         };
         (voters.into_iter().map(other).collect(), replicas.into_iter().map(other).collect())
     }
@@ -290,9 +301,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_engine_of_most_voters_is_required() {
-        let require = |engine: &str| Some(Step::Require(engine.into()));
-        let hand_over = |id: &str| Some(Step::HandOver(id.into()));
+    fn the_sqlite_of_most_voters_is_required() {
+        let require = |fingerprint: &str| Some(Action::Require(fingerprint.into()));
+        let hand_over = |id: &str| Some(Action::HandOver(id.into()));
         check("new", "old", &[], require("new"));
         check("old", "old", &["old", "old"], None);
         check("old", "old", &["new waits", "old"], None);
@@ -307,9 +318,9 @@ mod tests {
         // A leader with the new version, before the change.
         check("new", "old", &["old waits", "old"], hand_over("2"));
 
-        /// Each voter is described by its engine, and whether it waits.
+        /// Each voter is described by its fingerprint, and whether it waits.
         #[track_caller]
-        fn check(ours: &str, agreed: &str, voters: &[&str], want: Option<Step>) {
+        fn check(ours: &str, agreed: &str, voters: &[&str], want: Option<Action>) {
             assert_eq!(decide(ours, agreed, None, &others(voters), &[]), want);
         }
     }
@@ -317,8 +328,8 @@ mod tests {
     /// What a leader does that can't apply the log.
     #[test]
     fn only_a_leader_whom_nobody_can_help_recomputes() {
-        let hand_over = |id: &str| Some(Step::HandOver(id.into()));
-        let recompute = Some(Step::Recompute);
+        let hand_over = |id: &str| Some(Action::HandOver(id.into()));
+        let recompute = Some(Action::Recompute);
         check(0, &[], &[], recompute.clone());
         check(0, &["new waits", "old"], &[], hand_over("2"));
         check(0, &["new waits", "new waits"], &[], recompute.clone());
@@ -330,13 +341,13 @@ mod tests {
         check(301, &["new waits", "old waits"], &[], recompute.clone());
         // One that was chosen already does the work, unless it is gone.
         check(301, &["new waits", "new chosen"], &[], None);
-        check(0, &["new waits"], &["old"], Some(Step::Require("new".into())));
+        check(0, &["new waits"], &["old"], Some(Action::Require("new".into())));
         // One without a vote that has the new version, too, never sends its database.
         check(0, &["new waits"], &["new"], recompute.clone());
         check(0, &["new waits"], &["new waits"], recompute);
 
         #[track_caller]
-        fn check(stuck: u64, voters: &[&str], replicas: &[&str], want: Option<Step>) {
+        fn check(stuck: u64, voters: &[&str], replicas: &[&str], want: Option<Action>) {
             let stuck = Some(Duration::from_secs(stuck));
             assert_eq!(decide("new", "old", stuck, &others(voters), &others(replicas)), want);
         }
@@ -348,14 +359,14 @@ mod tests {
         assert_eq!(extensions("source options 75f17c54 rules 1 extensions 0badcafe"), Some("0badcafe"));
     }
 
-    /// Nodes that are described by their engine, and whether they wait. Nothing is known of `?`.
-    fn others(texts: &[&str]) -> Vec<Other> {
+    /// Nodes that are described by their fingerprint, and whether they wait. Nothing is known of `?`.
+    fn others(texts: &[&str]) -> Vec<MemberStatus> {
         let other = |(at, text): (usize, &&str)| {
-            let (engine, state) = text.split_once(' ').unwrap_or((text, ""));
-            let is_known = !engine.is_empty() && engine != "?";
-            Other {
+            let (fingerprint, state) = text.split_once(' ').unwrap_or((text, ""));
+            let is_known = !fingerprint.is_empty() && fingerprint != "?";
+            MemberStatus {
                 id: (at + 1).to_string(),
-                engine: is_known.then(|| engine.into()),
+                fingerprint: is_known.then(|| fingerprint.into()),
                 is_waiting: is_known.then_some(!state.is_empty()),
                 is_chosen: state == "chosen",
             }

@@ -86,7 +86,7 @@ pub enum Error {
     EntryPurged(u64),
     /// Archived entries may need SQLite extensions that this program doesn't have. Both fields are fingerprints.
     #[error(
-        "this history belongs to a cluster with other SQLite extensions ({theirs}, and this rqlited has {ours}); start it \
+        "this log archive belongs to a cluster with other SQLite extensions ({theirs}, and this rqlited has {ours}); start it \
          with the -extensions-path of the cluster"
     )]
     OtherExtensions { ours: String, theirs: String },

@@ -57,7 +57,7 @@ impl Executor {
         if self.consistency.awaits_backup() {
             return Err(Error::NotReady);
         }
-        if self.free_space.is_used_up() {
+        if self.free_space.is_full() {
             return Err(Error::DiskLow);
         }
         if vacuum::is_vacuum(&request)

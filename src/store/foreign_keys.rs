@@ -35,9 +35,10 @@ pub(crate) fn check(observed: &Mutex<Observed>, statements: &Statements, is_tran
         return Ok(());
     }
     let are_enforced = observed.lock().foreign_keys;
-    match is_ignored(statements.texts(), is_transaction, are_enforced) {
-        true => Err(SqlError::misuse(REFUSAL).into()),
-        false => Ok(()),
+    if is_ignored(statements.texts(), is_transaction, are_enforced) {
+        Err(SqlError::misuse(REFUSAL).into())
+    } else {
+        Ok(())
     }
 }
 

@@ -14,13 +14,13 @@ use rqlite_base::world::disk::{FREE_MIN, shortage};
 use rqlite_raft::observed::Observed;
 use rqlite_storage::db::database::Paths;
 
-/// How long a measurement is used, unless [`STEP`] bytes are written meanwhile.
+/// How long a measurement is used, unless [`STEP_BYTES`] bytes are written meanwhile.
 const MAX_AGE: Duration = Duration::from_secs(1);
 
 /// The limits of entries are multiples of this many bytes. Otherwise each measurement would change them, and only
 /// entries with the same limit on the database's size share a transaction. A new measurement is also made after this
 /// many bytes were written.
-const STEP: u64 = 4 << 20;
+const STEP_BYTES: u64 = 4 << 20;
 
 /// Number of bytes that an entry may always take. The reserved free space has room for them.
 const GROWTH_MIN: u64 = 24 << 20;
@@ -30,15 +30,24 @@ pub struct FreeSpace {
     world: World,
     paths: Paths,
     observed: Arc<Mutex<Observed>>,
-    /// The last measurement: when it was made, how many bytes had been written until then, and its result.
-    seen: Mutex<Option<(Instant, u64, Option<Seen>)>>,
+    last: Mutex<Option<Cached>>,
     /// Whether a write has failed for lack of space, so that nothing can be written before the next start.
-    is_used_up: AtomicBool,
+    is_full: AtomicBool,
+}
+
+/// The last measurement.
+#[derive(Clone, Copy)]
+struct Cached {
+    at: Instant,
+    /// Number of bytes that had been written until then.
+    written: u64,
+    /// `None` if the disk can't tell.
+    measurement: Option<Measurement>,
 }
 
 /// Result of a measurement, in bytes.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct Measurement {
     /// Space that is free after the next checkpoint.
     free: u64,
     /// Size of the database.
@@ -61,19 +70,19 @@ impl FreeSpace {
             world: world.clone(),
             paths: paths.clone(),
             observed,
-            seen: Mutex::new(None),
-            is_used_up: AtomicBool::default(),
+            last: Mutex::new(None),
+            is_full: AtomicBool::default(),
         }
     }
 
     /// From now on, all writes are refused.
-    pub(crate) fn give_up(&self) {
-        self.is_used_up.store(true, Ordering::Relaxed);
+    pub(crate) fn mark_full(&self) {
+        self.is_full.store(true, Ordering::Relaxed);
     }
 
-    /// Whether [`FreeSpace::give_up`] was called.
-    pub(crate) fn is_used_up(&self) -> bool {
-        self.is_used_up.load(Ordering::Relaxed)
+    /// Whether [`FreeSpace::mark_full`] was called.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
     }
 
     /// Returns how many bytes are free now.
@@ -82,7 +91,7 @@ impl FreeSpace {
     }
 
     /// Fails if writing `more` bytes now would nearly fill the disk.
-    pub(crate) fn admit(&self, more: u64) -> Result<(), Error> {
+    pub(crate) fn ensure_free(&self, more: u64) -> Result<(), Error> {
         // If the disk can't tell how much is free, the write itself will show it.
         let free = self.bytes().unwrap_or(u64::MAX);
         let need = more.saturating_add(FREE_MIN);
@@ -95,48 +104,51 @@ impl FreeSpace {
     }
 
     /// Returns how many bytes this node can write without using up its reserve; 0 if the disk can't tell.
-    pub(crate) fn room(&self) -> u64 {
-        self.seen().map_or(0, |seen| seen.free.saturating_sub(FREE_MIN).max(1))
+    pub(crate) fn writable_bytes(&self) -> u64 {
+        self.measurement().map_or(0, |space| space.free.saturating_sub(FREE_MIN).max(1))
     }
 
-    /// Returns how much an entry may take. `rooms` are the bytes that the other voters can still write, as they have
+    /// Returns how much an entry may take. `others` are the bytes that the other voters can still write, as they have
     /// reported.
     ///
     /// Errors: [`Error::DiskLow`]: the disk has too little space for any write.
-    pub(crate) fn allowance(&self, rooms: impl Iterator<Item = u64>) -> Result<Allowance, Error> {
-        if self.is_used_up() {
+    pub(crate) fn allowance(&self, others: impl Iterator<Item = u64>) -> Result<Allowance, Error> {
+        if self.is_full() {
             return Err(Error::DiskLow);
         }
-        let Some(seen) = self.seen() else { return Ok(Allowance::default()) };
-        if seen.free < FREE_MIN {
+        let Some(space) = self.measurement() else { return Ok(Allowance::default()) };
+        if space.free < FREE_MIN {
             self.world.chaos.reached("disks: too little space for writes");
             return Err(Error::DiskLow);
         }
-        Ok(allowance(seen.used, rooms.fold(seen.free - FREE_MIN, u64::min)))
+        Ok(allowance(space.used, others.fold(space.free - FREE_MIN, u64::min)))
     }
 
     /// Returns the last measurement, or a new one if that is too old. Returns `None` if the disk can't tell.
-    fn seen(&self) -> Option<Seen> {
-        let mut seen = self.seen.lock();
+    fn measurement(&self) -> Option<Measurement> {
+        let mut last = self.last.lock();
         let (database, written) = {
             let observed = self.observed.lock();
             (observed.database_bytes, observed.written)
         };
-        if let Some((at, before, seen)) = *seen
-            && at.elapsed() < MAX_AGE
-            && written.saturating_sub(before) < STEP
+        if let Some(cached) = *last
+            && cached.at.elapsed() < MAX_AGE
+            && written.saturating_sub(cached.written) < STEP_BYTES
         {
-            return seen;
+            return cached.measurement;
         }
-        let look = || -> std::io::Result<Seen> {
+        let measure = || -> std::io::Result<Measurement> {
             let (wal, all) = self.files()?;
             // A checkpoint empties the WAL, and the main file grows by the new pages in it.
             let (main, free) = (all - wal, self.bytes()?);
-            Ok(Seen { free: (free + wal).saturating_sub(database.saturating_sub(main)), used: database.max(main) })
+            Ok(Measurement {
+                free: (free + wal).saturating_sub(database.saturating_sub(main)),
+                used: database.max(main),
+            })
         };
-        let now = look().ok();
-        *seen = Some((Instant::now(), written, now));
-        now
+        let measurement = measure().ok();
+        *last = Some(Cached { at: Instant::now(), written, measurement });
+        measurement
     }
 
     /// Returns the size of the WAL, and of all files of the database, in bytes.
@@ -160,24 +172,24 @@ impl FreeSpace {
 
     /// Fails if the disk has no room for a copy of the database, and for the work to make it.
     pub fn admit_copy(&self) -> Result<(), Error> {
-        self.admit(2 * self.used().unwrap_or(0))
+        self.ensure_free(2 * self.used().unwrap_or(0))
     }
 
     /// Whether the disk is so full that no copy should stay there.
     pub fn is_short_of_space(&self) -> bool {
-        self.admit(0).is_err()
+        self.ensure_free(0).is_err()
     }
 }
 
-/// `used` is the size of the database, and `room` is how much every voter can still write, both in bytes.
-fn allowance(used: u64, room: u64) -> Allowance {
-    let steps = |bytes: u64| bytes / STEP * STEP;
+/// `used` is the size of the database, and `writable` is how much every voter can still write, both in bytes.
+fn allowance(used: u64, writable: u64) -> Allowance {
+    let steps = |bytes: u64| bytes / STEP_BYTES * STEP_BYTES;
     Allowance {
         // Each page takes space twice: first in the WAL, then in the main file.
-        max_bytes: steps(used + (room + FREE_MIN) / 2).max(STEP),
+        max_bytes: steps(used + (writable + FREE_MIN) / 2).max(STEP_BYTES),
         // The rest is left for the log, for backups that are read slowly, and for what was written since the
         // measurement.
-        growth_bytes: steps(room / 4 * 3).max(GROWTH_MIN),
+        growth_bytes: steps(writable / 4 * 3).max(GROWTH_MIN),
     }
 }
 
@@ -193,9 +205,9 @@ mod tests {
         check(10_000, 100_000, (60_016, 75_000));
 
         #[track_caller]
-        fn check(used: u64, room: u64, (max, growth): (u64, u64)) {
+        fn check(used: u64, writable: u64, (max, growth): (u64, u64)) {
             let want = Allowance { max_bytes: max << 20, growth_bytes: growth << 20 };
-            assert_eq!(allowance(used << 20, room << 20), want);
+            assert_eq!(allowance(used << 20, writable << 20), want);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the archive (`backup/history`) takes from the leader: the log as it was applied, and now and then the whole
+//! What the log archive (`backup/archive`) takes from the leader: the log as it was applied, and now and then the whole
 //! database. The cluster remembers how far the archive has got, so that every voter keeps the log from there on.
 
 use std::io;
@@ -28,32 +28,32 @@ use rqlite_storage::db::backup::Format;
 
 pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
 
-/// How often to check whether the archive is complete.
-const LOOK: Duration = Duration::from_millis(20);
+/// How often a boot or a stop checks whether the archive is complete.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often to check whether the archive has an entry.
-const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a time-travel query checks whether the archive has an entry.
+const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Pause before the end of the archive is proposed again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What there is to archive, and how far the archive has got.
 #[derive(Clone, Debug)]
 pub struct Progress {
     pub cluster_id: String,
-    /// The line of the archive that goes on with this database; empty if there is none.
+    /// The timeline that this database continues; empty if there is none.
     pub line: String,
     /// Index of the last archived entry, as far as the cluster knows.
     pub archived: u64,
     /// Index of the last entry that changed the database.
     pub changed: u64,
-    /// Index of the entry that required another SQLite. A line that began before it ends there.
+    /// Index of the entry that required another SQLite. A timeline that began before it ends there.
     pub engine_since: u64,
     /// Indexes of the entries that an operator wants skipped.
     pub skipped: Vec<u64>,
 }
 
-/// What belongs to a database file in the archive.
+/// Describes a base backup in the archive.
 #[derive(Clone, Debug, Default)]
 pub struct Base {
     /// The last entry that the file contains.
@@ -61,7 +61,7 @@ pub struct Base {
     pub index: u64,
     /// Index of the last entry that changed the database.
     pub changed: u64,
-    /// The line that goes on with this database.
+    /// The timeline that this database continues.
     pub line: String,
     /// When that entry, or the last one before it with a command, was proposed, as time since 1970.
     pub time: Duration,
@@ -71,9 +71,9 @@ pub struct Base {
     pub engine_since: u64,
     /// Release of rqlited that made the file.
     pub version: String,
-    /// The line before, and the index of the last entry there that also belongs to this history. Empty if there is none.
+    /// The previous timeline, and the index of its last entry that this one shares. Empty if there is none.
     pub previous: (String, u64),
-    /// The latest time of an entry since the last base before this one. If a clock was wrong, the entries behind it are earlier.
+    /// The latest time of an entry since the previous base backup. If a clock was wrong, later entries have earlier times.
     pub latest: Duration,
     pub(crate) applied: Applied,
 }
@@ -123,7 +123,7 @@ impl Base {
         &self.applied.loaded_sha256
     }
 
-    /// Whether the entries behind this base still have the effect that they had when it was made.
+    /// Whether the entries after this base backup still have the effect that they had when it was made.
     pub fn fits(&self, progress: &Progress) -> bool {
         self.engine_since == progress.engine_since && self.applied.skipped == progress.skipped
     }
@@ -196,15 +196,15 @@ impl Archive {
         stream::iter(error).chain(elsewhere).chain(here)
     }
 
-    /// Whether this node's history has the entry at `index` that was proposed in `term`.
+    /// Whether this node's log, or another voter's, has the entry at `index` that was proposed in `term`.
     pub async fn has_entry(&self, term: u64, index: u64) -> bool {
         let purged = self.raft.state().purged();
         let is_there = |entry: io::Result<Archived>| entry.is_ok_and(|entry| entry.term == term);
         purged == Some(log_id(term, index)) || self.archived(index, index).await.next().await.is_some_and(is_there)
     }
 
-    /// Waits until the archive has everything that was written before the call, if there is one. After the timeout, it lacks
-    /// the end of this history.
+    /// Waits until the archive has everything that was written before the call, if there is one. After the timeout, the archive
+    /// lacks the last entries.
     pub(crate) async fn wait_for_archive(&self, timeout: Duration) {
         let observed = || self.observed.lock();
         let (wanted, began) = (observed().last_change.map_or(0, |id| id.index), Instant::now());
@@ -216,12 +216,12 @@ impl Archive {
             if began.elapsed() >= timeout {
                 let first = archived() + 1;
                 tracing::warn!(
-                    "the history will lack the log entries {first} to {wanted}: they could not be uploaded in time"
+                    "the log archive will lack the log entries {first} to {wanted}: they could not be uploaded in time"
                 );
                 break;
             }
             self.archive_wanted.notify_one();
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -230,15 +230,15 @@ impl Archive {
         self.observed.lock().command_bytes
     }
 
-    /// Returns when somebody waits for the archive.
+    /// Waits until somebody waits for the archive.
     pub async fn archive_wanted(&self) {
         self.archive_wanted.notified().await;
     }
 
-    /// Tells the cluster how far the archive has got. `line` is the line that now goes on with this database, if that has
+    /// Tells the cluster how far the archive has got. `timeline` is the one that this database now continues, if that has
     /// changed; if it is empty, nobody writes an archive any more. Returns the index of the entry that says so.
-    pub async fn set_archived(&self, line: Option<String>, archived: u64) -> Result<u64, Error> {
-        let settings = Settings { line, archived: Some(archived), ..Settings::default() };
+    pub async fn set_archived(&self, timeline: Option<String>, archived: u64) -> Result<u64, Error> {
+        let settings = Settings { line: timeline, archived: Some(archived), ..Settings::default() };
         Ok(self.proposer.propose(Kind::Settings(settings)).await?.index)
     }
 
@@ -246,14 +246,14 @@ impl Archive {
     /// not keep its log for it.
     pub async fn set_archives(&self, archives: bool) {
         self.options.archives.store(archives, Ordering::Relaxed);
-        let has_line = || !self.observed.lock().line.is_empty();
-        while !archives && self.leadership.is_leader() && has_line() {
+        let has_timeline = || !self.observed.lock().line.is_empty();
+        while !archives && self.leadership.is_leader() && has_timeline() {
             let settings = Settings { line: Some(String::new()), ..Settings::default() };
             match self.proposer.propose(Kind::Settings(settings)).await {
                 Ok(_) => tracing::info!(
-                    "the history ends here: the configuration file of -auto-backup asks for none any more"
+                    "the log archive ends here: the configuration file of -auto-backup asks for none any more"
                 ),
-                Err(_) => sleep(RETRY).await,
+                Err(_) => sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -285,7 +285,7 @@ impl Archive {
             }
             // Only a leader uploads. Another node has to wait for it.
             self.archive_wanted.notify_one();
-            sleep(CATCH_UP_POLL_INTERVAL).await;
+            sleep(QUERY_POLL_INTERVAL).await;
         }
     }
 

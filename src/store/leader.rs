@@ -11,29 +11,29 @@ use super::{Error, Store, draw_id};
 use rqlite_storage::command::{Capture, Kind, LoadAbort, Settings};
 
 /// Timeout of each step in [`prepare_to_lead`]. After a timeout, all steps are tried again.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two attempts.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a leader looks for a load that nobody sends any more.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often a leader checks for a load that nobody sends any more.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prepares this node to lead in each term in which it is elected, and aborts abandoned loads while it leads. Returns
 /// when Raft stops.
 pub async fn watch(store: Store) {
-    tokio::join!(tell(&store.parts), lead(&store.parts));
+    tokio::join!(report_terms(&store.parts), lead(&store.parts));
 }
 
-/// Tells the simulation in which terms this node leads. This doesn't wait for anything, as the preparations do.
-async fn tell(parts: &Parts) {
-    let (mut changes, mut told) = (parts.raft.changes(), None);
+/// Tells the simulation in which terms this node leads. Unlike [`lead`], this never waits, so it misses no term.
+async fn report_terms(parts: &Parts) {
+    let (mut changes, mut reported) = (parts.raft.changes(), None);
     loop {
         let led = changes.led_term();
-        if let Some(term) = led.filter(|_| led != told) {
+        if let Some(term) = led.filter(|_| led != reported) {
             parts.world.chaos.leads(term);
         }
-        told = led;
+        reported = led;
         if !changes.next().await {
             return;
         }
@@ -55,7 +55,7 @@ async fn lead(parts: &Parts) {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "this node was elected, but can't lead yet");
-                    sleep(RETRY).await;
+                    sleep(RETRY_INTERVAL).await;
                     continue;
                 }
             }
@@ -67,7 +67,7 @@ async fn lead(parts: &Parts) {
             if let Err(error) = stop_capturing(parts).await {
                 tracing::debug!(%error, "could not stop the recording of changes");
             }
-            timeout(LOOK, changes.next()).await.unwrap_or(true)
+            timeout(CHECK_INTERVAL, changes.next()).await.unwrap_or(true)
         } else {
             changes.next().await
         };
@@ -80,10 +80,10 @@ async fn lead(parts: &Parts) {
 async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     // Compare the settings with the state at the start of this term. That state includes the whole log, since a new
     // leader also commits entries that were not committed before.
-    parts.consistency.read_index(TIMEOUT).await?;
-    parts.raft.wait_applied(parts.raft.log.last().map(|id| id.index), TIMEOUT).await?;
+    parts.consistency.read_index(PREPARE_TIMEOUT).await?;
+    parts.raft.wait_applied(parts.raft.log.last().map(|id| id.index), PREPARE_TIMEOUT).await?;
     if parts.observed.lock().is_waiting {
-        // It can neither read nor write; `engine` hands leadership over.
+        // It can neither read nor write; `SqliteUpgrade` hands leadership over.
         return Err(Error::LeaderNotFound);
     }
     parts.leadership.lease.grant(term);
@@ -94,13 +94,13 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
         settings.cluster_id = Some(draw_id(&parts.world));
     }
     if applied.engine.is_empty() {
-        let engine = parts.members.identity().engine().to_string();
-        tracing::info!("the cluster now requires this version of SQLite: {engine}");
-        settings.engine = Some(engine);
+        let fingerprint = parts.members.identity().engine().to_string();
+        tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
+        settings.engine = Some(fingerprint);
     }
     if !applied.line.is_empty() && !parts.options.archives.load(Ordering::Relaxed) {
         tracing::warn!(
-            "the history ends here: the configuration file of -auto-backup on this node doesn't ask for one"
+            "the log archive ends here: the configuration file of -auto-backup on this node doesn't ask for one"
         );
         settings.line = Some(String::new());
     }
@@ -113,7 +113,7 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     if settings != Settings::default() {
         parts.proposer.propose(Kind::Settings(settings)).await?;
     }
-    // If the cluster has changed its SQLite, moments can be restored again only from the next base on.
+    // If the cluster has changed its SQLite, point-in-time recovery works again only from the next base backup on.
     parts.archive.wake();
     if let Some(on) = parts.recorded_changes.should_capture(applied.captures) {
         let index = parts.proposer.propose(Kind::Capture(Capture { on })).await?.index;

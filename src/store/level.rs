@@ -1,5 +1,5 @@
-//! Finds out whether all members know a higher level of format than the cluster has (`docs/design/levels.md`). Then
-//! [`super::settings`] raises it, and nodes that don't know it are refused ([`rqlite_peer::identity`]).
+//! Finds out whether all members support a higher format version than the cluster has (`docs/design/levels.md`). Then
+//! [`super::settings`] raises it, and nodes that don't support it are refused ([`rqlite_peer::identity`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use super::members::Members;
 use rqlite_base::level::{self, FIRST, LEVEL};
 use rqlite_raft::observed::Observed;
 
-/// Longest wait of a request for a level that is about to come.
-const RISE: Duration = Duration::from_secs(5);
+/// How long a request waits for a format version that all members support already.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often it looks meanwhile.
-const LOOK: Duration = Duration::from_millis(10);
+/// How often the request checks meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The cluster's format version, and the next one that its members support.
 pub(crate) struct FormatVersion {
@@ -25,28 +25,28 @@ pub(crate) struct FormatVersion {
 }
 
 impl FormatVersion {
-    /// Returns the cluster's level of format.
-    pub(crate) fn level(&self) -> u32 {
+    /// Returns the cluster's format version.
+    pub(crate) fn current(&self) -> u32 {
         level::named(self.observed.lock().level)
     }
 
-    /// Whether the cluster has the level `wanted`. Waits if all members know it already: a new cluster answers requests before
-    /// its first level is in the log, and no client should be told then that a member is too old.
-    pub(crate) async fn has_level(&self, wanted: u32) -> Result<bool, Error> {
+    /// Whether the cluster has the format version `wanted`. Waits if all members support it already: a new cluster answers requests before
+    /// its first format version is in the log, and no client should be told then that a member is too old.
+    pub(crate) async fn is_at_least(&self, wanted: u32) -> Result<bool, Error> {
         let risen = async {
-            while self.level() < wanted && self.next_level() >= Some(wanted) {
-                sleep(LOOK).await;
+            while self.current() < wanted && self.next() >= Some(wanted) {
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(RISE, risen).await.map_err(|_| Error::NotReady)?;
-        Ok(self.level() >= wanted)
+        timeout(UPGRADE_TIMEOUT, risen).await.map_err(|_| Error::NotReady)?;
+        Ok(self.current() >= wanted)
     }
 
-    /// Returns the highest level that all members know, if the cluster's is lower.
-    pub(crate) fn next_level(&self) -> Option<u32> {
+    /// Returns the highest format version that all members support, if the cluster's is lower.
+    pub(crate) fn next(&self) -> Option<u32> {
         let known = |id: &str| self.members.introduction(id).map_or(FIRST, |hello| level::named(hello.level));
         // A leader that is being removed isn't among the members.
         let next = self.members.list().iter().map(|member| known(&member.id)).min()?.min(LEVEL);
-        (next > self.level()).then_some(next)
+        (next > self.current()).then_some(next)
     }
 }

@@ -4,7 +4,7 @@
 //! ```text
 //! execute ─► propose ─► raft log ─► machine (writer's lane) ─► answer
 //! query ───► consistency level ─► readers (a lane each) ─► rows into a sink
-//! backup ──► read index ─► checkpoint + lease ─► chunks
+//! backup ──► read index ─► checkpoint + pin ─► chunks
 //! boot ────► spool file ─► check ─► swap the database without the log, purge the log
 //! load ────► spool file ─► check ─► LoadBegin, chunks, LoadCommit through the log
 //! recovery ► raft/peers.json ─► replace the members, before Raft starts
@@ -111,12 +111,12 @@ pub struct Options {
 pub struct Obstacle(Arc<Mutex<Option<String>>>);
 
 impl Obstacle {
-    /// Returns the current obstacle, if there is one.
+    /// Returns the current reason, if there is one.
     pub fn get(&self) -> Option<String> {
         self.0.lock().clone()
     }
 
-    /// Sets the obstacle; `None` clears it.
+    /// Sets the reason; `None` clears it.
     pub fn set(&self, why: Option<String>) {
         *self.0.lock() = why;
     }
@@ -185,7 +185,7 @@ impl Store {
             permit: tokio::sync::Semaphore::new(1),
         };
         let free_space = self.parts.free_space.clone();
-        let room = Arc::new(move || free_space.room());
+        let room = Arc::new(move || free_space.writable_bytes());
         let on_fatal = self.parts.fatal.callback();
         let observed = self.parts.observed.clone();
         RaftService { raft: self.parts.raft.clone(), receiver, room, observed, on_fatal, refusal: Default::default() }

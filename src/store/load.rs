@@ -26,7 +26,7 @@ use super::members::Members;
 use super::proposer::Proposer;
 use super::role::Leadership;
 use super::temporaries::Temporaries;
-use super::upload::{CHUNK, Received, Uploads};
+use super::upload::{CHUNK_SIZE, Received, Uploads};
 use rqlite_base::world::{File, Lane, Open, World, spawn};
 use rqlite_import::own_dump::TextEncoding;
 use rqlite_raft::Raft;
@@ -48,22 +48,22 @@ const BUILD_BYTES_MIN: u64 = 16 << 20;
 /// Number of chunks that are proposed at once. The nodes sync their logs after each time, and other writes wait for that.
 const WINDOW: usize = 8;
 
-/// The same after the nodes have needed longer than [`SLOW`] for one window: then the number of syncs matters more than their size.
+/// The same after the nodes have needed longer than [`SLOW_WINDOW_TIME`] for one window: then the number of syncs matters more than their size.
 const WINDOW_SLOW: usize = 16;
-const SLOW: Duration = Duration::from_secs(1);
+const SLOW_WINDOW_TIME: Duration = Duration::from_secs(1);
 
 // A follower gets them at once, too. Each chunk needs a few bytes more in the log.
-const _: () = assert!(WINDOW_SLOW * (CHUNK + 1024) <= CHUNK_BYTES);
+const _: () = assert!(WINDOW_SLOW * (CHUNK_SIZE + 1024) <= CHUNK_BYTES);
 
-/// How long a load goes on without a quorum. So much data can keep nodes from answering for a moment. But a load that
+/// How long a load goes on without a quorum. Its data can keep nodes from answering for a moment. But a load that
 /// stood still until the nodes are back would change the database long after everybody has given it up.
-const QUORUM_WAIT: Duration = Duration::from_secs(10);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a load waits until its chunks are purged from the log. With a slow disk, that goes on after the client has its answer.
-const PURGED: Duration = Duration::from_secs(1);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause between two looks at who leads.
-const LOOK: Duration = Duration::from_millis(250);
+/// How often a load checks whether there is a leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The answer to a load.
 #[derive(Debug, Default)]
@@ -127,7 +127,7 @@ impl Loads {
         let Some(received) = self.uploads.receive(body, announced, path).await? else {
             return Ok(Loaded::default());
         };
-        let (file, mut received) = self.uploads.take_in(file, received, encoding, permit.clone()).await?;
+        let (file, mut received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
         let warnings = match received.content {
             LoadContent::Database => self.uploads.check_received(file.path(), &mut received, permit.clone()).await?,
             LoadContent::Sql => Vec::new(),
@@ -162,14 +162,14 @@ impl Loads {
     async fn replicate_text(&self, text: TemporaryFile, received: Received) -> Result<Executed, Error> {
         let is_long = received.length >= BUILD_BYTES_MIN || self.world.chaos.should_inject("text load as a file");
         // Only a new file can get another encoding.
-        let since = match is_long || received.text_encoding != TextEncoding::Utf8 {
-            true => self
-                .raft
+        let since = if is_long || received.text_encoding != TextEncoding::Utf8 {
+            self.raft
                 .machine
                 .call(|machine| machine.last_change_if_empty())
                 .await
-                .map_err(|fault| self.fatal.stop(fault))?,
-            false => None,
+                .map_err(|fault| self.fatal.stop(fault))?
+        } else {
+            None
         };
         if let Some(since) = since {
             let (file, built, executed) = self.uploads.build(text.path(), &received).await?;
@@ -247,7 +247,7 @@ impl Loads {
         // Makes a checkpoint, so that the chunks can be purged from the log.
         let checkpointer = self.checkpointer.clone();
         let purging = spawn(async move { checkpointer.run(Purge::All).await });
-        let _ = timeout(PURGED, purging).await;
+        let _ = timeout(PURGE_TIMEOUT, purging).await;
         Ok(answer)
     }
 
@@ -282,18 +282,18 @@ impl Loads {
                 answered = answers => answered?,
                 () = self.without_a_leader() => return Err(Error::QuorumLost),
             }
-            if began.elapsed() > SLOW {
+            if began.elapsed() > SLOW_WINDOW_TIME {
                 window = WINDOW_SLOW;
             }
         }
         Ok(())
     }
 
-    /// Waits until this node has known of no leader for [`QUORUM_WAIT`].
+    /// Waits until this node has known of no leader for [`QUORUM_TIMEOUT`].
     async fn without_a_leader(&self) {
         let mut known = Instant::now();
-        while known.elapsed() < QUORUM_WAIT {
-            sleep(LOOK).await;
+        while known.elapsed() < QUORUM_TIMEOUT {
+            sleep(LEADER_POLL_INTERVAL).await;
             if self.members.leader().is_some() {
                 known = Instant::now();
             }
@@ -319,7 +319,7 @@ impl Loads {
 fn read_chunks(file: &dyn File, load_id: u64, bytes: Range<u64>, count: usize) -> io::Result<Vec<LoadChunk>> {
     let (mut offset, mut chunks) = (bytes.start, Vec::new());
     while offset < bytes.end && chunks.len() < count {
-        let mut data = vec![0; CHUNK.min((bytes.end - offset) as usize)];
+        let mut data = vec![0; CHUNK_SIZE.min((bytes.end - offset) as usize)];
         if file.read_at(&mut data, offset)? < data.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

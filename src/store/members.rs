@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::role::Leadership;
 use rqlite_base::metrics::Metrics;
@@ -30,7 +30,7 @@ use rqlite_raft::types::{Node, NodeId};
 use rqlite_raft::{Raft, consensus};
 
 /// Interval at which a wait checks its condition.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why the membership wasn't changed, or leadership not handed over. Where rqlite has the same error, the text is
 /// rqlite's to the byte.
@@ -154,7 +154,7 @@ impl Members {
     /// that it doesn't lead, or empty: this node may still take it for the leader.
     pub async fn wait_for_other_leader(&self, address: &str, refused: &str) -> String {
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let leader = self.leader().map(|leader| leader.node.raft_addr);
             if let Some(other) = leader.filter(|leader| leader != address && leader != refused) {
                 return other;
@@ -192,11 +192,11 @@ impl Members {
         self.list().iter().any(|member| member.is_voter && member.id == id.as_str())
     }
 
-    /// Returns the URL of a member's API, as the member last told it. If it has told nothing yet, the address is the
+    /// Returns the URL of a member's API, as the member last announced it. If it has announced nothing yet, the address is the
     /// one with which it joined, and the scheme is the one of this node.
     pub fn api_url(&self, member: &Member) -> String {
-        let told = self.client.peers().get(&member.id).map(|hello| (hello.https, hello.http_addr));
-        let (https, address) = told.unwrap_or_else(|| (self.options.https, member.node.http_addr.clone()));
+        let announced = self.client.peers().get(&member.id).map(|hello| (hello.https, hello.http_addr));
+        let (https, address) = announced.unwrap_or_else(|| (self.options.https, member.node.http_addr.clone()));
         format!("{}://{address}", if https { "https" } else { "http" })
     }
 
@@ -234,6 +234,15 @@ impl Members {
     pub(crate) fn hello(&self, id: &str) -> Option<Hello> {
         self.client.peers().get(id)
     }
+}
+
+/// Pauses before a condition is checked again. Fails if `deadline` has passed.
+async fn pause_before(deadline: Instant) -> Result<(), Error> {
+    if Instant::now() >= deadline {
+        return Err(Error::Timeout);
+    }
+    sleep(POLL_INTERVAL).await;
+    Ok(())
 }
 
 /// Completes `work` even if the caller stops waiting, because a membership change must not be left half done.

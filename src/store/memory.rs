@@ -1,57 +1,57 @@
 //! Decides how much memory a writing statement may need, and what is left for reads.
 //!
-//! Each voter tells how much it has for a statement, and each log entry carries the smallest amount, so that all nodes end a
+//! Each voter announces how much it has for a statement, and each log entry carries the smallest amount, so that all nodes end a
 //! statement at the same point. If a node ran out of memory instead, it would end, and again at each start. The cluster remembers
 //! the smallest amount, because the voter that has it may be away.
 
 use rqlite_storage::db::read_memory::Limits;
 
 /// The most that a statement may hold in large values. Older versions know no other limit.
-const MOST: u64 = 512 << 20;
+const STATEMENT_BYTES_MAX: u64 = 512 << 20;
 
-/// The least, however little memory there is.
-const LEAST: u64 = 16 << 20;
+/// The least that a statement may hold, however little memory there is.
+const STATEMENT_BYTES_MIN: u64 = 16 << 20;
 
-/// The least for all reads together.
-const LEAST_FOR_READS: u64 = 64 << 20;
+/// The least that all reads together may hold.
+const READ_BYTES_MIN: u64 = 64 << 20;
 
-/// What there has to be for each read at the same time. Half of it is for the page cache of its connection, which stays full when the
+/// Memory for each concurrent read. Half of it is for the page cache of its connection, which stays full when the
 /// read has ended.
-const READER: u64 = 4 << 20;
+const READER_BYTES: u64 = 4 << 20;
 
 /// What a node needs for itself, whatever a statement does.
-const NODE: u64 = 150 << 20;
+const NODE_BYTES: u64 = 150 << 20;
 
-/// The first level of format that has this limit.
-pub(crate) const LEVEL: u32 = 2;
+/// The first format version that has this limit.
+pub(crate) const FORMAT_VERSION_MIN: u32 = 2;
 
 /// Returns how many bytes a statement may hold in large values on a node with this much `memory`. What SQLite and the server make
 /// of these values takes as much again, and the node needs the rest for reads and for itself.
-pub(crate) fn own(memory: u64) -> u64 {
+pub(crate) fn for_statement(memory: u64) -> u64 {
     // Whole megabytes, because the error names the limit.
-    ((memory.saturating_sub(NODE) / 5 * 2) >> 20 << 20).clamp(LEAST, MOST)
+    ((memory.saturating_sub(NODE_BYTES) / 5 * 2) >> 20 << 20).clamp(STATEMENT_BYTES_MIN, STATEMENT_BYTES_MAX)
 }
 
 /// Returns how much reads may hold on a node with this much `memory`. Together they get what a writing statement leaves, but at
 /// least half, because large writes are rare. A read that is alone gets everything, so that it never fails without need.
 pub fn for_reads(memory: u64) -> Limits {
-    let left = memory.saturating_sub(NODE);
-    let [together, alone] = [left.saturating_sub(2 * own(memory)).max(left / 2), left]
-        .map(|bytes| (bytes >> 20 << 20).max(LEAST_FOR_READS));
+    let left = memory.saturating_sub(NODE_BYTES);
+    let [together, alone] = [left.saturating_sub(2 * for_statement(memory)).max(left / 2), left]
+        .map(|bytes| (bytes >> 20 << 20).max(READ_BYTES_MIN));
     Limits { together, alone }
 }
 
 /// Returns the smallest amount among the `voters`. `None` stands for one that hasn't said what it has. That one may be the
 /// smallest, so what the cluster has `agreed` on doesn't rise then. 0: it has agreed on nothing yet.
 pub(crate) fn smallest(agreed: u64, voters: &[Option<u64>]) -> u64 {
-    let known = voters.iter().flatten().copied().min().unwrap_or(MOST);
+    let known = voters.iter().flatten().copied().min().unwrap_or(STATEMENT_BYTES_MAX);
     let is_complete = voters.iter().all(Option::is_some);
     if agreed == 0 || is_complete { known } else { known.min(agreed) }
 }
 
 /// Returns how many reads may run at the same time.
 pub fn readers(limits: Limits) -> usize {
-    usize::try_from(limits.together / READER).unwrap_or(usize::MAX)
+    usize::try_from(limits.together / READER_BYTES).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -60,7 +60,10 @@ mod tests {
 
     #[test]
     fn a_statement_may_hold_two_fifths_of_what_the_node_does_not_need() {
-        assert_eq!([64 << 20, 600_000 << 10, 1 << 30, 16 << 30].map(|memory| own(memory) >> 20), [16, 174, 349, 512]);
+        assert_eq!(
+            [64 << 20, 600_000 << 10, 1 << 30, 16 << 30].map(|memory| for_statement(memory) >> 20),
+            [16, 174, 349, 512]
+        );
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl Store {
             }
 
             let readers = Readers::new(world, &paths, machine.current().clone(), options.readers);
-            let (observed, last, leases) = (machine.observed().clone(), log.last(), machine.leases().clone());
+            let (observed, last, pins) = (machine.observed().clone(), log.last(), machine.leases().clone());
             let outcomes = machine.outcomes().clone();
             let start = Start {
                 world,
@@ -62,7 +62,7 @@ impl Store {
             // A sole voter commits an entry as soon as the entry is in its log. So clients may have seen more than the
             // saved commit index covers, and the whole log must be applied again.
             let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
-            let opened = Opened { raft, client, readers, leases, observed, outcomes, fatal, ready_at };
+            let opened = Opened { raft, client, readers, pins, observed, outcomes, fatal, ready_at };
             Ok(Self { parts: Arc::new(Parts::new(world, options, opened)), author: None })
         })
     }
@@ -121,7 +121,7 @@ fn client(world: &World, options: &Options, machine: &Machine) -> peer::Client {
         level: world.chaos.level(level::LEVEL),
         foreign_keys: Some(options.foreign_keys),
         lease_ms: Some(options.timing.leader_lease_timeout.as_millis() as u64),
-        statement_bytes: Some(memory::own(options.memory)),
+        statement_bytes: Some(memory::for_statement(options.memory)),
         run: draw_id(world),
         ..Hello::default()
     };

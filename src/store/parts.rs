@@ -45,7 +45,7 @@ pub(crate) struct Opened {
     pub raft: Raft,
     pub client: rqlite_peer::Client,
     pub readers: Readers,
-    pub leases: Leases,
+    pub pins: Leases,
     pub observed: Arc<Mutex<Observed>>,
     pub outcomes: Arc<Mutex<Outcomes>>,
     pub fatal: Fatal,
@@ -96,7 +96,7 @@ macro_rules! part {
 
 impl Parts {
     pub(crate) fn new(world: &World, options: Options, opened: Opened) -> Self {
-        let Opened { raft, client, readers, leases, observed, outcomes, fatal, ready_at } = opened;
+        let Opened { raft, client, readers, pins, observed, outcomes, fatal, ready_at } = opened;
         let paths = Paths::new(&options.data_dir);
         let options = Arc::new(options);
         let metrics = options.metrics.clone();
@@ -131,7 +131,7 @@ impl Parts {
             paths,
             machine,
             readers,
-            leases,
+            pins,
             fatal,
             free_space,
             temporaries,

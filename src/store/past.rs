@@ -1,4 +1,4 @@
-//! The database as it was: which state a time means, and copies of such states that are read apart from the database.
+//! Time-travel queries: read-only copies of the database at a recovery point, each with readers of its own.
 
 mod open;
 mod recent;
@@ -34,7 +34,7 @@ use rqlite_storage::db::temporary::TemporaryDirectory;
 const READERS: usize = 4;
 const MEMORY_PART: u64 = 8;
 
-/// Takes the place of a line in the moment of a copy that comes from a file.
+/// Stands for the timeline of a copy that comes from a file.
 pub const FILE: &str = "file";
 
 /// A copy of the database as it was. Its files are removed when it is dropped.
@@ -46,10 +46,10 @@ pub struct PastDatabase {
     _directory: TemporaryDirectory,
 }
 
-/// Which state a copy has.
+/// The recovery point of a copy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Moment {
-    /// The line of the history that it comes from, or [`FILE`].
+    /// The timeline that it comes from, or [`FILE`].
     pub line: String,
     /// The last entry that it contains, and when that was proposed, as time since 1970. A file has a random number instead, and
     /// may have no time.
@@ -58,7 +58,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Returns the moment as the parameter `at` takes it.
+    /// Returns the recovery point as the parameter `at` takes it.
     pub fn name(&self) -> String {
         format!("{}/{}", self.line, self.index)
     }

@@ -21,10 +21,10 @@ use rqlite_storage::command::{Author, Command, Kind, Limits};
 use rqlite_storage::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
 
 /// How long a write waits until this leader is prepared.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For a request larger than this many bytes, the free space is checked separately.
-const LARGE: usize = 1 << 20;
+const LARGE_REQUEST_BYTES: usize = 1 << 20;
 
 /// How often a write checks whether the log accepts it.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -67,12 +67,12 @@ impl Proposer {
         // The command may be large, and the payload holds the same data.
         drop(command);
         // On a busy machine, the leader can lose its quorum for a moment. Nobody else is elected before the heartbeat timeout.
-        let patience = self.options.timing.heartbeat_timeout;
+        let grace_period = self.options.timing.heartbeat_timeout;
         let proposing = match term {
             None => Either::Left(self.raft.propose(payload)),
             Some(term) => Either::Right(self.raft.propose_in(term, payload)),
         };
-        match self.leadership.while_leader_is_known(patience, proposing).await {
+        match self.leadership.while_leader_is_known(grace_period, proposing).await {
             Ok(proposed) => Ok(proposed?),
             Err(_) => {
                 // The entry is in the log and may still be committed. So the error must not be "leader not found":
@@ -101,7 +101,7 @@ impl Proposer {
             if self.is_able() && (captures || !self.options.delivers_changes) {
                 return true;
             }
-            if began.elapsed() > PATIENCE || !self.leadership.is_leader() {
+            if began.elapsed() > PREPARE_TIMEOUT || !self.leadership.is_leader() {
                 return false;
             }
             sleep(Duration::from_millis(1)).await;
@@ -122,21 +122,21 @@ impl Proposer {
             return Ok(());
         }
         self.world.chaos.reached("writes: waited for the log");
-        let place = async {
+        let accepted = async {
             while !self.raft.log.accepts_writes() {
                 sleep(LOG_POLL_INTERVAL).await;
             }
         };
         let longest = Some(self.options.timing.apply_timeout).filter(|longest| !longest.is_zero());
-        timeout(longest.unwrap_or(Duration::MAX), place).await.map_err(|_| Error::EnqueueTimeout)
+        timeout(longest.unwrap_or(Duration::MAX), accepted).await.map_err(|_| Error::EnqueueTimeout)
     }
 
     /// Returns the limits of an entry whose statements have `size` bytes.
     pub(crate) fn limits(&self, size: usize, db_timeout: Option<Duration>) -> Result<Limits, Error> {
         let request_steps = db_timeout.map_or(0, |timeout| (timeout.as_millis() as u64).max(1) * STEPS_PER_MS);
         let Allowance { max_bytes, growth_bytes } = self.allowance()?;
-        if size > LARGE {
-            self.free_space.admit(size as u64).map_err(|_| Error::DiskLow)?;
+        if size > LARGE_REQUEST_BYTES {
+            self.free_space.ensure_free(size as u64).map_err(|_| Error::DiskLow)?;
         }
         let statement_bytes = self.statement_bytes();
         Ok(Limits { request_steps, statement_steps: STATEMENT_STEPS, max_bytes, growth_bytes, statement_bytes })
@@ -151,8 +151,8 @@ impl Proposer {
     /// Returns how much disk space an entry may take.
     pub(crate) fn allowance(&self) -> Result<Allowance, Error> {
         let voters = self.members.list().into_iter().filter(|member| member.is_voter);
-        let rooms = voters.filter_map(|voter| self.raft.network.reports.of(&voter.id)).map(|report| report.room);
-        self.free_space.allowance(rooms.filter(|room| *room > 0))
+        let others = voters.filter_map(|voter| self.raft.network.reports.of(&voter.id)).map(|report| report.room);
+        self.free_space.allowance(others.filter(|bytes| *bytes > 0))
     }
 
     /// Returns how much memory each statement of a new entry may hold; 0: the limit of older versions, which know no other.

@@ -45,7 +45,7 @@ impl Store {
     pub async fn query(&self, query: Query) -> Result<Reads, Error> {
         check_pragmas(&query.statements)?;
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
-        let grounds = self.parts.consistency.reach(query.level, query.linearizable_timeout).await?;
+        let grounds = self.parts.consistency.wait_until_readable(query.level, query.linearizable_timeout).await?;
         let metrics = self.parts.metrics.clone();
         let options = QueryOptions { transaction: query.transaction, deadline, metrics, ..QueryOptions::default() };
         let reading = self.parts.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
@@ -53,7 +53,7 @@ impl Store {
     }
 
     /// Checks that the rows read so far may be sent: the read lease may have expired since the read began.
-    pub fn confirm_lease(&self, grounds: Grounds) -> impl Future<Output = Result<(), Error>> {
-        self.parts.consistency.confirm_lease(grounds)
+    pub fn confirm_lease(&self, basis: Grounds) -> impl Future<Output = Result<(), Error>> {
+        self.parts.consistency.confirm_lease(basis)
     }
 }

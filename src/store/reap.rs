@@ -22,10 +22,10 @@ pub struct Options {
 }
 
 /// Interval between two checks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a removal may take.
-const REMOVAL: Duration = Duration::from_secs(5);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes dead nodes while this node leads. Returns at once if no limit is set.
 pub async fn watch(store: Store) {
@@ -36,14 +36,14 @@ pub async fn watch(store: Store) {
     }
     let mut leading = None;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         if !store.is_leader() {
             leading = None;
             store.wait_for_leadership().await;
             continue;
         }
         for (node, kind) in dead(raft, options, &mut leading) {
-            match store.members().remove(node.as_str(), REMOVAL).await {
+            match store.members().remove(node.as_str(), REMOVE_TIMEOUT).await {
                 Ok(()) => {
                     tracing::info!("successfully reaped {kind} node {node}: it was unreachable for too long");
                     metrics.store.nodes_reaped_ok.increment();
@@ -61,7 +61,7 @@ pub async fn watch(store: Store) {
 /// lead, and since when.
 fn dead(raft: &Raft, options: &Options, leading: &mut Option<(u64, Instant)>) -> Vec<(NodeId, &'static str)> {
     let state = raft.state();
-    // Answers are only known for the present term, which may have begun since the last look.
+    // Answers are only known for the present term, which may have begun since the last check.
     leading.take_if(|(term, _)| *term != state.term());
     let led = leading.get_or_insert((state.term(), Instant::now())).1.elapsed();
     let dead = state.followers().filter_map(|Follower { id, is_voter, answered, .. }| {

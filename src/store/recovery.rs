@@ -79,13 +79,13 @@ pub struct Peer {
 }
 
 /// How long a node that listens, but doesn't answer yet, may take to start.
-const START: Duration = Duration::from_secs(3);
+const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause between two questions to such a node.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Fails if the file exists although most voters of this node's cluster are running, or one that the file leaves out. The
-/// recovered node would form a second cluster beside them, and both would accept writes.
+/// recovered node would form a second cluster, and both would accept writes.
 pub(crate) async fn check_cluster_is_down(
     disk: &dyn Disk,
     raft: &Path,
@@ -152,10 +152,10 @@ async fn has_data(client: &peer::Client, id: &NodeId, address: &str) -> Option<(
         if !client.is_listening(address).await {
             return None;
         }
-        if began.elapsed() >= START {
+        if began.elapsed() >= START_TIMEOUT {
             return Some((id.to_string(), address.to_string()));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

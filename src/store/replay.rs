@@ -23,16 +23,16 @@ const BATCH_BYTES: usize = 4 << 20;
 /// What comes before the checksum of the extensions in a fingerprint.
 const EXTENSIONS: &str = " extensions ";
 
-/// The simulation's hooks. What a replay applies isn't what the node has, so the simulation looks at it in another way.
-struct Apart(Arc<dyn Chaos>);
+/// The simulation's hooks. What a replay applies isn't what the node has, so the simulation checks it in another way.
+struct ReplayChaos(Arc<dyn Chaos>);
 
-impl Chaos for Apart {
+impl Chaos for ReplayChaos {
     fn should_inject(&self, name: &'static str) -> bool {
         self.0.should_inject(name)
     }
 
-    fn applied(&self, look: &Look<'_>) {
-        self.0.restored(look);
+    fn applied(&self, state: &Look<'_>) {
+        self.0.restored(state);
     }
 
     fn reached(&self, what: &'static str) {
@@ -64,7 +64,7 @@ impl Replay {
         let lane = Lane::start(&*world.lanes, "replay", None);
         // Without an agreement on a certain SQLite, any may apply the entries.
         let applied = Applied { engine: String::new(), ..base.applied.clone() };
-        let world = World { chaos: Arc::new(Apart(world.chaos.clone())), ..world.clone() };
+        let world = World { chaos: Arc::new(ReplayChaos(world.chaos.clone())), ..world.clone() };
         let (of_lane, written_for) = (paths.clone(), base.engine.clone());
         let begun = lane.call(move |machine: &mut Option<Machine>| {
             let disk = &world.disk;
@@ -98,7 +98,7 @@ impl Replay {
             while done < entries.len() {
                 let responses = machine.apply_some(&entries[done..])?;
                 if responses.contains(&Response::PassedOver) {
-                    return Err(Fault("the history belongs to another SQLite from here on".into()));
+                    return Err(Fault("the log archive belongs to another SQLite from here on".into()));
                 }
                 done += responses.len();
                 if machine.make_room()? != Room::Enough {
@@ -126,9 +126,9 @@ impl Replay {
     }
 }
 
-/// Returns the checksum of the extensions that the fingerprint `engine` names; `None` if it names none.
-pub(crate) fn extensions(engine: &str) -> Option<&str> {
-    engine.split_once(EXTENSIONS).map(|(_, sum)| sum)
+/// Returns the checksum of the extensions that `fingerprint` names; `None` if it names none.
+pub(crate) fn extensions(fingerprint: &str) -> Option<&str> {
+    fingerprint.split_once(EXTENSIONS).map(|(_, sum)| sum)
 }
 
 /// Returns what the operator has to know if this program has another SQLite than the one that the entries after `base` belong
@@ -142,7 +142,7 @@ pub fn difference(world: &World, base: &Base) -> Result<Option<String>, Error> {
         return Err(Error::OtherExtensions { ours, theirs: base.engine.clone() });
     }
     Ok(Some(format!(
-        "this history was written by rqlited {} with another SQLite ({}); the SQLite of this rqlited ({ours}) applies it again, so \
+        "this log archive was written by rqlited {} with another SQLite ({}); the SQLite of this rqlited ({ours}) applies it again, so \
          computed numbers may differ in their last digits",
         base.version, base.engine
     )))

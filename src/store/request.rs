@@ -16,7 +16,7 @@ pub enum Requested {
     Logged(Executed, u64),
 }
 
-/// Statements, and whether all of them only read, judged by this node's schema.
+/// Statements, and whether all of them only read, according to this node's schema.
 pub struct Classified {
     pub statements: Statements,
     pub reads_only: bool,

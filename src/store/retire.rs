@@ -8,7 +8,7 @@ use super::Store;
 use super::parts::Parts;
 
 /// How long to wait for the last entries.
-const LAST_ENTRIES: Duration = Duration::from_secs(10);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits until this node is removed, then stops Raft.
 pub async fn watch(store: Store) {
@@ -29,9 +29,9 @@ pub async fn watch(store: Store) {
             return;
         }
     }
-    // Whoever removed this node through it gets the answer once the entry is applied.
+    // A client that asked this node to remove itself gets the answer once the entry is applied.
     let last = raft.state().local_committed().map(|last| last.index);
-    let _ = raft.wait_applied(last, LAST_ENTRIES).await;
+    let _ = raft.wait_applied(last, APPLY_TIMEOUT).await;
     tracing::warn!("this node was removed from its cluster, so its Raft stops, as -raft-remove-shutdown says");
     is_retired.store(true, Ordering::Relaxed);
     if let Err(error) = raft.shutdown().await {

@@ -174,10 +174,11 @@ impl Leadership {
     /// Returns the id of the leader; see [`crate::members::Members::leader`].
     pub(crate) fn leader_id<'a>(&self, state: &'a State<'_>) -> Option<&'a NodeId> {
         let leader = state.leader()?;
-        let is_there = match leader.as_str() == self.options.node_id {
-            true => self.leads(state),
+        let is_there = if leader.as_str() == self.options.node_id {
+            self.leads(state)
+        } else {
             // After this time the follower asks for votes itself.
-            false => self.last_contact().is_some_and(|age| age < self.options.timing.heartbeat_timeout),
+            self.last_contact().is_some_and(|age| age < self.options.timing.heartbeat_timeout)
         };
         is_there.then_some(leader)
     }
@@ -195,7 +196,7 @@ impl Leadership {
     /// Whether this node leads with a quorum. The only voter of a cluster also leads while its disk is full and its Raft has
     /// stopped: nobody else can have written anything.
     fn leads(&self, state: &State<'_>) -> bool {
-        let has_stopped = self.free_space.is_used_up() && state.is_voter(&self.options.node_id);
+        let has_stopped = self.free_space.is_full() && state.is_voter(&self.options.node_id);
         (state.role() == Role::Leader || has_stopped) && self.has_quorum(state)
     }
 
@@ -212,13 +213,13 @@ impl Leadership {
         self.raft.network.leases.shortest(state.voters(), self.options.timing.leader_lease_timeout)
     }
 
-    /// Waits for `work`, which needs a quorum, but gives up when this node has known of no leader for longer than `patience`. That
+    /// Waits for `work`, which needs a quorum, but gives up when this node has known of no leader for longer than `grace_period`. That
     /// includes this node itself once it has lost its quorum. After an error the outcome of `work` is unknown.
     ///
     /// Errors: [`Error::QuorumLost`].
     pub(crate) async fn while_leader_is_known<T>(
         &self,
-        patience: Duration,
+        grace_period: Duration,
         work: impl Future<Output = T>,
     ) -> Result<T, Error> {
         let (mut work, mut known) = (std::pin::pin!(work), Instant::now());
@@ -226,7 +227,7 @@ impl Leadership {
             match tokio::time::timeout(self.options.timing.leader_lease_timeout / 4, work.as_mut()).await {
                 Ok(done) => return Ok(done),
                 Err(_) if self.has_leader() => known = Instant::now(),
-                Err(_) if known.elapsed() > patience => return Err(Error::QuorumLost),
+                Err(_) if known.elapsed() > grace_period => return Err(Error::QuorumLost),
                 Err(_) => {}
             }
         }

@@ -1,9 +1,9 @@
-//! What the cluster agrees on because of what its members say about themselves: its level of format (`level`), whether it
+//! What the cluster agrees on because of what its members say about themselves: its format version, whether it
 //! enforces foreign keys (`-fk`), and how much memory a statement may need (`memory`). All of it is replicated state, so it
 //! never depends on which node leads, and changes when the nodes are restarted one by one.
 //!
 //! A node that differs says so. Of the other flags that change what clients see, `-raft-leader-lease-timeout` is compared too.
-//! `-extensions-path` is a part of the engine's fingerprint, and nodes that differ in `-skip-entry` refuse each other.
+//! `-extensions-path` is a part of the SQLite fingerprint, and nodes that differ in `-skip-entry` refuse each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use rqlite_raft::observed::Observed;
 use rqlite_storage::command::{Kind, Settings};
 
 /// How often a node compares itself with the others.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the value of `-fk` that most voters have. If no value has a majority, the cluster keeps the one that it has `agreed` on, and
 /// a new cluster takes `ours`. `None` among `others`: the voter hasn't said what it has.
@@ -38,9 +38,9 @@ fn decide(agreed: Option<bool>, ours: bool, others: &[Option<bool>]) -> bool {
 /// Never returns.
 pub async fn watch(store: Store) {
     let settings = &store.parts.settings;
-    let mut told = Vec::new();
+    let mut logged = Vec::new();
     loop {
-        sleep(LOOK).await;
+        sleep(CHECK_INTERVAL).await;
         if let Err(error) = settings.agree().await {
             tracing::debug!(%error, "the cluster's settings can't be changed yet");
         }
@@ -49,10 +49,10 @@ pub async fn watch(store: Store) {
             continue;
         }
         let differences = settings.differences();
-        for difference in differences.iter().filter(|difference| !told.contains(*difference)) {
+        for difference in differences.iter().filter(|difference| !logged.contains(*difference)) {
             tracing::warn!("{difference}");
         }
-        told = differences;
+        logged = differences;
     }
 }
 
@@ -68,16 +68,16 @@ pub(crate) struct ClusterSettings {
 
 impl ClusterSettings {
     /// Returns the settings that the leader should propose; what needn't change is absent. While the guard exists, no node
-    /// joins: it might not know the next level.
+    /// joins: it might not support the next format version.
     pub(crate) fn next_settings(&self) -> (Settings, Option<MutexGuard<'_, ()>>) {
         let no_joins = self.members.join_lock.try_lock().ok();
-        let level = no_joins.as_ref().and_then(|_| self.format_version.next_level());
+        let level = no_joins.as_ref().and_then(|_| self.format_version.next());
         let agreed = self.agreed_foreign_keys();
         let foreign_keys = self.decide_foreign_keys(agreed);
         let settings = Settings {
             level,
             foreign_keys_default: (foreign_keys != agreed.unwrap_or(false)).then_some(foreign_keys),
-            statement_bytes: self.next_statement_bytes(level.unwrap_or(self.format_version.level())),
+            statement_bytes: self.next_statement_bytes(level.unwrap_or(self.format_version.current())),
             ..Settings::default()
         };
         (settings, no_joins)
@@ -136,7 +136,7 @@ impl ClusterSettings {
         self.proposer.propose(Kind::Settings(settings)).await?;
         if let Some(level) = level {
             tracing::info!(
-                "all members know level {level} of format now: the cluster accepts no version of rqlited before {} any more",
+                "all members support format version {level} now: the cluster accepts no version of rqlited before {} any more",
                 level::release(level)
             );
         }
@@ -154,13 +154,13 @@ impl ClusterSettings {
         Ok(())
     }
 
-    /// Returns what a cluster of this `level` should agree on, if it hasn't yet.
+    /// Returns the memory limit for statements that a cluster with the format version `level` should agree on, if it hasn't yet.
     fn next_statement_bytes(&self, level: u32) -> Option<u64> {
         let voters = self.members.list().into_iter().filter(|member| member.is_voter);
         let bytes: Vec<_> = voters.map(|voter| self.members.introduction(&voter.id)?.statement_bytes).collect();
         let agreed = self.proposer.statement_bytes();
         let smallest = memory::smallest(agreed, &bytes);
-        (level >= memory::LEVEL && smallest != agreed).then_some(smallest)
+        (level >= memory::FORMAT_VERSION_MIN && smallest != agreed).then_some(smallest)
     }
 }
 

@@ -17,9 +17,9 @@ type Round<T> = WeakShared<BoxFuture<'static, T>>;
 
 /// Shares the answers of one kind of work; see the module documentation. Cloning is cheap.
 #[derive(Clone)]
-pub(crate) struct SharedAnswer<T: Clone>(Arc<State<T>>);
+pub(crate) struct SharedAnswer<T: Clone>(Arc<Rounds<T>>);
 
-struct State<T: Clone> {
+struct Rounds<T: Clone> {
     /// The round that has not begun yet. Only the callers that wait for it own it.
     next: Mutex<Option<Round<T>>>,
     running: tokio::sync::Mutex<()>,
@@ -27,7 +27,7 @@ struct State<T: Clone> {
 
 impl<T: Clone> Default for SharedAnswer<T> {
     fn default() -> Self {
-        Self(Arc::new(State { next: Mutex::default(), running: Default::default() }))
+        Self(Arc::new(Rounds { next: Mutex::default(), running: Default::default() }))
     }
 }
 
@@ -43,11 +43,11 @@ impl<T: Clone + Send + Sync + 'static> SharedAnswer<T> {
             match next.as_ref().and_then(WeakShared::upgrade) {
                 Some(round) => round,
                 None => {
-                    let (state, work) = (self.0.clone(), work());
+                    let (rounds, work) = (self.0.clone(), work());
                     let round = async move {
-                        let _running = state.running.lock().await;
+                        let _running = rounds.running.lock().await;
                         // Callers that come from now on wait for the next round.
-                        state.next.lock().take();
+                        rounds.next.lock().take();
                         work.await
                     };
                     let round = round.boxed().shared();

@@ -60,7 +60,7 @@ impl Parts {
             "nodes": members.iter().map(node).collect::<Vec<_>>(),
             "followers": self.members.lags().into_iter().map(follower).collect::<Map<_, _>>(),
             "cluster_id": observed.cluster_id,
-            "level": self.format_version.level(),
+            "level": self.format_version.current(),
             "differences": self.settings.differences(),
             "attestation": self.attester.attestation_status(),
             "dir": dir.display().to_string(),

@@ -18,14 +18,14 @@ use rqlite_storage::command::{Command, Kind};
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// With this much memory in bytes, a node can apply everything that a statement may do.
-const ENOUGH: u64 = 2 << 30;
+const MEMORY_ENOUGH: u64 = 2 << 30;
 
 /// Number of characters of an entry's SQL that are shown.
 const SQL_SHOWN: usize = 100;
 
-/// Logs the suspected entries, and waits if at least two processes have ended there. Meanwhile `obstacle` holds the
+/// Logs the suspected entries, and waits if at least two processes have ended there. Meanwhile `blocker` holds the
 /// reason.
-pub(crate) async fn report(log: &Log, suspect: Suspect, memory: u64, obstacle: &Obstacle) {
+pub(crate) async fn report(log: &Log, suspect: Suspect, memory: u64, blocker: &Obstacle) {
     let (first, last) = suspect.entries();
     let times = match suspect.ends {
         1 => "the previous process ended".to_string(),
@@ -44,13 +44,14 @@ pub(crate) async fn report(log: &Log, suspect: Suspect, memory: u64, obstacle: &
              the process. They are now applied one by one, so that the next start can name the entry"
         )
     };
-    let text = match memory < ENOUGH {
-        true => format!(
+    let text = if memory < MEMORY_ENOUGH {
+        format!(
             "{text}. Too little memory can be the reason, too: this node has {} MB, and an entry needs up to {} MB",
             memory >> 20,
-            ENOUGH >> 20
-        ),
-        false => text,
+            MEMORY_ENOUGH >> 20
+        )
+    } else {
+        text
     };
     let wait = wait(suspect.ends);
     if wait.is_zero() {
@@ -58,9 +59,9 @@ pub(crate) async fn report(log: &Log, suspect: Suspect, memory: u64, obstacle: &
         return;
     }
     tracing::error!("{text}; next attempt in {} s", wait.as_secs());
-    obstacle.set(Some(text));
+    blocker.set(Some(text));
     sleep(wait).await;
-    obstacle.set(None);
+    blocker.set(None);
 }
 
 /// Returns how long to wait after `ends` processes in a row have ended during the same entries.

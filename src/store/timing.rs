@@ -32,7 +32,7 @@ pub struct Timing {
 }
 
 /// Interval at which a wait checks its condition.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers about
 /// a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
@@ -66,7 +66,7 @@ pub async fn pace_elections(store: Store) {
             let longest = election + election.mul_f64(store.random() as f64 / u64::MAX as f64 / 4.0);
             let has_leader = || leadership.last_contact().is_some_and(|age| age < began.elapsed());
             while began.elapsed() < longest && !has_leader() {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         raft.without_elections(candidacy).await;

@@ -29,10 +29,10 @@ use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::session::{Answer, Description, Lost, Session, Start};
 
 /// How long a new transaction may wait until this node may answer.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The first format in which the order of a step's rows counts.
-const ORDER_LEVEL: u32 = 4;
+/// The first format version in which the order of a step's rows counts.
+const ROW_ORDER_FORMAT_VERSION: u32 = 4;
 
 /// A running transaction. Dropping it ends it.
 pub struct Transaction {
@@ -43,16 +43,16 @@ pub struct Transaction {
     term: u64,
 }
 
-/// Names a transaction. Its client may send a COMMIT again that another leader has carried out.
+/// Identifies a transaction. Its client may send a COMMIT again that another leader has carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name {
-    /// Tells its log entry from others.
+    /// Identifies its log entry.
     mark: u64,
     /// The entry can't have a lower index.
     from: u64,
 }
 
-/// What has become of a transaction.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Committed,
@@ -96,10 +96,10 @@ impl Transactions {
     ///
     /// Errors: [`Error::TransactionsNotReady`]; those of [`Store::query`].
     pub async fn begin(self: &Arc<Self>) -> Result<Transaction, Error> {
-        if !self.format_version.has_level(LEVEL).await? {
+        if !self.format_version.is_at_least(LEVEL).await? {
             return Err(Error::TransactionsNotReady);
         }
-        let grounds = self.consistency.reach(Level::Weak, TIMEOUT).await?;
+        let basis = self.consistency.wait_until_readable(Level::Weak, READ_TIMEOUT).await?;
         let term = self.leadership.term();
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
@@ -110,7 +110,7 @@ impl Transactions {
             ..Limits::default()
         };
         let session = self.readers.begin(Start { time_ms, seed, limits }, || self.last_change()).await?;
-        self.consistency.confirm_lease(grounds).await?;
+        self.consistency.confirm_lease(basis).await?;
         Ok(Transaction { transactions: self.clone(), session, mark: mark(&seed), term })
     }
 
@@ -118,7 +118,7 @@ impl Transactions {
     pub async fn fate(&self, name: Name) -> Result<Fate, Error> {
         // After this, everything that was proposed before is applied here, or never will be. A linearizable read wouldn't wait for an
         // entry of this very leader whose client was told that its outcome is unknown.
-        self.consistency.reach(Level::Strong, TIMEOUT).await?;
+        self.consistency.wait_until_readable(Level::Strong, READ_TIMEOUT).await?;
         let mut end = self.log.applied_end().next;
         while end > name.from {
             let entries = self.log.entries_before(end).await?;
@@ -135,7 +135,7 @@ impl Transactions {
             }
         }
         // On a full disk no barrier was written, and the next start may apply more of the log.
-        Ok(if self.free_space.is_used_up() { Fate::Unknown } else { Fate::Undone })
+        Ok(if self.free_space.is_full() { Fate::Unknown } else { Fate::Undone })
     }
 
     /// Returns the index of the last entry that has changed the database, as far as its changes can be read.
@@ -145,10 +145,10 @@ impl Transactions {
 
     /// Writes a transaction that began in `term` to the log, and returns its index.
     async fn commit(&self, author: &Author, mut transaction: command::Transaction, term: u64) -> Result<u64, Error> {
-        if self.free_space.is_used_up() {
+        if self.free_space.is_full() {
             return Err(Error::DiskLow);
         }
-        if self.format_version.level() < ORDER_LEVEL {
+        if self.format_version.current() < ROW_ORDER_FORMAT_VERSION {
             // An older node would take the longer digests for a conflict, and differ from the others.
             transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));
         }

@@ -30,7 +30,7 @@ use rqlite_storage::db::load_text::{self, Context};
 use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Size of a chunk in the log, in bytes.
-pub(crate) const CHUNK: usize = 512 << 10;
+pub(crate) const CHUNK_SIZE: usize = 512 << 10;
 
 /// The free space is checked each time that this many bytes were received.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
@@ -41,7 +41,7 @@ const WRITTEN_BYTES: u64 = 4 << 20;
 /// Number of bytes that a boot needs to recognize its file, as in rqlite.
 pub(crate) const HEADER: usize = 32;
 
-/// What a body is, judged by its first bytes.
+/// What a body is, according to its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BodyKind {
     Database,
@@ -64,7 +64,7 @@ pub(crate) struct Received {
 }
 
 /// A body that is being written to `tmp/`.
-struct Receiver {
+struct UploadWriter {
     file: Box<dyn File>,
     length: u64,
     crc32c: u32,
@@ -94,14 +94,14 @@ impl Uploads {
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
         // The data is written twice: to this file, and in chunks to the log.
-        self.free_space.admit(announced.unwrap_or(0).saturating_mul(2))?;
-        let mut looked_at = 0;
+        self.free_space.ensure_free(announced.unwrap_or(0).saturating_mul(2))?;
+        let mut checked_at = 0;
         let disk = self.world.disk.clone();
-        let lane = Lane::background(&*self.world.lanes, "receive", None::<Receiver>);
+        let lane = Lane::background(&*self.world.lanes, "receive", None::<UploadWriter>);
         let opened = lane
             .call(move |receiver| {
                 let file = disk.open(&path, Open::CreateNew)?;
-                *receiver = Some(Receiver { file, length: 0, crc32c: 0, sha256: Sha256::new() });
+                *receiver = Some(UploadWriter { file, length: 0, crc32c: 0, sha256: Sha256::new() });
                 Ok::<_, io::Error>(())
             })
             .await;
@@ -113,9 +113,9 @@ impl Uploads {
         while let Some(bytes) = body.next().await {
             let bytes = bytes.map_err(|_| Error::ClientGone)?;
             length += bytes.len() as u64;
-            if length - looked_at >= SPACE_CHECK_BYTES {
-                self.free_space.admit(length)?;
-                looked_at = length;
+            if length - checked_at >= SPACE_CHECK_BYTES {
+                self.free_space.ensure_free(length)?;
+                checked_at = length;
             }
             if head.len() < HEADER {
                 head.extend_from_slice(&bytes[..bytes.len().min(HEADER)]);
@@ -175,7 +175,7 @@ impl Uploads {
     }
 }
 
-impl Receiver {
+impl UploadWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(bytes, self.length)?;
         let (written, length) = (self.length / WRITTEN_BYTES, self.length + bytes.len() as u64);
@@ -190,7 +190,7 @@ impl Receiver {
     }
 
     fn finish(self, content: LoadContent) -> Received {
-        let Receiver { length, crc32c, sha256, .. } = self;
+        let UploadWriter { length, crc32c, sha256, .. } = self;
         Received { length, crc32c, sha256: format!("{:x}", sha256.finalize()), content, ..Received::default() }
     }
 }
@@ -199,7 +199,7 @@ impl Receiver {
 pub(crate) fn measure(disk: &dyn Disk, path: &Path) -> io::Result<Received> {
     let file = disk.open(path, Open::Read)?;
     let (length, mut crc32c, mut sha256, mut offset) = (file.len()?, 0, Sha256::new(), 0);
-    let mut piece = vec![0; CHUNK];
+    let mut piece = vec![0; CHUNK_SIZE];
     while offset < length {
         let count = file.read_at(&mut piece, offset)?;
         if count == 0 {

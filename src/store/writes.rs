@@ -1,4 +1,4 @@
-//! What was written, for people who want to see it: the node's log from its end to its beginning.
+//! Reads the node's log backwards, for the list of writes, time-travel queries and the outcomes of transactions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub const PIECE: usize = 1 << 20;
 #[derive(Clone, Debug, Default)]
 pub struct End {
     pub cluster_id: String,
-    /// The line of the archive that goes on with the database; empty if there is none.
+    /// The timeline that the database continues; empty if there is none.
     pub line: String,
     /// The index after the last entry with a command, and when that was proposed, as time since 1970.
     pub next: u64,
@@ -45,7 +45,7 @@ impl AppliedLog {
     }
 
     /// Returns the last entries before the one at `end` as the archive has them, in the order of the log, up to [`PIECE`] bytes.
-    /// None means that the log begins there. The caller makes sure that they are applied.
+    /// An empty list means that the log begins there. The caller makes sure that they are applied.
     pub async fn entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
         let mut entries = self.raft.log.before(end, PIECE).await.map_err(Error::io("reading the log"))?;
         let skipped = self.members.identity().hello().skipped;

@@ -23,7 +23,7 @@ use rqlite_base::world::lanes::Lanes;
 use rqlite_storage::db::backup::Piece;
 
 /// zlib-rs's level 1 uses only fixed Huffman codes, so its output is much larger than that of `gzip -1`.
-const LEVEL: Compression = Compression::new(2);
+const COMPRESSION: Compression = Compression::new(2);
 
 /// Maximum size of a block in bytes. A piece is usually one block; only a dump with a large row has larger pieces.
 const BLOCK_MAX: usize = 512 << 10;
@@ -81,7 +81,7 @@ impl Gzip {
 
     /// Whether a lane has room for another piece.
     pub(crate) fn wants_input(&self) -> bool {
-        !self.has_all_input && self.has_room()
+        !self.has_all_input && self.has_capacity()
     }
 
     /// Begins to compress `piece`.
@@ -106,13 +106,13 @@ impl Gzip {
         Ok(Piece { bytes, is_last })
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.in_flight.len() < self.lanes_max * BLOCKS_PER_LANE
     }
 
     /// Hands the input to the lanes, until it is used up or they have no more room.
     fn begin_blocks(&mut self) {
-        while self.has_room()
+        while self.has_capacity()
             && let Some((mut rest, ends_input)) = self.input.take()
         {
             let block = rest.split_to(rest.len().min(BLOCK_MAX));
@@ -133,7 +133,7 @@ impl Gzip {
 /// Appends the compressed `block` to `output`. `window` is the input right before it.
 fn compress(window: &[u8], block: &[u8], flush: FlushCompress, mut output: Vec<u8>) -> io::Result<Block> {
     // A compressor that is used again could remember something of its last block, which depends on the number of lanes.
-    let mut deflate = Compress::new(LEVEL, false);
+    let mut deflate = Compress::new(COMPRESSION, false);
     if !window.is_empty() {
         deflate.set_dictionary(window)?;
     }

@@ -19,16 +19,16 @@ const KEPT_BYTES_MAX: u64 = 64 << 20;
 // The size of the log counts whole segments. So with less than two, the log would always be too long.
 const _: () = assert!(KEPT_BYTES_MAX >= 2 * GROWTH * SEGMENT_BYTES);
 
-/// Maximum size of the log that is kept until the archive has it, beside the size of the database: a load that has just
+/// Maximum size of the log that is kept until the archive has it, in addition to the size of the database: a load that has just
 /// ended is in both.
 const UNARCHIVED_BYTES_MAX: u64 = 1 << 30;
 
 /// A follower that has not answered for this long counts as away.
-const AWAY: Duration = Duration::from_secs(30);
+const AWAY_AFTER: Duration = Duration::from_secs(30);
 
 /// The size of the log, and the nodes that still need it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Need {
+pub(crate) struct Retention {
     /// Index of the last checkpoint.
     pub checkpoint: u64,
     /// Number of entries before the checkpoint that are kept even if no follower needs them. Ignored if the log is
@@ -43,13 +43,13 @@ pub(crate) struct Need {
     /// Index of the oldest snapshot that is being sent.
     pub outgoing: Option<u64>,
     /// Index of the last entry that the archive has. A leader needs this entry to find out whether the archive is about
-    /// the same history. `None`: there is no archive.
+    /// the same log. `None`: there is no archive.
     pub archived: Option<u64>,
     /// Free disk space in bytes.
     pub free: u64,
 }
 
-impl Need {
+impl Retention {
     /// Returns the index up to which the log may be purged; 0 if nothing may be purged.
     pub(crate) fn purge(&self) -> u64 {
         match self.archived {
@@ -71,9 +71,7 @@ impl Need {
         }
         self.followers.iter().copied().chain(self.outgoing).fold(upto, u64::min)
     }
-}
 
-impl Need {
     /// Whether purging the log up to `index` removes entries that a follower doesn't have yet.
     pub(crate) fn is_past_a_follower(&self, index: u64) -> bool {
         self.followers.iter().chain(&self.away).any(|matched| *matched < index)
@@ -84,15 +82,15 @@ impl Checkpointer {
     /// Whether the log that is kept for the archive has to be purged, although nothing new was written. On a full disk, nothing
     /// can be written before that.
     pub(super) fn keeps_too_much(&self) -> bool {
-        let need = self.need(0, 0);
-        need.archived.is_some() && need.log_bytes > KEPT_BYTES_MAX && need.is_too_long()
+        let retention = self.retention(0, 0);
+        retention.archived.is_some() && retention.log_bytes > KEPT_BYTES_MAX && retention.is_too_long()
     }
 
     /// Finds out who needs the log before the checkpoint at index `checkpoint`. `window` entries of it are kept.
-    pub(super) fn need(&self, checkpoint: u64, window: u64) -> Need {
+    pub(super) fn retention(&self, checkpoint: u64, window: u64) -> Retention {
         let (mut followers, mut away) = (Vec::new(), Vec::new());
         for Follower { answered, matched, .. } in self.raft.state().followers() {
-            let is_away = answered.is_none_or(|ago| ago > AWAY);
+            let is_away = answered.is_none_or(|ago| ago > AWAY_AFTER);
             let nodes = if is_away { &mut away } else { &mut followers };
             nodes.push(matched.unwrap_or(0));
         }
@@ -100,7 +98,7 @@ impl Checkpointer {
             let observed = self.observed.lock();
             (!observed.line.is_empty()).then_some(observed.archived)
         };
-        Need {
+        Retention {
             checkpoint,
             window,
             log_bytes: self.raft.log.stats().bytes,
@@ -123,32 +121,32 @@ mod tests {
 
     #[test]
     fn the_log_is_kept_for_those_who_need_it() {
-        let need = Need { checkpoint: 100, window: 20, ..Need::default() };
-        check(need.clone(), 80);
-        check(Need { window: 200, ..need.clone() }, 0);
-        check(Need { window: 0, ..need.clone() }, 100);
+        let retention = Retention { checkpoint: 100, window: 20, ..Retention::default() };
+        check(retention.clone(), 80);
+        check(Retention { window: 200, ..retention.clone() }, 0);
+        check(Retention { window: 0, ..retention.clone() }, 100);
         // The log is too long for the window.
-        check(Need { log_bytes: 65 * MIB, ..need.clone() }, 100);
-        check(Need { followers: vec![95, 60], ..need.clone() }, 60);
-        check(Need { followers: vec![95, 85], ..need.clone() }, 80);
-        check(Need { outgoing: Some(50), ..need.clone() }, 50);
-        check(Need { outgoing: Some(50), followers: vec![0], ..need.clone() }, 0);
+        check(Retention { log_bytes: 65 * MIB, ..retention.clone() }, 100);
+        check(Retention { followers: vec![95, 60], ..retention.clone() }, 60);
+        check(Retention { followers: vec![95, 85], ..retention.clone() }, 80);
+        check(Retention { outgoing: Some(50), ..retention.clone() }, 50);
+        check(Retention { outgoing: Some(50), followers: vec![0], ..retention.clone() }, 0);
         // The log is too long to be kept for others.
-        check(Need { outgoing: Some(50), log_bytes: 65 * MIB, ..need.clone() }, 100);
+        check(Retention { outgoing: Some(50), log_bytes: 65 * MIB, ..retention.clone() }, 100);
         // Sending a large database takes longer than sending this log.
-        check(Need { outgoing: Some(50), log_bytes: 65 * MIB, database_bytes: 70 * MIB, ..need.clone() }, 50);
+        check(Retention { outgoing: Some(50), log_bytes: 65 * MIB, database_bytes: 70 * MIB, ..retention.clone() }, 50);
         // The archive needs its last entry, unless the log becomes too long or the disk too full.
-        let archive = Need { archived: Some(40), free: 2000 * MIB, ..need };
-        check(Need { log_bytes: 1024 * MIB, ..archive.clone() }, 39);
-        check(Need { log_bytes: 1025 * MIB, ..archive.clone() }, 100);
-        check(Need { log_bytes: 1025 * MIB, database_bytes: 1100 * MIB, ..archive.clone() }, 39);
-        check(Need { log_bytes: 1150 * MIB, database_bytes: 1100 * MIB, ..archive.clone() }, 39);
-        check(Need { log_bytes: 500 * MIB, free: 400 * MIB, ..archive.clone() }, 100);
-        check(Need { archived: Some(90), ..archive }, 80);
+        let archive = Retention { archived: Some(40), free: 2000 * MIB, ..retention };
+        check(Retention { log_bytes: 1024 * MIB, ..archive.clone() }, 39);
+        check(Retention { log_bytes: 1025 * MIB, ..archive.clone() }, 100);
+        check(Retention { log_bytes: 1025 * MIB, database_bytes: 1100 * MIB, ..archive.clone() }, 39);
+        check(Retention { log_bytes: 1150 * MIB, database_bytes: 1100 * MIB, ..archive.clone() }, 39);
+        check(Retention { log_bytes: 500 * MIB, free: 400 * MIB, ..archive.clone() }, 100);
+        check(Retention { archived: Some(90), ..archive }, 80);
 
         #[track_caller]
-        fn check(need: Need, want: u64) {
-            assert_eq!(need.purge(), want, "{need:?}");
+        fn check(retention: Retention, want: u64) {
+            assert_eq!(retention.purge(), want, "{retention:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A VACUUM in parts (`db/vacuum`). Each part is an entry of the log, and other writes get their turn in between. The client gets its
+//! A VACUUM in parts (`db/vacuum`). Each part is an entry of the log, and other writes run in between. The client gets its
 //! answer after the last one.
 //!
 //! Only a request that contains nothing else runs like this. In a small database, a VACUUM takes less time as a whole.
@@ -20,20 +20,20 @@ use rqlite_storage::command::{Author, Execute, Kind, Limits, Vacuum};
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::value::StatementResult;
 
-/// From this level on, the log may contain parts of a VACUUM.
-const LEVEL: u32 = 3;
+/// From this format version on, the log may contain parts of a VACUUM.
+const FORMAT_VERSION_MIN: u32 = 3;
 
 /// Size of a part in bytes. Writers wait while its pages are read and a part of them is written.
-const PART: u32 = 1 << 20;
+const PART_BYTES: u32 = 1 << 20;
 
 /// Databases of fewer bytes are vacuumed as a whole.
-const SMALL: u64 = 4 << 20;
+const DATABASE_BYTES_MIN: u64 = 4 << 20;
 
-/// Most times that the whole database is gone through. If nobody writes, two are enough.
-const ROUNDS: u32 = 4;
+/// Maximum number of passes over the whole database. If nobody writes, two are enough.
+const ROUNDS_MAX: u32 = 4;
 
-/// After the second time, it is enough if one of so many pages is free.
-const FEW: u32 = 100;
+/// From the second pass on, the database is compact enough if less than one page in this many is free.
+const PAGES_PER_FREE_PAGE: u32 = 100;
 
 /// Whether the request is a VACUUM, and nothing else.
 pub(super) fn is_vacuum(request: &Execute) -> bool {
@@ -45,8 +45,9 @@ pub(super) fn is_vacuum(request: &Execute) -> bool {
 impl Executor {
     /// Whether a VACUUM is divided into parts now.
     pub(crate) fn vacuums_in_parts(&self) -> bool {
-        let is_large = self.free_space.used().is_ok_and(|bytes| bytes >= SMALL);
-        self.format_version.level() >= LEVEL && (is_large || self.world.chaos.should_inject("VACUUM in parts"))
+        let is_large = self.free_space.used().is_ok_and(|bytes| bytes >= DATABASE_BYTES_MIN);
+        self.format_version.current() >= FORMAT_VERSION_MIN
+            && (is_large || self.world.chaos.should_inject("VACUUM in parts"))
     }
 
     /// Runs a VACUUM to its end, even if the client disconnects. `None`: only SQLite itself can vacuum this database.
@@ -68,15 +69,15 @@ impl Executor {
 
     async fn vacuum_to_the_end(&self, author: Option<&Author>) -> Result<Option<(Executed, u64)>, Error> {
         let (began, mut last) = (Instant::now(), 0);
-        let bytes = if self.world.chaos.should_inject("VACUUM in tiny parts") { 1 } else { PART };
-        for round in 0..ROUNDS {
+        let bytes = if self.world.chaos.should_inject("VACUUM in tiny parts") { 1 } else { PART_BYTES };
+        for round in 0..ROUNDS_MAX {
             let (mut from, packs) = (None, round == 0);
             loop {
                 let began_part = Instant::now();
                 // What a part writes must not come from the reserve. It may have to put the whole list of free pages in order, which
                 // takes less than a hundredth of the database.
-                let room = self.proposer.allowance()?.growth_bytes;
-                if room > 0 && room < self.free_space.used().unwrap_or(0) / 100 {
+                let growth_bytes = self.proposer.allowance()?.growth_bytes;
+                if growth_bytes > 0 && growth_bytes < self.free_space.used().unwrap_or(0) / 100 {
                     return Err(Error::DiskLow);
                 }
                 self.proposer.enqueue().await?;
@@ -88,14 +89,15 @@ impl Executor {
                 let is_alone = index == last + 1;
                 (from, last) = (vacuumed.next, index);
                 if from.is_none() {
-                    let is_compact = vacuumed.free == 0 || round > 0 && vacuumed.free < vacuumed.pages / FEW;
+                    let is_compact =
+                        vacuumed.free == 0 || round > 0 && vacuumed.free < vacuumed.pages / PAGES_PER_FREE_PAGE;
                     if is_compact {
                         return Ok(Some((self.vacuumed(began).await, last)));
                     }
                     break;
                 }
                 if !is_alone {
-                    // Others write too, and had to wait for this part. So now it is their turn.
+                    // Others write too, and had to wait for this part. They now get as much time as the part took.
                     sleep(began_part.elapsed()).await;
                 }
             }
@@ -121,11 +123,11 @@ impl Executor {
     }
 }
 
-/// Lets one VACUUM run at a time. Those who wait for it share the next one, so a client that repeats its request again and again
-/// doesn't start as many.
+/// Lets one VACUUM run at a time. Callers that wait meanwhile share the next one, so a client's retries don't each start
+/// another.
 #[derive(Default)]
 pub(crate) struct Vacuums<T = (Executed, u64)> {
-    /// Number of those that have begun.
+    /// Number of VACUUMs that have begun.
     begun: AtomicU64,
     /// Held while one runs. Contains the result of the last one, if it has come to its end.
     result: Mutex<Option<T>>,

@@ -91,7 +91,7 @@ impl Loads {
         self.archive.wait_for_archive(ARCHIVE_TIMEOUT).await;
         let spool = self.world.entropy.next_u64();
         self.raft.machine.call(move |machine| machine.add_spool(Spool { id: spool, file })).await;
-        let _history = self.members.join_lock.lock().await;
+        let _no_joins = self.members.join_lock.lock().await;
         let boot = Kind::Boot(Boot { spool, incarnation: draw_id(&self.world), sha256 });
         let index = match self.propose(boot, Limits::default()).await {
             Ok(Proposed { index, response: Response::Done }) => index,

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use super::{Error, LOOK, Members};
+use super::{Error, Members, pause_before};
 use rqlite_raft::types::{Membership, Node, NodeId};
 
 /// What has to be changed in the current membership.
@@ -45,10 +45,7 @@ impl Members {
             if is_changed && is_settled {
                 return Ok(());
             }
-            if Instant::now() >= deadline {
-                return Err(Error::Timeout);
-            }
-            sleep(LOOK).await;
+            pause_before(deadline).await?;
         }
     }
 }
@@ -102,10 +99,11 @@ pub(super) fn add(current: &Membership, id: &NodeId, node: &Node) -> Result<Chan
 
 pub(super) fn promoted(current: &Membership, id: &NodeId) -> Change {
     let (mut voters, nodes) = parts(current);
-    match nodes.contains_key(id) && voters.insert(id.clone()) {
-        true => membership(voters, nodes),
+    if nodes.contains_key(id) && voters.insert(id.clone()) {
+        membership(voters, nodes)
+    } else {
         // The node was removed, or already votes.
-        false => Change::Nothing,
+        Change::Nothing
     }
 }
 

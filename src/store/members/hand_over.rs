@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{Error, LOOK, Members, run_to_completion};
+use super::{Error, Members, pause_before, run_to_completion};
 use rqlite_raft::types::{Membership, NodeId};
 
 impl Members {
@@ -41,18 +41,12 @@ impl Members {
         self.leadership.lease.end(self.raft.hand_over(to).await?);
         // If nobody has taken over within these two timeouts, nobody will.
         let timing = &self.options.timing;
-        let patience = Instant::now() + timing.heartbeat_timeout + timing.election_timeout;
+        let give_up_at = Instant::now() + timing.heartbeat_timeout + timing.election_timeout;
         while self.raft.is_leader() {
-            if Instant::now() >= patience {
-                return Err(Error::Timeout);
-            }
-            sleep(LOOK).await;
+            pause_before(give_up_at).await?;
         }
         while self.leader().is_none() {
-            if Instant::now() >= deadline {
-                return Err(Error::Timeout);
-            }
-            sleep(LOOK).await;
+            pause_before(deadline).await?;
         }
         Ok(())
     }

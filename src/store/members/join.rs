@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::change::{add, is_other, remove};
-use super::{Error, LOOK, Member, Members, run_to_completion};
+use super::{Error, Member, Members, POLL_INTERVAL, pause_before, run_to_completion};
 use rqlite_base::level;
 use rqlite_raft::types::{Node, NodeId};
 
@@ -61,20 +61,20 @@ impl Members {
     /// Source: `docs/reference/server.md`, on the node that receives a join request.
     pub async fn join(self: &Arc<Self>, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
         let (members, joiner) = (self.clone(), joiner.clone());
-        run_to_completion(async move { members.admit(&joiner, timeout).await }).await
+        run_to_completion(async move { members.add_member(&joiner, timeout).await }).await
     }
 
-    async fn admit(&self, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
+    async fn add_member(&self, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
         let deadline = Instant::now() + timeout;
         let id = NodeId::from(joiner.id.as_str());
         let members = self.list();
-        // A member may have been restarted with another version (`engine`).
+        // A member may have been restarted with another version (`SqliteUpgrade`).
         let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
         let ours = self.observed.lock().engine.clone();
         if joiner.engine != ours && !members.iter().any(is_member) {
             return Err(Error::OtherEngine { ours, theirs: joiner.engine.clone() });
         }
-        // The level may have risen since the node connected.
+        // The format version may have risen since the node connected.
         let known = self.hello(&joiner.id).map_or(level::FIRST, |hello| level::named(hello.level));
         let required = level::named(self.observed.lock().level);
         if known < required {
@@ -98,7 +98,7 @@ impl Members {
                     || joiner.is_empty && self.raft.network.promises.has(&id) =>
             {
                 tracing::info!("node {id} joins again without its old data; removing the old member first");
-                self.expel(&id, timeout).await?;
+                self.remove_member(&id, timeout).await?;
                 Joined::Again
             }
             Some(known) if known.node.raft_addr != joiner.raft_addr => Joined::Again,
@@ -111,10 +111,10 @@ impl Members {
             wants_vote: joiner.voter,
             instance: joiner.instance.clone(),
         };
-        let history = timeout_at(deadline, self.join_lock.lock()).await.map_err(|_| Error::Timeout)?;
+        let joining = timeout_at(deadline, self.join_lock.lock()).await.map_err(|_| Error::Timeout)?;
         self.wait_for_purge(deadline).await?;
         self.change(deadline, |membership| add(membership, &id, &node)).await?;
-        drop(history);
+        drop(joining);
         if joined == Joined::Already {
             // Maybe nothing was written, and then nobody has confirmed that this node still leads. Another leader may have
             // removed the joining node, which would then wait forever.
@@ -139,7 +139,7 @@ impl Members {
             if !self.raft.is_leader() {
                 return Err(Error::NotLeader);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         let counters = &self.metrics.store;
         match joined {
@@ -155,10 +155,10 @@ impl Members {
     /// Removes the node `id` from the cluster. Does nothing if the node isn't a member.
     pub async fn remove(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<(), Error> {
         let (members, id) = (self.clone(), NodeId::from(id));
-        run_to_completion(async move { members.expel(&id, timeout).await }).await
+        run_to_completion(async move { members.remove_member(&id, timeout).await }).await
     }
 
-    async fn expel(&self, id: &NodeId, timeout: Duration) -> Result<(), Error> {
+    async fn remove_member(&self, id: &NodeId, timeout: Duration) -> Result<(), Error> {
         let (deadline, leads) = (
             Instant::now() + timeout,
             id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id),
@@ -169,10 +169,7 @@ impl Members {
             if !self.raft.is_leader() {
                 return Err(Error::NotLeader);
             }
-            if Instant::now() >= deadline {
-                return Err(Error::Timeout);
-            }
-            sleep(LOOK).await;
+            pause_before(deadline).await?;
         }
         self.change(deadline, |membership| remove(membership, id)).await?;
         if leads && !self.has_vote(id) {
@@ -187,10 +184,7 @@ impl Members {
     async fn wait_for_purge(&self, deadline: Instant) -> Result<(), Error> {
         let void = self.raft.machine.call(|machine| machine.applied().void).await;
         while self.raft.state().purged() < void {
-            if Instant::now() >= deadline {
-                return Err(Error::Timeout);
-            }
-            sleep(LOOK).await;
+            pause_before(deadline).await?;
         }
         Ok(())
     }

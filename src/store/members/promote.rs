@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, is_other, promoted, update};
-use super::{Error, LOOK, Member, Members};
+use super::{Error, Member, Members, POLL_INTERVAL};
 use crate::Store;
 use rqlite_raft::types::{Node, NodeId};
 
@@ -18,7 +18,7 @@ const LAG_MAX: u64 = 64;
 const UPDATE_AFTER: Duration = Duration::from_secs(2);
 
 /// How long a change may take that [`promote`] makes: a vote for a node, a new address, or a step that ends a recovery.
-const PROMOTION: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Gives joined nodes their vote once they have caught up, and keeps the addresses of the members up to date: nodes that
 /// restart find each other by them. Also ends a recovery that this node leads: from then on a majority is enough. Never
@@ -28,7 +28,7 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
         let members = store.members();
         let mut outdated: Option<((NodeId, Node), Instant)> = None;
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             if !store.is_leader() {
                 outdated = None;
                 store.wait_for_leadership().await;
@@ -42,7 +42,7 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
                 outdated = found.map(|found| (found, Instant::now()));
             } else if let Some(((id, node), _)) = outdated.take_if(|(_, since)| since.elapsed() >= UPDATE_AFTER) {
                 let updated =
-                    members.change(Instant::now() + PROMOTION, |membership| update(membership, &id, &node)).await;
+                    members.change(Instant::now() + CHANGE_TIMEOUT, |membership| update(membership, &id, &node)).await;
                 match updated {
                     Ok(()) => tracing::info!("node {id} is now at {}", node.raft_addr),
                     Err(error) => {
@@ -51,7 +51,8 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
                 }
             }
             let Some(id) = members.next_voter() else { continue };
-            let promoted = members.change(Instant::now() + PROMOTION, |membership| Ok(promoted(membership, &id))).await;
+            let promoted =
+                members.change(Instant::now() + CHANGE_TIMEOUT, |membership| Ok(promoted(membership, &id))).await;
             match promoted {
                 Ok(()) => tracing::info!("node {id} has caught up and is now a voter"),
                 Err(error) => tracing::debug!(%id, %error, "a node that has joined could not get its vote yet"),
@@ -74,9 +75,9 @@ impl Members {
         };
         let is_to_vote = last.is_some_and(|voters| voters.contains(&NodeId::from(self.id())));
         if !is_to_vote {
-            return Some(self.step_down(None, PROMOTION).await);
+            return Some(self.step_down(None, CHANGE_TIMEOUT).await);
         }
-        let ended = self.change(Instant::now() + PROMOTION, |_| Ok(Change::Nothing)).await;
+        let ended = self.change(Instant::now() + CHANGE_TIMEOUT, |_| Ok(Change::Nothing)).await;
         if ended.is_ok() {
             tracing::info!(
                 "the recovery is complete: from now on a majority of the voters can elect a leader and commit writes"
@@ -94,15 +95,12 @@ impl Members {
         }
         self.list().into_iter().find_map(|Member { id, node: known, .. }| {
             let id = NodeId::from(id.as_str());
-            let (raft_addr, http_addr, instance) = match id.as_str() == self.options.node_id {
-                true => {
-                    let Node { raft_addr, http_addr, instance, .. } = self.options.node.clone();
-                    (raft_addr, http_addr, instance)
-                }
-                false => {
-                    let hello = self.hello(id.as_str())?;
-                    (hello.raft_addr, hello.http_addr, hello.instance)
-                }
+            let (raft_addr, http_addr, instance) = if id.as_str() == self.options.node_id {
+                let Node { raft_addr, http_addr, instance, .. } = self.options.node.clone();
+                (raft_addr, http_addr, instance)
+            } else {
+                let hello = self.hello(id.as_str())?;
+                (hello.raft_addr, hello.http_addr, hello.instance)
             };
             let is_certain = !known.instance.is_empty()
                 || self.raft.network.promises.has(&id)

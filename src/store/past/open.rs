@@ -1,4 +1,4 @@
-//! Opens a file beside the database, instead of loading it. It can then be queried, compared and restored as a moment can.
+//! Opens a file read-only instead of loading it. It can then be queried, compared and restored like a recovery point.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl TimeTravel {
         let (permit, file) = (Arc::new(permit), self.temporaries.file("upload"));
         let received = self.uploads.receive(body, announced, file.path().into()).await?;
         let received = received.ok_or_else(|| Error::InvalidData("the file is empty".into()))?;
-        let (file, received) = self.uploads.take_in(file, received, encoding, permit.clone()).await?;
+        let (file, received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
         if received.content == LoadContent::Database {
             return self.open_file(file, None, permit).await;
         }
@@ -61,10 +61,10 @@ impl TimeTravel {
         let time = self.world.clock.unix_now();
         let deadline = Instant::now() + TIMEOUT;
         self.consistency.read_index(TIMEOUT).await?;
-        let (Leased { lease, .. }, _, _running) = self.backups.lease(deadline).await?;
+        let (Leased { lease: pin, .. }, _, _running) = self.backups.pin_main_file(deadline).await?;
         let disk = self.world.disk.clone();
         let file = self.temporaries.file("backup");
-        let copy = move |(): &mut ()| lease.copy_to(&*disk, file.path()).map(|()| file);
+        let copy = move |(): &mut ()| pin.copy_to(&*disk, file.path()).map(|()| file);
         let copied = Lane::background(&*self.world.lanes, "backup", ()).call(copy).await;
         self.keep_file(copied.map_err(Error::io("copying the database"))?, Some(time))
     }

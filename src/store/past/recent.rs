@@ -1,4 +1,4 @@
-//! Restores a moment from what this node has: the main file as of the last checkpoint, and the log behind it.
+//! Restores a recovery point from what this node has: the main file as of the last checkpoint, and the log after it.
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use crate::replay::Replay;
 use rqlite_base::world::Lane;
 
 /// How long to wait for the writer's lane, which a long statement may hold.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl TimeTravel {
-    /// Returns the database as it was after the entry at `index`, which belongs to `line`. `None`: that is before the last checkpoint, or
+    /// Returns the database as it was after the entry at `index`, which belongs to `timeline`. `None`: that is before the last checkpoint, or
     /// this node can't have it now.
-    pub async fn restore_recent(&self, line: &str, index: u64) -> Result<Option<PastDatabase>, Error> {
+    pub async fn restore_recent(&self, timeline: &str, index: u64) -> Result<Option<PastDatabase>, Error> {
         if !self.consistency.is_ready() || index >= self.log.applied_end().next {
             return Ok(None);
         }
-        let Ok(leased) = timeout(PATIENCE, self.machine.call(|machine| machine.lease_clean())).await else {
+        let Ok(pinned) = timeout(WRITER_TIMEOUT, self.machine.call(|machine| machine.lease_clean())).await else {
             return Ok(None);
         };
-        let Some((lease, applied)) = leased.map_err(|fault| self.fatal.stop(fault))? else { return Ok(None) };
+        let Some((pin, applied)) = pinned.map_err(|fault| self.fatal.stop(fault))? else { return Ok(None) };
         let Some(base) = Base::new(applied, String::new()).filter(|base| base.index <= index) else {
             return Ok(None);
         };
@@ -34,7 +34,7 @@ impl TimeTravel {
         let (disk, file) = (self.world.disk.clone(), directory.path().join("base.sqlite"));
         disk.create_dir(directory.path()).map_err(failed)?;
         let lane = Lane::background(&*self.world.lanes, "backup", ());
-        let file = lane.call(move |()| lease.copy_to(&*disk, &file).map(|()| file)).await.map_err(failed)?;
+        let file = lane.call(move |()| pin.copy_to(&*disk, &file).map(|()| file)).await.map_err(failed)?;
 
         let mut replay = Replay::begin(&self.world, directory.path(), file, &base).await?;
         let (mut entries, mut time) = (self.archive.archived(base.index + 1, index).await, base.time);
@@ -50,6 +50,6 @@ impl TimeTravel {
             replay.apply(entry).await?;
         }
         let file = replay.finish().await?;
-        self.open_copy(directory, &file, Moment { line: line.into(), index, time: Some(time) }).map(Some)
+        self.open_copy(directory, &file, Moment { line: timeline.into(), index, time: Some(time) }).map(Some)
     }
 }

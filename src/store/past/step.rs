@@ -1,4 +1,4 @@
-//! Compares the database with copies of it, and takes it back to them.
+//! Compares the database with copies of it, and undoes what was written since.
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -14,10 +14,10 @@ use crate::consistency::Consistency;
 use crate::execute::Executor;
 use crate::load::Loads;
 use crate::temporaries::Temporaries;
-use crate::upload::convert::{Failure, Intake};
+use crate::upload::convert::{Converter, Failure};
 use crate::upload::{Received, Uploads, measure};
 use rqlite_base::world::{Disk, Lane, Open, World, spawn};
-use rqlite_import::Error as Unfit;
+use rqlite_import::Error as ImportError;
 use rqlite_raft::machine::{Leased, Machine};
 use rqlite_storage::command::{Execute, Kind, Statements};
 use rqlite_storage::db::difference::writes::{Plan, Purpose, Script};
@@ -26,12 +26,12 @@ use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::temporary::TemporaryFile;
 
 /// How long a comparison may wait for a quorum, and for an open load to end.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of bytes that are copied at a time.
-const PIECE: usize = 1 << 20;
+const COPY_BYTES: usize = 1 << 20;
 
-/// What a restore takes back: the step from one state of the database to a later one.
+/// What an undo reverts: the change from one state of the database to a later one.
 #[derive(Clone)]
 pub struct Step {
     pub before: Arc<PastDatabase>,
@@ -41,14 +41,14 @@ pub struct Step {
     pub tables: Vec<String>,
 }
 
-/// What a restore has done.
+/// What an undo has done.
 pub struct Restored {
     /// Index of its entry. `None`: there was nothing to do.
     pub index: Option<u64>,
     pub tables: Vec<(String, Counts)>,
 }
 
-/// The statements of a restore.
+/// The statements of an undo.
 enum Written {
     Entry(Statements, Purpose),
     Text(TemporaryFile, Received, Purpose),
@@ -68,7 +68,7 @@ pub struct Undo {
 }
 
 impl Undo {
-    /// Returns what a restore would do now. The inner error is for the client. `permit` is held until the work has ended. Only the leader
+    /// Returns what an undo would do now. The inner error is for the client. `permit` is held until the work has ended. Only the leader
     /// can do this.
     pub async fn compare(
         self,
@@ -76,22 +76,23 @@ impl Undo {
         permit: impl Send + 'static,
     ) -> Result<Result<Difference, difference::Error>, Error> {
         let tables = step.tables.clone();
-        self.look(step, permit, move |comparison| comparison.compare(&tables)).await
+        self.with_comparison(step, permit, move |comparison| comparison.compare(&tables)).await
     }
 
-    /// Takes a step back, with one entry. If its statements have more than `most` bytes, they are loaded as a text. The inner error is
+    /// Undoes `step` with one entry. If its statements have more than `entry_bytes_max` bytes, they are loaded as a text. The inner error is
     /// for the client: nothing was changed. `permit` is held until the work has ended, even if the client gives up before.
     pub async fn take_back(
         self,
         step: &Step,
-        most: usize,
+        entry_bytes_max: usize,
         permit: impl Send + Sync + 'static,
     ) -> Result<Result<Restored, difference::Error>, Error> {
         let (tables, permit) = (step.tables.clone(), Arc::new(permit));
         let foreign_keys = self.machine.call(|machine| machine.applied().foreign_keys).await;
-        let intake = self.uploads.intake(1);
-        let plan = move |comparison: &Comparison| write(comparison.plan(&tables, foreign_keys)?, most, intake);
-        let (outcome, index) = match self.look(step, permit.clone(), plan).await? {
+        let converter = self.uploads.converter(1);
+        let plan =
+            move |comparison: &Comparison| write(comparison.plan(&tables, foreign_keys)?, entry_bytes_max, converter);
+        let (outcome, index) = match self.with_comparison(step, permit.clone(), plan).await? {
             Ok(Written::Entry(statements, purpose)) if statements.is_empty() => {
                 let tables = purpose.outcome(&Executed::default());
                 return Ok(tables.map(|tables| Restored { index: None, tables }));
@@ -138,21 +139,22 @@ impl Undo {
     }
 
     /// Runs `work` with both states of a step and the state now.
-    async fn look<T: Send + 'static>(
+    async fn with_comparison<T: Send + 'static>(
         &self,
         step: &Step,
         permit: impl Send + 'static,
         work: impl FnOnce(&Comparison) -> Result<T, difference::Error> + Send + 'static,
     ) -> Result<Result<T, difference::Error>, Error> {
-        self.consistency.read_index(TIMEOUT).await?;
-        let (Leased { lease, .. }, _, running) = self.backups.lease(Instant::now() + TIMEOUT).await?;
+        self.consistency.read_index(QUORUM_TIMEOUT).await?;
+        let (Leased { lease: pin, .. }, _, running) =
+            self.backups.pin_main_file(Instant::now() + QUORUM_TIMEOUT).await?;
         let (step, vfs, stop) = (step.clone(), self.world.disk.sqlite_vfs().to_string(), Stop::default());
         let handle = stop.handle();
         let lane = Lane::background(&*self.world.lanes, "compare", ());
         let compared = lane.call(move |()| {
             let _held = (permit, running);
             let after = step.after.as_ref().map(|after| after.file.clone());
-            let states = States { vfs, before: step.before.file.clone(), after, now: lease };
+            let states = States { vfs, before: step.before.file.clone(), after, now: pin };
             Comparison::open(&states, &handle).and_then(|comparison| work(&comparison))
         });
         let compared = compared.await;
@@ -161,23 +163,23 @@ impl Undo {
     }
 }
 
-/// Writes the statements of a restore: into memory if they have `most` bytes at most, else into a file.
-fn write(plan: Plan<'_>, most: usize, mut intake: Intake) -> Result<Written, difference::Error> {
-    if plan.bytes <= most {
+/// Writes the statements of an undo: into memory if they have `entry_bytes_max` bytes at most, else into a file.
+fn write(plan: Plan<'_>, entry_bytes_max: usize, mut converter: Converter) -> Result<Written, difference::Error> {
+    if plan.bytes <= entry_bytes_max {
         let mut script = Script::of_entry();
         plan.write(&mut script)?;
         return Ok(Written::Entry(script.take(), plan.purpose(script)));
     }
     let mut planned = Err(io::Error::from(io::ErrorKind::Other).into());
-    let written = intake.write(|to| {
-        let mut file = BufWriter::with_capacity(PIECE, to);
+    let written = converter.write(|to| {
+        let mut file = BufWriter::with_capacity(COPY_BYTES, to);
         let mut script = Script::of_text(&mut file);
         planned = plan.write(&mut script).map(|()| plan.purpose(script));
-        file.flush().map_err(Unfit::Write)
+        file.flush().map_err(ImportError::Write)
     });
     match (written, planned) {
         (Ok((file, received)), Ok(purpose)) => Ok(Written::Text(file, received, purpose)),
-        // This error tells more, such as how much space is missing.
+        // This error says more, such as how much space is missing.
         (Err(failure), Ok(_) | Err(difference::Error::Write(_))) => Ok(Written::Failed(failure)),
         (_, Err(error)) => Err(error),
     }
@@ -185,9 +187,9 @@ fn write(plan: Plan<'_>, most: usize, mut intake: Intake) -> Result<Written, dif
 
 fn duplicate(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     let (from, to) = (disk.open(from, Open::Read)?, disk.open(to, Open::CreateNew)?);
-    let (length, mut offset, mut piece) = (from.len()?, 0, vec![0; PIECE]);
+    let (length, mut offset, mut piece) = (from.len()?, 0, vec![0; COPY_BYTES]);
     while offset < length {
-        let size = PIECE.min((length - offset) as usize);
+        let size = COPY_BYTES.min((length - offset) as usize);
         if from.read_at(&mut piece[..size], offset)? < size {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use encoding_rs::UTF_8;
 use sha2::{Digest, Sha256};
 
-use super::{Received, Receiver, SPACE_CHECK_BYTES, Uploads};
+use super::{Received, SPACE_CHECK_BYTES, UploadWriter, Uploads};
 use crate::Error;
 use crate::execute::check_pragma;
 use crate::free_space::FreeSpace;
@@ -17,7 +17,7 @@ use rqlite_base::world::{Disk, File, Lane, Open};
 use rqlite_import::dump::{self, Content, Options};
 use rqlite_import::encoding::{self, Found, Utf8};
 use rqlite_import::packing::{self, Packing};
-use rqlite_import::{self as intake, Error as Unfit, own_dump};
+use rqlite_import::{Error as ImportError, own_dump};
 use rqlite_storage::command::LoadContent;
 use rqlite_storage::db::check;
 use rqlite_storage::db::temporary::TemporaryFile;
@@ -31,7 +31,7 @@ pub(super) const LAYERS_MAX: usize = 2;
 impl Uploads {
     /// Unpacks and converts the uploaded `file`. `encoding` is what the client says about a text. `permit` is held until
     /// the work has ended, even if the caller gives up before that.
-    pub(crate) async fn take_in(
+    pub(crate) async fn convert(
         &self,
         file: TemporaryFile,
         received: Received,
@@ -46,11 +46,11 @@ impl Uploads {
         let has_foreign_keys = self.observed.lock().foreign_keys;
         let options = Options { length_max, has_foreign_keys, ..Options::default() };
         let lane = Lane::background(&*self.world.lanes, "receive", ());
-        let intake = self.intake(LAYERS_MAX + 1);
+        let converter = self.converter(LAYERS_MAX + 1);
         let taken = lane.call(move |()| {
             let _permit = permit;
             let found = encoding.as_deref().map(Found::named).transpose()?;
-            intake.take(file, received, found, options)
+            converter.convert(file, received, found, options)
         });
         taken.await.map_err(|failure| self.refused(failure))
     }
@@ -74,43 +74,47 @@ impl Uploads {
         )))
     }
 
-    /// Returns what it takes to convert a file, with names for that many new ones.
-    pub(crate) fn intake(&self, files: usize) -> Intake {
+    /// Returns a converter that may create this many temporary files.
+    pub(crate) fn converter(&self, files: usize) -> Converter {
         let paths = (0..files).map(|_| self.temporaries.path("upload")).collect();
-        Intake { disk: self.world.disk.clone(), space: self.free_space.clone(), paths }
+        Converter { disk: self.world.disk.clone(), space: self.free_space.clone(), paths }
     }
 
     /// Returns the error for the client.
     pub(crate) fn refused(&self, failure: Failure) -> Error {
         match failure {
-            Failure::Unfit(Unfit::Unusable(why) | Unfit::Foreign(why) | Unfit::NoTable(why)) => Error::InvalidData(why),
-            Failure::Unfit(Unfit::Read(error)) => Error::io("reading the file to load")(error),
-            Failure::Unfit(Unfit::Write(error)) => self.spool_error(error, 0, None),
+            Failure::Import(ImportError::Unusable(why) | ImportError::Foreign(why) | ImportError::NoTable(why)) => {
+                Error::InvalidData(why)
+            }
+            Failure::Import(ImportError::Read(error)) => Error::io("reading the file to load")(error),
+            Failure::Import(ImportError::Write(error)) => self.spool_error(error, 0, None),
             Failure::Other(error) => error,
         }
     }
 }
 
+/// Why a file was not converted.
 pub(crate) enum Failure {
-    Unfit(Unfit),
+    Import(ImportError),
     Other(Error),
 }
 
-impl From<Unfit> for Failure {
-    fn from(unfit: Unfit) -> Self {
-        Failure::Unfit(unfit)
+impl From<ImportError> for Failure {
+    fn from(error: ImportError) -> Self {
+        Failure::Import(error)
     }
 }
 
-pub(crate) struct Intake {
+/// Unpacks and converts files, on a lane.
+pub(crate) struct Converter {
     disk: Arc<dyn Disk>,
     space: Arc<FreeSpace>,
     /// Names for temporary files.
     paths: Vec<PathBuf>,
 }
 
-impl Intake {
-    fn take(
+impl Converter {
+    fn convert(
         mut self,
         file: TemporaryFile,
         received: Received,
@@ -124,12 +128,12 @@ impl Intake {
         }
         received.content = LoadContent::Sql;
         if own_dump::is_cut_header(&head) {
-            return Err(Unfit::Unusable("the SQL text is only the beginning of a dump".into()).into());
+            return Err(ImportError::Unusable("the SQL text is only the beginning of a dump".into()).into());
         }
         let text = self.open(file.path())?;
         let found = match found {
             Some(found) => found,
-            None => encoding::detect(Reading::new(&*text)?)?,
+            None => encoding::detect(FileReader::new(&*text)?)?,
         };
         if let Some(line) = found.guessed_from {
             let name = found.encoding.name().to_lowercase();
@@ -137,13 +141,13 @@ impl Intake {
                 "line {line} of the SQL text isn't UTF-8. If the text is in {name}, add ?encoding={name}; to keep all bytes as \
                  they are, add ?encoding=utf-8"
             );
-            return Err(Unfit::Unusable(why).into());
+            return Err(ImportError::Unusable(why).into());
         }
-        let content = dump::clean(Utf8::new(Reading::new(&*text)?, found), options, None)?;
+        let content = dump::clean(Utf8::new(FileReader::new(&*text)?, found), options, None)?;
         if content.statements == 0 && !content.has_only_returns {
             // There are only pragmas without an effect. rqlite refuses some of them.
             check_pragma(&String::from_utf8_lossy(&head)).map_err(Failure::Other)?;
-            return Err(Unfit::Unusable("the SQL text has only pragmas, which have no effect here".into()).into());
+            return Err(ImportError::Unusable("the SQL text has only pragmas, which have no effect here".into()).into());
         }
         let Content { has_only_returns, has_late_pragma, text_encoding, depends_on_encoding, .. } = content;
         let text_encoding = text_encoding.unwrap_or_default();
@@ -152,7 +156,7 @@ impl Intake {
         }
         let options = Options { has_only_returns, has_late_pragma, ..options };
         let (file, received) = self.write(|to| {
-            let text = Utf8::new(Reading::new(&*text)?, found);
+            let text = Utf8::new(FileReader::new(&*text)?, found);
             dump::clean(text, options, Some(to)).map(drop)
         })?;
         Ok((file, Received { text_encoding, depends_on_encoding, ..received }))
@@ -163,27 +167,27 @@ impl Intake {
         &mut self,
         mut file: TemporaryFile,
         mut received: Received,
-        is_whole: impl Fn(&mut Reading) -> bool,
+        is_whole: impl Fn(&mut FileReader) -> bool,
     ) -> Result<(TemporaryFile, Received), Failure> {
         for _ in 0..LAYERS_MAX {
             let Some(packing) = Packing::of(&self.head(file.path())?) else { break };
             let packed = self.open(file.path())?;
-            if packing == Packing::Zip && is_whole(&mut Reading::new(&*packed)?) {
+            if packing == Packing::Zip && is_whole(&mut FileReader::new(&*packed)?) {
                 break;
             }
-            (file, received) = self.write(|to| packing::unpack(Reading::new(&*packed)?, packing, to))?;
+            (file, received) = self.write(|to| packing::unpack(FileReader::new(&*packed)?, packing, to))?;
         }
         Ok((file, received))
     }
 
-    pub(super) fn open(&self, path: &Path) -> Result<Box<dyn File>, Unfit> {
-        self.disk.open(path, Open::Read).map_err(Unfit::Read)
+    pub(super) fn open(&self, path: &Path) -> Result<Box<dyn File>, ImportError> {
+        self.disk.open(path, Open::Read).map_err(ImportError::Read)
     }
 
     /// Returns the first bytes of a file.
-    fn head(&self, path: &Path) -> Result<Vec<u8>, Unfit> {
+    fn head(&self, path: &Path) -> Result<Vec<u8>, ImportError> {
         let mut head = vec![0; HEAD];
-        let length = self.open(path)?.read_at(&mut head, 0).map_err(Unfit::Read)?;
+        let length = self.open(path)?.read_at(&mut head, 0).map_err(ImportError::Read)?;
         head.truncate(length);
         Ok(head)
     }
@@ -191,12 +195,12 @@ impl Intake {
     /// Creates a file with what `write` writes.
     pub(crate) fn write(
         &mut self,
-        write: impl FnOnce(&mut dyn Write) -> Result<(), intake::Error>,
+        write: impl FnOnce(&mut dyn Write) -> Result<(), ImportError>,
     ) -> Result<(TemporaryFile, Received), Failure> {
         let file = TemporaryFile::new(self.disk.clone(), self.paths.pop().expect("there is a name for each step"));
-        let opened = self.disk.open(file.path(), Open::CreateNew).map_err(Unfit::Write)?;
-        let receiver = Receiver { file: opened, length: 0, crc32c: 0, sha256: Sha256::new() };
-        let mut writing = Writing { receiver, space: &self.space, admitted: 0, refusal: None };
+        let opened = self.disk.open(file.path(), Open::CreateNew).map_err(ImportError::Write)?;
+        let receiver = UploadWriter { file: opened, length: 0, crc32c: 0, sha256: Sha256::new() };
+        let mut writing = CheckedWriter { receiver, space: &self.space, checked_length: 0, refusal: None };
         let written = write(&mut writing);
         if let Some(refusal) = writing.refusal {
             return Err(Failure::Other(refusal));
@@ -207,19 +211,19 @@ impl Intake {
 }
 
 /// Reads a file from its beginning.
-pub(super) struct Reading<'a> {
+pub(super) struct FileReader<'a> {
     file: &'a dyn File,
     length: u64,
     offset: u64,
 }
 
-impl<'a> Reading<'a> {
-    pub(super) fn new(file: &'a dyn File) -> Result<Self, Unfit> {
-        Ok(Reading { file, length: file.len().map_err(Unfit::Read)?, offset: 0 })
+impl<'a> FileReader<'a> {
+    pub(super) fn new(file: &'a dyn File) -> Result<Self, ImportError> {
+        Ok(FileReader { file, length: file.len().map_err(ImportError::Read)?, offset: 0 })
     }
 }
 
-impl Read for Reading<'_> {
+impl Read for FileReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.file.read_at(buffer, self.offset)?;
         self.offset += length as u64;
@@ -227,7 +231,7 @@ impl Read for Reading<'_> {
     }
 }
 
-impl Seek for Reading<'_> {
+impl Seek for FileReader<'_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let offset = match to {
             SeekFrom::Start(offset) => Some(offset),
@@ -240,23 +244,23 @@ impl Seek for Reading<'_> {
 }
 
 /// Writes a file, and stops before the disk is full. A small file may unpack to a very large one.
-struct Writing<'a> {
-    receiver: Receiver,
+struct CheckedWriter<'a> {
+    receiver: UploadWriter,
     space: &'a FreeSpace,
     /// Length for which there was enough space.
-    admitted: u64,
+    checked_length: u64,
     refusal: Option<Error>,
 }
 
-impl Write for Writing<'_> {
+impl Write for CheckedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.receiver.length >= self.admitted {
+        if self.receiver.length >= self.checked_length {
             // The data is written once more, to the log.
-            if let Err(refusal) = self.space.admit(self.receiver.length + SPACE_CHECK_BYTES) {
+            if let Err(refusal) = self.space.ensure_free(self.receiver.length + SPACE_CHECK_BYTES) {
                 self.refusal = Some(refusal);
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            self.admitted = self.receiver.length + SPACE_CHECK_BYTES;
+            self.checked_length = self.receiver.length + SPACE_CHECK_BYTES;
         }
         self.receiver.write(bytes)?;
         Ok(bytes.len())

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use serde_json::Value;
 
-use super::convert::{Failure, Intake, LAYERS_MAX, Reading};
-use super::{CHUNK, Received, Uploads};
+use super::convert::{Converter, Failure, FileReader, LAYERS_MAX};
+use super::{CHUNK_SIZE, Received, Uploads};
 use crate::Error;
 use rqlite_base::panics::contain;
 use rqlite_base::world::{File, Lane};
 use rqlite_import::table::{Limits, Options, Table};
-use rqlite_import::{Error as Unfit, packing};
+use rqlite_import::{Error as ImportError, packing};
 use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Number of rows in a preview.
@@ -39,7 +39,7 @@ pub struct Target {
     pub texts: Vec<String>,
 }
 
-/// What has become of a table.
+/// The result of reading a table.
 pub enum Answer {
     Preview(Preview),
     Sql(SqlText),
@@ -73,30 +73,30 @@ impl Uploads {
         body: S,
         announced: Option<u64>,
         options: Options,
-        wish: Wish,
+        request: Wish,
         memory: usize,
         permit: impl Send + 'static,
-    ) -> Result<Result<Answer, Unfit>, Error>
+    ) -> Result<Result<Answer, ImportError>, Error>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
         let file = self.temporaries.file("upload");
         let path = file.path().to_path_buf();
         let Some(received) = self.receive(body, announced, path).await? else {
-            return Ok(Err(Unfit::Unusable("the file is empty".into())));
+            return Ok(Err(ImportError::Unusable("the file is empty".into())));
         };
         let limits = Limits { row: memory / ROW_GROWTH, workbook: Some(memory as u64) };
-        let intake = self.intake(LAYERS_MAX + 1);
+        let converter = self.converter(LAYERS_MAX + 1);
         let lane = Lane::background(&*self.world.lanes, "receive", ());
         let read = lane.call(move |()| {
             let _permit = permit;
             // Whatever is wrong with the file, only this request may fail.
-            let read = contain(|| read(intake, file, received, options, limits, wish));
-            read.unwrap_or_else(|_| Err(Unfit::Unusable("the file is damaged".into()).into()))
+            let read = contain(|| read(converter, file, received, options, limits, request));
+            read.unwrap_or_else(|_| Err(ImportError::Unusable("the file is damaged".into()).into()))
         });
         match read.await {
             Ok(answer) => Ok(Ok(answer)),
-            Err(Failure::Unfit(unfit @ (Unfit::Unusable(_) | Unfit::NoTable(_)))) => Ok(Err(unfit)),
+            Err(Failure::Import(error @ (ImportError::Unusable(_) | ImportError::NoTable(_)))) => Ok(Err(error)),
             Err(failure) => Err(self.refused(failure)),
         }
     }
@@ -106,7 +106,7 @@ impl Uploads {
         let SqlText { file, opened, length } = text;
         let lane = Lane::background(&*self.world.lanes, "send", opened);
         stream::unfold((lane, file, 0), move |(lane, file, offset)| async move {
-            let size = CHUNK.min((length - offset) as usize);
+            let size = CHUNK_SIZE.min((length - offset) as usize);
             if size == 0 {
                 return None;
             }
@@ -125,29 +125,29 @@ impl Uploads {
 }
 
 fn read(
-    mut intake: Intake,
+    mut converter: Converter,
     file: TemporaryFile,
     received: Received,
     options: Options,
     limits: Limits,
-    wish: Wish,
+    request: Wish,
 ) -> Result<Answer, Failure> {
     // A workbook is a zip archive too.
-    let (file, _) = intake.unpack(file, received, |archive| packing::is_document(archive))?;
-    let opened = intake.open(file.path())?;
-    let mut table = Table::open(Reading::new(&*opened)?, options, limits)?;
-    match wish {
+    let (file, _) = converter.unpack(file, received, |archive| packing::is_document(archive))?;
+    let opened = converter.open(file.path())?;
+    let mut table = Table::open(FileReader::new(&*opened)?, options, limits)?;
+    match request {
         Wish::Preview => Ok(Answer::Preview(preview(&mut table)?)),
         Wish::Import(Target { table: target, texts }) => {
             table.keep_texts(&texts);
-            let (file, Received { length, .. }) = intake.write(|to| table.write_sql(&target, to))?;
-            let opened = intake.open(file.path())?;
+            let (file, Received { length, .. }) = converter.write(|to| table.write_sql(&target, to))?;
+            let opened = converter.open(file.path())?;
             Ok(Answer::Sql(SqlText { file, opened, length }))
         }
     }
 }
 
-fn preview(table: &mut Table<impl Read + Seek>) -> Result<Preview, Unfit> {
+fn preview(table: &mut Table<impl Read + Seek>) -> Result<Preview, ImportError> {
     let (mut rows, mut bytes) = (Vec::new(), 0);
     table.rows(&mut |_, row| {
         bytes += row.iter().flatten().filter_map(Value::as_str).map(str::len).sum::<usize>();
