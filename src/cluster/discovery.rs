@@ -100,7 +100,7 @@ impl Discovery {
     pub(crate) fn new(world: &World, options: &Options) -> Result<Self, Error> {
         let text = go::expand(&read(world, options)?, |name| world.host.env(name));
         let settings = if text.trim().is_empty() { "{}" } else { &text };
-        let dns = || parse::<Config>(settings).map_err(|error| ConfigError::Json(error.into()));
+        let dns = || parse::<Config>(settings).map_err(ConfigError::Json);
         let or_default = |text: String| if text.is_empty() { "rqlite".into() } else { text };
         let source = match options.mode {
             Mode::Consul => AddressSource::Registry(Arc::new(Registry::consul(world, settings, &options.key)?)),

@@ -11,6 +11,3 @@ pub mod web;
 
 #[cfg(test)]
 mod test_host;
-
-/// The cause of an error, if it can come from one of several libraries.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -23,7 +23,6 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tower_service::Service;
 
-use crate::BoxError;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::runtime::Executor;
 use rqlite_base::world::{Net, Stream, World};
@@ -36,6 +35,8 @@ pub const USER_AGENT: &str = concat!("rqlited/", env!("CARGO_PKG_VERSION"));
 
 /// This machine, which a proxy can't reach.
 const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The client, for requests with bodies of type `B`. Clones share its connections.
 pub type Client<B> = legacy::Client<Connector, B>;

@@ -9,11 +9,11 @@ use regex_lite::Regex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use rqlite_base::go::json::{duration, filled, parse};
-use rqlite_base::reload;
+use rqlite_base::go::json::{ConfigError, duration, filled, parse};
+use rqlite_base::reload::{self, ReadError};
 use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
-use rqlite_net::BoxError;
+use rqlite_net::tls;
 use rqlite_net::web::address::{self, Address};
 
 /// Settings of change data capture.
@@ -89,9 +89,9 @@ struct File {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to create CDC config: {0}")]
-    Read(#[source] BoxError),
+    Read(#[from] ReadError),
     #[error("failed to create CDC config: {0}")]
-    Json(#[source] BoxError),
+    Json(#[from] ConfigError),
     #[error("failed to create CDC config: {0}")]
     TableFilter(#[from] regex_lite::Error),
     #[error("failed to create CDC config: tls needs both cert_file and key_file, or neither")]
@@ -103,7 +103,7 @@ pub enum Error {
     #[error("failed to create sink: cdc: {url} is not a URL: {source}")]
     Url { url: String, source: address::Error },
     #[error("failed to create sink: {0}")]
-    Tls(#[source] BoxError),
+    Tls(#[from] tls::Error),
 }
 
 /// Reads the settings. `given` is the value of `-cdc-config`.
@@ -111,17 +111,17 @@ pub(crate) fn read(world: &World, given: &str) -> Result<Settings, Error> {
     if given == "stdout" || given.starts_with("http://") || given.starts_with("https://") {
         return settings(File { endpoint: given.into(), ..File::default() });
     }
-    let text = reload::content(&*world.disk, Path::new(given)).map_err(|error| Error::Read(error.into()))?;
+    let text = reload::content(&*world.disk, Path::new(given))?;
     from_json(&String::from_utf8_lossy(&text))
 }
 
 fn from_json(text: &str) -> Result<Settings, Error> {
-    settings(parse(text).map_err(|error| Error::Json(error.into()))?)
+    settings(parse(text)?)
 }
 
 fn settings(file: File) -> Result<Settings, Error> {
     let time = |value: &Value, default| {
-        let time = duration(value).map_err(|error| Error::Json(error.into()))?;
+        let time = duration(value)?;
         Ok::<_, Error>(time.filter(|time| !time.is_zero()).unwrap_or(default))
     };
     let tables = if file.table_filter.is_empty() { None } else { Some(Regex::new(&file.table_filter)?) };

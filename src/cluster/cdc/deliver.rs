@@ -17,7 +17,7 @@ use rqlite_base::metrics::Metrics;
 use rqlite_base::trust;
 use rqlite_base::world::{Lane, World};
 use rqlite_net::log_limit::LogLimiter;
-use rqlite_net::{BoxError, tls, web};
+use rqlite_net::{tls, web};
 use rqlite_storage::changes;
 use rqlite_store::Store;
 
@@ -34,12 +34,12 @@ impl Cdc {
     /// Reads the settings. `given` is the value of `-cdc-config`.
     pub fn read(world: &World, given: &str) -> Result<Self, config::Error> {
         let settings = config::read(world, given)?;
-        let client = client(world, &settings.tls).map_err(config::Error::Tls)?;
+        let client = client(world, &settings.tls)?;
         Ok(Self { settings, client })
     }
 }
 
-fn client(world: &World, settings: &config::Tls) -> Result<web::Client<Body>, BoxError> {
+fn client(world: &World, settings: &config::Tls) -> Result<web::Client<Body>, tls::Error> {
     let trusted = match &settings.ca_cert_file {
         Some(path) => tls::read_authorities(world, path)?,
         None => world.host.authorities(),

@@ -81,7 +81,7 @@ impl Settings {
     pub(crate) fn read(world: &World, config: &str) -> Result<Self, ConfigError> {
         let env = |name: &str| world.host.env(name).filter(|value| !value.is_empty());
         let or_env = |text: String, name| if text.is_empty() { env(name).unwrap_or_default() } else { text };
-        let config: Config = parse(config).map_err(|error| ConfigError::Json(error.into()))?;
+        let config: Config = parse(config)?;
         if config.address.starts_with("http") {
             return Err(ConfigError::Invalid("create Consul config: address should not contain HTTP or HTTPS".into()));
         }
@@ -105,7 +105,7 @@ impl Settings {
             namespace: or_env(config.namespace, "CONSUL_NAMESPACE"),
             partition: or_env(config.partition, "CONSUL_PARTITION"),
             token: token(world, config.token_file, config.token, &env)?,
-            user: (!username.is_empty()).then(|| header(&user)).transpose().map_err(ConfigError::credentials)?,
+            user: (!username.is_empty()).then(|| header(&user).expect("base64 is ASCII")),
             tls: config.tls_config.with_env(&env),
         })
     }
@@ -152,7 +152,7 @@ fn token(world: &World, file: Option<PathBuf>, text: Secret, env: Env<'_>) -> Re
             None => return Ok(from_env()),
         },
     };
-    let found = Secret::from(String::from_utf8_lossy(&read_file(world, &file)?).trim());
+    let found = Secret::from(String::from_utf8_lossy(&reload::content(&*world.disk, &file)?).trim());
     Ok(if found.is_empty() { otherwise } else { found })
 }
 
@@ -181,12 +181,12 @@ impl Tls {
 
     pub(crate) fn client(&self, world: &World) -> Result<ClientConfig, ConfigError> {
         let pem = |text: &Secret, file: &Option<PathBuf>| match (text.is_empty(), file) {
-            (false, _) => STANDARD.decode(text.reveal()).map(Some).map_err(ConfigError::credentials),
-            (true, Some(file)) => read_file(world, file).map(Some),
+            (false, _) => STANDARD.decode(text.reveal()).map(Some).map_err(ConfigError::Base64),
+            (true, Some(file)) => Ok(Some(reload::content(&*world.disk, file)?)),
             (true, None) => Ok(None),
         };
         let trusted = match (pem(&self.ca_pem, &self.ca_file)?, &self.ca_path) {
-            (Some(pem), _) => trust::certificates(&pem).map_err(ConfigError::credentials)?,
+            (Some(pem), _) => trust::certificates(&pem)?,
             (None, Some(directory)) => {
                 let found = authorities(world, directory, DEPTH_MAX)?;
                 if found.is_empty() {
@@ -198,16 +198,14 @@ impl Tls {
             (None, None) => world.host.authorities(),
         };
         let identity = match (pem(&self.cert_pem, &self.cert_file)?, pem(&self.key_pem, &self.key_file)?) {
-            (Some(certificate), Some(key)) => {
-                Some(Identity::parse(&certificate, &key).map_err(ConfigError::credentials)?)
-            }
+            (Some(certificate), Some(key)) => Some(Identity::parse(&certificate, &key)?),
             (None, None) => None,
             _ => {
                 let text = "a client certificate for Consul needs its key, and a key its certificate";
                 return Err(ConfigError::Invalid(text.into()));
             }
         };
-        trust::client(trusted, self.insecure_skip_verify, identity).map_err(ConfigError::credentials)
+        Ok(trust::client(trusted, self.insecure_skip_verify, identity)?)
     }
 }
 
@@ -220,16 +218,12 @@ fn authorities(world: &World, directory: &Path, depth: usize) -> Result<Vec<Cert
         match world.disk.stat(&path) {
             Ok(stat) if stat.is_dir && depth > 0 => found.extend(authorities(world, &path, depth - 1)?),
             Ok(stat) if !stat.is_dir => {
-                found.extend(trust::certificates(&read_file(world, &path)?).unwrap_or_default());
+                found.extend(trust::certificates(&reload::content(&*world.disk, &path)?).unwrap_or_default());
             }
             _ => {}
         }
     }
     Ok(found)
-}
-
-fn read_file(world: &World, path: &Path) -> Result<Vec<u8>, ConfigError> {
-    reload::content(&*world.disk, path).map_err(ConfigError::credentials)
 }
 
 /// Returns a header value that debug output hides.
@@ -287,7 +281,7 @@ mod tests {
         check(&[("CONSUL_HTTP_ADDR", "a"), ("CONSUL_HTTP_SSL", "1")], r#"{"address":"b","scheme":"http"}"#, "http://b");
 
         assert!(matches!(read(&[], "{"), Err(ConfigError::Json(_))));
-        assert!(matches!(read(&[], r#"{"token_file":"/nowhere"}"#), Err(ConfigError::Credentials(_))));
+        assert!(matches!(read(&[], r#"{"token_file":"/nowhere"}"#), Err(ConfigError::Read(_))));
         let error = read(&[("CONSUL_HTTP_ADDR", "unix:///run/consul")], "{}").unwrap_err().to_string();
         assert_eq!(error, "cannot reach Consul at unix:///run/consul: Unix sockets aren't supported, only TCP");
         assert_eq!(

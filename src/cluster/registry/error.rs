@@ -5,28 +5,28 @@ use std::path::PathBuf;
 
 use hyper::header::InvalidHeaderValue;
 
+use rqlite_base::go::json;
+use rqlite_base::reload::ReadError;
+use rqlite_base::trust::CertificatesError;
+use rqlite_net::web;
 use rqlite_net::web::response::StatusError;
-use rqlite_net::{BoxError, web};
 
 /// Why `-disco-config` can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error(transparent)]
-    Json(BoxError),
+    Json(#[from] json::ConfigError),
     /// The settings are well-formed, but not allowed.
     #[error("{0}")]
     Invalid(String),
-    /// A certificate, a key or a token can't be read or used.
     #[error(transparent)]
-    Credentials(BoxError),
+    Read(#[from] ReadError),
     #[error("{}: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
-}
-
-impl ConfigError {
-    pub(super) fn credentials(error: impl Into<BoxError>) -> Self {
-        Self::Credentials(error.into())
-    }
+    #[error(transparent)]
+    Base64(#[from] base64::DecodeError),
+    #[error(transparent)]
+    Certificates(#[from] CertificatesError),
 }
 
 /// Why a request to Consul or etcd failed.

@@ -57,8 +57,7 @@ struct Config {
 impl Etcd {
     /// Reads the settings.
     pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, ConfigError> {
-        let Config { mut endpoints, username, password } =
-            parse_ignoring(config, &IGNORED).map_err(|error| ConfigError::Json(error.into()))?;
+        let Config { mut endpoints, username, password } = parse_ignoring(config, &IGNORED)?;
         if endpoints.is_empty() {
             endpoints.push("localhost:2379".into());
         }
@@ -66,7 +65,7 @@ impl Etcd {
             let scheme = if endpoint.contains("://") { "" } else { "http://" };
             *endpoint = format!("{scheme}{}", endpoint.trim_end_matches('/'));
         }
-        let tls = trust::client(world.host.authorities(), false, None).map_err(ConfigError::credentials)?;
+        let tls = trust::client(world.host.authorities(), false, None)?;
         let http = HttpClient::new(world, tls, None);
         Ok(Self { endpoints, username, password, key: STANDARD.encode(key), http })
     }

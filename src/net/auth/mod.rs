@@ -26,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use throttle::Throttle;
 use users::Users;
 
-use crate::BoxError;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::reload::Reloaded;
 use rqlite_base::world::{World, spawn};
@@ -110,12 +109,12 @@ struct Authenticator {
 
 impl Auth {
     /// Reads the file at `path`, and again whenever it changes.
-    pub fn open(world: &World, path: Option<&Path>, metrics: Arc<Metrics>) -> Result<Self, BoxError> {
+    pub fn open(world: &World, path: Option<&Path>, metrics: Arc<Metrics>) -> Result<Self, users::Error> {
         let Some(path) = path else { return Ok(Self { authenticator: None, metrics }) };
         let mut key = [0; 32];
         world.entropy.fill(&mut key);
         let cache = Arc::new(PasswordCache::new(key));
-        let parse = move |contents: &[Vec<u8>]| Users::parse(&contents[0], &cache).map_err(|error| error.to_string());
+        let parse = move |contents: &[Vec<u8>]| Users::parse(&contents[0], &cache);
         let users = Reloaded::read(&*world.disk, vec![path.into()], parse)?;
         spawn(users.clone().watch(world.clone()));
         let authenticator = Authenticator { users, hash_queue: HashQueue::new(world), throttle: Arc::default() };

@@ -10,8 +10,8 @@ use serde::de::{IntoDeserializer, value};
 use super::cache::{CacheEntry, Digest, PasswordCache, Verdict};
 use super::hash::{self, Hash};
 use super::{Credentials, NoPassword, Permission};
-use crate::BoxError;
-use rqlite_base::go;
+use rqlite_base::go::json::{self, ConfigError};
+use rqlite_base::reload::ReadError;
 
 /// The name that stands for everybody, with or without credentials.
 const EVERYBODY: &str = "*";
@@ -42,15 +42,13 @@ struct Record {
     perms: Vec<String>,
 }
 
-/// Why the file can't be parsed.
+/// Why the file can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// `message` is rqlite's text for the error.
-    #[error("{message}")]
-    Syntax { message: String, source: serde_json::Error },
-    /// A field is unknown, or has the wrong type.
     #[error(transparent)]
-    Field(BoxError),
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Json(#[from] ConfigError),
     #[error("password hash of user {username:?}: {source}")]
     Hash { username: String, source: hash::Error },
 }
@@ -60,7 +58,7 @@ impl Users {
     pub fn parse(text: &[u8], cache: &Arc<PasswordCache>) -> Result<Self, Error> {
         let text = String::from_utf8_lossy(text);
         let value = serde_json::from_str(&text).map_err(|error| syntax_error(&text, error))?;
-        let records: Vec<Record> = go::json::decode(value).map_err(|error| Error::Field(error.into()))?;
+        let records: Vec<Record> = json::decode(value)?;
         let mut hashes = Vec::with_capacity(records.len());
         for Record { username, password, .. } in &records {
             let hash = Hash::parse(password).transpose();
@@ -161,13 +159,14 @@ fn permission(username: &str, name: &str) -> Option<Permission> {
     permission.ok()
 }
 
-fn syntax_error(text: &str, source: serde_json::Error) -> Error {
+/// Gives an error in the file the text that it has in rqlite.
+fn syntax_error(text: &str, source: serde_json::Error) -> ConfigError {
     let message = match () {
         () if text.trim().is_empty() => "EOF".into(),
         () if source.is_eof() => "unexpected EOF".into(),
-        () => go::json::syntax_error(text, &source).to_string(),
+        () => json::syntax_error(text, &source),
     };
-    Error::Syntax { message, source }
+    ConfigError::Syntax { message, source }
 }
 
 #[cfg(test)]

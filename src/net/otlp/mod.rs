@@ -27,7 +27,7 @@ use self::environment::Environment;
 use self::response::{Error, Rejected, Retry};
 use crate::log_limit::LogLimiter;
 use crate::web::response::RETRY_AFTER_MAX;
-use crate::{BoxError, tls, web};
+use crate::{tls, web};
 use proto::metric::Data;
 use proto::{
     AggregationTemporality, AnyValue, ExportMetricsServiceRequest, Gauge, InstrumentationScope, KeyValue, Metric,
@@ -84,7 +84,7 @@ pub struct Reporter {
 
 impl Reporter {
     /// Reads the certificates.
-    pub fn new(world: &World, options: &Options, node_id: &str, metrics: &Arc<Metrics>) -> Result<Self, BoxError> {
+    pub fn new(world: &World, options: &Options, node_id: &str, metrics: &Arc<Metrics>) -> Result<Self, tls::Error> {
         let environment = Environment::read(world);
         let trusted = match &options.authorities {
             Some(path) => tls::read_authorities(world, path)?,
@@ -229,7 +229,7 @@ impl Reporter {
 }
 
 /// Other programs share the environment, so an unusable certificate there is only a warning.
-fn ok_or_warn<T>(given: Result<T, BoxError>) -> Option<T> {
+fn ok_or_warn<T>(given: Result<T, tls::Error>) -> Option<T> {
     given.map_err(|error| tracing::warn!("a certificate for OpenTelemetry has no effect: {error}")).ok()
 }
 

@@ -14,14 +14,13 @@ use std::sync::Arc;
 use client_verifier::ClientVerifier;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{NoClientAuth, VerifierBuilderError, WebPkiClientVerifier};
-use tokio_rustls::rustls::{self, ClientConfig, ServerConfig};
+use tokio_rustls::rustls::server::{NoClientAuth, WebPkiClientVerifier};
+use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 
 pub use port::{Encrypted, Port};
 
-use crate::BoxError;
-use rqlite_base::reload::{self, Reloaded};
-use rqlite_base::trust::{self, Identity};
+use rqlite_base::reload::{self, ReadError, Reloaded};
+use rqlite_base::trust::{self, CertificatesError, Identity};
 use rqlite_base::world::{World, spawn};
 
 /// The protocols offered by ALPN, the preferred one first.
@@ -50,19 +49,17 @@ pub struct Configs {
     client: Arc<ClientConfig>,
 }
 
-/// Why the certificates and the key of a port can't be used.
+/// Why certificates or keys can't be loaded.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub enum Error {
     #[error(transparent)]
-    Certificate(BoxError),
+    Read(#[from] ReadError),
     #[error(transparent)]
-    Authorities(#[from] VerifierBuilderError),
-    #[error("{}", trust::describe(.0))]
-    Key(#[from] rustls::Error),
+    Invalid(#[from] CertificatesError),
 }
 
 /// Reads the certificates and keys of a port, and reads them again whenever they change.
-pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, BoxError> {
+pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, Error> {
     let files = [Some(&options.certificate), Some(&options.key), options.authorities.as_ref()];
     let files = files.into_iter().flatten().cloned().collect();
     let system = if options.authorities.is_none() { world.host.authorities() } else { Vec::new() };
@@ -74,28 +71,30 @@ pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, BoxEr
         );
     }
     let options = options.clone();
-    let parse = move |contents: &[Vec<u8>]| configs(&options, contents, &system).map_err(|error| error.to_string());
+    let parse = move |contents: &[Vec<u8>]| configs(&options, contents, &system).map_err(Error::Invalid);
     let configs = Reloaded::read(&*world.disk, files, parse)?;
     spawn(configs.clone().watch(world.clone()));
     Ok(configs)
 }
 
 /// Reads the certificate authorities in a PEM file.
-pub fn read_authorities(world: &World, path: &Path) -> Result<Vec<CertificateDer<'static>>, BoxError> {
+pub fn read_authorities(world: &World, path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     Ok(trust::certificates(&reload::content(&*world.disk, path)?)?)
 }
 
 /// Reads a client certificate and its key from PEM files.
-pub fn read_identity(world: &World, certificate: &Path, key: &Path) -> Result<Identity, BoxError> {
+pub fn read_identity(world: &World, certificate: &Path, key: &Path) -> Result<Identity, Error> {
     Ok(Identity::parse(&reload::content(&*world.disk, certificate)?, &reload::content(&*world.disk, key)?)?)
 }
 
 /// `contents` holds the certificate, the key and, optionally, the authorities that replace those of the `system`.
-fn configs(options: &Options, contents: &[Vec<u8>], system: &[CertificateDer<'static>]) -> Result<Configs, Error> {
-    let trusted = contents.get(2).map_or_else(|| Ok(system.to_vec()), |bundle| trust::certificates(bundle));
-    let trusted = trusted.map_err(|error| Error::Certificate(error.into()))?;
-    let identity = Identity::parse(&contents[0], &contents[1]);
-    let Identity { chain, key } = identity.map_err(|error| Error::Certificate(error.into()))?;
+fn configs(
+    options: &Options,
+    contents: &[Vec<u8>],
+    system: &[CertificateDer<'static>],
+) -> Result<Configs, CertificatesError> {
+    let trusted = contents.get(2).map_or_else(|| Ok(system.to_vec()), |bundle| trust::certificates(bundle))?;
+    let Identity { chain, key } = Identity::parse(&contents[0], &contents[1])?;
     let mut clients: Arc<dyn ClientCertVerifier> = Arc::new(NoClientAuth);
     if options.verify_client {
         let roots = Arc::new(trust::roots(&trusted));
@@ -109,7 +108,6 @@ fn configs(options: &Options, contents: &[Vec<u8>], system: &[CertificateDer<'st
         .with_client_cert_verifier(clients)
         .with_single_cert(chain.clone(), key.clone_key())?;
     server.alpn_protocols = PROTOCOLS.map(|protocol| protocol.as_bytes().to_vec()).to_vec();
-    let client = trust::client(trusted, options.no_verify, Some(Identity { chain, key }));
-    let client = client.map_err(|error| Error::Certificate(error.into()))?;
+    let client = trust::client(trusted, options.no_verify, Some(Identity { chain, key }))?;
     Ok(Configs { server: Arc::new(server), client: Arc::new(client) })
 }

@@ -50,7 +50,7 @@ pub fn retry_after(headers: &HeaderMap, now: Duration) -> Option<Duration> {
 }
 
 /// Reads a body that only matters for the log, so that its connection can be reused.
-pub async fn drain<B: Body<Data: Send, Error: Into<crate::BoxError>>>(body: B) -> Vec<u8> {
+pub async fn drain<B: Body<Data: Send, Error: Into<super::BoxError>>>(body: B) -> Vec<u8> {
     let reading = timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect());
     reading.await.ok().and_then(Result::ok).map_or_else(Vec::new, |body| body.to_bytes().to_vec())
 }
