@@ -7,7 +7,6 @@
 pub struct Random(u64);
 
 impl Random {
-    /// The stream for `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -22,7 +21,6 @@ impl Random {
         Self(state)
     }
 
-    /// The next number.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -46,7 +44,6 @@ impl Random {
         self.below(whole) < part
     }
 
-    /// One of `items`.
     pub fn one_of<T: Copy, const N: usize>(&mut self, items: [T; N]) -> T {
         items[self.below(N as u64) as usize]
     }
@@ -63,14 +60,12 @@ impl Random {
         unreachable!("a number below the sum of all weights chooses an item")
     }
 
-    /// Puts `items` into random order.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.below(last as u64 + 1) as usize);
         }
     }
 
-    /// Fills `bytes` with random data.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             let drawn = self.next().to_le_bytes();

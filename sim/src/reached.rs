@@ -184,7 +184,6 @@ impl Reached {
         self.pairs.iter().flat_map(|(what, faults)| faults.iter().map(|fault| (fault.as_str(), *what)))
     }
 
-    /// Returns how often the event happened.
     pub fn count(&self, what: &'static str) -> u64 {
         self.counts.get(what).copied().unwrap_or_default()
     }

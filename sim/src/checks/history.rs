@@ -47,7 +47,6 @@ impl History {
         id
     }
 
-    /// The number that the next operation gets.
     pub fn next_id(&self) -> OpId {
         self.operations.by_id.len() as OpId + 1
     }
@@ -242,12 +241,10 @@ impl History {
         self.violation.get_or_insert(violation);
     }
 
-    /// The first violation of an invariant, if there was one.
     pub fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }
 
-    /// All operations so far.
     pub fn operations(&self) -> &Operations {
         &self.operations
     }

@@ -118,7 +118,6 @@ impl Client {
         Self { name: name.into(), servers: servers.to_vec(), at: 0, net, trace, connection: None, calls: 0 }
     }
 
-    /// Number of servers that the client knows.
     pub fn servers(&self) -> usize {
         self.servers.len()
     }

@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
@@ -98,11 +99,8 @@ impl Endpoint {
             for table in Replica::TABLES {
                 let query = json!([format!("SELECT rowid AS rowid, * FROM {table}")]).to_string();
                 let path = "/db/query?level=strong&associative";
-                let answer = client
-                    .post(path, query, std::time::Duration::from_secs(20))
-                    .await
-                    .ok()
-                    .and_then(|answer| answer.json());
+                let answer =
+                    client.post(path, query, Duration::from_secs(20)).await.ok().and_then(|answer| answer.json());
                 let Some(rows) = answer.as_ref().and_then(|answer| answer["results"][0]["rows"].as_array()) else {
                     break;
                 };
@@ -114,7 +112,7 @@ impl Endpoint {
             if result.is_ok() {
                 return;
             }
-            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
         }
         self.shared.history().record_check(result);
     }

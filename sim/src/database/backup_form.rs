@@ -49,7 +49,6 @@ impl Form {
     /// A binary backup without further options, as /db/backup returns by default.
     pub const PLAIN: Self = Self { format: Format::Binary, is_compressed: false, is_noleader: false };
 
-    /// Draws random options.
     pub fn draw(random: &mut Random) -> Self {
         let format = random.one_of(Format::ALL);
         Self { format, is_compressed: random.chance(1, 3), is_noleader: random.chance(1, 4) }

@@ -11,7 +11,6 @@ pub struct Statement {
     pub parameters: Vec<Json>,
 }
 
-/// Returns a statement with these parameters.
 pub fn statement(sql: &str, parameters: Vec<Json>) -> Statement {
     Statement { sql: sql.into(), parameters }
 }

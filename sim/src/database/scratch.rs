@@ -29,7 +29,6 @@ pub struct Database {
 }
 
 impl Scratch {
-    /// An empty disk.
     pub fn new() -> Self {
         let disk = SimDisk::new(0);
         let entropy = Arc::new(SimEntropy::new(Random::new(0)));

@@ -48,7 +48,6 @@ pub enum End {
 }
 
 impl MachineNemesis {
-    /// A nemesis for `machine`, with the faults in `options`.
     pub fn new(options: &Options, machine: Machine, shared: &Shared) -> Self {
         let nodes = options.cluster.names().len() as u64;
         let numbered = Numbered::new(machine.name(), options);

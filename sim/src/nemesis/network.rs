@@ -33,7 +33,6 @@ pub struct NetworkNemesis {
 }
 
 impl NetworkNemesis {
-    /// A nemesis with the faults in `options`.
     pub fn new(options: &Options, shared: &Shared) -> Self {
         let Cluster { faults, fault_gap_ms, .. } = &options.cluster;
         let numbered = Numbered::new("network", options);

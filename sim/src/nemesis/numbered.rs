@@ -18,7 +18,6 @@ pub struct Numbered {
 }
 
 impl Numbered {
-    /// The faults of `owner`.
     pub fn new(owner: &str, options: &Options) -> Self {
         let random = Random::new(options.fault_seed).fork("nemesis").fork(owner);
         Self { owner: owner.into(), random, last: 0, left_out: options.left_out.clone(), names: Vec::new() }

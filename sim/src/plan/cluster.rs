@@ -78,7 +78,6 @@ impl Cluster {
         }
     }
 
-    /// The names of the nodes.
     pub fn names(&self) -> Vec<String> {
         let voters = (1..=self.voters.max(1) + self.late).map(|number| format!("n{number}"));
         voters.chain((1..=self.non_voters).map(|number| format!("r{number}"))).collect()

@@ -58,7 +58,6 @@ impl Options {
         self.cluster.begins_old && self.scenario.is_none() && self.only_failure.is_none()
     }
 
-    /// Draws the options for `seed`.
     pub fn draw(seed: u64) -> Self {
         let mut random = Random::new(seed).fork("swarm");
         // Power loss is never left out: the log exists to survive it.

@@ -242,7 +242,6 @@ impl SimDisk {
         self.state().powered = false;
     }
 
-    /// Whether the power is on.
     pub fn is_powered(&self) -> bool {
         self.state().powered
     }

@@ -11,7 +11,6 @@ use crate::random::Random;
 pub struct SimEntropy(Mutex<Random>);
 
 impl SimEntropy {
-    /// Draws from `random`.
     pub fn new(random: Random) -> Self {
         Self(Mutex::new(random))
     }

@@ -94,7 +94,6 @@ struct Traced {
 }
 
 impl SimNet {
-    /// The network of the machine `name`.
     pub fn new(name: &str, state: &NetworkState, trace: Trace) -> Self {
         Self { name: name.into(), state: state.clone(), trace, known: Arc::default(), is_encrypted: false }
     }

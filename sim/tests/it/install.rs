@@ -18,7 +18,7 @@ use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 
 use crate::checkpoint::workload::{self, load_begin, load_chunk, load_commit, push, push_writes};
 use crate::harness::database_file;
-use crate::node_state::{Host, Interruption, Model, Node, Script, Trial, at_every_operation, rest};
+use crate::node_state::{Host, Interruption, Model, Node, PinnedRead, Script, Trial, at_every_operation, rest};
 use crate::small_cluster::{self, CALL_TIMEOUT, CREATE, NON_VOTER, execute, get};
 
 /// A snapshot as the leader sends it.
@@ -131,7 +131,7 @@ impl Script for Story {
                 assert_eq!(pinned.index, Some(index));
                 bounds.durable = index;
                 let first = pinned.lease.read(5000);
-                pins.push((index, pinned.lease, first));
+                pins.push(PinnedRead { index, pin: pinned.lease, first });
             }
             if self.checkpoints.contains(&index) && node.machine.open_load().is_none() {
                 node.checkpoint(bounds)?;

@@ -19,7 +19,7 @@ use sim::random::Random;
 use sim::world::disk::{Counted, Error, PowerFailure};
 
 use crate::checkpoint::workload::{self, load_begin, load_chunk, load_commit, push, push_writes};
-use crate::node_state::{DATA, Interruption, Model, Node, Script, Trial, at_every_operation};
+use crate::node_state::{DATA, Interruption, Model, Node, PinnedRead, Script, Trial, at_every_operation};
 
 const CHUNK: usize = 12 << 10;
 const SPOOL: u64 = 77;
@@ -163,7 +163,7 @@ impl Script for Story {
                 assert_eq!(pinned.index, Some(index));
                 bounds.durable = index;
                 let first = pinned.lease.read(5000);
-                pins.push((index, pinned.lease, first));
+                pins.push(PinnedRead { index, pin: pinned.lease, first });
             }
             if self.checkpoints.contains(&index) {
                 node.checkpoint(bounds)?;

@@ -79,6 +79,14 @@ pub enum Interruption {
     Fails(Counted, Error, PowerFailure),
 }
 
+/// A read of the file that was pinned at `index`.
+pub struct PinnedRead {
+    pub index: u64,
+    pub pin: Arc<Lease>,
+    /// The result of the first read.
+    pub first: io::Result<Vec<u8>>,
+}
+
 /// One run of a script, across all restarts of its node.
 pub struct Trial<'a> {
     pub host: &'a Host,
@@ -217,8 +225,8 @@ impl Model {
         });
     }
 
-    /// Checks that a pin gives the state at its index. `first` is the result of the first read.
-    pub fn check_pin(&self, host: &Host, (index, pin, first): (u64, Arc<Lease>, io::Result<Vec<u8>>)) {
+    /// Checks that a pin gives the state at its index.
+    pub fn check_pin(&self, host: &Host, PinnedRead { index, pin, first }: PinnedRead) {
         // If a pin can't be read, its reader sees an error: that is allowed.
         let Ok(bytes) = first.and_then(|first| rest(&pin, first)) else { return };
         assert_eq!(bytes.len() as u64, pin.size);

@@ -50,10 +50,10 @@ pub fn serve<F: Future<Output = ()>>(spool_bytes: u64, story: impl FnOnce(Arc<Si
     });
 }
 
-/// Runs `life` as a process would: when it ends, all its tasks end too.
-pub fn process<T>(life: impl Future<Output = T>) -> T {
+/// Runs `main` as a process would: when it ends, all its tasks end too.
+pub fn process<T>(main: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-    runtime.block_on(runtime::scope(1, life))
+    runtime.block_on(runtime::scope(1, main))
 }
 
 impl SingleStore {

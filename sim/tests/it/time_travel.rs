@@ -39,6 +39,14 @@ fn every_recovery_point_is_as_it_was() {
     play(SEEDS, travel);
 }
 
+/// The write number `n`, with the rows before and after it.
+#[derive(Clone)]
+struct Change {
+    n: u64,
+    before: Rows,
+    after: Rows,
+}
+
 /// A cluster, and what it must contain.
 struct Story {
     scene: Scene,
@@ -53,8 +61,7 @@ struct Story {
     writes: u64,
     /// Recovery points, each with its rows.
     points: Vec<(String, Rows)>,
-    /// Each write with the rows before and after it.
-    changes: Vec<(u64, Rows, Rows)>,
+    changes: Vec<Change>,
     /// A file of the database, and its rows.
     backup: Option<(Bytes, Rows)>,
 }
@@ -151,7 +158,7 @@ impl Story {
             }
         });
         written.await;
-        self.changes.push((n, before, self.rows.clone()));
+        self.changes.push(Change { n, before, after: self.rows.clone() });
         self.add_point().await;
     }
 
@@ -227,7 +234,7 @@ impl Story {
             self.rows = then;
             (format!("at={point}{}", if self.random.chance(1, 2) { "&table=t" } else { "" }), 0)
         } else {
-            let Some((n, then, since)) = pick(&self.changes, drawn) else { return };
+            let Some(Change { n, before: then, after: since }) = pick(&self.changes, drawn) else { return };
             let Some(write) = self.find(n).await else { return };
             let mut kept = 0;
             for a in then.keys().chain(since.keys()).collect::<BTreeSet<_>>() {

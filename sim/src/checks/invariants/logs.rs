@@ -21,7 +21,6 @@ pub struct Appended {
     pub payload: u64,
 }
 
-/// All entries so far.
 pub type Entries = BTreeMap<(Index, u64), Appended>;
 
 /// Checks that an entry that `node` appended is the same as in other logs.

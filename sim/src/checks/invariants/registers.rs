@@ -41,7 +41,6 @@ pub enum Action {
     Read(Value),
 }
 
-/// Number of registers.
 pub const COUNT: u64 = 3;
 
 /// Limits a search to about a second. Only histories with many unknown outcomes need so many states.

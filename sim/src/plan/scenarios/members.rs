@@ -21,7 +21,7 @@ pub const ALL: &[Scenario] = &[
     // One of two voters moves. The new address can't be committed without this very node.
     Scenario {
         name: "s28_one_of_two_voters_moves",
-        nodes: (2, 0, 0),
+        voters: 2,
         steps: &[
             Wait(3_000), Move(Follower), Down(Same), Until("writes"), Move(Leader), Down(Same), Until("writes"),
         ],
@@ -31,7 +31,7 @@ pub const ALL: &[Scenario] = &[
     // what a quorum is.
     Scenario {
         name: "s53_members_that_changed_before_a_snapshot",
-        nodes: (3, 1, 0),
+        late: 1,
         steps: &[
             Isolate(Named("n2")), Wait(20_000), Remove(Named("n4")), Wipe(Named("n4")), Wait(12_000), PURGED,
             CUT, Heal, INSTALLED, Isolate(Leader), Wait(3_000), Heal, Power(Everyone), Start(Everyone),
@@ -43,7 +43,9 @@ pub const ALL: &[Scenario] = &[
     // Nodes that join after a boot get the booted database, never what was there before.
     Scenario {
         name: "h12_nodes_join_after_a_boot",
-        nodes: (1, 1, 1),
+        voters: 1,
+        late: 1,
+        non_voters: 1,
         workload: Workload { loads: 20, ..WRITES },
         steps: &[Until("boots"), Until("boots"), Wait(25_000)],
         reaches: &["boots"],
@@ -53,7 +55,7 @@ pub const ALL: &[Scenario] = &[
     // Both are sent the log, which doesn't mention the recovery, but they must stay members when all connections end.
     Scenario {
         name: "h19_nodes_join_after_a_recovery",
-        nodes: (3, 1, 0),
+        late: 1,
         node: Node { snapshot_entries: 8192, ..NODE },
         steps: &[
             Wait(2_000), Power(Everyone), Wipe(Named("n3")), GivePeers, Start(Named("n1")), Start(Named("n2")),
@@ -99,7 +101,7 @@ pub const ALL: &[Scenario] = &[
     // still a member. That leader had its lease when it was asked, but its slow disk held the answer up.
     Scenario {
         name: "f30_a_replaced_leader_lets_nobody_join",
-        nodes: (3, 0, 1),
+        non_voters: 1,
         workload: Workload { keeps_leader: true, ..WRITES },
         node: Node { snapshot_entries: 8192, flags: &["-cluster-connect-timeout=2s"], ..NODE },
         steps: &[
@@ -144,7 +146,7 @@ pub const ALL: &[Scenario] = &[
     // recovered, and the voter is there first.
     Scenario {
         name: "f75_a_recovery_keeps_what_only_a_replica_has",
-        nodes: (3, 0, 1),
+        non_voters: 1,
         workload: LED,
         steps: &[
             Wait(13_000), Lead(Named("n1")), Wait(1_000), Isolate(Named("n3")), Wait(2_000), Power(Named("n2")), Wait(1_000),

@@ -21,12 +21,13 @@ use super::steps::Step::{self, *};
 use super::storage::Storage;
 use super::workload::{WRITES, Workload};
 
-/// A scenario: see the module's documentation.
 #[derive(Debug)]
 pub struct Scenario {
     pub name: &'static str,
-    /// Number of voters, of voters that join later, and of nodes without a vote.
-    pub nodes: (u64, u64, u64),
+    /// Number of nodes of each kind, as in [`Cluster`].
+    pub voters: u64,
+    pub late: u64,
+    pub non_voters: u64,
     pub workload: Workload,
     pub node: Node,
     /// The object store for automatic backups.
@@ -47,7 +48,9 @@ const NODE: Node = Node { snapshot_entries: 16, snapshot_wal_bytes: 0, snapshot_
 
 const BASE: Scenario = Scenario {
     name: "",
-    nodes: (3, 0, 0),
+    voters: 3,
+    late: 0,
+    non_voters: 0,
     workload: WRITES,
     node: NODE,
     storage: None,
@@ -66,22 +69,19 @@ const INSTALLED: Step = Until("snapshots: installed");
 const TAKEN_OVER: Step = Until("engines: database taken over");
 const WRITTEN: Step = Until("writes");
 
-/// Returns all scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
     [backups::ALL, disks::ALL, upgrades::ALL, members::ALL, requests::ALL, snapshots::ALL, uploads::ALL]
         .into_iter()
         .flatten()
 }
 
-/// The scenario `name`.
 pub fn find(name: &str) -> Option<&'static Scenario> {
     all().find(|scenario| scenario.name == name)
 }
 
 impl Scenario {
-    /// The nodes of this scenario.
     pub fn cluster(&self) -> Cluster {
-        let (voters, late, non_voters) = self.nodes;
+        let Self { voters, late, non_voters, .. } = *self;
         let begins_old = self.steps.iter().any(|step| matches!(step, Upgrade(_)));
         Cluster { voters, late, non_voters, late_ms: 12_000, begins_old, ..Cluster::default() }
     }

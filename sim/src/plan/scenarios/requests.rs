@@ -41,7 +41,7 @@ pub const ALL: &[Scenario] = &[
     // Followers, a node without a vote and a deposed leader know how old their data is.
     Scenario {
         name: "s21_fresh_reads_of_nodes_that_hear_nobody",
-        nodes: (3, 0, 1),
+        non_voters: 1,
         workload: Workload { probes: 5, ..READS },
         steps: &[
             Isolate(Follower), Wait(6_000), Heal, Isolate(Leader), Wait(6_000), Heal, Isolate(Named("r1")),

@@ -60,7 +60,7 @@ pub const ALL: &[Scenario] = &[
     // A node without a vote starts several times although its log was purged. It answers /status meanwhile.
     Scenario {
         name: "s23_a_read_replica_starts_with_a_purged_log",
-        nodes: (3, 0, 1),
+        non_voters: 1,
         steps: &[
             Wait(3_000), Power(Named("r1")), Wait(500), Start(Same), Wait(3_000), Isolate(Named("r1")), AWAY,
             PURGED, CUT, Heal, INSTALLED, Kill(Named("r1")), Start(Same), Wait(3_000), Power(Everyone),
@@ -113,7 +113,7 @@ pub const ALL: &[Scenario] = &[
     // Leaders change quickly, and each has entries that its predecessors had not committed.
     Scenario {
         name: "s58_entries_of_earlier_terms",
-        nodes: (5, 0, 0),
+        voters: 5,
         workload: MANY,
         node: Node { snapshot_entries: 8192, ..NODE },
         steps: &[

@@ -65,7 +65,7 @@ pub const ALL: &[Scenario] = &[
     // forever for its former membership.
     Scenario {
         name: "h16_a_lost_member_only_delays_an_upgrade",
-        nodes: (3, 0, 1),
+        non_voters: 1,
         node: Node { snapshot_entries: 8192, ..NODE },
         steps: &[Wait(14_000), WRITTEN, Wipe(Named("r1")), Upgrade(Everyone), Kill(Everyone), Start(Everyone)],
         reaches: &["engines: entries recomputed"],
@@ -74,7 +74,7 @@ pub const ALL: &[Scenario] = &[
     // All nodes are killed, as above, but the cluster has only one.
     Scenario {
         name: "h16_a_single_node_needs_no_old_engine",
-        nodes: (1, 0, 0),
+        voters: 1,
         node: Node { snapshot_entries: 8192, ..NODE },
         steps: &[
             Wait(4_000), WRITTEN, Upgrade(Everyone), Kill(Everyone), Start(Everyone), WRITTEN, Wait(2_000), Kill(Everyone),

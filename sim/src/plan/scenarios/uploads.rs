@@ -66,7 +66,7 @@ pub const ALL: &[Scenario] = &[
     // still follows the old one.
     Scenario {
         name: "f32_a_line_that_begins_twice_follows_the_old_one",
-        nodes: (1, 0, 0),
+        voters: 1,
         workload: Workload { pause_ms: 200, ..LED },
         storage: Some(Storage { archive_ms: Some(500), ..STORAGE }),
         steps: &[
@@ -107,7 +107,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "f32_the_history_survives_a_wrong_clock",
         workload: Workload { pause_ms: 200, ..WRITES },
-        nodes: (1, 0, 0),
+        voters: 1,
         storage: Some(Storage { archive_ms: Some(300), ..STORAGE }),
         steps: &[
             Wait(50_000), Jump(Everyone, -30), Wait(35_000), Jump(Everyone, 30), Wait(5_000), Jump(Everyone, 30), Wait(2_000),
@@ -133,7 +133,7 @@ pub const ALL: &[Scenario] = &[
     // The store saves a backup, but its answer is lost. The node finds the backup there, and doesn't upload it again.
     Scenario {
         name: "f32_lost_answers_of_uploads",
-        nodes: (1, 0, 0),
+        voters: 1,
         storage: Some(Storage { lost: 300, ..STORAGE }),
         steps: &[Wait(20_000), Kill(Everyone), Start(Everyone), Wait(10_000)],
         reaches: &["uploads: answer lost"],
@@ -178,7 +178,7 @@ pub const ALL: &[Scenario] = &[
     // ends.
     Scenario {
         name: "f79_the_history_outlives_lost_answers",
-        nodes: (1, 0, 0),
+        voters: 1,
         workload: LED,
         storage: Some(Storage { lost: 400, refused: 200, archive_ms: Some(300), ..STORAGE }),
         steps: &[Until("history: line begun"), Wait(15_000)],

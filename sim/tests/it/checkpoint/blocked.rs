@@ -7,7 +7,7 @@ use rqlite::db::value::StatementResult;
 use rqlite::raft::machine::{Checkpoint, Response, Room};
 
 use super::workload::write;
-use crate::node_state::{Host, IndexBounds, Model, Node};
+use crate::node_state::{Host, IndexBounds, Model, Node, PinnedRead};
 
 /// The checkpoint copies only what the reader can see. The main file then holds neither the old state nor the new one.
 #[test]
@@ -21,7 +21,7 @@ fn no_snapshot_comes_from_half_a_checkpoint() {
     let snapshot = |node: &mut Node| {
         let (pin, applied) = node.machine.lease_clean().expect("the disk doesn't fail")?;
         let index = applied.last_applied.expect("a snapshot has an index").index;
-        model.check_pin(&host, (index, pin, Ok(Vec::new())));
+        model.check_pin(&host, PinnedRead { index, pin, first: Ok(Vec::new()) });
         Some(index)
     };
     apply(&mut node);

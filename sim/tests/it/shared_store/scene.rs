@@ -96,7 +96,7 @@ impl Trouble for Account {
     }
 }
 
-/// Plays a story beside an empty store.
+/// Plays a story with an empty store.
 pub fn run<F: Future<Output = ()> + 'static>(seed: u64, story: impl FnOnce(Scene) -> F + 'static) {
     let trace = std::env::var_os("TRACE");
     let trace = trace.map_or(Trace::silent(), |path| Trace::start(Path::new(&path)).unwrap());
