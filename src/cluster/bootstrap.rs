@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::client::{Client, Error};
 use super::discovery::Discovery;
 use super::join::{self, Joining};
 use super::promise::Promise;
 use super::proto::Notify;
+use super::wait;
 use rqlite_base::world::{Lane, World};
 use rqlite_peer as peer;
 use rqlite_store::{Node, Store, members};
@@ -29,9 +30,6 @@ use rqlite_store::{Node, Store, members};
 /// The first round begins almost at once. Later ones wait for the interval, plus jitter of up to the same time.
 const FIRST_ROUND_DELAY: Duration = Duration::from_millis(2);
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often a node checks whether there is a leader.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a node may take to answer whether it belongs to a cluster.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -207,7 +205,7 @@ pub(crate) async fn run(
     let deadline = Instant::now() + limit;
     let mut pause = FIRST_ROUND_DELAY;
     loop {
-        if wait_for_leader(store, pause).await {
+        if wait::for_leader(store, pause).await {
             tracing::info!("this node is part of a cluster that has a leader");
             return Ok(());
         }
@@ -238,7 +236,7 @@ pub(crate) async fn run(
             if joining.join.is_empty {
                 pending::<()>().await;
             }
-            while !wait_for_leader(store, ROUND_INTERVAL).await {}
+            while !wait::for_leader(store, ROUND_INTERVAL).await {}
         };
         let joined = tokio::select! {
             biased;
@@ -251,18 +249,6 @@ pub(crate) async fn run(
         if joining.join.voter && !finds_cluster(client, joining, &targets).await {
             notify_all(client, joining, &targets).await;
         }
-    }
-}
-
-/// Waits until there is a leader, for `pause` at most. Returns whether there is one.
-pub(super) async fn wait_for_leader(store: &Store, pause: Duration) -> bool {
-    let end = Instant::now() + pause;
-    loop {
-        let left = end.saturating_duration_since(Instant::now());
-        if store.leader().is_some() || left.is_zero() {
-            return store.leader().is_some();
-        }
-        sleep(left.min(POLL_INTERVAL)).await;
     }
 }
 

@@ -16,6 +16,7 @@ use super::client::Client;
 use super::discovery::{self, Discovery};
 use super::join::{self, Joining};
 use super::proto::Join;
+use super::wait;
 use rqlite_base::world::{World, spawn};
 use rqlite_store::{Node, Store, members};
 
@@ -131,7 +132,7 @@ pub fn form<'a>(
             // The nodes that a member once joined through may be gone. A leader only calls its members, so this node still is one.
             if has_peers
                 && matches!(joined, Err(join::Failed::Unreachable))
-                && bootstrap::wait_for_leader(store, LEADER_TIMEOUT).await
+                && wait::for_leader(store, LEADER_TIMEOUT).await
             {
                 return Ok(());
             }

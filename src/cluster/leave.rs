@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::client::{self, Client};
+use super::wait;
 use rqlite_store::Store;
 
 /// Timeout of each step: finding a leader, the request for removal, and the end of this node's leadership.
@@ -48,10 +49,7 @@ pub async fn leave(store: &Store, client: &Client, options: Options) -> Result<(
         remove(store, client).await.map_err(Failed)?;
         tracing::info!("this node has left the cluster");
         // A leader has to let another node take over. A follower gets no more entries, so it may never learn of its removal.
-        let deadline = Instant::now() + LEAVE_TIMEOUT;
-        while store.is_leader() && Instant::now() < deadline {
-            sleep(RETRY_INTERVAL).await;
-        }
+        wait::for_loss_of_leadership(store, LEAVE_TIMEOUT).await;
     }
     let is_alone = store.members().len() <= 1;
     if options.step_down && store.is_leader() && !is_alone {
@@ -74,7 +72,9 @@ async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
         // then, so it asks the other members, too.
         let others = store.members().into_iter().filter(|member| member.id != id).map(|member| member.node.raft_addr);
         let others: Vec<String> = others.collect();
-        let leader = leader(store, deadline).await.or_else(|| others.get(attempt % others.len().max(1)).cloned());
+        wait::for_leader(store, deadline.saturating_duration_since(Instant::now())).await;
+        let leader = store.leader().map(|leader| leader.node.raft_addr);
+        let leader = leader.or_else(|| others.get(attempt % others.len().max(1)).cloned());
         let Some(leader) = leader else { break };
         match client.remove(&leader, &id, LEAVE_TIMEOUT).await {
             Ok(()) => return Ok(()),
@@ -83,16 +83,4 @@ async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
         sleep(RETRY_INTERVAL).await;
     }
     Err(last_error)
-}
-
-async fn leader(store: &Store, deadline: Instant) -> Option<String> {
-    loop {
-        if let Some(leader) = store.leader() {
-            return Some(leader.node.raft_addr);
-        }
-        if Instant::now() >= deadline {
-            return None;
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
 }

@@ -20,6 +20,7 @@ pub mod service;
 mod bootstrap;
 mod join;
 mod promise;
+mod wait;
 
 /// The generated protobuf messages.
 pub mod proto {

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use self::consul::Consul;
 pub use self::error::ConfigError;
@@ -26,6 +26,7 @@ use self::etcd::Etcd;
 use super::client::Client;
 use super::form::Error;
 use super::join::{Failed, Joining};
+use super::wait;
 use rqlite_base::go;
 use rqlite_base::world::World;
 use rqlite_net::log_limit::LogLimiter;
@@ -169,28 +170,26 @@ impl Registry {
 
     /// Writes the name of this node while it leads. Never returns.
     pub(crate) async fn report_leader(&self, store: &Store) {
-        let (mut due, mut backoff, mut warned_id) = (None::<Instant>, Backoff::default(), None);
+        let mut backoff = Backoff::default();
+        let mut warned_id = None;
         loop {
-            if !store.is_leader() {
-                due = None;
-            } else if due.is_none_or(|due| due <= Instant::now()) {
-                if let Ok(Some(found)) = self.read().await
-                    && !store.members().iter().any(|member| member.id == found.id)
-                    && warned_id.as_ref() != Some(&found.id)
-                {
-                    tracing::warn!(
-                        "the key {} named node {}, which isn't in this cluster; give each cluster its own -disco-key",
-                        self.key,
-                        found.id
-                    );
-                    warned_id = Some(found.id);
-                }
-                let written = self.write(&leader(store)).await;
-                let delay = if written.is_ok() { REPORT_INTERVAL } else { backoff.delay };
-                self.next_delay(&mut backoff, written);
-                due = Some(Instant::now() + delay);
+            store.wait_for_leadership().await;
+            if let Ok(Some(found)) = self.read().await
+                && !store.members().iter().any(|member| member.id == found.id)
+                && warned_id.as_ref() != Some(&found.id)
+            {
+                tracing::warn!(
+                    "the key {} named node {}, which isn't in this cluster; give each cluster its own -disco-key",
+                    self.key,
+                    found.id
+                );
+                warned_id = Some(found.id);
             }
-            sleep(Duration::from_secs(1)).await;
+            let written = self.write(&leader(store)).await;
+            let delay = if written.is_ok() { REPORT_INTERVAL } else { backoff.delay };
+            self.next_delay(&mut backoff, written);
+            // A node that leads again writes its name at once.
+            wait::for_loss_of_leadership(store, delay).await;
         }
     }
 

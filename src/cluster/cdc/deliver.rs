@@ -8,11 +8,12 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::config::{self, Settings, Sink};
 use super::endpoint::{self, Body, Error};
 use super::envelope::{Batch, Envelopes};
+use crate::wait;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::trust;
 use rqlite_base::world::{Lane, World};
@@ -21,8 +22,11 @@ use rqlite_net::{tls, web};
 use rqlite_storage::changes;
 use rqlite_store::Store;
 
-/// How often a node looks whether it leads.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a leader with pending changes checks whether the watermark is due.
+const WATERMARK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Delay before delivery starts again, after an error or while no changes are recorded yet.
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 
 /// The settings of `-cdc-config`, read and checked before the node does anything else.
 pub struct Cdc {
@@ -104,12 +108,11 @@ impl Delivery {
         Box::pin(async move {
             tracing::info!("delivering changes of rows to {} while this node leads", self.settings.sink.shown());
             loop {
-                if self.store.is_leader()
-                    && let Err(error) = self.lead().await
-                {
+                self.store.wait_for_leadership().await;
+                if let Err(error) = self.lead().await {
                     self.report(&format!("cannot read the recorded changes: {error}"));
                 }
-                sleep(POLL_INTERVAL).await;
+                sleep(RESTART_DELAY).await;
             }
         })
     }
@@ -135,7 +138,13 @@ impl Delivery {
                 self.deliver(&mut term).await?;
             }
             if term.position == before {
-                let _ = timeout(POLL_INTERVAL, term.committed.changed()).await;
+                let is_idle = term.watermark >= before.number && *term.committed.borrow() <= before.number;
+                let limit = if is_idle { Duration::MAX } else { WATERMARK_CHECK_INTERVAL };
+                tokio::select! {
+                    biased;
+                    _ = term.committed.changed() => {}
+                    () = wait::for_loss_of_leadership(&self.store, limit) => {}
+                }
             }
             self.replicate_watermark(&mut term).await;
         }
@@ -171,7 +180,7 @@ impl Delivery {
             }
             // This may block until another node leads, so the loop checks again.
             self.replicate_watermark(term).await;
-            sleep(left.min(POLL_INTERVAL)).await;
+            wait::for_loss_of_leadership(&self.store, left.min(WATERMARK_CHECK_INTERVAL)).await;
         }
         false
     }
