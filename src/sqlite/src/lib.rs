@@ -44,7 +44,7 @@ pub fn read_page(connection: &Connection, number: u32, page: &mut [u8; PAGE_BYTE
     if code == ffi::SQLITE_OK { Ok(size as usize) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
 }
 
-/// Returns the number of the page that SQLite locks. Even if the database is so long, SQLite keeps nothing in it.
+/// Returns the number of the page that SQLite locks. Even if the database is that long, SQLite keeps nothing in it.
 pub fn locked_page(connection: &Connection) -> u32 {
     // SAFETY: the connection is open.
     unsafe { rqlite_locked_page(connection.handle()) }

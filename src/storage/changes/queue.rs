@@ -19,7 +19,7 @@ const FILE_BYTES: u64 = 8 << 20;
 /// Number of bytes that are collected before they are written.
 const PIECE: usize = 256 << 10;
 
-/// Records changes. See the module's documentation.
+/// Records changes.
 pub struct Queue {
     files: Arc<Files>,
     /// Number of the next change.
@@ -31,7 +31,7 @@ pub struct Queue {
     /// Whether files were created since the last sync.
     has_new_names: bool,
     /// Limit on the bytes of all files.
-    most: u64,
+    max: u64,
     /// Number of the first change that isn't delivered.
     delivered: u64,
     /// Log entry of the last change.
@@ -71,14 +71,14 @@ impl Mark {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Removed {
     pub changes: u64,
-    /// The first and the last log entry whose changes were removed. `None`: the disk can't tell.
+    /// The first and the last log entry whose changes were removed. `None`: its file can't be read.
     pub entries: (Option<u64>, Option<u64>),
 }
 
 impl Queue {
-    /// Opens the queue in `directory`, which holds at most `most` bytes. `next` is the number of the next change. Later
+    /// Opens the queue in `directory`, which holds at most `max` bytes. `next` is the number of the next change. Later
     /// ones are removed, because the entries that made them will be applied again.
-    pub fn open(disk: &Arc<dyn Disk>, directory: PathBuf, next: u64, most: u64) -> io::Result<Self> {
+    pub fn open(disk: &Arc<dyn Disk>, directory: PathBuf, next: u64, max: u64) -> io::Result<Self> {
         disk.create_dir(&directory)?;
         disk.sync_dir(directory.parent().expect("the queue is in the data directory"))?;
         let mut list = Vec::new();
@@ -109,7 +109,7 @@ impl Queue {
             current: None,
             unsynced: Vec::new(),
             has_new_names: false,
-            most,
+            max,
             delivered: 0,
             last_entry: None,
             committed,
@@ -122,8 +122,8 @@ impl Queue {
     }
 
     /// Sets how many bytes all files may take.
-    pub fn limit(&mut self, most: u64) {
-        self.most = most;
+    pub fn limit(&mut self, max: u64) {
+        self.max = max;
     }
 
     /// Number of the next change.
@@ -249,9 +249,9 @@ impl Queue {
             let list = self.files.list().clone();
             let kept = usize::from(self.current.is_some());
             let free = self.files.disk.free_space(&self.files.directory);
-            let most = if free.is_ok_and(|free| free < 2 * FREE_MIN) { self.most.min(FILE_BYTES) } else { self.most };
+            let max = if free.is_ok_and(|free| free < 2 * FREE_MIN) { self.max.min(FILE_BYTES) } else { self.max };
             let bytes = list.iter().map(|part| part.length).sum::<u64>();
-            if list.len() <= kept || bytes <= most {
+            if list.len() <= kept || bytes <= max {
                 return Ok(removed);
             }
             let (oldest, after) = (list[0], list.get(1));

@@ -20,7 +20,7 @@ pub struct Reader {
     open: Option<(u64, Box<dyn File>)>,
 }
 
-/// Where to read on.
+/// The position at which reading continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Position {
     /// Number of the next change.
@@ -35,8 +35,7 @@ impl Reader {
         Self { files, open: None }
     }
 
-    /// Tells the number of the next change that isn't committed yet, and when it changes. After the queue was closed, it
-    /// changes no more.
+    /// Returns a watch on the number of the first uncommitted change. The value is final once the queue is closed.
     pub fn committed(&self) -> watch::Receiver<u64> {
         self.files.committed.clone()
     }

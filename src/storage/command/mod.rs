@@ -32,8 +32,8 @@ pub const BODY_MAX: usize = 256 << 20;
 const FIRST_KIND: u32 = 10;
 const CHOICES: [u32; 2] = [20, 21];
 
-/// Whether the encoded `command` is a [`Recompute`] or a [`Distrust`], which say whose database counts. This is much faster
-/// than decoding the command.
+/// Whether the encoded `command` is a [`Recompute`] or a [`Distrust`], which choose the nodes whose database is authoritative.
+/// This is much faster than decoding the command.
 pub fn is_choice(mut command: &[u8]) -> bool {
     while let Ok((field, wire_type)) = decode_key(&mut command) {
         if field >= FIRST_KIND {
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_choice_is_recognised_without_decoding() {
+    fn a_choice_of_database_is_recognised_without_decoding() {
         let bytes = |kind| {
             Command { time_ms: 7, seed: vec![1; 16].into(), limits: Some(Limits::default()), author: None, kind }
                 .to_bytes()

@@ -16,7 +16,7 @@ const TRANSACTION: u32 = 2;
 /// The first byte of an encoded statement that has a text: the key of the field `sql`.
 const SQL_KEY: u8 = 1 << 3 | WireType::LengthDelimited as u8;
 
-/// A list of encoded statements. See the module's description.
+/// A list of encoded statements.
 #[derive(Clone, Default, PartialEq)]
 pub struct Statements {
     /// For each statement a key, a length and the encoded [`Statement`].

@@ -1,4 +1,4 @@
-//! The writes that encoded commands contain, as people want to see them. A command may be cut off, because some have hundreds of
+//! The writes that encoded commands contain, for listings of the log. A command may be cut off, because some have hundreds of
 //! megabytes. Then the last text that is still there is cut off too.
 
 use std::borrow::Cow;
@@ -18,19 +18,19 @@ const REQUEST: u32 = 17;
 const BOOT: u32 = 18;
 const TRANSACTION: u32 = 23;
 const VACUUM: u32 = 24;
-/// Of the messages in them: the statements of a request, the steps of a transaction and its seed, the size of a load, and where a part
-/// of a VACUUM begins.
+/// Fields of the messages in them: the statements of a request, the steps of a transaction and its seed, the size of a load, and
+/// where a part of a VACUUM begins.
 const STATEMENTS: u32 = 1;
 const STEPS: u32 = 5;
 const SEED: u32 = 2;
 const SIZE: u32 = 2;
 const FROM: u32 = 1;
-/// Of a statement or a step.
+/// Fields of a statement or a step.
 const SQL: u32 = 1;
 const PARAMETERS: u32 = 2;
 const IS_READ: u32 = 3;
 
-/// How a write came.
+/// The kind of request that made a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Execute,
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_told_from_other_commands() {
+    fn writes_are_distinguished_from_other_commands() {
         let step = |sql: &str, is_read| Step { sql: sql.into(), is_read, ..Step::default() };
         let steps = vec![step("SELECT 1", true), step("DELETE FROM t", false)];
         let later = Vacuum { from: Some(VacuumPlace::default()), ..Vacuum::default() };
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_are_told_by_their_seeds() {
+    fn transactions_are_identified_by_their_seeds() {
         let seed = |kind| Write::of(&command(kind)).unwrap().seed().map(<[u8]>::to_vec);
         assert_eq!(
             seed(Kind::Transaction(Transaction { seed: vec![3; 16].into(), ..Default::default() })),
@@ -238,8 +238,8 @@ mod tests {
         assert_eq!(all, [("INSERT INTO a VALUES(?)".into(), 1), ("DELETE FROM b WHERE ü=?".into(), 1)]);
         for length in 0..whole.len() {
             assert!(Write::of(&whole[..length]).is_none_or(|write| !write.is_whole));
-            for ((sql, parameters), (whole, most)) in texts(&whole[..length]).iter().zip(&all) {
-                assert!(whole.starts_with(sql.trim_end_matches('\u{fffd}')) && parameters <= most, "{length}: {sql}");
+            for ((sql, parameters), (whole, max)) in texts(&whole[..length]).iter().zip(&all) {
+                assert!(whole.starts_with(sql.trim_end_matches('\u{fffd}')) && parameters <= max, "{length}: {sql}");
             }
         }
     }

@@ -23,7 +23,7 @@ use super::extensions;
 pub enum Role {
     /// Applies entries.
     Writer,
-    /// Runs statements in a private view. Later, they may become an entry.
+    /// Runs statements in an overlay. Later, they may become an entry.
     View,
     /// Serves reads.
     Reader,
@@ -63,7 +63,7 @@ pub(crate) mod seen {
     /// The statement changes more of the schema than ordinary tables, indexes, views and triggers, or changes them in
     /// another way than by CREATE and DROP.
     pub(crate) const UNUSUAL_SCHEMA: u32 = 1 << 14;
-    /// The statement itself is a DELETE or a DROP, and not only one of its triggers. It is only for people who look at the log.
+    /// The statement itself is a DELETE or a DROP, and not only one of its triggers. Only the listing of the log uses it.
     pub(crate) const DELETE: u32 = 1 << 15;
 }
 
@@ -97,7 +97,7 @@ pub(super) struct Savepoint {
     pub name: String,
 }
 
-/// What happens with an action.
+/// The decision about an action.
 #[derive(Clone, Copy, PartialEq)]
 enum Verdict {
     Allow,
@@ -201,17 +201,16 @@ impl Authorizer {
         self.seen_in_request.fetch_or(bits, Ordering::Relaxed);
     }
 
-    fn judge(&self, action: &Action<'_>) -> Verdict {
+    fn decide(&self, action: &Action<'_>) -> Verdict {
         let is_statement = action.code == ffi::SQLITE_PRAGMA && !self.stepping.load(Ordering::Relaxed);
-        match self.allows(action) {
-            true => Verdict::Allow,
-            false if is_statement => self.judge_pragma(action.first, action.second.is_some()),
-            false => Verdict::Deny,
+        if self.allows(action) {
+            return Verdict::Allow;
         }
+        if is_statement { self.decide_pragma(action.first, action.second.is_some()) } else { Verdict::Deny }
     }
 
     /// Decides about a pragma whose value must not get into the data, but which may be a statement of its own.
-    fn judge_pragma(&self, name: &str, has_value: bool) -> Verdict {
+    fn decide_pragma(&self, name: &str, has_value: bool) -> Verdict {
         let is_in = |list: &[&str]| list.iter().any(|known| known.eq_ignore_ascii_case(name));
         let is_reader = self.role == Role::Reader;
         if !is_pragma(name) || (is_in(TUNING_PRAGMAS) && (has_value || !is_reader)) {
@@ -400,7 +399,7 @@ unsafe extern "C" fn authorize(
         second: second.as_deref(),
         database: database.as_deref(),
     };
-    match authorizer.judge(&action) {
+    match authorizer.decide(&action) {
         Verdict::Allow => ffi::SQLITE_OK,
         Verdict::Ignore => ffi::SQLITE_IGNORE,
         Verdict::Deny => ffi::SQLITE_DENY,

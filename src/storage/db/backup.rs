@@ -1,7 +1,7 @@
-//! Produces the bytes of a backup, piece by piece, from a leased file. `store/backup` uses it for `/db/backup` and for
+//! Produces the bytes of a backup, piece by piece, from a pinned file. `store/backup` uses it for `/db/backup` and for
 //! automatic backups.
 //!
-//! A binary backup is read directly from the lease, and so is a SQL dump, with SQLite in between (`db/leased_file`). For a
+//! A binary backup is read directly from the pin, and so is a SQL dump, with SQLite in between (`db/leased_file`). For a
 //! VACUUM, SQLite works on a copy in `tmp/`, which is made at the disk's speed. So neither a dump nor a slow client keeps a
 //! checkpoint waiting (`docs/design/hazards.md#h15`).
 
@@ -17,17 +17,13 @@ use super::connection::Connection;
 use super::dump::Dump;
 use super::lease::{COPY_FREE_MIN, Lease};
 use super::leased_file;
+use super::main_file::FORMAT_VERSIONS;
 use super::query::Progress;
 use super::temporary::TemporaryFile;
 use rqlite_base::world::{Disk, File, Open};
 
 /// Size of a piece in bytes.
 const PIECE: usize = 256 << 10;
-
-/// Position in a database's header of the two bytes for the journal mode. 1: rollback journal, 2: WAL.
-///
-/// Source: <https://sqlite.org/fileformat2.html#file_format_version_numbers>.
-const FORMAT_VERSIONS: std::ops::Range<usize> = 18..20;
 
 /// Format of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,12 +39,12 @@ pub enum Format {
 }
 
 /// A backup in progress, before compression. It has its own lane.
-pub struct Producer(Source);
+pub struct Producer(Input);
 
-enum Source {
-    Lease { lease: Arc<Lease>, sent: u64, is_delete: bool },
+enum Input {
+    Pinned { pin: Arc<Lease>, sent: u64, is_delete: bool },
     File { spool: Spool, sent: u64 },
-    Dump { dump: Box<Dump>, lease: Arc<Lease>, tables: Vec<String> },
+    Dump { dump: Box<Dump>, pin: Arc<Lease>, tables: Vec<String> },
 }
 
 /// A backup in a temporary file, which is removed on drop.
@@ -75,22 +71,22 @@ pub struct Piece {
 }
 
 impl Producer {
-    /// Starts a backup of the leased file. If the format needs a copy of the file, it is created at the path `copy`.
-    pub fn start(lease: Arc<Lease>, format: &Format, disk: &Arc<dyn Disk>, copy: PathBuf) -> io::Result<Self> {
+    /// Starts a backup of the pinned file. If the format needs a copy of the file, it is created at the path `copy`.
+    pub fn start(pin: Arc<Lease>, format: &Format, disk: &Arc<dyn Disk>, copy: PathBuf) -> io::Result<Self> {
         Ok(Self(match format {
-            Format::Binary => Source::Lease { lease, sent: 0, is_delete: false },
-            Format::Delete => Source::Lease { lease, sent: 0, is_delete: true },
-            Format::Vacuumed => Source::File { spool: vacuumed(&lease, disk, copy)?, sent: 0 },
-            Format::Sql { tables } => Source::Dump { dump: dump(&lease, tables)?, lease, tables: tables.clone() },
+            Format::Binary => Input::Pinned { pin, sent: 0, is_delete: false },
+            Format::Delete => Input::Pinned { pin, sent: 0, is_delete: true },
+            Format::Vacuumed => Input::File { spool: vacuumed(&pin, disk, copy)?, sent: 0 },
+            Format::Sql { tables } => Input::Dump { dump: dump(&pin, tables)?, pin, tables: tables.clone() },
         }))
     }
 
     /// Returns the size of the backup in bytes, if it is known without reading the backup.
     pub fn size(&self) -> Option<u64> {
         match &self.0 {
-            Source::Lease { lease, .. } => Some(lease.size),
-            Source::File { spool, .. } => Some(spool.size),
-            Source::Dump { .. } => None,
+            Input::Pinned { pin, .. } => Some(pin.size),
+            Input::File { spool, .. } => Some(spool.size),
+            Input::Dump { .. } => None,
         }
     }
 
@@ -112,20 +108,20 @@ impl Producer {
 
     /// Announces a call of [`Producer::rewind`]. To be called before the first piece.
     pub fn read_twice(&self) {
-        if let Source::Lease { lease, .. } = &self.0 {
-            lease.read_twice();
+        if let Input::Pinned { pin, .. } = &self.0 {
+            pin.read_in_any_order();
         }
     }
 
     /// Goes back to the beginning. The same pieces come again.
     pub fn rewind(&mut self) -> io::Result<()> {
         match &mut self.0 {
-            Source::Lease { lease, sent, .. } => {
-                lease.rewind();
+            Input::Pinned { pin, sent, .. } => {
+                pin.rewind();
                 *sent = 0;
             }
-            Source::File { sent, .. } => *sent = 0,
-            Source::Dump { dump: finished, lease, tables } => *finished = dump(lease, tables)?,
+            Input::File { sent, .. } => *sent = 0,
+            Input::Dump { dump: finished, pin, tables } => *finished = dump(pin, tables)?,
         }
         Ok(())
     }
@@ -133,15 +129,15 @@ impl Producer {
     /// Returns the next bytes. After an error, what was already sent is not a valid backup.
     pub fn next_piece(&mut self) -> io::Result<Piece> {
         match &mut self.0 {
-            Source::Lease { lease, sent, is_delete } => {
-                let mut bytes = lease.read(PIECE)?;
+            Input::Pinned { pin, sent, is_delete } => {
+                let mut bytes = pin.read(PIECE)?;
                 if *is_delete && *sent == 0 {
                     bytes[FORMAT_VERSIONS].fill(1);
                 }
                 *sent += bytes.len() as u64;
-                Ok(Piece { bytes, is_last: *sent == lease.size })
+                Ok(Piece { bytes, is_last: *sent == pin.size })
             }
-            Source::File { spool: Spool { file, size, .. }, sent } => {
+            Input::File { spool: Spool { file, size, .. }, sent } => {
                 let mut bytes = vec![0; PIECE.min((*size - *sent) as usize)];
                 if file.read_at(&mut bytes, *sent)? < bytes.len() {
                     return Err(io::ErrorKind::UnexpectedEof.into());
@@ -149,11 +145,11 @@ impl Producer {
                 *sent += bytes.len() as u64;
                 Ok(Piece { bytes, is_last: sent == size })
             }
-            Source::Dump { dump, lease, .. } => {
+            Input::Dump { dump, pin, .. } => {
                 let mut bytes = Vec::with_capacity(PIECE);
                 let advanced = dump.advance(&mut bytes, PIECE);
                 // SQLite only knows that a page can't be read.
-                let progress = advanced.map_err(|error| lease.lost().unwrap_or_else(|| io::Error::other(error)))?;
+                let progress = advanced.map_err(|error| pin.end_reason().unwrap_or_else(|| io::Error::other(error)))?;
                 Ok(Piece { bytes, is_last: progress == Progress::Finished })
             }
         }
@@ -162,7 +158,7 @@ impl Producer {
 
 impl From<Spool> for Producer {
     fn from(spool: Spool) -> Self {
-        Self(Source::File { spool, sent: 0 })
+        Self(Input::File { spool, sent: 0 })
     }
 }
 
@@ -186,16 +182,16 @@ impl Spool {
     }
 }
 
-fn dump(lease: &Arc<Lease>, tables: &[String]) -> io::Result<Box<Dump>> {
-    let connection = leased_file::open(lease).map_err(io::Error::other)?;
+fn dump(pin: &Arc<Lease>, tables: &[String]) -> io::Result<Box<Dump>> {
+    let connection = leased_file::open(pin).map_err(io::Error::other)?;
     Ok(Box::new(Dump::new(connection, tables).map_err(io::Error::other)?))
 }
 
-/// Copies the leased file to `path`, and vacuums the copy. Once it is copied, the lease doesn't keep checkpoints waiting.
-fn vacuumed(lease: &Lease, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
+/// Copies the pinned file to `path`, and vacuums the copy. Once it is copied, the pin doesn't keep checkpoints waiting.
+fn vacuumed(pin: &Lease, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
     let mut copy = Spool::create(disk, path)?;
-    while copy.size < lease.size {
-        copy.append(&lease.read(PIECE)?)?;
+    while copy.size < pin.size {
+        copy.append(&pin.read(PIECE)?)?;
     }
     let Spool { file, disk, temporary, .. } = copy;
     drop(file);

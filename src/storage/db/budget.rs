@@ -53,14 +53,14 @@ thread_local! {
 
     /// The large allocations that the statement on this thread has made and still holds. Earlier ones don't count,
     /// because they differ from node to node.
-    static HELD: RefCell<Held> = const { RefCell::new(Held { blocks: Vec::new(), most: i64::MAX, is_refused: false }) };
+    static HELD: RefCell<Held> = const { RefCell::new(Held { blocks: Vec::new(), max: i64::MAX, is_refused: false }) };
 }
 
 struct Held {
     /// Address and size of each allocation.
     blocks: Vec<(usize, i64)>,
     /// Limit on their total size. `i64::MAX`: there is no limit, and allocations aren't recorded.
-    most: i64,
+    max: i64,
     /// Whether an allocation was refused because of the limit.
     is_refused: bool,
 }
@@ -104,7 +104,7 @@ pub(super) fn allows(bytes: i32) -> bool {
 pub(super) fn took(address: usize, bytes: i32) {
     if bytes >= LARGE {
         HELD.with_borrow_mut(|held| {
-            if held.most < i64::MAX {
+            if held.max < i64::MAX {
                 held.blocks.push((address, bytes.into()));
                 read_memory::WRITTEN.fetch_add(bytes.into(), Ordering::Relaxed);
             }
@@ -126,7 +126,7 @@ pub(super) fn record_free(address: usize) {
 
 impl Held {
     fn allows(&mut self, bytes: i64) -> bool {
-        let is_allowed = self.blocks.iter().map(|(_, bytes)| bytes).sum::<i64>() + bytes <= self.most;
+        let is_allowed = self.blocks.iter().map(|(_, bytes)| bytes).sum::<i64>() + bytes <= self.max;
         self.is_refused |= !is_allowed;
         is_allowed
     }
@@ -193,13 +193,13 @@ impl Budget {
 
     /// Runs `work`, and charges its steps to the budget. `steps` is the limit for this statement alone. 0: it has none.
     pub(crate) fn charge<R>(&self, steps: u64, work: impl FnOnce() -> R) -> R {
-        let most = bytes(steps).min(self.request_left.load(Ordering::Relaxed));
-        LEFT.set(most);
+        let max = bytes(steps).min(self.request_left.load(Ordering::Relaxed));
+        LEFT.set(max);
         self.is_charging.store(true, Ordering::Relaxed);
         let result = work();
         self.is_charging.store(false, Ordering::Relaxed);
         let left = LEFT.replace(i64::MAX);
-        self.request_left.fetch_sub(most - left, Ordering::Relaxed);
+        self.request_left.fetch_sub(max - left, Ordering::Relaxed);
         self.expired.fetch_or(left <= 0, Ordering::Relaxed);
         result
     }
@@ -207,9 +207,9 @@ impl Budget {
     /// Does the same as [`Budget::charge`] for a statement of a log entry, which may hold at most `held` bytes.
     /// Also returns whether the statement tried to allocate more.
     pub(crate) fn charge_entry<R>(&self, steps: u64, held: i64, work: impl FnOnce() -> R) -> (R, bool) {
-        HELD.with_borrow_mut(|now| now.most = held);
+        HELD.with_borrow_mut(|now| now.max = held);
         let result = self.charge(steps, work);
-        let held = HELD.replace(Held { blocks: Vec::new(), most: i64::MAX, is_refused: false });
+        let held = HELD.replace(Held { blocks: Vec::new(), max: i64::MAX, is_refused: false });
         let left = held.blocks.iter().map(|(_, bytes)| bytes).sum();
         read_memory::WRITTEN.fetch_sub(left, Ordering::Relaxed);
         (result, held.is_refused)

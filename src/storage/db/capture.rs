@@ -18,9 +18,9 @@ use crate::changes::{Change, Kind, Mark, Operation, Queue, Value};
 
 /// Records changes in a queue. Clones record in the same one.
 #[derive(Clone)]
-pub struct Capture(Arc<Mutex<State>>);
+pub struct Capture(Arc<Mutex<Recorder>>);
 
-struct State {
+struct Recorder {
     queue: Queue,
     /// Index and time of the entry that is being applied.
     entry: (u64, u64),
@@ -39,7 +39,7 @@ impl Capture {
     /// Records changes in `queue`.
     pub fn new(queue: Queue) -> Self {
         let now = queue.mark();
-        let state = State {
+        let state = Recorder {
             queue,
             entry: (0, 0),
             transaction: 0,
@@ -51,7 +51,7 @@ impl Capture {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Recorder> {
         self.0.lock()
     }
 
@@ -69,7 +69,7 @@ impl Capture {
         work(&mut self.state().queue)
     }
 
-    /// Makes SQLite report the changes on `connection` to `capture`, or to nobody.
+    /// Makes SQLite report the changes on `connection` to `capture`. `None` ends the reports.
     ///
     /// # Safety
     /// `capture` or a clone of it must live until the connection is closed, or until the next call for it.
@@ -117,7 +117,7 @@ impl Capture {
     }
 }
 
-impl State {
+impl Recorder {
     /// Called at the end of a transaction, or of a statement that should have had one of its own.
     fn end_transaction(&mut self, is_committed: bool) {
         let now = self.queue.mark();
@@ -172,7 +172,7 @@ unsafe extern "C" fn before_change(
     // SAFETY: `attach` passed a state that lives as long as the connection. SQLite passes strings that outlive
     // the call.
     let (state, database, table) =
-        unsafe { (&*context.cast::<Mutex<State>>(), CStr::from_ptr(database), CStr::from_ptr(table).to_bytes()) };
+        unsafe { (&*context.cast::<Mutex<Recorder>>(), CStr::from_ptr(database), CStr::from_ptr(table).to_bytes()) };
     if database != c"main" || table.starts_with(b"sqlite_") || growth::is_over() {
         return;
     }
@@ -181,7 +181,7 @@ unsafe extern "C" fn before_change(
     let reported = columns.enumerate().filter(|(_, (_, is_virtual))| !is_virtual);
     let (numbers, columns): (Vec<usize>, Vec<String>) = reported.map(|(n, (name, _))| (n, name)).unzip();
     if columns.is_empty() {
-        // A virtual table keeps its data there, which means nothing to others.
+        // A virtual table keeps its data there, which is of no use to consumers.
         return;
     }
     let mut state = state.lock();
@@ -254,7 +254,7 @@ unsafe extern "C" fn may_not_commit(_: *mut c_void) -> c_int {
 /// SQLite calls this after it has rolled a transaction back.
 unsafe extern "C" fn rolled_back(context: *mut c_void) {
     // SAFETY: as in `before_change`.
-    let mut state = unsafe { &*context.cast::<Mutex<State>>() }.lock();
+    let mut state = unsafe { &*context.cast::<Mutex<Recorder>>() }.lock();
     let (begins, transaction) = state.begins;
     state.queue.cut(begins);
     (state.counted, state.transaction) = (begins.next(), transaction);

@@ -1,8 +1,8 @@
 //! Checks whether a file is a database that this node can load. This happens before the load is proposed to the
 //! cluster.
 //!
-//! The check finds what SQLite's `integrity_check` finds. It tells damage from what another version of SQLite computes differently,
-//! which [`rebuild`] repairs.
+//! The check finds what SQLite's `integrity_check` finds. It distinguishes damage from what another version of SQLite computes
+//! differently, which [`rebuild`] repairs.
 //!
 //! The file may be malicious: the check only reads it, with `trusted_schema=OFF` and in defensive mode.
 
@@ -94,7 +94,7 @@ impl Findings {
     /// Fails if something is still stale after a rebuild, such as an index on an extension's function that isn't deterministic.
     pub fn refuse_stale(&self) -> Result<(), CheckError> {
         let Some(Item { table, name, .. }) = self.stale.first() else { return Ok(()) };
-        let (table, name) = (shown(table), shown(name));
+        let (table, name) = (display_name(table), display_name(name));
         Err(CheckError::Invalid(format!(
             "{name} doesn't match the rows of table {table}, even after a rebuild; drop it"
         )))
@@ -211,7 +211,7 @@ fn watch_faults<T>(work: impl FnOnce() -> Result<T, Defect>) -> Result<T, CheckE
     }
 }
 
-fn open_hostile(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
+fn open_untrusted(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
     // A file in WAL mode needs a WAL index even for reads, so the file is opened as writable. Nothing writes to it.
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Raw::open_with_flags_and_vfs(path, flags, vfs)?;
@@ -224,7 +224,7 @@ fn open_hostile(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
 }
 
 /// Whether an expression of the schema has failed, as opposed to reading the file.
-fn is_of_expression(error: &rusqlite::Error) -> bool {
+fn is_expression_error(error: &rusqlite::Error) -> bool {
     error.sqlite_error().is_some_and(|error| error.extended_code & 0xff == ffi::SQLITE_ERROR)
 }
 
@@ -233,7 +233,7 @@ fn describe(error: rusqlite::Error) -> String {
 }
 
 /// Returns a name for a message.
-fn shown(name: &CStr) -> String {
+fn display_name(name: &CStr) -> String {
     one_line(&name.to_string_lossy())
 }
 

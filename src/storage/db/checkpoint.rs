@@ -1,6 +1,6 @@
 //! Checkpoints: they copy the WAL into the main file, which moves it from one applied state to the next.
 //!
-//! Between checkpoints the main file doesn't change. Every write goes to the WAL, which nobody syncs: after a crash its
+//! Between checkpoints the main file doesn't change. Every write goes to the WAL, which is not synced: after a crash its
 //! content is discarded, and the log is replayed from the last checkpoint. A checkpoint to the applied state T runs in
 //! these steps (`docs/design/hazards.md#h1` and `#h2` say what goes wrong without them):
 //!
@@ -17,7 +17,7 @@
 //! written again after F. So the steps above run once more for the rest, in a short pause. If a long statement was applied
 //! meanwhile, the rest is large, and is copied in the background too (`raft/machine/steps`).
 //!
-//! Some file systems take a second to give back the space of 1 GB. So a long WAL is first used again from its beginning
+//! Some file systems take a second to free 1 GB. So a long WAL is first used again from its beginning
 //! ([`Database::checkpoint_keeping_wal`]), and then shortened in steps ([`Database::cut_wal`]).
 //!
 //! Assertions guard this order. They look only at memory, so no disk and no damaged file can make them fail.
@@ -32,7 +32,7 @@ use super::connection::Connection;
 use super::database::{Database, Fault};
 use super::frames::{Frames, NOOP, checkpoint};
 use super::main_file::MainFile;
-use super::state::{self, Checkpointing, State};
+use super::state::{self, Checkpointing, DbState};
 use super::wal;
 use rqlite_base::world::{File, Open};
 
@@ -43,7 +43,7 @@ pub enum Outcome {
     Clean,
     /// Readers of an older state kept the checkpoint from completing. Nothing is lost; try again.
     Busy,
-    /// A lease still reads the main file. Copy the rest to a spool file first ([`super::lease::Leases::spool`]).
+    /// A pin still reads the main file. Copy the rest to a spool file first ([`super::lease::Leases::spool`]).
     Leased,
     /// A background checkpoint is running, or has failed.
     Running,
@@ -66,7 +66,7 @@ impl Database {
         if self.is_copying() {
             return Ok(Outcome::Running);
         }
-        if self.leases.any_reads_main_file() {
+        if self.pins.any_reads_main_file() {
             return Ok(Outcome::Leased);
         }
         self.check_main_file()?;
@@ -100,11 +100,11 @@ impl Database {
     }
 
     /// Begins a background checkpoint; the writer pauses for this call. `None`: there is nothing to copy, a background
-    /// checkpoint is running, or a lease reads the main file. `db.state` stays `checkpointing` until
+    /// checkpoint is running, or a pin reads the main file. `db.state` stays `checkpointing` until
     /// [`Database::end_background`] or, if the returned value is dropped instead, until the next checkpoint.
     pub fn begin_background(&mut self, applied: &[u8]) -> Result<Option<Background>, Fault> {
         let frames = self.checked_frames()?;
-        if self.is_copying() || frames.all_checkpointed() || self.leases.any_reads_main_file() {
+        if self.is_copying() || frames.all_checkpointed() || self.pins.any_reads_main_file() {
             return Ok(None);
         }
         self.check_main_file()?;
@@ -134,14 +134,14 @@ impl Database {
         self.checkpoint(applied)
     }
 
-    /// Gives back up to `most` bytes at the end of the WAL, if SQLite doesn't use them any more. Returns whether there are
+    /// Frees up to `max` bytes at the end of the WAL, if SQLite doesn't use them any more. Returns whether there are
     /// more of them.
-    pub fn cut_wal(&mut self, most: u64) -> Result<bool, Fault> {
+    pub fn cut_wal(&mut self, max: u64) -> Result<bool, Fault> {
         let fault = Fault::io("shortening the WAL");
         let wal = self.open_wal()?;
         let length = wal.len().map_err(fault)?;
         let used = wal::end(&*wal, self.checked_frames()?.log).map_err(fault)?;
-        let wanted = used.max(length.saturating_sub(most));
+        let wanted = used.max(length.saturating_sub(max));
         if wanted < length {
             wal.set_len(wanted).map_err(fault)?;
         }
@@ -189,14 +189,14 @@ impl Database {
 
     /// Records that the first `frames` frames of the WAL belong to `applied`. Only then may the main file change.
     fn write_checkpointing(&mut self, applied: Vec<u8>, frames: u64) -> Result<(), Fault> {
-        assert!(!self.leases.any_reads_main_file(), "a checkpoint would change a main file that is pinned");
+        assert!(!self.pins.any_reads_main_file(), "a checkpoint would change a main file that is pinned");
         assert!(!self.is_copying(), "a checkpoint begins while another one runs");
         let fault = Fault::io("checkpoint");
         let wal = self.open_wal()?;
         wal.sync().map_err(fault)?;
         self.disk().sync_dir(&self.paths.directory()).map_err(fault)?;
         let position = wal::position(&*wal, frames).map_err(fault)?;
-        let state = State {
+        let state = DbState {
             applied: applied.into(),
             checkpointing: Some(Checkpointing {
                 frames,
@@ -216,15 +216,13 @@ impl Database {
         if !self.is_clean() {
             assert!(self.frames()?.all_checkpointed(), "a checkpoint ends before all frames were copied");
         }
-        let main_file = MainFile::of(&self.writer.connection)
-            .identity(self.disk(), &self.main_path())
-            .map_err(Fault::io("checkpoint"))?;
+        let main_file = self.main_identity().map_err(Fault::io("checkpoint"))?;
         let state =
-            State { applied: applied.into(), main_file: Some(main_file), checkpointing: None, ..self.state.clone() };
+            DbState { applied: applied.into(), main_file: Some(main_file), checkpointing: None, ..self.state.clone() };
         self.write_state(state)
     }
 
-    pub(super) fn write_state(&mut self, state: State) -> Result<(), Fault> {
+    pub(super) fn write_state(&mut self, state: DbState) -> Result<(), Fault> {
         assert!(state.main_file.is_some(), "db.state describes no main file, so a start would delete the database");
         assert!(state.generation >= self.state.generation, "db.state goes back to an older database file");
         assert!(state.level >= self.state.level, "db.state goes back to an older format version");
@@ -233,14 +231,16 @@ impl Database {
         Ok(())
     }
 
+    pub(super) fn main_identity(&self) -> std::io::Result<state::proto::MainFile> {
+        MainFile::of(&self.writer.connection).identity(self.disk(), &self.main_path())
+    }
+
     /// Fails if another program has written to the main file.
     pub(super) fn check_main_file(&self) -> Result<(), Fault> {
         let (Some(recorded), None) = (&self.state.main_file, &self.state.checkpointing) else {
             return Ok(());
         };
-        let found = MainFile::of(&self.writer.connection)
-            .identity(self.disk(), &self.main_path())
-            .map_err(Fault::io("checkpoint"))?;
+        let found = self.main_identity().map_err(Fault::io("checkpoint"))?;
         let field = if found.size != recorded.size {
             "size"
         } else if found.page1_crc32c != recorded.page1_crc32c {
@@ -286,7 +286,7 @@ impl Background {
         copied
     }
 
-    /// Returns the number of frames that [`Background::copy`] could not copy, because somebody reads an older state.
+    /// Returns the number of frames that [`Background::copy`] could not copy, because a reader uses an older state.
     pub fn frames_left(&self) -> Result<u64, Fault> {
         Ok(self.frames.saturating_sub(checkpoint(&self.copier, NOOP)?.checkpointed))
     }

@@ -17,7 +17,7 @@ use super::statement::{Prepared, Statement};
 use super::{SqlError, determinism, entry, text_functions};
 use rqlite_import::own_dump::TextEncoding;
 
-/// Version of our own rules; a part of the engine's fingerprint. To be raised with every change that lets an entry
+/// Version of our own rules; a part of the SQLite fingerprint. To be raised with every change that lets an entry
 /// compute something else (functions, authorizer, the limits and pragmas below, and `depth.c` and `changes.rs` in
 /// `sqlite/`, which SQLite's own version doesn't cover, and `vacuum`). The text of an error doesn't count.
 ///
@@ -106,8 +106,8 @@ impl Connection {
         set(&format!("cache_size={}", -CACHE_BYTES / 1024))?;
         set("wal_autocheckpoint=0")?;
         if role == Role::Writer {
-            // This comes first: a file that isn't in WAL mode yet would otherwise be synced several times. Whoever opens such a
-            // file syncs it when it is complete.
+            // This comes first: a file that isn't in WAL mode yet would otherwise be synced several times. The caller
+            // syncs it when it is complete.
             set("synchronous=OFF")?;
             let mode = set("journal_mode=wal")?;
             if mode.as_deref() != Some("wal") {
@@ -274,8 +274,8 @@ impl Connection {
     }
 
     /// Lets the simulation inspect the content without the authorizer: see [`rqlite_base::world::Chaos::applied`].
-    pub fn look<R>(&self, look: impl FnOnce(&rusqlite::Connection) -> R) -> R {
-        self.authorizer.internally(|| look(&self.raw))
+    pub fn look<R>(&self, work: impl FnOnce(&rusqlite::Connection) -> R) -> R {
+        self.authorizer.internally(|| work(&self.raw))
     }
 
     /// Whether the open transaction can't be committed now because it violates deferred foreign keys.

@@ -15,7 +15,7 @@ pub use super::fault::Fault;
 use super::frames::checkpoint;
 use super::lease::{COPY_FREE_MIN, Lease, Leases};
 use super::main_file::{self, MainFile};
-use super::state::{self, State};
+use super::state::{self, DbState};
 use super::wal::{self, Position};
 use super::writer::Writer;
 use super::{SqlError, fault};
@@ -99,14 +99,14 @@ impl Paths {
     }
 }
 
-/// The database of one node. See the module's documentation.
+/// The database of one node.
 pub struct Database {
     pub(super) world: World,
     pub(super) paths: Paths,
     pub(super) writer: Writer,
     /// The content of `db.state`.
-    pub(super) state: State,
-    pub(super) leases: Leases,
+    pub(super) state: DbState,
+    pub(super) pins: Leases,
     /// Whether the last background checkpoint failed to copy or sync. The running checkpoint holds a second reference
     /// to this value, which shows that it runs.
     pub(super) copy_failed: Arc<AtomicBool>,
@@ -123,10 +123,7 @@ impl Database {
         // Everything below relies on it, so a power failure must not bring back the old file.
         let sync = |error| OpenError::Io { path: paths.data.clone(), error };
         disk.sync_dir(&paths.data).map_err(sync)?;
-        let state = match found {
-            Some(state) => state,
-            None => State { generation: 1, ..State::default() },
-        };
+        let state = found.unwrap_or_else(|| DbState { generation: 1, ..DbState::default() });
         let is_new = state.main_file.is_none();
         let main = paths.main(state.generation);
         if !is_new {
@@ -148,7 +145,7 @@ impl Database {
             paths: paths.clone(),
             writer,
             state,
-            leases: Leases::default(),
+            pins: Leases::default(),
             copy_failed: Arc::default(),
         };
         database.complete(is_new).map_err(|fault| OpenError::Fault { path: main, fault })?;
@@ -168,12 +165,12 @@ impl Database {
         self.write_clean(applied.to_vec())
     }
 
-    /// Notes that only programs that know `level` may read the data directory from now on.
+    /// Records that reading the data directory requires format version `level` from now on.
     pub fn raise_level(&mut self, level: u32) -> Result<(), Fault> {
         if level <= level::named(self.state.level) {
             return Ok(());
         }
-        self.write_state(State { level, release: level::release(level).into(), ..self.state.clone() })
+        self.write_state(DbState { level, release: level::release(level).into(), ..self.state.clone() })
     }
 
     /// Returns the number of the current file.
@@ -186,9 +183,9 @@ impl Database {
         &mut self.writer
     }
 
-    /// Returns the leases on the main file.
+    /// Returns the pins on the main file.
     pub fn leases(&self) -> &Leases {
-        &self.leases
+        &self.pins
     }
 
     /// Whether the main file alone, without the WAL, contains the state of the last checkpoint.
@@ -196,11 +193,11 @@ impl Database {
         self.state.checkpointing.is_none()
     }
 
-    /// Takes a lease on the main file, which contains the state of the last checkpoint.
+    /// Takes a pin on the main file, which contains the state of the last checkpoint.
     pub fn lease(&self) -> Result<Arc<Lease>, Fault> {
-        assert!(self.state.checkpointing.is_none(), "a lease needs a main file that is complete without its WAL");
+        assert!(self.state.checkpointing.is_none(), "a pin needs a main file that is complete without its WAL");
         self.check_main_file()?;
-        self.leases.take(&self.main_path(), self.vfs()).map_err(Fault::of)
+        self.pins.take(&self.main_path(), self.vfs()).map_err(Fault::of)
     }
 
     /// Replaces the database by the file at `staged`, which [`super::check::prepare`] has prepared. `applied` is the
@@ -217,7 +214,7 @@ impl Database {
         // Makes the names of the file and of its WAL durable.
         disk.sync_dir(&self.paths.directory()).map_err(fault)?;
         let identity = MainFile::of(&connection).identity(&*disk, &main).map_err(fault)?;
-        self.write_state(State {
+        self.write_state(DbState {
             generation,
             applied: applied.to_vec().into(),
             main_file: Some(identity),
@@ -225,12 +222,12 @@ impl Database {
             ..self.state.clone()
         })?;
         self.writer = Writer::new(connection);
-        self.leases = self.leases.of_next_generation();
+        self.pins = self.pins.of_next_generation();
         Ok(())
     }
 
-    /// Keeps the database that was just replaced as `db/different.sqlite`, so that somebody can find out what was wrong with
-    /// it. The file of an earlier time is replaced. Without enough disk space, nothing is kept.
+    /// Keeps the database that was just replaced as `db/different.sqlite`, so that an operator can find out what was wrong with
+    /// it. An earlier such file is overwritten. Without enough disk space, nothing is kept.
     pub fn set_aside(&self) -> Result<(), Fault> {
         let (disk, generation) = (self.disk(), self.generation() - 1);
         if disk.free_space(&self.paths.directory()).is_ok_and(|free| free < COPY_FREE_MIN) {
@@ -283,15 +280,13 @@ impl Database {
             let applied = self.state.applied.to_vec();
             return self.write_clean(applied);
         }
-        let found = MainFile::of(&self.writer.connection)
-            .identity(self.disk(), &self.main_path())
-            .map_err(Fault::io("cannot check the database file"))?;
+        let found = self.main_identity().map_err(Fault::io("cannot check the database file"))?;
         if Some(&found) != self.state.main_file.as_ref() {
             tracing::warn!(
                 "{} was copied or touched; its size and first page are unchanged, so the node uses it",
                 self.main_path().display()
             );
-            let state = State { main_file: Some(found), ..self.state.clone() };
+            let state = DbState { main_file: Some(found), ..self.state.clone() };
             return self.write_state(state);
         }
         Ok(())
@@ -300,7 +295,7 @@ impl Database {
 
 /// Prepares the files so that SQLite can open them. In the state `clean`, this empties the WAL, because the log is
 /// replayed instead. In the state `checkpointing`, it cuts the WAL after the last frame that belongs to the checkpoint.
-fn make_recoverable(disk: &dyn Disk, paths: &Paths, state: &State) -> Result<(), OpenError> {
+fn make_recoverable(disk: &dyn Disk, paths: &Paths, state: &DbState) -> Result<(), OpenError> {
     let (main, wal_path) = (paths.main(state.generation), paths.wal(state.generation));
     let io = |path: &Path| {
         let path = path.to_path_buf();

@@ -14,16 +14,13 @@ use sha2::{Digest, Sha256};
 
 use super::SqlError;
 use super::statement::Statement;
-use super::value::ValueRef;
+use super::value::{ROWID_NAMES, ValueRef};
 use rqlite_base::sql::identifier_bytes;
 
 /// Pragmas whose values are stored in the header of the file, and which are the same on all nodes.
 const HEADER: [&str; 4] = ["application_id", "auto_vacuum", "encoding", "user_version"];
 
-/// The names of the rowid. A column can hide each of them.
-const ROWID: [&str; 3] = ["rowid", "_rowid_", "oid"];
-
-/// What stands for a rowid in the list of an index's columns.
+/// The column number of the rowid in the list of an index's columns.
 const ROWID_NUMBER: i64 = -1;
 
 /// Computes the digest of the database as `connection` sees it. If others write to the database meanwhile, a read
@@ -99,7 +96,7 @@ impl Reader<'_> {
         let mut indexes = self.indexes(table)?;
         let is_hidden = |name: &&str| columns.iter().any(|column| column.name.eq_ignore_ascii_case(name.as_bytes()));
         // VACUUM gives a table new rowids if it has no index. An INTEGER PRIMARY KEY stays, and is a column.
-        let rowid = ROWID.into_iter().find(|name| !is_hidden(name)).filter(|_| !indexes.is_empty());
+        let rowid = ROWID_NAMES.into_iter().find(|name| !is_hidden(name)).filter(|_| !indexes.is_empty());
         let rowid = rowid.map(|name| name.as_bytes().to_vec());
         let stored = columns.iter().filter(|column| !column.is_virtual).map(|column| identifier_bytes(&column.name));
 
@@ -111,8 +108,8 @@ impl Reader<'_> {
             self.hash(&select(stored.collect(), table, &indexed_by(&name)))?;
         } else {
             // A table may have as many columns as a result.
-            let most = self.connection.limit(Limit::SQLITE_LIMIT_COLUMN)? as usize;
-            let rowid = rowid.clone().filter(|_| columns.len() < most);
+            let max = self.connection.limit(Limit::SQLITE_LIMIT_COLUMN)? as usize;
+            let rowid = rowid.clone().filter(|_| columns.len() < max);
             self.hash(&select(rowid.into_iter().chain(stored).collect(), table, b"NOT INDEXED"))?;
         }
 
@@ -217,20 +214,16 @@ impl Reader<'_> {
 }
 
 fn pragma(name: &str, argument: &[u8]) -> Vec<u8> {
-    text(&[b"PRAGMA main.", name.as_bytes(), b"(", argument, b")"])
+    [b"PRAGMA main.", name.as_bytes(), b"(", argument, b")"].concat()
 }
 
 fn select(columns: Vec<Vec<u8>>, table: &[u8], how: &[u8]) -> Vec<u8> {
-    text(&[b"SELECT ", &columns.join(&b','), b" FROM main.", table, b" ", how])
+    [b"SELECT ", &columns.join(&b',')[..], b" FROM main.", table, b" ", how].concat()
 }
 
 /// Makes SQLite read the whole index in its order.
 fn indexed_by(index: &[u8]) -> Vec<u8> {
-    text(&[b"INDEXED BY ", &identifier_bytes(index)])
-}
-
-fn text(parts: &[&[u8]]) -> Vec<u8> {
-    parts.concat()
+    [b"INDEXED BY ", &identifier_bytes(index)[..]].concat()
 }
 
 fn bytes(value: ValueRef<'_>) -> Vec<u8> {

@@ -104,8 +104,8 @@ fn plan(connection: &Connection, named: &[String], encoding: TextEncoding) -> Re
     let (others, mut tables): (Vec<_>, Vec<_>) =
         objects.into_iter().partition(|object| matches!(object.kind, Kind::View | Kind::IndexOrTrigger));
     tables.sort_by(|one, other| one.name.cmp(&other.name));
-    let (place, counters) = counters.plan(connection, &tables)?;
-    let (before, after) = tables.split_at(place);
+    let (position, counters) = counters.plan(connection, &tables)?;
+    let (before, after) = tables.split_at(position);
     plan_tables(connection, before, encoding, keeps_rowids, &mut steps)?;
     steps.extend(counters);
     plan_tables(connection, after, encoding, keeps_rowids, &mut steps)?;

@@ -121,7 +121,7 @@ fn is_allowed(bytes: c_int) -> bool {
         fault::record(|| "SQLite needs more stack than its limits should allow".into());
         return false;
     }
-    // The first one has a limit for entries, which ends a statement on every node or on none.
+    // The budget has a limit for entries, which ends a statement on every node or on none.
     budget::allows(bytes) && read_memory::allows(bytes)
 }
 
@@ -132,7 +132,8 @@ unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
         return std::ptr::null_mut();
     }
     // SAFETY: the original method with SQLite's own argument.
-    let memory = read_memory::insist(|| unsafe { originals().memory.xMalloc.expect("checked by SQLite")(bytes) });
+    let memory =
+        read_memory::allocate_with_retries(|| unsafe { originals().memory.xMalloc.expect("checked by SQLite")(bytes) });
     if memory.is_null() {
         fault::record(|| format!("out of memory: {bytes} bytes"));
         read_memory::failed();
@@ -150,7 +151,9 @@ unsafe extern "C" fn reallocate(old: *mut c_void, bytes: c_int) -> *mut c_void {
     // SAFETY: the original method with a block of SQLite's.
     let held = read_memory::freed(old.addr(), unsafe { size(old) });
     // SAFETY: the original method with SQLite's own arguments. If it fails, the old block stays as it is.
-    let memory = read_memory::insist(|| unsafe { originals().memory.xRealloc.expect("checked by SQLite")(old, bytes) });
+    let memory = read_memory::allocate_with_retries(|| unsafe {
+        originals().memory.xRealloc.expect("checked by SQLite")(old, bytes)
+    });
     if memory.is_null() {
         fault::record(|| format!("out of memory: {bytes} bytes"));
         read_memory::failed();

@@ -36,7 +36,7 @@ pub struct Executed {
     pub error: Option<SqlError>,
     /// Whether a statement ran that can change the database.
     pub changed: bool,
-    /// Size of the returned rows in bytes. They count even if nobody wanted them, and they were not built.
+    /// Size of the returned rows in bytes. They count even if they weren't built because no client waits for them.
     pub rows_bytes: usize,
     /// What SQL's `total_changes()` and `last_insert_rowid()` return at the end of the request.
     pub counts: [i64; 2],
@@ -202,7 +202,7 @@ impl<'a> Run<'a> {
                     bound += self.bind(&mut cached.statement, parameters, bound)?;
                     self.statement(text, cached)?
                 }
-                None => self.nothing(),
+                None => self.empty_result(),
             };
             if self.is_last {
                 return Ok(result);
@@ -231,10 +231,8 @@ impl<'a> Run<'a> {
     fn statement(&mut self, text: &str, mut cached: Cached) -> Result<StatementResult, Failure> {
         self.writer.join_or_stop_sharing(cached.seen)?;
         let deletion = self.writer.connection.begin_deletion(cached.seen);
-        let result = match self.writer.connection.is_autocommit() {
-            true => self.run_by_itself(&mut cached)?,
-            false => self.run_within(&mut cached),
-        };
+        let is_autocommit = self.writer.connection.is_autocommit();
+        let result = if is_autocommit { self.run_by_itself(&mut cached)? } else { self.run_within(&mut cached) };
         self.executed.rows_deleted += self.writer.connection.deleted_since(deletion);
         // This includes what the authorizer saw while the statement ran; a VACUUM shows only then.
         let seen = cached.seen | self.writer.connection.authorizer.take_seen();
@@ -261,7 +259,7 @@ impl<'a> Run<'a> {
     fn run_by_itself(&mut self, cached: &mut Cached) -> Result<Result<StatementResult, SqlError>, Fault> {
         // This statement commits by itself, so the request can't be undone as a whole any more.
         self.count = Count::Exact;
-        let most = growth::most(self.options.limits).saturating_sub(self.grown);
+        let max = growth::max_bytes(self.options.limits).saturating_sub(self.grown);
         let (position, rows_bytes) = (entry::position(), self.executed.rows_bytes);
         let steps_left = self.writer.connection.budget.request_left();
         // SAFETY: the connection is open.
@@ -271,7 +269,7 @@ impl<'a> Run<'a> {
         };
         // A VACUUM commits before its last write, so it can't be undone and run again after that write was refused.
         let is_vacuum = cached.seen == 0 && !cached.statement.is_readonly();
-        self.writer.count_growth(most, if is_vacuum { Count::Exact } else { Count::Loose })?;
+        self.writer.count_growth(max, if is_vacuum { Count::Exact } else { Count::Loose })?;
         let is_whole_request = self.request.statements.len() == 1 && self.is_only;
         if !(is_vacuum || is_whole_request) {
             // The request has other statements, and all are counted together, so each count must be exact.
@@ -294,13 +292,13 @@ impl<'a> Run<'a> {
             };
             // SQLite still counts the rows that its triggers changed, although they were rolled back.
             self.writer.connection.total_before.fetch_add(undone, Ordering::Relaxed);
-            self.writer.count_growth(most, Count::Exact)?;
+            self.writer.count_growth(max, Count::Exact)?;
             result = self.run(cached);
         }
         self.grown += growth::used();
         self.writer.note_pages();
         if !self.writer.connection.is_autocommit() {
-            self.writer.count_growth(most, Count::Exact)?;
+            self.writer.count_growth(max, Count::Exact)?;
         }
         Ok(result)
     }
@@ -362,12 +360,12 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the result of a text that contains no statement.
-    fn nothing(&self) -> StatementResult {
+    fn empty_result(&self) -> StatementResult {
         let elapsed = Duration::ZERO;
-        match self.is_read {
-            true => StatementResult::Rows { columns: Box::default(), rows: Vec::new(), elapsed, is_read: true },
-            false => StatementResult::Write { last_insert_id: 0, rows_affected: 0, elapsed },
+        if self.is_read {
+            return StatementResult::Rows { columns: Box::default(), rows: Vec::new(), elapsed, is_read: true };
         }
+        StatementResult::Write { last_insert_id: 0, rows_affected: 0, elapsed }
     }
 
     fn timeout(&self) -> Failure {

@@ -1,8 +1,8 @@
 //! SQLite extensions, which are loaded on every connection of the process.
 //!
 //! SQLite has one list of them for each process, so what belongs to it is static here too. The extensions are a part of
-//! the engine's fingerprint: voters must have the same files. Whether their functions give the same result on every
-//! node is up to whoever chose them.
+//! the SQLite fingerprint: voters must have the same files. Whether their functions give the same result on every
+//! node is the operator's responsibility.
 
 use std::collections::BTreeSet;
 use std::ffi::{CString, c_char, c_int};
@@ -72,7 +72,7 @@ unsafe extern "C" fn load_all(
     _routines: *const ffi::sqlite3_api_routines,
 ) -> c_int {
     let enable = |on: c_int| {
-        // SAFETY: SQLite passes an open connection. The option takes a number, and a place for the answer or NULL.
+        // SAFETY: SQLite passes an open connection. The option takes a number, and an output pointer or NULL.
         unsafe {
             ffi::sqlite3_db_config(db, ffi::SQLITE_DBCONFIG_ENABLE_LOAD_EXTENSION, on, std::ptr::null_mut::<c_int>())
         }

@@ -1,4 +1,4 @@
-//! Tells errors that every node gets from faults of this node (`docs/design/hazards.md#h5`).
+//! Distinguishes errors that every node gets from faults of this node (`docs/design/hazards.md#h5`).
 //!
 //! SQLite's error codes don't say whether a statement failed because of its content or because of this node. FULL also
 //! means that an AUTOINCREMENT has reached the largest rowid, and CORRUPT can also be a damaged FTS5 shadow table. So
@@ -39,12 +39,12 @@ pub fn take() -> Option<String> {
 pub struct Fault(pub String);
 
 impl Fault {
-    /// Makes a fault of an error that other nodes don't have, such as that of a statement of our own.
+    /// Creates a fault from an error that other nodes don't have, such as that of a statement of our own.
     pub(super) fn of(error: impl Into<SqlError>) -> Self {
         Fault(take().unwrap_or_else(|| error.into().message))
     }
 
-    /// Makes a fault of an error of a file. `what` says what failed.
+    /// Creates a fault from an I/O error. `what` says what failed.
     pub fn io(what: &'static str) -> impl Fn(io::Error) -> Self + Copy {
         move |error| Fault(format!("{what}: {error}"))
     }

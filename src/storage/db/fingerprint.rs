@@ -1,8 +1,8 @@
-//! The fingerprint of what computes results: SQLite, its options, and our own rules. Nodes with equal fingerprints compute
+//! The SQLite fingerprint: SQLite's version, its options, and our own rules. Nodes with equal fingerprints compute
 //! the same.
 //!
 //! It names neither the machine nor the C library nor the compiler, because none of them changes results
-//! (`sqlite/sqlite.c`). So a data directory, a history and a backup work on any machine.
+//! (`sqlite/sqlite.c`). So a data directory, a log archive and a backup work on any machine.
 
 use std::ffi::CStr;
 
@@ -10,7 +10,7 @@ use rusqlite::ffi;
 
 use super::extensions;
 
-/// Returns the engine's fingerprint: SQLite's source and options, the version of our own rules, and the extensions. The
+/// Returns this program's SQLite fingerprint: SQLite's source and options, the version of our own rules, and the extensions. The
 /// cluster's fingerprint is replicated state.
 pub fn engine() -> String {
     // SAFETY: a static string.
@@ -27,10 +27,10 @@ const RULES: &str = " rules ";
 /// The first rules under which SQLite refuses statements that could damage the database.
 const DEFENSIVE: u32 = 8;
 
-/// Whether SQLite refuses statements that could damage the database, for entries that belong to `engine`. Before, clients could
-/// write to the tables behind virtual tables. What was acknowledged then must not fail if it is applied again.
-pub fn is_defensive(engine: &str) -> bool {
-    let version = engine.split_once(RULES).map(|(_, version)| version.split(' ').next().unwrap_or_default());
+/// Whether SQLite refuses statements that could damage the database, for entries that belong to `fingerprint`. Before, clients
+/// could write to the tables behind virtual tables. What was acknowledged then must not fail if it is applied again.
+pub fn is_defensive(fingerprint: &str) -> bool {
+    let version = fingerprint.split_once(RULES).map(|(_, version)| version.split(' ').next().unwrap_or_default());
     version.and_then(|version| version.parse().ok()).is_none_or(|version: u32| version >= DEFENSIVE)
 }
 

@@ -2,7 +2,7 @@
 //! because the database grows by them, and temporary files while they are open.
 //!
 //! A statement can rewrite every page, and a VACUUM writes each of them twice. Each log entry limits this, so that
-//! there is always room for the checkpoint. Every node then ends a statement at the same point, with SQLite's own
+//! there is always space for the checkpoint. Every node then ends a statement at the same point, with SQLite's own
 //! `database or disk is full`.
 //!
 //! The count is exact as long as SQLite writes a transaction's pages at its commit. If a transaction changes many
@@ -72,23 +72,23 @@ fn with<R>(work: impl FnOnce(&mut Growth) -> R) -> R {
 }
 
 /// Returns the number of bytes that a request may take.
-pub(super) fn most(limits: &Limits) -> u64 {
+pub(super) fn max_bytes(limits: &Limits) -> u64 {
     if limits.growth_bytes == 0 { u64::MAX } else { limits.growth_bytes }
 }
 
-/// Starts to count from 0 for a transaction that may take `most` bytes. `pages` is the current number of pages of the
+/// Starts to count from 0 for a transaction that may take `max` bytes. `pages` is the current number of pages of the
 /// database.
-pub(super) fn begin(most: u64, pages: u32, count: Count) {
-    let limit = if count == Count::Exact { most } else { most.saturating_sub(ERROR_MAX) };
+pub(super) fn begin(max: u64, pages: u32, count: Count) {
+    let limit = if count == Count::Exact { max } else { max.saturating_sub(ERROR_MAX) };
     with(|growth| {
         (growth.limit, growth.used, growth.is_over) = (limit, 0, false);
         (growth.pages, growth.committed, growth.wal_end) = (pages, None, 0);
     });
 }
 
-/// Goes on counting for another request in the same transaction, which may take `most` bytes.
-pub(super) fn join(most: u64) {
-    lower_limit(most.saturating_sub(ERROR_MAX));
+/// Goes on counting for another request in the same transaction, which may take `max` bytes.
+pub(super) fn join(max: u64) {
+    lower_limit(max.saturating_sub(ERROR_MAX));
 }
 
 /// Stops the transaction if it takes so much that a loose count may be wrong.
@@ -168,12 +168,10 @@ impl Growth {
             return true;
         }
         let length = bytes.len() as u64;
-        let more = match offset > self.wal_end {
-            true if self.is_new => 2 * length,
-            true => length,
-            // SQLite overwrites the frame of a page that changes again in the same transaction.
-            false => 0,
-        };
+        // SQLite overwrites the frame of a page that changes again in the same transaction.
+        let is_appended = offset > self.wal_end;
+        let copies = if self.is_new { 2 } else { 1 };
+        let more = if is_appended { copies * length } else { 0 };
         if !self.take(more) {
             return false;
         }

@@ -1,9 +1,9 @@
-//! Leases: a backup or snapshot reads the main file as it was at one moment, while writes go on into the WAL.
+//! Pins: a backup or snapshot reads the main file as it was when it was pinned, while writes go on into the WAL.
 //!
-//! No checkpoint may run while a lease reads the main file. When a checkpoint is due, the part that hasn't been read
+//! No checkpoint may run while a pin reads the main file. When a checkpoint is due, the part that hasn't been read
 //! yet is copied to `tmp/` at the disk's speed, and is read from there. So a slow client takes disk space, but never
-//! keeps writes waiting. Leases on the same state share one copy. If disk space is short, leases that nobody has read
-//! from for a while are ended first.
+//! keeps writes waiting. Pins on the same state share one copy. If disk space is short, idle pins are
+//! ended first.
 
 use std::io;
 use std::path::Path;
@@ -25,20 +25,20 @@ use rqlite_base::world::{Disk, File, Open};
 /// Number of bytes copied at a time.
 const PIECE: usize = 1 << 20;
 
-/// Free disk space in bytes that copies must leave. With less, idle leases are ended and nothing is copied. Writes need
+/// Free disk space in bytes that copies must leave. With less, idle pins are ended and nothing is copied. Writes need
 /// half of this space.
 pub(super) const COPY_FREE_MIN: u64 = 2 * FREE_MIN;
 
-/// If all copies together would take more bytes than this, and more than half of the free space, idle leases are ended.
+/// If all copies together would take more bytes than this, and more than half of the free space, idle pins are ended.
 const COPIES_BYTES: u64 = 1 << 30;
 
-/// A lease is idle if nothing was read from it for this long. Only idle leases are ended when disk space is short.
-const IDLE: Duration = Duration::from_secs(60);
+/// A pin is idle if nothing was read from it for this long. Only idle pins are ended when disk space is short.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why backups end when the node does.
 const STOPPING: &str = "the node is stopping";
 
-/// The leases on one generation of the database. Clones share them.
+/// The pins on one generation of the database. Clones share them.
 #[derive(Clone, Default)]
 pub struct Leases {
     open: Arc<Mutex<Vec<Weak<Lease>>>>,
@@ -76,7 +76,7 @@ impl Drop for RunningBackup {
     }
 }
 
-/// A copy of the main file from the offset `base` on. Its file is removed when the last lease that reads it ends.
+/// A copy of the main file from the offset `base` on. Its file is removed when the last pin that reads it ends.
 struct Copy {
     file: Box<dyn File>,
     base: u64,
@@ -85,47 +85,47 @@ struct Copy {
     _temporary: TemporaryFile,
 }
 
-/// The right to read the database as it was when the lease was taken.
+/// A pin: it keeps the content of the main file readable as it was when the pin was taken.
 pub struct Lease {
-    /// Size of the leased file in bytes.
+    /// Size of the pinned file in bytes.
     pub size: u64,
-    /// Whether the lease reads the main file. This isn't behind the lock of `source`, which is held while a copy is
-    /// made: the writer looks at this flag and must not wait.
+    /// Whether the pin reads the main file. This isn't behind the lock of `state`, which is held while a copy is
+    /// made: the writer reads this flag and must not wait.
     reads_main_file: AtomicBool,
-    /// When the lease was last read from.
+    /// When the pin was last read from.
     read_at: Mutex<Instant>,
-    source: Mutex<Source>,
+    state: Mutex<PinState>,
 }
 
-struct Source {
-    /// The lease was read up to this offset.
+struct PinState {
+    /// The pin was read up to this offset.
     offset: u64,
     /// The whole file will be read a second time.
-    comes_again: bool,
-    from: From,
+    keeps_all: bool,
+    backing: Backing,
 }
 
-enum From {
+enum Backing {
     MainFile(Box<Connection>),
     Copy(Arc<Copy>),
-    /// The lease was ended, for this reason. Its backup or snapshot fails, but the node goes on.
-    Lost(String),
+    /// The pin was ended, for this reason. Its backup or snapshot fails, but the node goes on.
+    Ended(String),
 }
 
 impl Leases {
-    /// Takes a lease on the file at `path`, which is complete without its WAL and stays so until the next checkpoint.
+    /// Takes a pin on the file at `path`, which is complete without its WAL and stays so until the next checkpoint.
     pub(super) fn take(&self, path: &Path, vfs: &str) -> Result<Arc<Lease>, SqlError> {
         let connection = Connection::open(path, vfs, Role::Reader)?;
         let size = MainFile::of(&connection)
             .size()
             .map_err(|error| SqlError::new(rusqlite::ffi::SQLITE_IOERR, error.to_string()))?;
-        let source = Source { offset: 0, comes_again: false, from: From::MainFile(Box::new(connection)) };
+        let state = PinState { offset: 0, keeps_all: false, backing: Backing::MainFile(Box::new(connection)) };
         let (reads_main_file, read_at) = (AtomicBool::new(true), Mutex::new(Instant::now()));
-        let lease = Arc::new(Lease { size, reads_main_file, read_at, source: Mutex::new(source) });
+        let pin = Arc::new(Lease { size, reads_main_file, read_at, state: Mutex::new(state) });
         let mut open = self.open.lock();
-        open.retain(|lease| lease.strong_count() > 0);
-        open.push(Arc::downgrade(&lease));
-        Ok(lease)
+        open.retain(|pin| pin.strong_count() > 0);
+        open.push(Arc::downgrade(&pin));
+        Ok(pin)
     }
 
     /// Begins a backup.
@@ -134,14 +134,14 @@ impl Leases {
         RunningBackup(self.copies.clone())
     }
 
-    /// Tells all backups to end, those that run and those that begin later. To be called before [`Leases::end_all`].
+    /// Cancels all running and future backups. To be called before [`Leases::end_all`].
     pub fn close(&self) {
         self.copies.are_closed.store(true, Ordering::Release);
     }
 
-    /// Ends all leases. To be called on a lane of its own, because it may have to wait for a piece of a copy.
+    /// Ends all pins. To be called on a lane of its own, because it may have to wait for a piece of a copy.
     pub fn end_all(&self) {
-        self.live().iter().for_each(|lease| lease.read_from(From::Lost(STOPPING.into())));
+        self.live().iter().for_each(|pin| pin.read_from(Backing::Ended(STOPPING.into())));
     }
 
     /// Whether no backup runs.
@@ -149,82 +149,82 @@ impl Leases {
         self.copies.backups.load(Ordering::Acquire) == 0
     }
 
-    /// Whether there are no leases.
+    /// Whether there are no pins.
     pub fn is_empty(&self) -> bool {
         self.live().is_empty()
     }
 
-    /// Whether a lease reads the main file, so that no checkpoint may run.
+    /// Whether a pin reads the main file, so that no checkpoint may run.
     pub fn any_reads_main_file(&self) -> bool {
-        self.live().iter().any(|lease| lease.reads_main_file.load(Ordering::Acquire))
+        self.live().iter().any(|pin| pin.reads_main_file.load(Ordering::Acquire))
     }
 
     /// Returns how many bytes of the main file are still to be read. To be called on a lane of its own, because it may have to wait
     /// for a copy.
     pub fn unread(&self) -> u64 {
-        let reads = |lease: &Arc<Lease>| lease.reads_main_file.load(Ordering::Acquire);
-        self.live().iter().filter(|lease| reads(lease)).map(|lease| lease.size - lease.offset()).max().unwrap_or(0)
+        let reads = |pin: &Arc<Lease>| pin.reads_main_file.load(Ordering::Acquire);
+        self.live().iter().filter(|pin| reads(pin)).map(|pin| pin.size - pin.offset()).max().unwrap_or(0)
     }
 
-    /// Copies what the leases haven't read yet to `directory`, so that none of them reads the main file any more.
+    /// Copies what the pins haven't read yet to `directory`, so that none of them reads the main file any more.
     pub fn spool(&self, disk: &Arc<dyn Disk>, directory: &Path) {
         let _making = self.copies.making.lock();
         loop {
             let mut waiting = self.live();
-            waiting.retain(|lease| lease.reads_main_file.load(Ordering::Acquire));
-            // All these leases read the same state, because no checkpoint has run since they were taken.
-            let Some((base, first)) = waiting.iter().map(|lease| (lease.offset(), lease)).min_by_key(|(base, _)| *base)
+            waiting.retain(|pin| pin.reads_main_file.load(Ordering::Acquire));
+            // All these pins read the same state, because no checkpoint has run since they were taken.
+            let Some((base, first)) = waiting.iter().map(|pin| (pin.offset(), pin)).min_by_key(|(base, _)| *base)
             else {
                 return;
             };
             let need = first.size - base;
-            if self.is_short(disk, directory, need) && self.end_longest_idle() {
+            if self.is_space_short(disk, directory, need) && self.end_longest_idle() {
                 continue;
             }
             let name = format!("lease-{}", self.copies.count.fetch_add(1, Ordering::Relaxed));
             match self.copy(first, base, disk, &directory.join(name)) {
                 Ok(copy) => {
                     let copy = Arc::new(copy);
-                    waiting.iter().for_each(|lease| lease.read_from(From::Copy(copy.clone())));
+                    waiting.iter().for_each(|pin| pin.read_from(Backing::Copy(copy.clone())));
                 }
-                // The other leases may need a smaller copy, so they are tried again without this one.
-                Err(error) => first.read_from(From::Lost(format!("cannot copy the rest of the backup: {error}"))),
+                // The other pins may need a smaller copy, so they are tried again without this one.
+                Err(error) => first.read_from(Backing::Ended(format!("cannot copy the rest of the backup: {error}"))),
             }
         }
     }
 
-    /// Ends idle leases while their copies leave too little disk space for others.
+    /// Ends idle pins while their copies leave too little disk space for others.
     pub fn make_room(&self, disk: &Arc<dyn Disk>, directory: &Path) {
         let _making = self.copies.making.lock();
-        while self.is_short(disk, directory, 0) && self.end_longest_idle() {}
+        while self.is_space_short(disk, directory, 0) && self.end_longest_idle() {}
     }
 
-    fn is_short(&self, disk: &Arc<dyn Disk>, directory: &Path, need: u64) -> bool {
+    fn is_space_short(&self, disk: &Arc<dyn Disk>, directory: &Path, need: u64) -> bool {
         // If the free space is unknown, try to write.
         let free = disk.free_space(directory).unwrap_or(u64::MAX);
         free < need + COPY_FREE_MIN || self.copies.bytes.load(Ordering::Relaxed) + need > COPIES_BYTES.max(free / 2)
     }
 
-    /// Ends the lease that has been idle for longest. Returns false if none is idle.
+    /// Ends the pin that has been idle for longest. Returns false if none is idle.
     fn end_longest_idle(&self) -> bool {
         let live = self.live();
-        let idle = live.iter().filter(|lease| !lease.is_over()).map(|lease| (lease.idle_for(), lease));
-        let Some((idle, lease)) = idle.max_by_key(|(idle, _)| *idle).filter(|(idle, _)| *idle >= IDLE) else {
+        let idle = live.iter().filter(|pin| !pin.is_over()).map(|pin| (pin.idle_for(), pin));
+        let Some((idle, pin)) = idle.max_by_key(|(idle, _)| *idle).filter(|(idle, _)| *idle >= IDLE_TIMEOUT) else {
             return false;
         };
         tracing::warn!("disk space is short: ended a backup whose client has read nothing for {idle:.0?}");
-        lease.read_from(From::Lost("disk space is short, and the backup's client has stopped reading".into()));
+        pin.read_from(Backing::Ended("disk space is short, and the backup's client has stopped reading".into()));
         true
     }
 
-    /// Copies the leased file from offset `base` on. Only reads from this lease wait meanwhile.
-    fn copy(&self, lease: &Lease, base: u64, disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Copy> {
-        let source = lease.source();
+    /// Copies the pinned file from offset `base` on. Only reads from this pin wait meanwhile.
+    fn copy(&self, pin: &Lease, base: u64, disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Copy> {
+        let state = pin.state.lock();
         let temporary = TemporaryFile::new(disk.clone(), path.to_path_buf());
         let file = disk.open(path, Open::Create)?;
         let mut copy = Copy { file, base, bytes: 0, copies: self.copies.clone(), _temporary: temporary };
         let mut buffer = vec![0; PIECE];
-        while base + copy.bytes < lease.size {
+        while base + copy.bytes < pin.size {
             if self.copies.are_closed.load(Ordering::Acquire) {
                 return Err(io::Error::other(STOPPING));
             }
@@ -232,8 +232,8 @@ impl Leases {
             if disk.free_space(path)? < COPY_FREE_MIN {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            let length = PIECE.min((lease.size - base - copy.bytes) as usize);
-            source.read_at(&mut buffer[..length], base + copy.bytes)?;
+            let length = PIECE.min((pin.size - base - copy.bytes) as usize);
+            state.read_at(&mut buffer[..length], base + copy.bytes)?;
             copy.file.write_at(&buffer[..length], copy.bytes)?;
             copy.file.begin_write(copy.bytes, length as u64);
             copy.bytes += length as u64;
@@ -242,7 +242,7 @@ impl Leases {
         Ok(copy)
     }
 
-    /// Returns an empty list of leases for the next generation of the database. Leases on the old file don't keep its
+    /// Returns an empty list of pins for the next generation of the database. Pins on the old file don't keep its
     /// checkpoints waiting.
     pub(super) fn of_next_generation(&self) -> Self {
         Self { open: Arc::default(), copies: self.copies.clone() }
@@ -254,19 +254,19 @@ impl Leases {
 }
 
 impl Lease {
-    /// Reads the next bytes, at most `most`. The result is empty at the end of the file. To be called on a lane.
-    pub fn read(&self, most: usize) -> io::Result<Vec<u8>> {
-        let mut source = self.source();
-        let length = most.min((self.size - source.offset) as usize);
+    /// Reads the next bytes, at most `max`. The result is empty at the end of the file. To be called on a lane.
+    pub fn read(&self, max: usize) -> io::Result<Vec<u8>> {
+        let mut state = self.state.lock();
+        let length = max.min((self.size - state.offset) as usize);
         let mut buffer = vec![0; length];
-        self.check_is_held(&source, length);
-        source.read_at(&mut buffer, source.offset)?;
-        source.offset += length as u64;
+        self.assert_held(&state, length);
+        state.read_at(&mut buffer, state.offset)?;
+        state.offset += length as u64;
         *self.read_at.lock() = Instant::now();
-        if self.is_read(&source) {
+        if self.is_read(&state) {
             self.reads_main_file.store(false, Ordering::Release);
         }
-        self.check(&source);
+        self.assert_consistent(&state);
         Ok(buffer)
     }
 
@@ -285,72 +285,68 @@ impl Lease {
         }
     }
 
-    /// Keeps the whole file available until the lease ends, for [`Lease::read_at`].
+    /// Keeps the whole file available until the pin ends, for [`Lease::read_at`] or [`Lease::rewind`]. To be called before the
+    /// first read.
     pub(super) fn read_in_any_order(&self) {
-        self.source().comes_again = true;
+        self.state.lock().keeps_all = true;
     }
 
     /// Fills `buffer` with the bytes from `offset` on. [`Lease::read_in_any_order`] has to come first.
     pub(super) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let source = self.source();
-        assert!(source.comes_again, "a pin is read out of order, but its copy may lack the beginning");
-        self.check_is_held(&source, buffer.len());
-        source.read_at(buffer, offset)?;
+        let state = self.state.lock();
+        assert!(state.keeps_all, "a pin is read out of order, but its copy may lack the beginning");
+        self.assert_held(&state, buffer.len());
+        state.read_at(buffer, offset)?;
         *self.read_at.lock() = Instant::now();
         Ok(())
     }
 
-    /// Returns why the lease was ended, if it was.
-    pub(super) fn lost(&self) -> Option<io::Error> {
-        match &self.source().from {
-            From::Lost(why) => Some(io::Error::other(why.clone())),
-            From::MainFile(_) | From::Copy(_) => None,
+    /// Returns why the pin was ended, if it was.
+    pub(super) fn end_reason(&self) -> Option<io::Error> {
+        match &self.state.lock().backing {
+            Backing::Ended(why) => Some(io::Error::other(why.clone())),
+            Backing::MainFile(_) | Backing::Copy(_) => None,
         }
     }
 
-    /// Announces that the whole file will be read twice. To be called before the first read.
-    pub(crate) fn read_twice(&self) {
-        self.source().comes_again = true;
-    }
-
-    /// Goes back to the beginning for the second time.
+    /// Goes back to the beginning, for the second pass.
     pub(crate) fn rewind(&self) {
-        let mut source = self.source();
-        (source.offset, source.comes_again) = (0, false);
-        self.check(&source);
+        let mut state = self.state.lock();
+        (state.offset, state.keeps_all) = (0, false);
+        self.assert_consistent(&state);
     }
 
-    /// Makes the lease read from `from` instead of the main file.
-    fn read_from(&self, from: From) {
-        let mut source = self.source();
-        if matches!(source.from, From::MainFile(_)) || matches!(from, From::Lost(_)) {
-            source.from = from;
+    /// Makes the pin read from `backing` instead of the main file.
+    fn read_from(&self, backing: Backing) {
+        let mut state = self.state.lock();
+        if matches!(state.backing, Backing::MainFile(_)) || matches!(backing, Backing::Ended(_)) {
+            state.backing = backing;
         }
         self.reads_main_file.store(false, Ordering::Release);
-        self.check(&source);
+        self.assert_consistent(&state);
     }
 
-    /// Checks what must hold between the fields. Otherwise a checkpoint could change the file that the lease reads, or the lease
+    /// Asserts the invariants between the fields. Otherwise a checkpoint could change the file that the pin reads, or the pin
     /// would need what its copy doesn't have.
-    fn check(&self, source: &Source) {
-        assert!(source.offset <= self.size, "more was read from a lease than there is");
-        match &source.from {
-            From::MainFile(_) => {}
-            from => {
+    fn assert_consistent(&self, state: &PinState) {
+        assert!(state.offset <= self.size, "more was read from a pin than there is");
+        match &state.backing {
+            Backing::MainFile(_) => {}
+            backing => {
                 assert!(
                     !self.reads_main_file.load(Ordering::Acquire),
-                    "a lease has its own copy, but holds up checkpoints"
+                    "a pin has its own copy, but holds up checkpoints"
                 );
-                let base = if let From::Copy(copy) = from { copy.base } else { 0 };
-                let needed = if source.comes_again { 0 } else { source.offset };
-                assert!(base <= needed, "the copy of a lease begins at {base}, but {needed} comes next");
+                let base = if let Backing::Copy(copy) = backing { copy.base } else { 0 };
+                let needed = if state.keeps_all { 0 } else { state.offset };
+                assert!(base <= needed, "the copy of a pin begins at {base}, but {needed} comes next");
             }
         }
     }
 
     /// Checks that no checkpoint can have changed the `length` bytes that are read next.
-    fn check_is_held(&self, source: &Source, length: usize) {
-        if length > 0 && matches!(source.from, From::MainFile(_)) {
+    fn assert_held(&self, state: &PinState, length: usize) {
+        if length > 0 && matches!(state.backing, Backing::MainFile(_)) {
             let is_held = self.reads_main_file.load(Ordering::Acquire);
             assert!(is_held, "a pin reads the main file after it has let checkpoints go on");
         }
@@ -358,38 +354,34 @@ impl Lease {
 
     /// Returns the offset before which nothing will be read any more.
     fn offset(&self) -> u64 {
-        let source = self.source();
-        if source.comes_again { 0 } else { source.offset }
+        let state = self.state.lock();
+        if state.keeps_all { 0 } else { state.offset }
     }
 
-    fn is_read(&self, source: &Source) -> bool {
-        source.offset == self.size && !source.comes_again
+    fn is_read(&self, state: &PinState) -> bool {
+        state.offset == self.size && !state.keeps_all
     }
 
-    /// Whether nothing more will be read from the lease.
+    /// Whether nothing more will be read from the pin.
     fn is_over(&self) -> bool {
-        let source = self.source();
-        self.is_read(&source) || matches!(source.from, From::Lost(_))
+        let state = self.state.lock();
+        self.is_read(&state) || matches!(state.backing, Backing::Ended(_))
     }
 
     fn idle_for(&self) -> Duration {
         self.read_at.lock().elapsed()
     }
-
-    fn source(&self) -> parking_lot::MutexGuard<'_, Source> {
-        self.source.lock()
-    }
 }
 
-impl Source {
+impl PinState {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        match &self.from {
-            From::MainFile(connection) => MainFile::of(connection).read_at(buffer, offset),
-            From::Copy(copy) => match copy.file.read_at(buffer, offset - copy.base)? {
+        match &self.backing {
+            Backing::MainFile(connection) => MainFile::of(connection).read_at(buffer, offset),
+            Backing::Copy(copy) => match copy.file.read_at(buffer, offset - copy.base)? {
                 read if read < buffer.len() => Err(io::ErrorKind::UnexpectedEof.into()),
                 _ => Ok(()),
             },
-            From::Lost(why) => Err(io::Error::other(why.clone())),
+            Backing::Ended(why) => Err(io::Error::other(why.clone())),
         }
     }
 }

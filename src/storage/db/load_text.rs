@@ -39,7 +39,7 @@ const PIECE: usize = 256 << 10;
 /// SQLite's limit on the length of a statement.
 const LENGTH_MAX: i64 = 1_000_000_000;
 
-/// Number of reads for which the result tells how much was changed before them.
+/// Maximum length of [`Executed::changes_at_reads`].
 const READS_MAX: usize = 1 << 16;
 
 /// A SQL text while it runs.
@@ -56,7 +56,7 @@ struct Script<'a> {
     /// Whether all statements so far were pragmas, BEGIN or COMMIT.
     is_preamble: bool,
     last: Option<StatementResult>,
-    /// Gets what is counted on the way.
+    /// Collects the counts while the text runs.
     executed: &'a mut Executed,
 }
 

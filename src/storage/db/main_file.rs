@@ -15,14 +15,19 @@ use super::connection::Connection;
 use super::state::proto;
 use rqlite_base::world::{Disk, Open};
 
-/// SQLite's smallest page size. So many bytes from the start of a file are enough to find its page size.
+/// SQLite's smallest page size. The first page of every database is at least this long.
 const PAGE_MIN: usize = 512;
 
-/// Where a file counts its changes: the counter, and a copy of it. They differ between nodes, because these divide their entries
-/// into transactions differently.
+/// Offsets of the change counter and of its copy. They differ between nodes, which group their entries into
+/// transactions differently.
 ///
 /// Source: <https://sqlite.org/fileformat2.html#file_change_counter>.
 pub(super) const COUNTERS: [Range<usize>; 2] = [24..28, 92..96];
+
+/// The two bytes of the header that hold the journal mode. 1: rollback journal, 2: WAL.
+///
+/// Source: <https://sqlite.org/fileformat2.html#file_format_version_numbers>.
+pub(super) const FORMAT_VERSIONS: Range<usize> = 18..20;
 
 /// The main file of an open connection.
 pub struct MainFile<'a> {
@@ -51,7 +56,7 @@ impl<'a> MainFile<'a> {
     /// Returns the size of the file in bytes.
     pub fn size(&self) -> io::Result<u64> {
         let mut size = 0;
-        // SAFETY: an open file and a place for the answer.
+        // SAFETY: an open file and an output pointer.
         let code = unsafe { self.methods().xFileSize.expect("every VFS has it")(self.file.as_ptr(), &mut size) };
         check(code, "get the size of")?;
         Ok(size as u64)
@@ -79,22 +84,14 @@ impl<'a> MainFile<'a> {
     /// Returns the size, inode, time and checksum of the file. They show whether another program has written to it.
     /// `path` is the path of this file.
     pub(crate) fn identity(&self, disk: &dyn Disk, path: &Path) -> io::Result<proto::MainFile> {
-        let mut start = [0; PAGE_MIN];
-        self.read_at(&mut start, 0)?;
-        let mut page1 = vec![0; page_size(&start)];
-        self.read_at(&mut page1, 0)?;
-        identity(disk, path, &page1)
+        identity(disk, path, |buffer| self.read_at(buffer, 0))
     }
 }
 
 /// Does the same as [`MainFile::identity`] for a file that SQLite hasn't opened.
 pub fn identity_of_closed(disk: &dyn Disk, path: &Path) -> io::Result<proto::MainFile> {
     let file = disk.open(path, Open::Read)?;
-    let mut start = [0; PAGE_MIN];
-    file.read_at(&mut start, 0)?;
-    let mut page1 = vec![0; page_size(&start)];
-    file.read_at(&mut page1, 0)?;
-    identity(disk, path, &page1)
+    identity(disk, path, |buffer| file.read_at(buffer, 0).map(drop))
 }
 
 /// Returns the page size from a database's header, or the smallest one if the header contains none.
@@ -107,13 +104,21 @@ pub fn page_size(start: &[u8]) -> usize {
     }
 }
 
-fn identity(disk: &dyn Disk, path: &Path, page1: &[u8]) -> io::Result<proto::MainFile> {
+fn identity(
+    disk: &dyn Disk,
+    path: &Path,
+    read_start: impl Fn(&mut [u8]) -> io::Result<()>,
+) -> io::Result<proto::MainFile> {
+    let mut start = [0; PAGE_MIN];
+    read_start(&mut start)?;
+    let mut page1 = vec![0; page_size(&start)];
+    read_start(&mut page1)?;
     let stat = disk.stat(path)?;
     Ok(proto::MainFile {
         size: stat.size,
         inode: stat.inode,
         mtime_ns: stat.mtime_ns,
-        page1_crc32c: crc32c::crc32c(page1),
+        page1_crc32c: crc32c::crc32c(&page1),
     })
 }
 

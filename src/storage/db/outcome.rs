@@ -1,14 +1,14 @@
 //! What a statement of a transaction has returned, as a digest. If the statement returns the same when the transaction is
 //! committed, nothing that its client has seen was changed by others (`docs/design/transactions.md`).
 //!
-//! The order of the rows has digests of its own, because entries from before format 4 have none.
+//! The order of the rows has digests of its own, because entries from before format version 4 have none.
 
 use sha2::{Digest, Sha256};
 
 use super::value::{StatementResult, Value};
 use rqlite_base::sql::words;
 
-/// Bytes of both digests.
+/// Lengths of the two digests in bytes.
 const EXACT: usize = 16;
 const ROUGH: usize = 8;
 
@@ -76,7 +76,7 @@ impl Outcome {
         Self { bytes: digests.try_into().expect("the lengths add up"), has_order }
     }
 
-    /// The digests as a log entry has them.
+    /// Returns the digests as a log entry stores them.
     pub fn as_bytes(&self) -> &[u8] {
         if self.has_order { &self.bytes } else { &self.bytes[..UNORDERED] }
     }
@@ -145,7 +145,7 @@ mod tests {
         assert!(!other_order.is(usual.as_bytes(), "SELECT * FROM sorted_view", Precision::Exact));
         assert!(!other_order.is(usual.as_bytes(), "SELECT * FROM t order by a", Precision::Rough));
         assert!(other_order.is(usual.as_bytes(), "SELECT 'order' FROM t", Precision::Rough));
-        // Entries of format 3 must be applied as they always were.
+        // Entries of format version 3 must be applied as they always were.
         assert!(other_order.is(&usual.as_bytes()[..UNORDERED], "SELECT * FROM t ORDER BY a", Precision::Exact));
         for other in [
             rows(&["b"], vec![vec![text("x"), Value::Integer(1)], vec![text("y"), Value::Null]]),

@@ -30,7 +30,7 @@ pub struct QueryOptions {
     /// What `PRAGMA foreign_keys` returns, from the replicated state.
     pub foreign_keys: bool,
     pub metrics: Arc<Metrics>,
-    /// What the read takes of the memory for reads. `None`: it has no limit.
+    /// The read's share of the memory for reads. `None`: it has no limit.
     pub memory: Option<Arc<Share>>,
     /// Why the node has interrupted the read, if it has. The text is for the client.
     pub ended: Arc<OnceLock<String>>,
@@ -60,7 +60,7 @@ pub struct Cursor {
 struct Running {
     statement: Statement,
     began: Instant,
-    /// Whether the sink was told the columns.
+    /// Whether the sink has received the columns.
     is_open: bool,
     /// The text under which the statement is cached afterwards. `None`: it isn't cached.
     text: Option<String>,
@@ -226,7 +226,7 @@ fn take_prepared(
         let (mut prepared, mut seen) = connection.prepare(rest, 0)?;
         let is_explain = prepared.statement.as_ref().is_some_and(Statement::is_explain);
         if is_explain || seen & seen::PRAGMA != 0 {
-            // These use the schema as this connection last saw it. Any other statement first looks whether the schema
+            // These use the schema as this connection last saw it. Any other statement first checks whether the schema
             // has changed since.
             connection.run("SELECT 1 FROM sqlite_schema LIMIT 1")?;
             (prepared, seen) = connection.prepare(rest, 0)?;

@@ -41,17 +41,17 @@ static BLOCKS: Mutex<BTreeMap<usize, Held>> = Mutex::new(BTreeMap::new());
 /// them, and as much again for what is made of these values.
 pub(super) static WRITTEN: AtomicI64 = AtomicI64::new(0);
 
-/// How many threads wait in [`insist`].
+/// How many threads wait in [`allocate_with_retries`].
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
-/// Tells them that a block was freed.
+/// Wakes these threads when a block is freed.
 static FREED: Condvar = Condvar::new();
 
 /// Such a thread gives up after this many tries with this pause. The node then ends, and starts again with all its memory.
 const TRIES: usize = 1_000;
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A read gives up after this many.
+/// A read gives up after this many tries.
 const READ_TRIES: usize = 100;
 
 thread_local! {
@@ -78,11 +78,11 @@ pub struct ReadMemory {
     limits: Limits,
     held: AtomicU64,
     host: Arc<dyn Host>,
-    /// How many threads wait for memory that aren't reads.
+    /// Number of threads that wait for memory and run no read.
     waiting: &'static AtomicUsize,
 }
 
-/// What one read holds of it.
+/// The memory that one read holds.
 pub struct Share {
     memory: Arc<ReadMemory>,
     held: AtomicU64,
@@ -108,7 +108,7 @@ pub enum Refusal {
     Exhausted,
 }
 
-/// What SQLite allocates for a read goes to its account, while the read runs.
+/// The account to which SQLite's allocations are charged while a read runs.
 pub(super) struct Account {
     share: Arc<Share>,
     /// Memory for a block that SQLite is about to allocate.
@@ -145,23 +145,23 @@ impl Share {
         let written = u64::try_from(WRITTEN.load(Ordering::Relaxed)).unwrap_or(0);
         let left = alone.saturating_sub(2 * written);
         let add = |held: u64| {
-            let most = if held <= own { left } else { left.min(together) };
-            held.checked_add(bytes).filter(|held| *held <= most)
+            let max = if held <= own { left } else { left.min(together) };
+            held.checked_add(bytes).filter(|held| *held <= max)
         };
         self.memory.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| Refusal::Busy)?;
         self.held.fetch_add(bytes, Ordering::Relaxed);
         Ok(Held { share: self.clone(), bytes })
     }
 
-    /// The same, but waits for a while until other reads free some.
-    fn take_soon(self: &Arc<Self>, bytes: u64) -> Result<Held, Refusal> {
+    /// Like [`Share::take`], but waits up to a second for other reads to free memory.
+    fn take_or_wait(self: &Arc<Self>, bytes: u64) -> Result<Held, Refusal> {
         let mut taken = self.take(bytes);
         for _ in 0..READ_TRIES {
             // What this read holds may be what a log entry needs.
             if !matches!(taken, Err(Refusal::Busy)) || self.memory.waiting.load(Ordering::Relaxed) > 0 {
                 break;
             }
-            FREED.wait_for(&mut BLOCKS.lock(), PAUSE);
+            FREED.wait_for(&mut BLOCKS.lock(), RETRY_INTERVAL);
             taken = self.take(bytes);
         }
         taken
@@ -219,7 +219,7 @@ pub(super) fn allows(bytes: c_int) -> bool {
         let Some(Account { share, next, refusal }) = running else { return true };
         // The last one may not have been used.
         *next = None;
-        match share.take_soon(bytes as u64) {
+        match share.take_or_wait(bytes as u64) {
             Ok(held) => *next = Some(held),
             Err(why) => *refusal = Some(why),
         }
@@ -229,11 +229,11 @@ pub(super) fn allows(bytes: c_int) -> bool {
 
 /// Runs `allocate`, which returns null if the system has no memory. Then a thread that runs no read tries again for a while, because reads
 /// hold their memory only for a moment.
-pub(super) fn insist(allocate: impl Fn() -> *mut c_void) -> *mut c_void {
-    insist_as(&WAITING, allocate)
+pub(super) fn allocate_with_retries(allocate: impl Fn() -> *mut c_void) -> *mut c_void {
+    retry_allocation(&WAITING, allocate)
 }
 
-fn insist_as(waiting: &AtomicUsize, allocate: impl Fn() -> *mut c_void) -> *mut c_void {
+fn retry_allocation(waiting: &AtomicUsize, allocate: impl Fn() -> *mut c_void) -> *mut c_void {
     let mut memory = allocate();
     if !memory.is_null() || RUNNING.with_borrow(Option::is_some) {
         return memory;
@@ -242,7 +242,7 @@ fn insist_as(waiting: &AtomicUsize, allocate: impl Fn() -> *mut c_void) -> *mut 
     let mut blocks = BLOCKS.lock();
     for _ in 0..TRIES {
         // Clients also take memory, for responses, so this doesn't only wait for blocks.
-        FREED.wait_for(&mut blocks, PAUSE);
+        FREED.wait_for(&mut blocks, RETRY_INTERVAL);
         memory = allocate();
         if !memory.is_null() {
             break;
@@ -351,7 +351,7 @@ mod tests {
         let (one, other) = (memory.share(), memory.share());
         let held = one.take(8 * MIB).unwrap();
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| other.take_soon(8 * MIB).map(drop));
+            let waiting = scope.spawn(|| other.take_or_wait(8 * MIB).map(drop));
             assert_eq!(other.take(8 * MIB).err(), Some(Refusal::Busy));
             drop(held);
             assert_eq!(waiting.join().unwrap(), Ok(()));
@@ -374,12 +374,12 @@ mod tests {
             assert_eq!(refused, (tries.get() > 0).then_some(Refusal::Busy));
             allocate()
         };
-        assert_eq!((insist_as(&HERE, attempt), tries.get()), (block, 3));
+        assert_eq!((retry_allocation(&HERE, attempt), tries.get()), (block, 3));
         assert!(memory.share().take(MIB).is_ok());
 
         // A read fails at once.
         tries.set(0);
         let mut account = Some(Account::new(memory.share()));
-        assert!(Account::charge(&mut account, || insist_as(&HERE, allocate)).0.is_null());
+        assert!(Account::charge(&mut account, || retry_allocation(&HERE, allocate)).0.is_null());
     }
 }

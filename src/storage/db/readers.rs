@@ -30,14 +30,14 @@ use super::database::Paths;
 use super::query::{Class, Cursor, Progress, QueryOptions, classify};
 use super::read_memory::{Limits, ReadMemory, Share};
 use super::spool::{Space, Spool};
-use super::turns::Turns;
+use super::turns::WriteLocks;
 use super::value::RowSink;
 use crate::command::Statements;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Lane, World};
 
 /// A read that waits longer than this at the gate is refused.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const GATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits of the pool.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ pub struct Bounds {
     pub memory: Limits,
 }
 
-/// Tells readers which database to open. The writer sets it.
+/// The database that readers open. The writer sets it.
 pub struct Current {
     generation: AtomicU64,
     foreign_keys: AtomicBool,
@@ -70,7 +70,7 @@ impl Current {
     }
 
     /// Stops all reads, after the writer failed in the middle of an entry. The database may then contain half an entry,
-    /// which nobody may see.
+    /// which no client may see.
     pub fn set_faulty(&self) {
         self.is_faulty.store(true, Ordering::Release);
     }
@@ -107,12 +107,12 @@ impl Current {
 }
 
 /// A request that waits longer than this for a free reader is refused.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The class of each text (see [`classify`]). The outer error means that the database can't be opened.
 pub type Classes = Result<Vec<Result<Class, SqlError>>, SqlError>;
 
-/// The pool of readers. See the module's documentation. Cloning is cheap.
+/// The pool of readers. Cloning is cheap.
 #[derive(Clone)]
 pub struct Readers {
     pub(super) world: World,
@@ -123,45 +123,45 @@ pub struct Readers {
     idle: Arc<Mutex<Vec<Lane<Reader>>>>,
     gate: Arc<RwLock<()>>,
     /// The reads that have passed the gate.
-    inside: Arc<Mutex<Vec<Inside>>>,
+    active: Arc<Mutex<Vec<ActiveRead>>>,
     space: Arc<Space>,
     spools: Arc<AtomicU64>,
     age_max: Duration,
     pub(super) memory: Arc<ReadMemory>,
     /// Size of a connection's page cache in bytes.
     pub(super) cache: i64,
-    pub(super) turns: Turns,
+    pub(super) write_locks: WriteLocks,
 }
 
 /// A read that has passed the gate. It is over when its pass is dropped.
-struct Inside {
+struct ActiveRead {
     pass: Weak<Pass>,
     holder: Holder,
 }
 
-/// Who has a read transaction open.
+/// The owner of an open read transaction.
 #[derive(Clone)]
 enum Holder {
     Reader(Lane<Reader>),
-    Session(Arc<dyn Viewer>),
+    Session(Arc<dyn OverlayOwner>),
 }
 
-/// A session, as the pool knows it.
-pub(super) trait Viewer: Send + Sync {
-    /// Closes the session's view, so that it holds back no checkpoint.
-    fn close_view(&self) -> BoxFuture<'_, ()>;
+/// The pool's interface to a session.
+pub(super) trait OverlayOwner: Send + Sync {
+    /// Closes the session's overlay, so that it holds back no checkpoint.
+    fn close_overlay(&self) -> BoxFuture<'_, ()>;
 }
 
-/// The right of a session to have a view open.
+/// The right of a session to have an overlay open.
 pub(super) struct Admission {
     pass: Arc<Pass>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Admission {
-    /// Tells how to interrupt what runs in the view.
-    pub(crate) fn runs(&self, interrupt: InterruptHandle) {
-        // This can't fail: a view is opened once.
+    /// Sets the handle that interrupts the running step.
+    pub(crate) fn set_interrupt(&self, interrupt: InterruptHandle) {
+        // This can't fail: an overlay is opened once.
         let _ = self.pass.interrupt.set(interrupt);
     }
 }
@@ -221,7 +221,7 @@ enum Work {
     /// The read transaction has ended, and the rest of the result is in `tmp/`.
     Spooled(Box<Spool>),
     /// There are no results, or no more, for this reason.
-    Lost(String),
+    Failed(String),
 }
 
 /// The running reads of a request. Dropping it ends them.
@@ -246,7 +246,7 @@ impl Readers {
             permits: Arc::new(Semaphore::new(bounds.readers)),
             idle: Arc::default(),
             gate: Arc::default(),
-            inside: Arc::default(),
+            active: Arc::default(),
             space: Arc::new(Space::new(bounds.spool_bytes)),
             spools: Arc::default(),
             age_max: bounds.age,
@@ -254,7 +254,7 @@ impl Readers {
             // All of them take at most half of what reads may hold.
             cache: i64::try_from(bounds.memory.together / 2 / bounds.readers.max(1) as u64)
                 .map_or(CACHE_BYTES, |bytes| bytes.min(CACHE_BYTES)),
-            turns: Turns::default(),
+            write_locks: WriteLocks::default(),
         }
     }
 
@@ -314,11 +314,11 @@ impl Readers {
     }
 
     /// Closes the gate, and waits until no read transaction is open. The gate stays closed until the returned value is
-    /// dropped. Results that clients haven't taken yet go to `tmp/`. `None`: a read was still running after `longest`,
+    /// dropped. Results that clients haven't taken yet go to `tmp/`. `None`: a read was still running after `limit`,
     /// and the gate is open again.
-    pub async fn close(&self, longest: Duration) -> Option<Closed> {
+    pub async fn close(&self, limit: Duration) -> Option<Closed> {
         // This first wait leaves the gate open. So if a long read doesn't end in time, no new read has waited in vain.
-        if timeout(longest, self.spool()).await.is_err() {
+        if timeout(limit, self.spool()).await.is_err() {
             self.interrupt_old_reads();
             return None;
         }
@@ -326,13 +326,13 @@ impl Readers {
         if let std::task::Poll::Ready(gate) = futures::poll!(closing.as_mut()) {
             return Some(Closed { _gate: gate });
         }
-        // `closing` now has its place in the queue for the gate, so no new read can pass. Reads that have passed it
+        // `closing` is now in the queue for the gate, so no new read can pass. Reads that have passed it
         // during the first `spool` must end too.
         let leave = async {
             self.spool().await;
             closing.await
         };
-        timeout(longest, leave).await.ok().map(|gate| Closed { _gate: gate })
+        timeout(limit, leave).await.ok().map(|gate| Closed { _gate: gate })
     }
 
     /// Returns the number of readers, and some values that one of them reads from the database.
@@ -357,11 +357,11 @@ impl Readers {
 
     /// Waits a while for a permit, because a reader that has just finished returns its permit a moment later.
     async fn permit(&self) -> Option<OwnedSemaphorePermit> {
-        timeout(PATIENCE, self.permits.clone().acquire_owned()).await.ok()?.ok()
+        timeout(PERMIT_TIMEOUT, self.permits.clone().acquire_owned()).await.ok()?.ok()
     }
 
     async fn pass_gate(&self) -> Option<OwnedRwLockReadGuard<()>> {
-        timeout(WAIT_MAX, self.gate.clone().read_owned()).await.ok()
+        timeout(GATE_TIMEOUT, self.gate.clone().read_owned()).await.ok()
     }
 
     fn take_idle(&self) -> Lane<Reader> {
@@ -380,8 +380,8 @@ impl Readers {
         }
     }
 
-    /// Lets `session` open a view. `None`: all readers stayed busy, or the gate stayed closed.
-    pub(super) async fn admit(&self, session: &(impl Viewer + Clone + 'static)) -> Option<Admission> {
+    /// Lets `session` open an overlay. `None`: all readers stayed busy, or the gate stayed closed.
+    pub(super) async fn admit(&self, session: &(impl OverlayOwner + Clone + 'static)) -> Option<Admission> {
         let permit = self.permit().await?;
         let gate = self.pass_gate().await?;
         let (interrupt, ended) = Default::default();
@@ -390,24 +390,24 @@ impl Readers {
         Some(Admission { pass, _permit: permit })
     }
 
-    /// Whether so many readers are in use that sessions should give theirs back between two steps.
+    /// Whether half of the readers are in use, so that sessions should release their slots between two steps.
     pub(super) fn is_crowded(&self) -> bool {
         self.permits.available_permits() <= self.most / 2
     }
 
     fn enter(&self, pass: &Arc<Pass>, holder: Holder) {
-        let mut inside = self.inside.lock();
-        inside.retain(|read| read.pass.strong_count() > 0);
-        inside.push(Inside { pass: Arc::downgrade(pass), holder });
+        let mut active = self.active.lock();
+        active.retain(|read| read.pass.strong_count() > 0);
+        active.push(ActiveRead { pass: Arc::downgrade(pass), holder });
     }
 
-    /// Makes each running read write the rest of its result to `tmp/`, and each session close its view. Returns when all have done
-    /// so.
+    /// Makes each running read write the rest of its result to `tmp/`, and each session close its overlay. Returns when all have
+    /// done so.
     async fn spool(&self) {
         let holders: Vec<_> = {
-            let mut inside = self.inside.lock();
-            inside.retain(|read| read.pass.strong_count() > 0);
-            inside.iter().map(|read| read.holder.clone()).collect()
+            let mut active = self.active.lock();
+            active.retain(|read| read.pass.strong_count() > 0);
+            active.iter().map(|read| read.holder.clone()).collect()
         };
         // The jobs run on all lanes at the same time.
         let spooled = holders.into_iter().map(|holder| {
@@ -417,7 +417,7 @@ impl Readers {
             async move {
                 match holder {
                     Holder::Reader(lane) => lane.call(move |reader| reader.spool(path, &space)).await,
-                    Holder::Session(session) => session.close_view().await,
+                    Holder::Session(session) => session.close_overlay().await,
                 }
             }
         });
@@ -426,7 +426,7 @@ impl Readers {
 
     /// Interrupts the reads that have run for longer than `age_max`.
     fn interrupt_old_reads(&self) {
-        for read in self.inside.lock().iter() {
+        for read in self.active.lock().iter() {
             if let Some(pass) = read.pass.upgrade()
                 && pass.began.elapsed() > self.age_max
             {
@@ -496,7 +496,7 @@ impl Reader {
                 let _ = pass.interrupt.set(connection.interrupt_handle());
                 Work::Reads(generation, Box::new(Cursor::new(connection, statements, options)), pass)
             }
-            Err(error) => Work::Lost(error.message),
+            Err(error) => Work::Failed(error.message),
         };
     }
 
@@ -539,8 +539,8 @@ impl Reader {
         let advanced = match &mut self.work {
             Work::Reads(..) if self.current.is_faulty() => Err("the node is stopping".into()),
             Work::Reads(_, cursor, _) => Ok(cursor.advance(sink, enough)),
-            Work::Spooled(spool) => spool.advance(sink, enough).map_err(|error| lost(&error)),
-            Work::Lost(why) => Err(why.clone()),
+            Work::Spooled(spool) => spool.advance(sink, enough).map_err(|error| spool_failure(&error)),
+            Work::Failed(why) => Err(why.clone()),
             Work::Idle => unreachable!("rows are requested only until the read is finished"),
         };
         let progress = advanced.unwrap_or_else(|why| {
@@ -564,7 +564,7 @@ impl Reader {
             Ok(spool) => Work::Spooled(Box::new(spool)),
             Err(error) => {
                 tracing::warn!("cannot store the rest of a result for a slow client, which gets an error: {error}");
-                Work::Lost(lost(&error))
+                Work::Failed(spool_failure(&error))
             }
         };
     }
@@ -579,6 +579,6 @@ impl Reader {
     }
 }
 
-fn lost(error: &io::Error) -> String {
+fn spool_failure(error: &io::Error) -> String {
     format!("the rest of the result could not be stored until the client reads it: {error}")
 }

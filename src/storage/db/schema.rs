@@ -1,4 +1,4 @@
-//! Keeps what the writer knows about the schema independent of the past.
+//! Keeps what the writer knows about the schema independent of the node's uptime.
 //!
 //! SQLite plans queries with the schema and the statistics that it has in memory. After some changes they differ from what
 //! a node reads at its start. Then the plans of the nodes would differ, and so could their data
@@ -6,7 +6,7 @@
 //! in which a start would read it.
 //!
 //! To read it again is always right, but takes as long as the schema is large. After the usual changes, SQLite's copy only
-//! has to be put in order: see `sqlite/schema.c`.
+//! has to be normalised: see `sqlite/schema.c`.
 
 use super::authorizer::seen;
 use super::fault::Fault;
@@ -16,7 +16,7 @@ use super::writer::Writer;
 const CHANGES: u32 = seen::SCHEMA | seen::STATISTICS | seen::OPTIMIZE;
 
 /// The schema needn't be read again after a request with only these kinds of statements.
-const IN_ORDER: u32 = seen::SCHEMA | seen::INSERT | seen::DELETE | seen::WRITE | seen::BEGIN | seen::COMMIT;
+const NORMALISABLE: u32 = seen::SCHEMA | seen::INSERT | seen::DELETE | seen::WRITE | seen::BEGIN | seen::COMMIT;
 
 impl Writer {
     /// Called after a request. `seen` is what the authorizer saw in it. Returns whether the schema has changed, but only in
@@ -25,7 +25,7 @@ impl Writer {
         if seen & CHANGES == 0 {
             return Ok(false);
         }
-        if self.is_schema_ordinary && seen & !IN_ORDER == 0 && self.settle_schema(false) {
+        if self.is_schema_ordinary && seen & !NORMALISABLE == 0 && self.settle_schema(false) {
             return Ok(true);
         }
         // `ANALYZE sqlite_schema` isn't enough, because a table keeps its estimates when its rows in `sqlite_stat1` are
@@ -75,7 +75,7 @@ mod tests {
             execute(&mut writer, &[sql], true);
             generation(&writer) != before
         };
-        // After a start, nobody knows yet what the schema contains.
+        // After a start, the writer doesn't know yet what the schema contains.
         assert!(is_read("CREATE TABLE t(a, b)"));
         for sql in [
             "CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT, a UNIQUE)",

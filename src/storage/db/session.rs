@@ -1,14 +1,14 @@
-//! A transaction that a client builds up step by step, in a private view of the leader's database.
+//! A transaction that a client builds up step by step, in an overlay of the leader's database.
 //!
 //! ```text
-//! run() ─► session's lane ─► view ─► answer
-//!              ▲                └──► list of steps ─► log entry
-//!              └─ a checkpoint, or a read that needs the place: the view is closed
+//! run() ─► session's lane ─► overlay ─► answer
+//!              ▲                   └──► list of steps ─► log entry
+//!              └─ a checkpoint, or a read that needs the slot: the overlay is closed
 //! ```
 //!
-//! Between two steps, the view can be closed at any time. The next step then opens another one, and runs all steps before it
+//! Between two steps, the overlay can be closed at any time. The next step then opens another one, and runs all steps before it
 //! again. If one of them returns something else than before, the transaction couldn't be committed either, and ends. So a client
-//! that thinks for minutes takes no more than the memory for its steps.
+//! that is idle for minutes holds only the memory for its steps.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use super::database::Paths;
 use super::entry;
 use super::execute::step::Ran;
 use super::read_memory::{Held, LARGE, Share};
-use super::readers::{Admission, Current, Readers, Viewer};
-use super::turns::{self, Pace};
+use super::readers::{Admission, Current, OverlayOwner, Readers};
+use super::turns::{self, ClientActivity};
 use super::value::StatementResult;
 pub use super::view::Description;
 use super::view::View;
@@ -36,9 +36,9 @@ use rqlite_base::world::{Lane, World};
 const STEPS_BYTES_MAX: usize = 64 << 20;
 
 /// A transaction whose steps take longer than this is checked before its commit, if anything has changed meanwhile.
-const CHECKED_MS: u64 = 10;
+const PRECHECK_MS: u64 = 10;
 
-/// What holds for all steps.
+/// Settings that apply to all steps.
 #[derive(Clone, Debug)]
 pub struct Start {
     /// The time that SQL sees, in milliseconds since 1970.
@@ -53,7 +53,7 @@ pub enum Lost {
     /// What it has read was changed by others.
     #[error("conflict")]
     Conflict,
-    /// There was no place for another view.
+    /// No reader slot was free for another overlay.
     #[error("too busy")]
     Busy,
     #[error("{0}")]
@@ -72,23 +72,23 @@ pub struct Answer {
 /// A running transaction. Dropping it ends it.
 pub struct Session {
     readers: Readers,
-    lane: Lane<State>,
-    running: Running,
-    /// The tables for which it has waited for its turn.
-    turns: Mutex<BTreeSet<String>>,
-    pace: Pace,
+    lane: Lane<SessionState>,
+    running: Interrupter,
+    /// The tables whose write lock it has waited for.
+    locked_tables: Mutex<BTreeSet<String>>,
+    client: ClientActivity,
 }
 
-/// Interrupts the view's current step.
-type Running = Arc<Mutex<Option<InterruptHandle>>>;
+/// Interrupts the overlay's current step.
+type Interrupter = Arc<Mutex<Option<InterruptHandle>>>;
 
-/// What the lane owns.
-struct State {
+/// The state that the session's lane owns.
+struct SessionState {
     world: World,
     paths: Paths,
     current: Arc<Current>,
     memory: Arc<Share>,
-    /// Size of a view's page cache in bytes.
+    /// Size of an overlay's page cache in bytes.
     cache: i64,
     start: Start,
     steps: Vec<Step>,
@@ -97,23 +97,23 @@ struct State {
     has_written: bool,
     /// What all steps take together, in milliseconds (see [`View::cost_ms`]).
     cost_ms: u64,
-    /// Whether foreign keys are enforced. `None`: no view was opened yet.
+    /// Whether foreign keys are enforced. `None`: no overlay was opened yet.
     foreign_keys: Option<bool>,
     /// See [`Transaction::unchanged_since`].
     unchanged_since: u64,
     open: Option<Open>,
-    running: Running,
+    running: Interrupter,
 }
 
 struct Open {
-    view: View,
+    overlay: View,
     generation: u64,
-    /// Dropped after the view.
-    _admission: Admission,
+    /// Dropped after the overlay.
+    admission: Admission,
 }
 
 /// A step that is to be run.
-struct Next {
+struct PendingStep {
     sql: String,
     parameters: Vec<Parameter>,
 }
@@ -122,8 +122,8 @@ impl Readers {
     /// Begins a transaction, which sees what is applied now. `last_change` returns the index of the last entry that has changed
     /// the database.
     pub async fn begin(&self, start: Start, last_change: impl Fn() -> u64) -> Result<Session, Lost> {
-        let running = Running::default();
-        let state = State {
+        let running = Interrupter::default();
+        let state = SessionState {
             world: self.world.clone(),
             paths: self.paths.clone(),
             current: self.current.clone(),
@@ -140,9 +140,15 @@ impl Readers {
             running: running.clone(),
         };
         let lane = Lane::serial_queue(&*self.world.lanes, "reader", state);
-        let session = Session { readers: self.clone(), lane, running, turns: Mutex::default(), pace: Pace::default() };
+        let session = Session {
+            readers: self.clone(),
+            lane,
+            running,
+            locked_tables: Mutex::default(),
+            client: ClientActivity::default(),
+        };
         session.open(last_change).await?;
-        session.make_place();
+        session.release_if_crowded();
         Ok(session)
     }
 }
@@ -155,28 +161,28 @@ impl Session {
         parameters: Vec<Parameter>,
         last_change: impl Fn() -> u64,
     ) -> Result<Answer, Lost> {
-        self.pace.waits();
+        self.client.begin_request();
         if let Some(table) = turns::target(&sql) {
-            self.take_turn(table, &last_change).await;
+            self.lock_table(table, &last_change).await;
         }
-        let answer = self.run_next(Next { sql, parameters }, &last_change).await;
-        self.pace.pauses();
+        let answer = self.run_next(PendingStep { sql, parameters }, &last_change).await;
+        self.client.end_request();
         answer
     }
 
-    async fn run_next(&self, mut next: Next, last_change: impl Fn() -> u64) -> Result<Answer, Lost> {
+    async fn run_next(&self, mut next: PendingStep, last_change: impl Fn() -> u64) -> Result<Answer, Lost> {
         loop {
-            let keeps_view = !self.readers.is_crowded();
+            let keeps_overlay = !self.readers.is_crowded();
             let ran = self.lane.call(move |state| {
                 let ran = state.run(next);
-                if !keeps_view {
+                if !keeps_overlay {
                     state.release();
                 }
                 ran
             });
             match ran.await {
                 Ok(answer) => return answer,
-                // The view was closed since the last step.
+                // The overlay was closed since the last step.
                 Err(again) => next = again,
             }
             self.open(&last_change).await?;
@@ -184,19 +190,19 @@ impl Session {
     }
 
     /// Waits until no other transaction inserts rows into `table`, unless this one has done so before.
-    async fn take_turn(&self, table: String, last_change: impl Fn() -> u64) {
-        if !self.turns.lock().insert(table.clone()) {
+    async fn lock_table(&self, table: String, last_change: impl Fn() -> u64) {
+        if !self.locked_tables.lock().insert(table.clone()) {
             return;
         }
-        // Reads can have the view's place meanwhile.
-        self.readers.turns.take(table, &self.pace, || self.lane.submit(State::release)).await;
-        // Others may have inserted rows since the view was opened, and the next numbers are those after them.
+        // Reads can use the overlay's slot meanwhile.
+        self.readers.write_locks.acquire(table, &self.client, || self.lane.submit(SessionState::release)).await;
+        // Others may have inserted rows since the overlay was opened, and the next rowids are those after them.
         self.release_if_old(last_change(), |_| true).await;
     }
 
-    /// Closes the view if the database has changed since it was opened, and `is_due` holds. Returns whether it did.
-    async fn release_if_old(&self, last_change: u64, is_due: fn(&State) -> bool) -> bool {
-        let release = move |state: &mut State| {
+    /// Closes the overlay if the database has changed since it was opened, and `is_due` holds. Returns whether it did.
+    async fn release_if_old(&self, last_change: u64, is_due: fn(&SessionState) -> bool) -> bool {
+        let release = move |state: &mut SessionState| {
             let is_old = state.unchanged_since != last_change && is_due(state);
             if is_old {
                 state.release();
@@ -209,18 +215,18 @@ impl Session {
     /// Returns the entry that commits the transaction. `None`: it has only read, so there is nothing to commit. After an error of SQL,
     /// the transaction is still open.
     pub async fn finish(&self, last_change: impl Fn() -> u64) -> Result<Result<Option<Transaction>, SqlError>, Lost> {
-        self.pace.waits();
+        self.client.begin_request();
         // If the database has changed, the reads of the entry run again, and other writes wait meanwhile. So long ones first run in a new
-        // view. If an answer differs there, nobody has to wait, and if nothing changes during this check, nobody has to either.
-        let is_long = |state: &State| state.has_written && state.cost_ms >= CHECKED_MS;
+        // overlay. Other writes then needn't wait if a result differs there, or if nothing changes during this check.
+        let is_long = |state: &SessionState| state.has_written && state.cost_ms >= PRECHECK_MS;
         if self.release_if_old(last_change(), is_long).await {
             match self.open(&last_change).await {
-                // The entry is as good as before.
+                // Without the check, the entry is still valid.
                 Ok(()) | Err(Lost::Busy) => {}
                 Err(lost) => return Err(lost),
             }
         }
-        Ok(self.lane.call(State::finish).await)
+        Ok(self.lane.call(SessionState::finish).await)
     }
 
     /// Describes a statement.
@@ -231,25 +237,25 @@ impl Session {
     ) -> Result<Result<Description, SqlError>, Lost> {
         loop {
             let text = sql.clone();
-            let described = self.lane.call(move |state| Some(state.open.as_ref()?.view.describe(&text)));
+            let described = self.lane.call(move |state| Some(state.open.as_ref()?.overlay.describe(&text)));
             if let Some(described) = described.await {
-                self.make_place();
+                self.release_if_crowded();
                 return Ok(described);
             }
             self.open(&last_change).await?;
         }
     }
 
-    /// Closes the view if others may need its place: the client may think for long. The next step opens another one.
-    fn make_place(&self) {
+    /// Closes the overlay if others may need its slot, since the client may stay idle. The next step opens another one.
+    fn release_if_crowded(&self) {
         if self.readers.is_crowded() {
-            self.lane.submit(State::release);
+            self.lane.submit(SessionState::release);
         }
     }
 
     async fn open(&self, last_change: impl Fn() -> u64) -> Result<(), Lost> {
         let admission = self.readers.admit(&self.lane).await.ok_or(Lost::Busy)?;
-        // The view may show later changes too. Then the steps run again when the transaction is committed.
+        // The overlay may show later changes too. Then the steps run again when the transaction is committed.
         let unchanged_since = last_change();
         self.lane.call(move |state| state.open(admission, unchanged_since)).await
     }
@@ -268,41 +274,42 @@ impl Drop for Session {
     }
 }
 
-impl Viewer for Lane<State> {
-    fn close_view(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.call(State::release))
+impl OverlayOwner for Lane<SessionState> {
+    fn close_overlay(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.call(SessionState::release))
     }
 }
 
-impl State {
-    /// Closes the view, so that it holds back no checkpoint.
+impl SessionState {
+    /// Closes the overlay, so that it holds back no checkpoint.
     fn release(&mut self) {
         *self.running.lock() = None;
         self.open = None;
     }
 
     fn open(&mut self, admission: Admission, unchanged_since: u64) -> Result<(), Lost> {
-        let view = loop {
+        let open = loop {
             let generation = self.current.generation();
             let (path, vfs) = (self.paths.main(generation), self.world.disk.sqlite_vfs());
             let foreign_keys = self.current.foreign_keys();
             if *self.foreign_keys.get_or_insert(foreign_keys) != foreign_keys {
                 return Err(Lost::Conflict);
             }
-            let view = View::open(&path, vfs, foreign_keys, &self.memory);
-            match view.and_then(|view| view.limit_cache(self.cache).map(|()| view)) {
-                Ok(view) => break Open { view, generation, _admission: admission },
+            let overlay = View::open(&path, vfs, foreign_keys, &self.memory);
+            match overlay.and_then(|overlay| overlay.limit_cache(self.cache).map(|()| overlay)) {
+                Ok(overlay) => break Open { overlay, generation, admission },
                 // A load replaced the file after `generation` was read.
                 Err(_) if self.current.generation() != generation => {}
                 Err(error) => return Err(Lost::Because(error.message)),
             }
         };
-        admitted(&view, &self.running);
-        let Open { view, .. } = self.open.insert(view);
+        open.admission.set_interrupt(open.overlay.interrupt_handle());
+        *self.running.lock() = Some(open.overlay.interrupt_handle());
+        let Open { overlay, .. } = self.open.insert(open);
         let (Start { time_ms, seed, limits }, steps) = (&self.start, &self.steps);
-        match entry::scope(*time_ms, seed, || view.run_again(steps, limits)) {
+        match entry::scope(*time_ms, seed, || overlay.replay(steps, limits)) {
             Ok(None) => {
-                (self.unchanged_since, self.cost_ms) = (unchanged_since, view.cost_ms());
+                (self.unchanged_since, self.cost_ms) = (unchanged_since, overlay.cost_ms());
                 Ok(())
             }
             Ok(Some(_)) => {
@@ -316,25 +323,25 @@ impl State {
         }
     }
 
-    /// Runs a step. Returns it if there is no view for it.
-    fn run(&mut self, next: Next) -> Result<Result<Answer, Lost>, Next> {
+    /// Runs a step. Returns it if there is no overlay for it.
+    fn run(&mut self, next: PendingStep) -> Result<Result<Answer, Lost>, PendingStep> {
         if self.open.as_ref().is_some_and(|open| open.generation != self.current.generation()) {
-            // The view would keep the whole old file on the disk.
+            // The overlay would keep the whole old file on the disk.
             self.release();
         }
-        let Some(Open { view, .. }) = &mut self.open else { return Err(next) };
+        let Some(Open { overlay, .. }) = &mut self.open else { return Err(next) };
         if self.current.is_faulty() {
             return Ok(Err(Lost::Because("the node is stopping".into())));
         }
         let (Start { time_ms, seed, limits }, number) = (&self.start, self.steps.len());
-        let Next { sql, parameters } = next;
-        let mut ran = match entry::scope(*time_ms, seed, || view.run(number, &sql, &parameters, limits)) {
+        let PendingStep { sql, parameters } = next;
+        let mut ran = match entry::scope(*time_ms, seed, || overlay.run(number, &sql, &parameters, limits)) {
             Ok(ran) => ran,
             Err(fault) => return Ok(Err(Lost::Because(fault.0))),
         };
-        let is_over = view.is_over();
-        self.cost_ms = view.cost_ms();
-        if let Some(lost) = lost(&ran) {
+        let is_over = overlay.is_over();
+        self.cost_ms = overlay.cost_ms();
+        if let Some(lost) = abort_reason(&ran) {
             return Ok(Err(lost));
         }
         // The response is another copy, and the text of it one more.
@@ -354,14 +361,14 @@ impl State {
             self.steps.push(step);
         }
         if self.bytes > STEPS_BYTES_MAX {
-            let most = STEPS_BYTES_MAX >> 20;
-            return Ok(Err(Lost::Because(format!("the statements of the transaction have more than {most} MiB"))));
+            let max = STEPS_BYTES_MAX >> 20;
+            return Ok(Err(Lost::Because(format!("the statements of the transaction have more than {max} MiB"))));
         }
         Ok(Ok(Answer { ran, is_over, held }))
     }
 
     fn finish(&mut self) -> Result<Option<Transaction>, SqlError> {
-        if self.open.as_ref().is_some_and(|open| open.view.has_deferred_violations()) {
+        if self.open.as_ref().is_some_and(|open| open.overlay.has_deferred_violations()) {
             return Err(SqlError::foreign_key());
         }
         self.release();
@@ -378,14 +385,9 @@ impl State {
     }
 }
 
-fn admitted(open: &Open, running: &Running) {
-    open._admission.runs(open.view.interrupt_handle());
-    *running.lock() = Some(open.view.interrupt_handle());
-}
-
 /// Returns why the transaction can't go on after a step that has failed because of this node. Its other steps may still be there
-/// in the view, but on the other nodes this step would succeed.
-fn lost(ran: &Ran) -> Option<Lost> {
+/// in the overlay, but on the other nodes this step would succeed.
+fn abort_reason(ran: &Ran) -> Option<Lost> {
     let StatementResult::Error(error) = &ran.result else { return None };
     match error.primary() {
         ffi::SQLITE_FULL => Some("the transaction changes too much at once".into()),

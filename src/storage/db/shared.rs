@@ -1,6 +1,6 @@
 //! The shared transaction: several small writes in one, because a commit costs more than a small write.
 //!
-//! Each of these writes should have a transaction of its own, and nobody may notice that it has none. So as soon as
+//! Each of these writes should have a transaction of its own, and no client may notice that it has none. So as soon as
 //! something could show it, everything in the shared transaction is undone, and runs again one by one
 //! (`docs/design/hazards.md#h4`).
 //!
@@ -36,8 +36,8 @@ impl Writer {
         if !self.commit_shared()? {
             return Ok(None);
         }
-        let has_company = !request.transaction && request.statements.len() > 1;
-        let mut scope = if has_company { Scope::Statements } else { Scope::Nobody };
+        let has_several = !request.transaction && request.statements.len() > 1;
+        let mut scope = if has_several { Scope::Statements } else { Scope::Unshared };
         let mut count = Count::Loose;
         loop {
             if let Some(executed) = self.attempt(request, options, scope, count)? {
@@ -48,7 +48,7 @@ impl Writer {
                 // space together than one by one, so they still share: on another node, they may not have come close
                 // to the limit.
                 Count::Loose if growth::is_over() => (scope, Count::Exact),
-                _ => (Scope::Nobody, Count::Loose),
+                _ => (Scope::Unshared, Count::Loose),
             };
             entry::restart();
         }
@@ -60,9 +60,9 @@ impl Writer {
     }
 
     /// Lets each of the next statements have a transaction of its own, or be in one that was begun for it.
-    pub(super) fn share_with_nobody(&mut self) {
+    pub(super) fn disable_sharing(&mut self) {
         assert!(!self.shared.is_open, "a shared transaction ends before another one begins");
-        self.shared.scope = Scope::Nobody;
+        self.shared.scope = Scope::Unshared;
     }
 
     /// Whether the transaction is open.
@@ -119,7 +119,7 @@ impl Writer {
     /// what the authorizer saw in the statement.
     pub(super) fn join_or_stop_sharing(&mut self, seen: u32) -> Result<(), Failure> {
         let is_plain_write = seen & seen::WRITE != 0 && seen & !(seen::WRITE | seen::INSERT | seen::DELETE) == 0;
-        if self.shared.scope == Scope::Nobody {
+        if self.shared.scope == Scope::Unshared {
             return Ok(());
         }
         if !is_plain_write {
@@ -135,16 +135,14 @@ impl Writer {
     /// Called after each statement. Fails if a write in the transaction would have ended differently in one of its own.
     pub(super) fn check_sharing(&self) -> Result<(), Failure> {
         let connection = &self.connection;
-        match self.shared.is_open && (connection.is_autocommit() || connection.has_deferred_violations()) {
-            true => Err(Failure::Undo),
-            false => Ok(()),
-        }
+        let differs = self.shared.is_open && (connection.is_autocommit() || connection.has_deferred_violations());
+        if differs { Err(Failure::Undo) } else { Ok(()) }
     }
 
     /// Commits the transaction in the middle of a request. The statements that follow can't be undone together with it,
     /// so they don't share. The disk space that it took doesn't count for them, so it must be little.
     pub(super) fn stop_sharing(&mut self) -> Result<(), Failure> {
-        self.shared.scope = Scope::Nobody;
+        self.shared.scope = Scope::Unshared;
         if self.shared.is_open {
             growth::require_exact();
         }

@@ -28,13 +28,13 @@ const READ: usize = 64 << 10;
 /// The disk space that all spool files of a node may take together.
 pub(crate) struct Space {
     used: AtomicU64,
-    most: u64,
+    max: u64,
 }
 
 impl Space {
-    /// Allows `most` bytes.
-    pub(crate) fn new(most: u64) -> Self {
-        Self { used: AtomicU64::new(0), most }
+    /// Allows `max` bytes.
+    pub(crate) fn new(max: u64) -> Self {
+        Self { used: AtomicU64::new(0), max }
     }
 }
 
@@ -47,7 +47,7 @@ struct Claim {
 impl Claim {
     fn extend(&mut self, bytes: u64) -> io::Result<()> {
         self.bytes += bytes;
-        if self.space.used.fetch_add(bytes, Ordering::Relaxed) + bytes > self.space.most {
+        if self.space.used.fetch_add(bytes, Ordering::Relaxed) + bytes > self.space.max {
             return Err(io::Error::other("too many bytes of results are waiting for slow clients"));
         }
         Ok(())
@@ -159,8 +159,8 @@ impl Spool {
         }
         self.buffer.drain(..self.taken);
         self.taken = 0;
-        let most = (self.length - self.read) as usize;
-        let more = (wanted - there).max(READ).min(most);
+        let max = (self.length - self.read) as usize;
+        let more = (wanted - there).max(READ).min(max);
         self.buffer.resize(there + more, 0);
         let read = self.file.read_at(&mut self.buffer[there..], self.read)?;
         self.read += read as u64;
@@ -331,7 +331,7 @@ mod tests {
 
     /// Records each call as a line of text.
     #[derive(Default)]
-    struct Told {
+    struct Transcript {
         lines: Vec<String>,
         /// Number of rows that it accepts for each statement.
         rows_max: usize,
@@ -339,7 +339,7 @@ mod tests {
         taken: usize,
     }
 
-    impl RowSink for Told {
+    impl RowSink for Transcript {
         fn begin(&mut self, columns: &Columns) {
             self.rows = 0;
             self.lines.push(format!("{columns:?}"));
@@ -364,7 +364,7 @@ mod tests {
     }
 
     /// Makes the calls that a cursor would make.
-    fn tell(sink: &mut dyn RowSink) {
+    fn send_rows(sink: &mut dyn RowSink) {
         let long = vec![b'x'; 3 * READ];
         let columns = Columns {
             names: vec!["a".into(), "ü".into()],
@@ -382,10 +382,10 @@ mod tests {
         }
     }
 
-    fn spool(path: PathBuf, most: u64, events: impl FnOnce(&mut dyn RowSink)) -> io::Result<Spool> {
+    fn spool(path: PathBuf, max: u64, events: impl FnOnce(&mut dyn RowSink)) -> io::Result<Spool> {
         let disk = os::world().disk;
         let mut events = Some(events);
-        Spool::fill(&disk, path, &Arc::new(Space::new(most)), move |sink, _| match events.take() {
+        Spool::fill(&disk, path, &Arc::new(Space::new(max)), move |sink, _| match events.take() {
             Some(events) => {
                 events(sink);
                 Progress::Paused
@@ -395,7 +395,7 @@ mod tests {
     }
 
     fn all(sink: &mut dyn RowSink) {
-        tell(sink);
+        send_rows(sink);
         sink.end(Duration::from_nanos(17));
         sink.begin(&Columns::default());
         sink.end(Duration::ZERO);
@@ -403,19 +403,19 @@ mod tests {
     }
 
     #[test]
-    fn a_sink_is_told_the_same() {
+    fn a_sink_gets_the_same_calls() {
         let directory = tempfile::tempdir().unwrap();
-        let mut told = Told { rows_max: 9, ..Told::default() };
-        all(&mut told);
+        let mut transcript = Transcript { rows_max: 9, ..Transcript::default() };
+        all(&mut transcript);
         let path = directory.path().join("spool");
         let mut spool = spool(path.clone(), 1 << 20, all).unwrap();
-        let mut again = Told { rows_max: 9, ..Told::default() };
+        let mut again = Transcript { rows_max: 9, ..Transcript::default() };
         // One event at a time, like a slow client.
         while spool.advance(&mut again, 1).unwrap() == Progress::Paused {
             again.taken = again.lines.len();
         }
-        assert_eq!(again.lines, told.lines);
-        assert_eq!(told.lines.len(), 8);
+        assert_eq!(again.lines, transcript.lines);
+        assert_eq!(transcript.lines.len(), 8);
         drop(spool);
         assert!(!os::world().disk.exists(&path).unwrap(), "the file stays");
     }
@@ -424,11 +424,11 @@ mod tests {
     fn a_statement_whose_row_is_refused_ends_there() {
         let directory = tempfile::tempdir().unwrap();
         let mut spool = spool(directory.path().join("spool"), 1 << 20, all).unwrap();
-        let mut told = Told { rows_max: 1, ..Told::default() };
-        assert_eq!(spool.advance(&mut told, usize::MAX).unwrap(), Progress::Finished);
+        let mut transcript = Transcript { rows_max: 1, ..Transcript::default() };
+        assert_eq!(spool.advance(&mut transcript, usize::MAX).unwrap(), Progress::Finished);
         let want = ["[Null, Integer(-9223372036854775808)]", "no more"];
-        assert_eq!(told.lines[1..3], want);
-        assert_eq!(told.lines[4..], ["0ns", "no such table: x"]);
+        assert_eq!(transcript.lines[1..3], want);
+        assert_eq!(transcript.lines[4..], ["0ns", "no such table: x"]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! atomically.
 //!
 //! ```text
-//! "rqstate\n" | level of format u32 | CRC32C of the rest u32 | protobuf `State`      (little-endian)
+//! "rqstate\n" | format version u32 | CRC32C of the rest u32 | protobuf `State`      (little-endian)
 //! ```
 
 use std::io;
@@ -19,7 +19,7 @@ pub mod proto {
     include!(concat!(env!("OUT_DIR"), "/rqlite.db.rs"));
 }
 
-pub use proto::{Checkpointing, State};
+pub use proto::{Checkpointing, State as DbState};
 
 const MAGIC: &[u8; 8] = b"rqstate\n";
 const HEADER: usize = 16;
@@ -36,7 +36,7 @@ pub enum Error {
 }
 
 /// Reads the state. `None`: the file doesn't exist yet.
-pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<State>, Error> {
+pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<DbState>, Error> {
     let Some(bytes) = read_small(disk, path)? else {
         return Ok(None);
     };
@@ -47,13 +47,13 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<State>, Error> {
     if number(12) != crc32c::crc32c(&bytes[HEADER..]) {
         return Err(Error::Damaged("its checksum is wrong"));
     }
-    let state = State::decode(&bytes[HEADER..]).map_err(|_| Error::Damaged("its content cannot be decoded"))?;
+    let state = DbState::decode(&bytes[HEADER..]).map_err(|_| Error::Damaged("its content cannot be decoded"))?;
     level::check(number(8), &state.release)?;
     Ok(Some(state))
 }
 
 /// Replaces the state. It is durable when this function returns.
-pub(crate) fn write(disk: &dyn Disk, path: &Path, state: &State) -> io::Result<()> {
+pub(crate) fn write(disk: &dyn Disk, path: &Path, state: &DbState) -> io::Result<()> {
     let body = state.encode_to_vec();
     let mut bytes = MAGIC.to_vec();
     bytes.extend_from_slice(&level::named(state.level).to_le_bytes());

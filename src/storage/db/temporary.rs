@@ -47,9 +47,9 @@ impl Drop for TemporaryFile {
         // A file that can't be removed now is removed at the next start.
         let _ = self.disk.remove(&self.path);
         for suffix in ["-wal", "-journal"] {
-            let mut beside = self.path.clone().into_os_string();
-            beside.push(suffix);
-            let _ = self.disk.remove(Path::new(&beside));
+            let mut sibling = self.path.clone().into_os_string();
+            sibling.push(suffix);
+            let _ = self.disk.remove(Path::new(&sibling));
         }
     }
 }

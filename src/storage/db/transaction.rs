@@ -1,9 +1,9 @@
-//! Applies a transaction that a client has run step by step in a view. Everything is undone if a step returns something else
+//! Applies a transaction that a client has run step by step in an overlay. Everything is undone if a step returns something else
 //! than it did there (`docs/design/transactions.md`).
 
 use super::SqlError;
 use super::execute::Executed;
-use super::execute::step::{Again, run_again};
+use super::execute::step::{Replay, replay};
 use super::fault::{Failure, Fault};
 use super::growth::{self, Count};
 use super::outcome::Precision;
@@ -30,10 +30,10 @@ impl Writer {
         limits: &Limits,
     ) -> Result<Ending, Fault> {
         assert!(!self.is_sharing(), "a transaction is shared with nobody");
-        let again = if is_unchanged { Again::Writes } else { Again::All };
+        let again = if is_unchanged { Replay::Writes } else { Replay::All };
         let before = self.counters;
         for count in [Count::Loose, Count::Exact] {
-            self.share_with_nobody();
+            self.disable_sharing();
             self.begin(limits, count)?;
             let ran = self.attempt_transaction(steps, again, precision, limits);
             let is_full = growth::is_over();
@@ -68,16 +68,16 @@ impl Writer {
         unreachable!("an exact count is never repeated")
     }
 
-    /// Returns the same as [`run_again`]. Without an inner error, the transaction is committed.
+    /// Returns the same as [`replay`]. Without an inner error, the transaction is committed.
     fn attempt_transaction(
         &mut self,
         steps: &[Step],
-        again: Again,
+        again: Replay,
         precision: Precision,
         limits: &Limits,
     ) -> Result<Result<u64, usize>, Failure> {
         self.internal("BEGIN")?;
-        let ran = run_again(self, steps, again, precision, limits)?;
+        let ran = replay(self, steps, again, precision, limits)?;
         if ran.is_ok() {
             self.commit()?;
         }

@@ -1,19 +1,19 @@
-//! VACUUM in parts: makes the database file smaller while other writes get their turn in between.
+//! VACUUM in parts: makes the database file smaller without blocking other writes for long.
 //!
 //! SQLite's own VACUUM writes everything anew, and nothing else can be written meanwhile. Here, each part is a short
 //! transaction of its own. It goes through some leaves of the b-trees, and does two things with them and the pages above them:
 //!
 //! ```text
 //! pack    rows of neighbouring leaves move together     [a b . .][c . . .][d e . .]  ──►  [a b c d][e . . .] free
-//! move    pages from the end go to free places          1 2 . 4 . 6                  ──►  1 2 6 4
+//! move    pages from the end go to free pages           1 2 . 4 . 6                  ──►  1 2 6 4
 //! ```
 //!
-//! The free pages at the end of the file are then cut off. Rows, their rowids and their order stay as they are, so nobody who reads or
-//! writes notices anything. Each part proves this before it is committed (`proof`).
+//! The free pages at the end of the file are then cut off. Rows, their rowids and their order stay as they are, so no client
+//! notices anything. Each part proves this before it is committed (`proof`).
 //!
 //! A part depends only on the file, which is the same on all nodes, and on where the part before has ended. So it can be an entry of
 //! the log. It doesn't matter if other entries have changed the file since: at worst, some pages are left out or come twice. The
-//! next round finds them.
+//! next pass finds them.
 //!
 //! SQLite could move pages too, but only in a database that has been in auto-vacuum mode since its creation. Such databases
 //! can't be vacuumed in parts.

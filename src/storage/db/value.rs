@@ -7,6 +7,9 @@ pub use rusqlite::types::ValueRef;
 use super::SqlError;
 use super::read_memory::Refusal;
 
+/// The names of the rowid. A column can hide each of them.
+pub(super) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+
 /// A value that outlives its row. Text is stored as bytes, because SQLite doesn't check that it is UTF-8.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {

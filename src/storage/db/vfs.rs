@@ -22,15 +22,15 @@ const NAME: &std::ffi::CStr = c"unix-excl";
 /// 1970 in ms on SQLite's time scale, which begins at noon on November 24, 4714 BC.
 pub const JULIAN_EPOCH_MS: i64 = 210_866_760_000_000;
 
-/// A long checkpoint, and a transaction that writes much to the WAL, are synced after each portion of this many bytes. Otherwise
-/// gigabytes would be synced at once in the end, and the syncs of the Raft log would wait for that: for a second after the VACUUM of
-/// 2 GB.
-const PORTION: usize = 16 << 20;
+/// A long checkpoint, and a transaction that writes much to the WAL, are synced each time they have written this many bytes.
+/// Otherwise gigabytes would be synced at once in the end, and the syncs of the Raft log would wait for that: for a second after
+/// the VACUUM of 2 GB.
+const SYNC_BYTES: usize = 16 << 20;
 
 static BASE: OnceLock<Base> = OnceLock::new();
 
 thread_local! {
-    /// Number of bytes that this thread has written since the last portion.
+    /// Number of bytes that this thread has written since its last sync or commit.
     static WRITTEN: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -91,7 +91,7 @@ fn base() -> &'static Base {
 unsafe extern "C" fn current_time_int64(vfs: *mut ffi::sqlite3_vfs, out: *mut i64) -> c_int {
     match entry::now_ms() {
         Some(now) => {
-            // SAFETY: SQLite passes a place for the answer.
+            // SAFETY: SQLite passes an output pointer.
             unsafe { *out = JULIAN_EPOCH_MS + now };
             ffi::SQLITE_OK
         }
@@ -100,11 +100,12 @@ unsafe extern "C" fn current_time_int64(vfs: *mut ffi::sqlite3_vfs, out: *mut i6
     }
 }
 
-unsafe extern "C" fn current_time(vfs: *mut ffi::sqlite3_vfs, out: *mut f64) -> c_int {
+/// Converts the answer of `xCurrentTimeInt64`, which `vfs` must have, to days.
+pub(super) unsafe extern "C" fn current_time(vfs: *mut ffi::sqlite3_vfs, out: *mut f64) -> c_int {
     let mut ms = 0;
-    // SAFETY: `ms` and SQLite's pointer are both valid to write to.
+    // SAFETY: SQLite passes the VFS. `ms` and `out` are both valid to write to.
     unsafe {
-        let code = current_time_int64(vfs, &mut ms);
+        let code = (*vfs).xCurrentTimeInt64.expect("our VFSs have it")(vfs, &mut ms);
         *out = ms as f64 / 86_400_000.0;
         code
     }
@@ -217,8 +218,8 @@ unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, buffer: *const c_void, 
     let written = WRITTEN.get() + bytes.len();
     // The header of a frame says whether it ends a transaction. Short transactions are never synced.
     let ends = kind == Some(Kind::Wal) && bytes.len() == growth::FRAME_HEADER && bytes[4..8] != [0; 4];
-    WRITTEN.set(if ends || written >= PORTION { 0 } else { written });
-    if written < PORTION || ends {
+    WRITTEN.set(if ends || written >= SYNC_BYTES { 0 } else { written });
+    if written < SYNC_BYTES || ends {
         return code;
     }
     // SAFETY: as in `read`.

@@ -1,8 +1,8 @@
-//! A private, writable view of the database. It shows the state as of when it was opened, and what was written in it. Nobody
-//! else sees that, and it is gone with the view.
+//! An overlay: a private, writable snapshot of the database. It shows the state as of when it was opened, and what was written in
+//! it. No other connection sees these writes, and they are gone with the overlay.
 //!
-//! Opening a view copies nothing, and takes no lock that writers or readers feel. A view holds back a checkpoint as any read
-//! does, so whoever keeps one must give it up when asked to (`super::readers`).
+//! Opening an overlay copies nothing, and blocks neither writers nor readers. An overlay holds back a checkpoint as any read
+//! does, so its owner must close it on request (`super::readers`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::SqlError;
 use super::authorizer::Role;
 use super::connection::Connection;
-use super::execute::step::{self, Again, Ran};
+use super::execute::step::{self, Ran, Replay};
 use super::fault::{self, Fault};
 use super::outcome::Precision;
 use super::read_memory::{Account, Share};
@@ -20,7 +20,7 @@ use super::view_file::{self, Pages};
 use super::writer::Writer;
 use crate::command::{Limits, Parameter, Step};
 
-/// A view. A transaction is open in it all the time, and is never committed.
+/// An overlay. A transaction is open in it all the time, and is never committed.
 pub struct View {
     writer: Writer,
     memory: Option<Account>,
@@ -37,7 +37,7 @@ pub struct Description {
 }
 
 impl View {
-    /// Opens a view of the database at `path`. What it takes of the memory for reads goes to `memory`.
+    /// Opens an overlay of the database at `path`. Its memory is charged to `memory`.
     pub fn open(path: &Path, vfs: &str, foreign_keys: bool, memory: &Arc<Share>) -> Result<Self, SqlError> {
         let pin = Connection::open(path, vfs, Role::Reader)?;
         let connection = view_file::open(Pages::pin(pin, memory.clone())?, vfs)?;
@@ -53,15 +53,15 @@ impl View {
         self.writer.connection.run(&format!("PRAGMA cache_size={}", -bytes / 1024))
     }
 
-    /// Runs step number `number`, within an entry's time and randomness. A fault concerns only this view.
+    /// Runs step number `number`, within an entry's time and randomness. A fault concerns only this overlay.
     pub fn run(&mut self, number: usize, sql: &str, parameters: &[Parameter], limits: &Limits) -> Result<Ran, Fault> {
         self.charged(|writer| step::run(writer, number, sql, parameters, limits))
     }
 
     /// Runs `steps` again, within an entry's time and randomness. Returns the number of the first one that returns something else
     /// than before, if there is one.
-    pub(crate) fn run_again(&mut self, steps: &[Step], limits: &Limits) -> Result<Option<usize>, Fault> {
-        self.charged(|writer| step::run_again(writer, steps, Again::All, Precision::Exact, limits)).map(Result::err)
+    pub(crate) fn replay(&mut self, steps: &[Step], limits: &Limits) -> Result<Option<usize>, Fault> {
+        self.charged(|writer| step::replay(writer, steps, Replay::All, Precision::Exact, limits)).map(Result::err)
     }
 
     /// Describes a statement without running it.
@@ -75,12 +75,12 @@ impl View {
         })
     }
 
-    /// Returns about how many milliseconds all steps in this view have taken together. The number doesn't depend on the machine.
+    /// Returns about how many milliseconds all steps in this overlay have taken together. The number doesn't depend on the machine.
     pub(crate) fn cost_ms(&self) -> u64 {
         self.writer.connection.budget.request_ms()
     }
 
-    /// Whether a statement has rolled back everything in the view, which is then of no use any more.
+    /// Whether a statement has rolled back everything in the overlay, which is then of no use any more.
     pub fn is_over(&self) -> bool {
         self.writer.connection.is_autocommit()
     }

@@ -1,8 +1,8 @@
-//! The file that SQLite has open in a private view ([`super::view`]): the pages that the view has written, and for all others
+//! The file that SQLite has open in an overlay ([`super::view`]): the pages that the overlay has written, and for all others
 //! those of a pinned state.
 //!
 //! ```text
-//! SQLite ─► this VFS ─┬─► pages that the view has written, in memory
+//! SQLite ─► this VFS ─┬─► pages that the overlay has written, in memory
 //!                     └─► a reader's connection with an open read transaction ─► WAL, main file
 //! ```
 //!
@@ -20,14 +20,13 @@ use rusqlite::{PAGE_BYTES_MAX, ffi};
 
 use super::authorizer::Role;
 use super::connection::Connection;
-use super::leased_file::{
-    access, check_reserved_lock, delete, file_control, full_pathname, nothing, randomness, sleep,
-};
+use super::leased_file::{self, VFS_BASE, register_vfs};
+use super::main_file::FORMAT_VERSIONS;
 use super::read_memory::{Held, Share};
-use super::vfs::JULIAN_EPOCH_MS;
+use super::vfs::{self, JULIAN_EPOCH_MS};
 use super::{SqlError, entry};
 
-/// Limit on the bytes of pages that a view writes. SQLite keeps the former content of these pages too, so that it can undo a
+/// Limit on the bytes of pages that an overlay writes. SQLite keeps the former content of these pages too, so that it can undo a
 /// statement.
 const WRITTEN_MAX: usize = 64 << 20;
 
@@ -39,12 +38,12 @@ thread_local! {
     static OPENING: Cell<Option<Box<Pages>>> = const { Cell::new(None) };
 }
 
-/// The pages of a view.
+/// The pages of an overlay.
 pub(super) struct Pages {
-    /// Its read transaction pins the state under the view.
+    /// Its read transaction pins the state under the overlay.
     pin: Connection,
     page_size: usize,
-    /// Number of pages of the view, and how many of them may still come from the pinned state.
+    /// Number of pages of the overlay, and how many of them may still come from the pinned state.
     count: u32,
     pinned: u32,
     written: BTreeMap<u32, Box<[u8]>>,
@@ -65,7 +64,7 @@ struct OpenFile {
 impl Pages {
     /// Pins the state that `pin` reads now.
     pub(crate) fn pin(pin: Connection, memory: Arc<Share>) -> Result<Self, SqlError> {
-        // The view's own connection keeps the pages that it needs.
+        // The overlay's own connection keeps the pages that it needs.
         pin.run("PRAGMA cache_size=8; BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1")?;
         let number = |pragma| Ok::<_, SqlError>(pin.pragma(pragma)?.unwrap_or_default());
         let (page_size, count) = (number("page_size")? as usize, number("page_count")? as u32);
@@ -96,13 +95,13 @@ impl Pages {
         Ok(there)
     }
 
-    /// Reads a page that the view hasn't written to `self.page`.
+    /// Reads a page that the overlay hasn't written to `self.page`.
     fn read_pinned(&mut self, number: u32) -> rusqlite::Result<()> {
         if number > self.pinned || rusqlite::read_page(&self.pin.raw, number, &mut self.page)? == 0 {
             self.page.fill(0);
         } else if number == 1 {
             // Otherwise SQLite would look for a WAL.
-            self.page[WAL_VERSIONS].fill(1);
+            self.page[FORMAT_VERSIONS].fill(1);
         }
         Ok(())
     }
@@ -140,11 +139,6 @@ impl Pages {
     }
 }
 
-/// Where the header says that a database has a WAL: the versions of the format for writing and for reading.
-///
-/// Source: <https://sqlite.org/fileformat2.html#file_format_version_numbers>.
-const WAL_VERSIONS: std::ops::Range<usize> = 18..20;
-
 /// Opens the file with `pages`. Temporary files go through the VFS named `vfs`.
 pub(super) fn open(pages: Pages, vfs: &str) -> Result<Connection, SqlError> {
     let name = register(vfs)?;
@@ -156,73 +150,44 @@ pub(super) fn open(pages: Pages, vfs: &str) -> Result<Connection, SqlError> {
 
 /// Registers a VFS whose temporary files go through the one named `vfs`, unless that was done before. Returns its name.
 fn register(vfs: &str) -> Result<&'static str, SqlError> {
-    /// The names of the VFSs, by those of the ones for temporary files.
+    /// Maps the name of the VFS for temporary files to the name of ours.
     static REGISTERED: Mutex<BTreeMap<String, &'static str>> = Mutex::new(BTreeMap::new());
     let mut registered = REGISTERED.lock();
     if let Some(name) = registered.get(vfs) {
         return Ok(name);
     }
-    let of_temporary = CString::new(vfs).expect("the name of a VFS contains no zero byte");
+    let temporary_vfs = CString::new(vfs).expect("the name of a VFS contains no zero byte");
     // SAFETY: the name is valid.
-    let base = unsafe { ffi::sqlite3_vfs_find(of_temporary.as_ptr()) };
+    let base = unsafe { ffi::sqlite3_vfs_find(temporary_vfs.as_ptr()) };
     if base.is_null() {
         return Err(SqlError::generic(format!("no such vfs: {vfs}")));
     }
     let name: &'static CStr = Box::leak(CString::new(format!("view of {vfs}")).expect("as above").into_boxed_c_str());
-    let shim = Box::new(ffi::sqlite3_vfs {
+    register_vfs(ffi::sqlite3_vfs {
         iVersion: 2,
         // SAFETY: it was just found.
         szOsFile: unsafe { (*base).szOsFile }.max(size_of::<OpenFile>() as c_int),
-        mxPathname: 64,
-        pNext: std::ptr::null_mut(),
         zName: name.as_ptr(),
-        // The VFS may be gone one day, so its name is kept.
-        pAppData: of_temporary.into_raw().cast(),
+        // That VFS may be unregistered later, so only its name is kept.
+        pAppData: temporary_vfs.into_raw().cast(),
         xOpen: Some(open_file),
-        xDelete: Some(delete),
-        xAccess: Some(access),
-        xFullPathname: Some(full_pathname),
-        xDlOpen: None,
-        xDlError: None,
-        xDlSym: None,
-        xDlClose: None,
-        xRandomness: Some(randomness),
-        xSleep: Some(sleep),
-        xCurrentTime: Some(current_time),
-        xGetLastError: None,
+        xCurrentTime: Some(vfs::current_time),
         xCurrentTimeInt64: Some(current_time_int64),
-        xSetSystemCall: None,
-        xGetSystemCall: None,
-        xNextSystemCall: None,
+        ..VFS_BASE
     });
-    // SAFETY: the struct is valid, and stays where it is for as long as the process runs.
-    let code = unsafe { ffi::sqlite3_vfs_register(Box::into_raw(shim), 0) };
-    assert_eq!(code, ffi::SQLITE_OK, "SQLite refused the VFS");
     let name = name.to_str().expect("it was made of a text");
     registered.insert(vfs.into(), name);
     Ok(name)
 }
 
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
-    iVersion: 1,
     xClose: Some(close),
     xRead: Some(read),
     xWrite: Some(write),
     xTruncate: Some(truncate),
-    xSync: Some(nothing),
     xFileSize: Some(file_size),
-    xLock: Some(nothing),
-    xUnlock: Some(nothing),
-    xCheckReservedLock: Some(check_reserved_lock),
-    xFileControl: Some(file_control),
-    xSectorSize: None,
     xDeviceCharacteristics: Some(device_characteristics),
-    xShmMap: None,
-    xShmLock: None,
-    xShmBarrier: None,
-    xShmUnmap: None,
-    xFetch: None,
-    xUnfetch: None,
+    ..leased_file::METHODS
 };
 
 unsafe extern "C" fn open_file(
@@ -232,7 +197,7 @@ unsafe extern "C" fn open_file(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
-    // SAFETY: SQLite passes our VFS, room for as large a file as `szOsFile` says, and a place for the flags or NULL. The found
+    // SAFETY: SQLite passes our VFS, room for as large a file as `szOsFile` says, and a pointer for the flags or NULL. The found
     // VFS is registered, and has got no file yet.
     unsafe {
         if flags & ffi::SQLITE_OPEN_MAIN_DB == 0 {
@@ -292,7 +257,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
 }
 
 unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, out: *mut i64) -> c_int {
-    // SAFETY: as in `read`, and a place for the answer.
+    // SAFETY: as in `read`, and an output pointer.
     unsafe { *out = pages(file).size() as i64 };
     ffi::SQLITE_OK
 }
@@ -303,17 +268,7 @@ unsafe extern "C" fn device_characteristics(_: *mut ffi::sqlite3_file) -> c_int 
 }
 
 unsafe extern "C" fn current_time_int64(_: *mut ffi::sqlite3_vfs, out: *mut i64) -> c_int {
-    // SAFETY: SQLite passes a place for the answer. Whoever runs a statement in a view says which time it sees.
+    // SAFETY: SQLite passes an output pointer. The session sets the time that a step sees.
     unsafe { *out = JULIAN_EPOCH_MS + entry::now_ms().unwrap_or_default() };
     ffi::SQLITE_OK
-}
-
-unsafe extern "C" fn current_time(vfs: *mut ffi::sqlite3_vfs, out: *mut f64) -> c_int {
-    let mut ms = 0;
-    // SAFETY: both are valid to write to.
-    unsafe {
-        let code = current_time_int64(vfs, &mut ms);
-        *out = ms as f64 / 86_400_000.0;
-        code
-    }
 }

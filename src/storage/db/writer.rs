@@ -29,15 +29,15 @@ pub(super) const OPTIMIZE: &str = "PRAGMA optimize=0x10012";
 /// of the same text may return something else.
 pub(super) const MAKES_CACHE_STALE: u32 = seen::PRAGMA | seen::OPTIMIZE | seen::SCHEMA | seen::STATISTICS | seen::ALTER;
 
-/// The writer. See the module's documentation.
+/// The writer.
 pub struct Writer {
     pub(super) connection: Connection,
     pub(super) counters: Counters,
     pub(super) shared: Shared,
     /// `None`: changes of rows aren't recorded.
     pub(super) capture: Option<Capture>,
-    /// Whether the schema has nothing that keeps it from being put in order after a change (`schema`). False until it was
-    /// read in a request.
+    /// Whether the schema can be normalised in memory after a change, instead of being reloaded (`schema`). False until a
+    /// request has reloaded it.
     pub(super) is_schema_ordinary: bool,
     /// Page size of the database. 0: not known yet.
     page_size: u64,
@@ -69,12 +69,12 @@ pub(super) struct Shared {
     pub(super) is_half: bool,
 }
 
-/// Who may join the shared transaction.
+/// Which statements may join the shared transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Scope {
     /// Each statement has a transaction of its own, or is in one that the client has begun.
     #[default]
-    Nobody,
+    Unshared,
     /// The statements of this request.
     Statements,
     /// Also the requests that follow.
@@ -84,14 +84,12 @@ pub(super) enum Scope {
 impl Writer {
     /// Wraps a connection that was opened as a writer.
     pub(crate) fn new(connection: Connection) -> Self {
-        let (counters, shared) = (Counters::default(), Shared::default());
-        let is_schema_ordinary = false;
         Self {
             connection,
-            counters,
-            shared,
+            counters: Counters::default(),
+            shared: Shared::default(),
             capture: None,
-            is_schema_ordinary,
+            is_schema_ordinary: false,
             page_size: 0,
             pages: 0,
             max_page_count: 0,
@@ -141,7 +139,7 @@ impl Writer {
         u64::from(self.pages) * self.page_size
     }
 
-    /// Gives `receive` the content of the pages from number `first` on, `bytes` together, without the counters in the first
+    /// Passes about `bytes` bytes of pages to `receive`, from page `first` on, without the counters in the first
     /// page, which differ from node to node. Returns the number of the next page; `None` after the last one.
     pub fn read_pages(&self, first: u32, bytes: u32, mut receive: impl FnMut(&[u8])) -> Result<Option<u32>, Fault> {
         self.internal("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1")?;
@@ -180,10 +178,10 @@ impl Writer {
         self.connection.begin_request();
         self.connection.budget.begin_request(limits.request_steps);
         if is_open {
-            growth::join(growth::most(limits));
+            growth::join(growth::max_bytes(limits));
             return Ok(());
         }
-        self.count_growth(growth::most(limits), count)
+        self.count_growth(growth::max_bytes(limits), count)
     }
 
     /// Removes what the request has set on the connection. A shared transaction stays open.
@@ -212,15 +210,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Begins to count how much disk space the next transaction takes. The limit is `most` bytes.
-    pub(super) fn count_growth(&mut self, most: u64, count: Count) -> Result<(), Fault> {
+    /// Begins to count how much disk space the next transaction takes. The limit is `max` bytes.
+    pub(super) fn count_growth(&mut self, max: u64, count: Count) -> Result<(), Fault> {
         if self.pages == 0 {
             self.pages = self.connection.pragma("page_count").map_err(Fault::of)?.unwrap_or_default() as u32;
         }
         if count == Count::Exact {
             self.connection.release_memory();
         }
-        growth::begin(most, self.pages, count);
+        growth::begin(max, self.pages, count);
         Ok(())
     }
 

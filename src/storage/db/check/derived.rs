@@ -10,7 +10,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
 use super::structure::{each_complaint, fail};
-use super::{Defect, Findings, describe, is_of_expression, shown};
+use super::{Defect, Findings, describe, display_name, is_expression_error};
 use crate::db::engine::sqlite_version;
 use rqlite_base::sql::identifier;
 
@@ -32,7 +32,7 @@ pub(super) fn check(connection: &Connection, item: &Item) -> Result<Findings, De
         Ok(false) => {}
         Ok(true) if item.is_computed => findings.stale.push(item.clone()),
         Ok(true) => return Err(Defect::Found(damage(connection, item))),
-        Err(error) if is_of_expression(&error) => {
+        Err(error) if is_expression_error(&error) => {
             let why = describe(error);
             // A stored column whose expression fails keeps its values, because an update of the row fails too.
             if !findings.note_missing(&why) && item.kind != Kind::StoredColumn {
@@ -40,7 +40,7 @@ pub(super) fn check(connection: &Connection, item: &Item) -> Result<Findings, De
                     "SQLite {} can't compute index {} ({why}), so REINDEX is impossible; drop the index or correct the rows with \
                      the program that wrote the file",
                     sqlite_version(),
-                    shown(&item.name)
+                    display_name(&item.name)
                 )));
             }
         }
@@ -98,7 +98,7 @@ fn is_corrupt(error: &rusqlite::Error) -> bool {
 
 /// Describes what is wrong with an index, in SQLite's words if it has some.
 fn damage(connection: &Connection, index: &Item) -> String {
-    let (table, name) = (shown(&index.table), shown(&index.name));
+    let (table, name) = (display_name(&index.table), display_name(&index.name));
     if index.kind == Kind::PrimaryKey {
         return format!("row not in PRIMARY KEY order for {table}");
     }

@@ -17,16 +17,17 @@ use rusqlite::Connection;
 use rusqlite::scans::{self, Item};
 
 use super::{
-    CheckError, Defect, Findings, check_header, derived, describe, open_hostile, structure, unreadable, watch_faults,
+    CheckError, Defect, Findings, check_header, derived, describe, open_untrusted, structure, unreadable, watch_faults,
 };
 use crate::db::auto_vacuum;
 use rqlite_base::sql::identifier;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
 
-/// Most lanes of one check. Each takes two file descriptors and a cache of 2 MiB, and the structure can't be divided anyway.
+/// Maximum number of lanes for one check. Each takes two file descriptors and a cache of 2 MiB, and the structure can't be
+/// divided anyway.
 const LANES_MAX: usize = 4;
 
-/// Number of SQLite's steps after which a scan looks whether it should stop.
+/// Number of SQLite's steps after which a scan checks whether it should stop.
 const STOP_STEPS: i32 = 10_000;
 
 /// The number of a part, and its result.
@@ -69,7 +70,7 @@ impl Parts {
         let file = disk.open(path, Open::Read).map_err(unreadable)?;
         check_header(&*file)?;
         let (connection, mut items) = watch_faults(|| {
-            let connection = open_hostile(path, disk.sqlite_vfs())?;
+            let connection = open_untrusted(path, disk.sqlite_vfs())?;
             let items = scans::items(&connection)?;
             Ok((connection, items))
         })?;
@@ -117,7 +118,7 @@ impl Parts {
         if let Some(connection) = own {
             return Ok(connection);
         }
-        let mut connection = open_hostile(&self.path, &self.vfs)?;
+        let mut connection = open_untrusted(&self.path, &self.vfs)?;
         let is_broken = self.is_broken.clone();
         connection.progress_handler(STOP_STEPS, Some(move || is_broken.load(Ordering::Relaxed)))?;
         Ok(own.insert(connection))

@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rusqlite::scans::{self, Item, Kind};
 
-use super::{CheckError, Defect, Findings, one_line, open_hostile, shown, watch_faults};
+use super::{CheckError, Defect, Findings, display_name, one_line, open_untrusted, watch_faults};
 use crate::db::SqlError;
 use crate::db::connection::CACHE_BYTES;
 use crate::db::engine::sqlite_version;
@@ -22,7 +22,7 @@ use rqlite_base::world::Disk;
 /// copy: after an error it is damaged.
 pub fn rebuild(disk: &dyn Disk, path: &Path, findings: &Findings) -> Result<Vec<String>, CheckError> {
     watch_faults(|| {
-        let connection = open_hostile(path, disk.sqlite_vfs())?;
+        let connection = open_untrusted(path, disk.sqlite_vfs())?;
         allow_writes(&connection)?;
         let mut stale: Vec<&Item> = findings.stale.iter().collect();
         // An update of a row fails if an index lacks the row's entry, so columns come last. One update recomputes all of a table.
@@ -46,7 +46,7 @@ fn allow_writes(connection: &Connection) -> rusqlite::Result<()> {
 }
 
 fn rebuild_item(connection: &Connection, item: &Item) -> Result<String, Defect> {
-    let (table, name, version) = (shown(&item.table), shown(&item.name), sqlite_version());
+    let (table, name, version) = (display_name(&item.table), display_name(&item.name), sqlite_version());
     let (what, remedy, rebuilt) = match item.kind {
         Kind::StoredColumn => (
             format!("the stored generated columns of table {table}"),

@@ -8,7 +8,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::scans::{self, Item, Kind};
 use rusqlite::{Connection, PrepFlags, ffi};
 
-use super::{Defect, Findings, one_line, shown};
+use super::{Defect, Findings, display_name, one_line};
 use crate::db::engine::sqlite_version;
 use rqlite_base::sql::identifier;
 
@@ -77,11 +77,12 @@ pub(super) fn fail(complaint: String) -> Result<(), Defect> {
 /// prepare the check of its table only with a placeholder.
 fn check_without_constraints(connection: &Connection, items: &[Item], findings: &mut Findings) -> Result<(), Defect> {
     let generated = items.iter().filter(|item| item.kind == Kind::VirtualColumn && item.is_computed);
-    let excused = generated.map(|column| format!("NULL value in {}.{}", shown(&column.table), shown(&column.name)));
-    let excused = excused.collect();
+    let tolerated =
+        generated.map(|column| format!("NULL value in {}.{}", display_name(&column.table), display_name(&column.name)));
+    let tolerated = tolerated.collect();
     let mut placeholders = Vec::<String>::new();
     let complaints = loop {
-        let defect = match excused_complaints(connection, &excused) {
+        let defect = match tolerated_complaints(connection, &tolerated) {
             Ok(complaints) => break complaints,
             Err(defect) => defect,
         };
@@ -111,8 +112,8 @@ fn check_without_constraints(connection: &Connection, items: &[Item], findings: 
     Ok(())
 }
 
-/// Runs `quick_check`, and returns its complaints if they are all `excused`, or about [`TEXT_FOR_NUMBER`].
-fn excused_complaints(connection: &Connection, excused: &BTreeSet<String>) -> Result<BTreeSet<String>, Defect> {
+/// Runs `quick_check`, and returns its complaints if they are all `tolerated`, or about [`TEXT_FOR_NUMBER`].
+fn tolerated_complaints(connection: &Connection, tolerated: &BTreeSet<String>) -> Result<BTreeSet<String>, Defect> {
     let mut found = BTreeSet::new();
     // SQLite collects its complaints about pages in memory. They come first, so the limit is lifted only if there are none.
     for scope in ["sqlite_schema", "1", "2147483647"] {
@@ -120,7 +121,7 @@ fn excused_complaints(connection: &Connection, excused: &BTreeSet<String>) -> Re
             break;
         }
         each_complaint(connection, &format!("quick_check({scope})"), |complaint| {
-            if !excused.contains(&complaint) && !complaint.starts_with(TEXT_FOR_NUMBER) {
+            if !tolerated.contains(&complaint) && !complaint.starts_with(TEXT_FOR_NUMBER) {
                 return fail(complaint);
             }
             found.insert(complaint);
@@ -157,18 +158,18 @@ fn explain_text(connection: &Connection, column: &str) -> rusqlite::Result<Optio
 }
 
 fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut Findings) -> Result<(), Defect> {
-    let (table, name) = (shown(&constraint.table), shown(&constraint.name));
+    let (table, name) = (display_name(&constraint.table), display_name(&constraint.name));
     let how = match scans::is_violated(connection, constraint) {
         Ok(false) => return Ok(()),
         Ok(true) if !constraint.is_computed => return fail(format!("CHECK constraint failed in {table}")),
         Ok(true) => "fails for some rows".into(),
         Err(error) => {
-            let is_of_expression = super::is_of_expression(&error);
+            let is_expression_error = super::is_expression_error(&error);
             let defect = Defect::from(error);
             let why = defect.to_string();
             if findings.note_missing(&why) {
                 return Ok(());
-            } else if !is_of_expression {
+            } else if !is_expression_error {
                 return Err(defect);
             }
             format!("can't be evaluated for some rows ({why})")

@@ -1,13 +1,13 @@
-//! Compares two states of the database, and finds the statements that take one back to the other.
+//! Compares two states of the database, and finds the statements that undo the step between them.
 //!
 //! ```text
 //!  before: a copy ───────────────────┐
 //!  after:  a copy, or the state now ─┼─► one connection ─► rows that differ ─┬─► numbers and samples
-//!  now:    a lease on the main file ─┘                                       └─► writes ─► statements for a log entry
+//!  now:    a pin on the main file ───┘                                       └─► writes ─► statements for a log entry
 //! ```
 //!
-//! A restore takes back the step from `before` to `after`: rows that differ get their values of `before` again, unless somebody
-//! has changed them since `after`. SQLite compares the rows, one at a time, so a large table needs no memory.
+//! A restore undoes the step from `before` to `after`: rows that differ get their values of `before` again, unless they
+//! have changed since `after`. SQLite compares the rows, one at a time, so a large table needs no memory.
 
 mod row;
 mod rows;
@@ -43,7 +43,7 @@ const SAMPLES: u64 = 3;
 /// Longer values are cut off in samples.
 const SAMPLE_BYTES: usize = 1 << 10;
 
-/// Why there is no answer.
+/// Why a comparison failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The text tells the client what to do instead.
@@ -61,7 +61,7 @@ impl From<rusqlite::Error> for Error {
     }
 }
 
-/// Where the states are. Nobody writes to the copies.
+/// The files of the three states. The copies never change.
 pub struct States {
     pub vfs: String,
     pub before: PathBuf,
@@ -195,7 +195,7 @@ impl Comparison {
         self.run(wanted, &mut |_, _| Ok(()))
     }
 
-    /// Compares tables, and gives `each` the rows that can be taken back.
+    /// Compares tables, and gives `each` the rows that can be undone.
     fn run(
         &self,
         wanted: &[String],
@@ -206,7 +206,7 @@ impl Comparison {
         let is_known =
             |name: &&String| objects().any(|object| object.is_table() && object.name.eq_ignore_ascii_case(name));
         if let Some(unknown) = wanted.iter().find(|name| !is_known(name)) {
-            return Err(Error::Refused(format!("there is no table {unknown}, neither now nor at this moment")));
+            return Err(Error::Refused(format!("there is no table {unknown}, neither now nor at this recovery point")));
         }
         let mut difference = Difference::default();
         for (change, object) in self.schema_changes() {

@@ -1,4 +1,4 @@
-//! The statement that takes back what has happened to one row.
+//! The statement that undoes what has happened to one row.
 
 use rusqlite::types::ValueRef;
 
@@ -11,7 +11,7 @@ use rqlite_base::sql::identifier;
 /// How tables refer to each other.
 pub(super) struct Relations {
     keys: Vec<ForeignKey>,
-    /// The names of all tables. Each comes after those that it refers to, as far as there is no circle.
+    /// The names of all tables. Each comes after those that it refers to, unless they form a cycle.
     order: Vec<String>,
 }
 
@@ -37,10 +37,10 @@ impl Comparison {
                 parents.into_iter().any(|key| !key.parent.eq_ignore_ascii_case(name) && is_waiting(&key.parent))
             };
             let (later, ready): (Vec<_>, Vec<_>) = waiting.iter().cloned().partition(waits);
-            // In a circle, any order is as good as another.
-            let is_circle = ready.is_empty();
-            relations.order.extend(if is_circle { later.clone() } else { ready });
-            waiting = if is_circle { Vec::new() } else { later };
+            // In a cycle, any order is as good as another.
+            let is_cycle = ready.is_empty();
+            relations.order.extend(if is_cycle { later.clone() } else { ready });
+            waiting = if is_cycle { Vec::new() } else { later };
         }
         Ok(relations)
     }
@@ -53,7 +53,7 @@ impl Relations {
 
     /// Returns the condition that no row refers to the row of `table` that is to be removed. What was written later would be lost
     /// with it, or would refer to nothing.
-    fn is_free(&self, table: &Table) -> String {
+    fn is_unreferenced(&self, table: &Table) -> String {
         let own = identifier(&table.name);
         let keys = self.keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&table.name));
         let condition = |key: &ForeignKey| {
@@ -135,7 +135,7 @@ impl Values<'_> {
     fn all(&self, table: &Table) -> String {
         let value = |(at, column): (usize, &schema::Column)| {
             let text = self.text(at);
-            if column.is_untyped() { format!("{text},typeof({text})") } else { text }
+            if column.is_untyped { format!("{text},typeof({text})") } else { text }
         };
         format!("({})", table.columns.iter().enumerate().map(value).collect::<Vec<_>>().join(","))
     }
@@ -156,7 +156,7 @@ fn parameter(value: ValueRef<'_>) -> Parameter {
 }
 
 impl Relations {
-    /// Returns the statement that takes back what has happened to a row. `foreign_keys`: whether they are enforced.
+    /// Returns the statement that undoes what has happened to a row. `foreign_keys`: whether they are enforced.
     pub(super) fn statement(&self, table: &Table, row: &Row<'_>, form: Form, foreign_keys: bool) -> Statement {
         let name = identifier(&table.name);
         let rowid = row.rowid.map_or(ValueRef::Null, ValueRef::Integer);
@@ -165,7 +165,9 @@ impl Relations {
         let mut parameters: Vec<ValueRef<'_>> = std::iter::once(rowid).chain(given.iter().copied()).collect();
         let sql = match row.change {
             Change::Added => insert(table, &values, self, foreign_keys),
-            Change::Removed => format!("DELETE FROM {name} WHERE {}{}", is_there(table, &values), self.is_free(table)),
+            Change::Removed => {
+                format!("DELETE FROM {name} WHERE {}{}", is_unchanged(table, &values), self.is_unreferenced(table))
+            }
             Change::Changed => {
                 let mut set = Vec::new();
                 for (at, column) in table.columns.iter().enumerate() {
@@ -175,7 +177,7 @@ impl Relations {
                         set.push(format!("{}={}", identifier(&column.name), values.write(before, parameters.len())));
                     }
                 }
-                format!("UPDATE OR IGNORE {name} SET {} WHERE {}", set.join(","), is_there(table, &values))
+                format!("UPDATE OR IGNORE {name} SET {} WHERE {}", set.join(","), is_unchanged(table, &values))
             }
         };
         let parameters = parameters.into_iter().filter(|_| form == Form::Parameters).map(parameter).collect();
@@ -184,7 +186,7 @@ impl Relations {
 }
 
 /// Returns the condition that a row still has these values.
-fn is_there(table: &Table, values: &Values<'_>) -> String {
+fn is_unchanged(table: &Table, values: &Values<'_>) -> String {
     let name = identifier(&table.name);
     let place = match (&table.rowid, &table.identity) {
         (Some(rowid), _) => format!("{name}.{rowid}={}", values.rowid()),
@@ -214,13 +216,13 @@ fn insert(table: &Table, values: &Values<'_>, relations: &Relations, foreign_key
                 conditions.push(format!("NOT {is_taken}"));
                 own
             }
-            // Nobody has to know this number, so another one does as well.
+            // Clients need not know this rowid, so another one will do.
             Identity::HiddenRowid | Identity::Key { .. } => {
                 format!("CASE WHEN {is_taken} THEN NULL ELSE {own} END")
             }
         };
         if table.identity == Identity::HiddenRowid {
-            conditions.push(format!("NOT EXISTS(SELECT 1 FROM {name} WHERE {})", is_there(table, values)));
+            conditions.push(format!("NOT EXISTS(SELECT 1 FROM {name} WHERE {})", is_unchanged(table, values)));
         }
         columns.insert(0, rowid.clone());
         row.insert(0, place);

@@ -8,8 +8,8 @@ use crate::db::value::ValueRef;
 use rqlite_base::sql::identifier;
 
 impl Comparison {
-    /// Gives `each` the rows of a table that differ, or `only` those with one kind of change: first those that come back or change,
-    /// from the last to the first if `is_reversed`, then those that go, always in this order.
+    /// Calls `each` for the rows of a table that differ, or `only` for one kind of change. Added and changed rows come first, in
+    /// descending order if `is_reversed`. Removed rows follow, always in descending order.
     pub(super) fn rows(
         &self,
         pair: &Pair,
@@ -24,35 +24,35 @@ impl Comparison {
             let names = table.columns.iter().map(|column| format!(",{of}.{}", identifier(&column.name)));
             names.collect::<String>()
         };
-        let place = |of: &str| table.rowid.as_ref().map_or("NULL".into(), |rowid| format!("{of}.{rowid}"));
+        let rowid_of = |of: &str| table.rowid.as_ref().map_or("NULL".into(), |rowid| format!("{of}.{rowid}"));
         let backwards =
             |of: &str| table.rowid.as_ref().map_or(String::new(), |rowid| format!(" ORDER BY {of}.{rowid} DESC"));
         if *is_before && only != Some(Change::Removed) {
-            let (gone, join) = match is_after {
-                false => ("TRUE".into(), String::new()),
-                true => {
-                    let first = match (&table.rowid, &table.identity) {
-                        (Some(rowid), _) => rowid.clone(),
-                        (None, Identity::Key { columns, .. }) => identifier(&columns[0]),
-                        (None, _) => unreachable!("a table without a rowid has a primary key"),
-                    };
-                    let (b, a) = (table.values("b"), table.values("a"));
-                    let same = table.is_same("a", "b");
-                    let gone = format!("a.{first} IS NULL");
-                    let join = format!("LEFT JOIN {after}.{name} a ON {same} WHERE {gone} OR {b} IS NOT {a}");
-                    (gone, join)
-                }
+            let (gone, join) = if *is_after {
+                let first = match (&table.rowid, &table.identity) {
+                    (Some(rowid), _) => rowid.clone(),
+                    (None, Identity::Key { columns, .. }) => identifier(&columns[0]),
+                    (None, _) => unreachable!("a table without a rowid has a primary key"),
+                };
+                let (b, a) = (table.values("b"), table.values("a"));
+                let same = table.is_same("a", "b");
+                let gone = format!("a.{first} IS NULL");
+                let join = format!("LEFT JOIN {after}.{name} a ON {same} WHERE {gone} OR {b} IS NOT {a}");
+                (gone, join)
+            } else {
+                ("TRUE".into(), String::new())
             };
             let kept = match (self.is_taken(pair), self.has_changed(pair)) {
                 (taken, changed) if *is_after => format!("CASE WHEN {gone} THEN {taken} ELSE {changed} END"),
                 (taken, _) => taken,
             };
-            let (places, values) = match is_after {
-                true => (format!("{},{}", place("b"), place("a")), columns("b") + &columns("a")),
-                false => (format!("{},NULL", place("b")), columns("b")),
+            let (rowids, values) = if *is_after {
+                (format!("{},{}", rowid_of("b"), rowid_of("a")), columns("b") + &columns("a"))
+            } else {
+                (format!("{},NULL", rowid_of("b")), columns("b"))
             };
             let order = if is_reversed { backwards("b") } else { String::new() };
-            let sql = format!("SELECT {gone},{kept},{places}{values} FROM {BEFORE}.{name} b {join}{order}");
+            let sql = format!("SELECT {gone},{kept},{rowids}{values} FROM {BEFORE}.{name} b {join}{order}");
             self.each(&sql, &mut |found| {
                 let (is_gone, own) = (found.get::<_, bool>(0)?, values_of(found, 4, count)?);
                 if only.is_some_and(|only| is_gone != (only == Change::Added)) {
@@ -68,14 +68,15 @@ impl Comparison {
             })?;
         }
         if *is_after && only.is_none_or(|only| only == Change::Removed) {
-            let missing = match is_before {
-                true => format!("WHERE NOT EXISTS(SELECT 1 FROM {BEFORE}.{name} b WHERE {})", table.is_same("b", "a")),
-                false => String::new(),
+            let missing = if *is_before {
+                format!("WHERE NOT EXISTS(SELECT 1 FROM {BEFORE}.{name} b WHERE {})", table.is_same("b", "a"))
+            } else {
+                String::new()
             };
             // Rows that were written later may refer to earlier ones.
             let order = backwards("a");
-            let (kept, place, columns) = (self.has_changed(pair), place("a"), columns("a"));
-            let sql = format!("SELECT {kept},{place}{columns} FROM {after}.{name} a {missing}{order}");
+            let (kept, rowid, columns) = (self.has_changed(pair), rowid_of("a"), columns("a"));
+            let sql = format!("SELECT {kept},{rowid}{columns} FROM {after}.{name} a {missing}{order}");
             self.each(&sql, &mut |found| {
                 each(&Row {
                     change: Change::Removed,

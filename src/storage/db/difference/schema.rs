@@ -3,10 +3,8 @@
 use rusqlite::{Connection, Row};
 
 use crate::db::SqlError;
+use crate::db::value::ROWID_NAMES;
 use rqlite_base::sql::identifier;
-
-/// The names of the rowid. A column can hide each of them.
-const ROWID: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// A table, an index, a view or a trigger.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,7 +30,7 @@ impl Object {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Table {
     pub name: String,
-    /// Those that are stored, so without generated ones.
+    /// The columns that aren't generated.
     pub columns: Vec<Column>,
     pub identity: Identity,
     /// The name under which SQL sees the rowid, in quotes. `None`: the table is WITHOUT ROWID.
@@ -42,7 +40,8 @@ pub(crate) struct Table {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Column {
     pub name: String,
-    is_untyped: bool,
+    /// Whether SQLite stores 1 and 1.0 as they are, although they compare as equal.
+    pub is_untyped: bool,
 }
 
 /// What makes two rows of different databases the same one.
@@ -66,11 +65,8 @@ pub(crate) struct ForeignKey {
 
 /// Returns what belongs to the schema of the database `of`, in the order in which it was created. What SQLite creates itself is left out.
 pub(crate) fn objects(connection: &Connection, of: &str) -> Result<Vec<Object>, SqlError> {
-    let listed = list(connection, &format!("PRAGMA {of}.table_list"), |row| {
-        Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?, row.get::<_, String>(2)?))
-    })?;
-    let is_shadow =
-        |name: &str| listed.iter().any(|(schema, own, kind)| schema == of && own == name && kind == "shadow");
+    let listed = table_list(connection, of, "")?;
+    let is_shadow = |name: &str| listed.iter().any(|table| table.name == name && table.kind == "shadow");
     let sql = format!(
         "SELECT type, name, tbl_name, sql FROM {of}.sqlite_schema WHERE sql NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
          ORDER BY rowid"
@@ -84,36 +80,31 @@ pub(crate) fn objects(connection: &Connection, of: &str) -> Result<Vec<Object>, 
 
 /// Describes the table `name` of the database `of`. `None`: its rows can't be told apart, because its columns hide all names of the rowid.
 pub(crate) fn table(connection: &Connection, of: &str, name: &str) -> Result<Option<Table>, SqlError> {
-    let kinds = list(connection, &format!("PRAGMA {of}.table_list({})", identifier(name)), |row| {
-        Ok((row.get::<_, String>(0)?, row.get::<_, String>(2)?, row.get::<_, bool>(4)?))
-    })?;
-    let kind = kinds.iter().find(|(schema, ..)| schema == of);
-    let (is_virtual, has_rowid) = kind.map_or((false, true), |(_, kind, is_without)| (kind == "virtual", !is_without));
-    let found = list(connection, &format!("PRAGMA {of}.table_xinfo({})", identifier(name)), |row| {
-        let (name, kind): (String, String) = (row.get(1)?, row.get(2)?);
-        Ok((name, kind, row.get::<_, bool>(3)?, row.get::<_, i64>(5)?, row.get::<_, i64>(6)?))
-    })?;
-    let mut key: Vec<_> = found.iter().filter(|(.., position, _)| *position > 0).collect();
-    key.sort_by_key(|(.., position, _)| *position);
-    let is_hidden = |name: &&str| found.iter().any(|(column, ..)| column.eq_ignore_ascii_case(name));
-    let free = || ROWID.into_iter().find(|name| !is_hidden(name)).map(String::from);
+    let listed = table_list(connection, of, &format!("({})", identifier(name)))?.into_iter().next();
+    let is_virtual = listed.as_ref().is_some_and(|table| table.kind == "virtual");
+    let has_rowid = listed.is_none_or(|table| table.has_rowid);
+    let found = table_xinfo(connection, of, name)?;
+    let mut key: Vec<_> = found.iter().filter(|column| column.key_position > 0).collect();
+    key.sort_by_key(|column| column.key_position);
+    let is_hidden = |name: &&str| found.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+    let free = || ROWID_NAMES.into_iter().find(|name| !is_hidden(name)).map(String::from);
     let (identity, rowid) = match &key[..] {
         _ if is_virtual => (Identity::Rowid, free()),
-        [(name, kind, ..)] if has_rowid && kind.eq_ignore_ascii_case("INTEGER") => {
-            (Identity::Rowid, Some(identifier(name)))
+        [column] if has_rowid && column.kind.eq_ignore_ascii_case("INTEGER") => {
+            (Identity::Rowid, Some(identifier(&column.name)))
         }
         [] => (Identity::HiddenRowid, free()),
         columns => {
-            let may_be_null = has_rowid && columns.iter().any(|(_, _, is_not_null, ..)| !is_not_null);
-            let columns = columns.iter().map(|(name, ..)| name.clone()).collect();
+            let may_be_null = has_rowid && columns.iter().any(|column| !column.is_not_null);
+            let columns = columns.iter().map(|column| column.name.clone()).collect();
             (Identity::Key { columns, may_be_null }, free().filter(|_| has_rowid))
         }
     };
     if has_rowid && rowid.is_none() {
         return Ok(None);
     }
-    let columns = found.into_iter().filter(|(.., hidden)| *hidden == 0);
-    let columns = columns.map(|(name, kind, ..)| Column { name, is_untyped: is_untyped(&kind) }).collect();
+    let columns = found.into_iter().filter(|column| !column.is_hidden);
+    let columns = columns.map(|column| Column { name: column.name, is_untyped: is_untyped(&column.kind) }).collect();
     Ok(Some(Table { name: name.into(), columns, identity, rowid }))
 }
 
@@ -129,35 +120,30 @@ pub(crate) fn foreign_keys(connection: &Connection, of: &str, tables: &[&str]) -
     let mut keys = Vec::new();
     for child in tables {
         let parts = list(connection, &format!("PRAGMA {of}.foreign_key_list({})", identifier(child)), |row| {
-            let (number, position): (i64, i64) = (row.get(0)?, row.get(1)?);
-            Ok((number, position, row.get::<_, String>(2)?, row.get::<_, String>(3)?, row.get::<_, Option<String>>(4)?))
+            Ok(KeyPart {
+                id: row.get(0)?,
+                position: row.get(1)?,
+                parent: row.get(2)?,
+                from: row.get(3)?,
+                to: row.get(4)?,
+            })
         })?;
-        for (number, _, parent, ..) in parts.iter().filter(|(_, position, ..)| *position == 0) {
-            let mut own: Vec<_> = parts.iter().filter(|part| part.0 == *number).collect();
-            own.sort_by_key(|part| part.1);
-            // Without names, it refers to the primary key.
-            let names = list(connection, &format!("PRAGMA {of}.table_xinfo({})", identifier(parent)), |row| {
-                Ok((row.get::<_, i64>(5)?, row.get::<_, String>(1)?))
-            })?;
-            let named = |(_, position, _, from, to): &&(i64, i64, String, String, Option<String>)| {
-                let of_key = || names.iter().find(|(at, _)| *at == position + 1).map(|(_, name)| name.clone());
-                Some((from.clone(), to.clone().or_else(of_key)?))
+        for KeyPart { id, parent, .. } in parts.iter().filter(|part| part.position == 0) {
+            let mut own: Vec<_> = parts.iter().filter(|part| part.id == *id).collect();
+            own.sort_by_key(|part| part.position);
+            let parent_columns = table_xinfo(connection, of, parent)?;
+            let named = |part: &&KeyPart| {
+                let primary = parent_columns.iter().find(|column| column.key_position == part.position + 1);
+                Some((part.from.clone(), part.to.as_ref().or(primary.map(|column| &column.name))?.clone()))
             };
             let columns: Option<Vec<_>> = own.iter().map(named).collect();
             // A foreign key to what doesn't exist is refused by SQLite itself.
-            if let Some(columns) = columns.filter(|_| !names.is_empty()) {
+            if let Some(columns) = columns.filter(|_| !parent_columns.is_empty()) {
                 keys.push(ForeignKey { child: (*child).into(), parent: parent.clone(), columns });
             }
         }
     }
     Ok(keys)
-}
-
-impl Column {
-    /// Whether SQLite stores 1 and 1.0 as they are, although they compare as equal.
-    pub(crate) fn is_untyped(&self) -> bool {
-        self.is_untyped
-    }
 }
 
 impl Table {
@@ -199,6 +185,53 @@ impl Table {
             (None, _) => unreachable!("a table without a rowid has a primary key"),
         }
     }
+}
+
+/// A row of `PRAGMA foreign_key_list`: one column of a foreign key.
+struct KeyPart {
+    id: i64,
+    position: i64,
+    parent: String,
+    from: String,
+    /// `None`: the column at this position of the parent's primary key.
+    to: Option<String>,
+}
+
+/// A row of `PRAGMA table_list`.
+struct ListedTable {
+    name: String,
+    kind: String,
+    has_rowid: bool,
+}
+
+/// A row of `PRAGMA table_xinfo`.
+struct ListedColumn {
+    name: String,
+    kind: String,
+    is_not_null: bool,
+    /// Position in the primary key, from 1. 0: not a part of it.
+    key_position: i64,
+    is_hidden: bool,
+}
+
+fn table_list(connection: &Connection, of: &str, argument: &str) -> Result<Vec<ListedTable>, SqlError> {
+    let tables = list(connection, &format!("PRAGMA {of}.table_list{argument}"), |row| {
+        let table = ListedTable { name: row.get(1)?, kind: row.get(2)?, has_rowid: !row.get::<_, bool>(4)? };
+        Ok((row.get::<_, String>(0)? == of).then_some(table))
+    })?;
+    Ok(tables.into_iter().flatten().collect())
+}
+
+fn table_xinfo(connection: &Connection, of: &str, table: &str) -> Result<Vec<ListedColumn>, SqlError> {
+    list(connection, &format!("PRAGMA {of}.table_xinfo({})", identifier(table)), |row| {
+        Ok(ListedColumn {
+            name: row.get(1)?,
+            kind: row.get(2)?,
+            is_not_null: row.get(3)?,
+            key_position: row.get(5)?,
+            is_hidden: row.get(6)?,
+        })
+    })
 }
 
 /// Returns what `item` makes of each row.

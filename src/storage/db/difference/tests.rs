@@ -1,4 +1,4 @@
-//! Takes writes back, with each kind of table, while others go on writing.
+//! Undoes writes, with each kind of table, while others go on writing.
 #![allow(clippy::disallowed_methods)]
 
 use std::fmt::Write;
@@ -19,25 +19,26 @@ use rqlite_base::world::Open;
 use rqlite_os as os;
 
 /// Three states of a database: before a write, after it, and now.
-struct Story {
+struct Fixture {
     directory: TempDir,
     writer: Writer,
     has_after: bool,
 }
 
-impl Story {
-    /// `write` is what will be taken back, and `later` what others write after it. Without that, the state after the write is that of now.
+impl Fixture {
+    /// `write` is what will be undone, and `later` what others write after it. Without that, the state after the write is that of
+    /// now.
     fn new(setup: &str, write: &str, later: Option<&str>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let writer = testing::writer(&directory.path().join("now"));
         writer.connection().set_foreign_keys(true).unwrap();
-        let mut story = Self { directory, writer, has_after: later.is_some() };
-        story.execute(setup);
-        story.keep("before");
-        story.execute(write);
-        story.keep("after");
-        story.execute(later.unwrap_or_default());
-        story
+        let mut fixture = Self { directory, writer, has_after: later.is_some() };
+        fixture.execute(setup);
+        fixture.keep("before");
+        fixture.execute(write);
+        fixture.keep("after");
+        fixture.execute(later.unwrap_or_default());
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -83,7 +84,7 @@ impl Story {
         Self::show(purpose.outcome(&executed))
     }
 
-    /// Takes the write back. Returns the numbers of added, removed, changed and kept rows for each table.
+    /// Undoes the write. Returns the numbers of added, removed, changed and kept rows for each table.
     fn restore(&mut self, tables: &[&str]) -> Result<String, String> {
         let (statements, purpose) = self.plan(tables)?;
         self.write(statements, &purpose)
@@ -142,7 +143,7 @@ fn content(path: &Path) -> Vec<String> {
 
 /// Each kind of table, with changes of all kinds.
 #[test]
-fn a_write_is_taken_back_in_every_kind_of_table() {
+fn a_write_is_undone_in_every_kind_of_table() {
     let rows =
         "INSERT INTO t(a, b) VALUES('one', 1), ('two', 2.5), ('three', x'00ff'), ('it''s', NULL), ('Four', 9e999)";
     let changes = "DELETE FROM t WHERE a = 'one'; UPDATE t SET b = 'new' WHERE a = 'two'; UPDATE t SET a = 'FOUR' WHERE a = 'Four';
@@ -163,16 +164,16 @@ fn a_write_is_taken_back_in_every_kind_of_table() {
         ("CREATE TABLE \"x\"\"y\"(a); CREATE TABLE t(a, b, \"se\"\"lect\" DEFAULT 1)", "t 1 1 2 0;"),
     ] {
         for (later, is_text) in [(None, false), (None, true), (Some("CREATE TABLE more(a)"), false)] {
-            let mut story = Story::new(&format!("{create}; {rows}"), changes, later);
-            let Counts { added, removed, changed, kept } = story.compare().tables[0].counts;
+            let mut fixture = Fixture::new(&format!("{create}; {rows}"), changes, later);
+            let Counts { added, removed, changed, kept } = fixture.compare().tables[0].counts;
             assert_eq!(format!("t {added} {removed} {changed} {kept};"), want, "{create}");
-            let restored = if is_text { story.restore_by_text() } else { story.restore(&[]) };
+            let restored = if is_text { fixture.restore_by_text() } else { fixture.restore(&[]) };
             assert_eq!(restored.as_deref(), Ok(want), "{create}");
-            let mut found = content(&story.path("now"));
+            let mut found = content(&fixture.path("now"));
             found.retain(|line| later != Some(line));
-            assert_eq!(found, content(&story.path("before")), "{create}");
+            assert_eq!(found, content(&fixture.path("before")), "{create}");
             if later.is_none() {
-                assert_eq!(story.restore(&[]).as_deref(), Ok(""), "{create}: there is a difference left");
+                assert_eq!(fixture.restore(&[]).as_deref(), Ok(""), "{create}: there is a difference left");
             }
         }
     }
@@ -185,30 +186,30 @@ fn what_others_have_written_since_stays() {
     let write = "DELETE FROM t WHERE id > 2; UPDATE t SET b = 0; INSERT INTO t VALUES(7, 'seven', 7), (8, 'eight', 8)";
     let later =
         "UPDATE t SET a = 'zwei' WHERE id = 2; INSERT INTO t VALUES(4, 'vier', 4); UPDATE t SET b = 9 WHERE id = 8";
-    let mut story = Story::new(setup, write, Some(later));
-    assert_eq!(story.compare().tables[0].counts, Counts { added: 1, removed: 1, changed: 1, kept: 3 });
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 1 1 1 3;"));
+    let mut fixture = Fixture::new(setup, write, Some(later));
+    assert_eq!(fixture.compare().tables[0].counts, Counts { added: 1, removed: 1, changed: 1, kept: 3 });
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 1 1 1 3;"));
     let rows = "SELECT group_concat(concat_ws(',', id, a, b), ' ') FROM t";
-    assert_eq!(story.value(rows), "1,one,1 2,zwei,0 3,three,3 4,vier,4 8,eight,9");
+    assert_eq!(fixture.value(rows), "1,one,1 2,zwei,0 3,three,3 4,vier,4 8,eight,9");
     // Once more, there is nothing to do.
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 0 0 0 6;"));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 0 0 0 6;"));
 }
 
 /// Rows without a number that anybody knows come back although their place is taken.
 #[test]
 fn rows_without_a_key_find_another_place() {
     let setup = "CREATE TABLE t(a); INSERT INTO t VALUES('x'), ('y'), ('y')";
-    let mut story = Story::new(setup, "DELETE FROM t WHERE a = 'y'", Some("INSERT INTO t VALUES('new')"));
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 2 0 0 0;"));
-    assert_eq!(story.value("SELECT group_concat(a, ' ' ORDER BY a) FROM t"), "new x y y");
+    let mut fixture = Fixture::new(setup, "DELETE FROM t WHERE a = 'y'", Some("INSERT INTO t VALUES('new')"));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 2 0 0 0;"));
+    assert_eq!(fixture.value("SELECT group_concat(a, ' ' ORDER BY a) FROM t"), "new x y y");
 }
 
 #[test]
 fn a_replaced_row_is_the_same_one() {
     let setup = "CREATE TABLE t(k TEXT PRIMARY KEY, v); INSERT INTO t VALUES('a', 1), ('b', 2), (NULL, 3), (NULL, 3)";
-    let mut story = Story::new(setup, "REPLACE INTO t VALUES('a', 7); UPDATE t SET v = 4 WHERE rowid = 4", None);
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 0 0 2 0;"));
-    assert_eq!(story.value("SELECT group_concat(concat(k, v), ' ' ORDER BY k, v) FROM t"), "3 3 a1 b2");
+    let mut fixture = Fixture::new(setup, "REPLACE INTO t VALUES('a', 7); UPDATE t SET v = 4 WHERE rowid = 4", None);
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 0 0 2 0;"));
+    assert_eq!(fixture.value("SELECT group_concat(concat(k, v), ' ' ORDER BY k, v) FROM t"), "3 3 a1 b2");
 }
 
 #[test]
@@ -219,9 +220,9 @@ fn unique_values_can_move_between_rows() {
         "UPDATE t SET place = -place; UPDATE t SET place = -1 - place",
         "DELETE FROM t WHERE id = 1; UPDATE t SET place = 1 WHERE id = 2",
     ] {
-        let mut story = Story::new(setup, write, None);
-        assert!(story.restore(&[]).unwrap().ends_with(" 0;"), "{write}");
-        assert_eq!(story.value("SELECT group_concat(place ORDER BY id) FROM t"), "1,2,3", "{write}");
+        let mut fixture = Fixture::new(setup, write, None);
+        assert!(fixture.restore(&[]).unwrap().ends_with(" 0;"), "{write}");
+        assert_eq!(fixture.value("SELECT group_concat(place ORDER BY id) FROM t"), "1,2,3", "{write}");
     }
 }
 
@@ -230,22 +231,22 @@ fn triggers_do_not_fire_and_stay() {
     let setup = "CREATE TABLE t(a); CREATE TABLE log(what); INSERT INTO t VALUES(1), (2);
         CREATE TRIGGER gone AFTER DELETE ON t BEGIN INSERT INTO log VALUES('gone ' || old.a); END;
         CREATE TRIGGER come AFTER INSERT ON t BEGIN INSERT INTO log VALUES('come ' || new.a); END";
-    let mut story = Story::new(setup, "DELETE FROM t WHERE a = 1", Some("INSERT INTO t VALUES(3)"));
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 1 0 0 0;log 0 1 0 0;"));
-    assert_eq!(story.value("SELECT group_concat(what) FROM log"), "come 3");
-    story.execute("DELETE FROM t WHERE a = 3");
-    assert_eq!(story.value("SELECT group_concat(what) FROM log"), "come 3,gone 3");
+    let mut fixture = Fixture::new(setup, "DELETE FROM t WHERE a = 1", Some("INSERT INTO t VALUES(3)"));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 1 0 0 0;log 0 1 0 0;"));
+    assert_eq!(fixture.value("SELECT group_concat(what) FROM log"), "come 3");
+    fixture.execute("DELETE FROM t WHERE a = 3");
+    assert_eq!(fixture.value("SELECT group_concat(what) FROM log"), "come 3,gone 3");
 }
 
 /// Somebody creates a trigger while the restore is on its way.
 #[test]
 fn a_new_trigger_stops_a_restore() {
-    let mut story = Story::new("CREATE TABLE t(a); INSERT INTO t VALUES(1)", "DELETE FROM t", None);
-    let (statements, purpose) = story.plan(&[]).unwrap();
-    story.execute("CREATE TRIGGER g AFTER INSERT ON T BEGIN DELETE FROM t; END");
+    let mut fixture = Fixture::new("CREATE TABLE t(a); INSERT INTO t VALUES(1)", "DELETE FROM t", None);
+    let (statements, purpose) = fixture.plan(&[]).unwrap();
+    fixture.execute("CREATE TRIGGER g AFTER INSERT ON T BEGIN DELETE FROM t; END");
     let why = "nothing was changed: somebody has just created a trigger; try again";
-    assert_eq!(story.write(statements, &purpose), Err(why.into()));
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 1 0 0 0;"));
+    assert_eq!(fixture.write(statements, &purpose), Err(why.into()));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 1 0 0 0;"));
 }
 
 const SHOP: &str = "CREATE TABLE orders(id INTEGER PRIMARY KEY, customer REFERENCES customers(id) ON DELETE CASCADE);
@@ -254,27 +255,27 @@ const SHOP: &str = "CREATE TABLE orders(id INTEGER PRIMARY KEY, customer REFEREN
 
 #[test]
 fn rows_come_back_with_those_that_refer_to_them() {
-    let mut story = Story::new(SHOP, "DELETE FROM customers WHERE id = 2", Some("INSERT INTO orders VALUES(4, 1)"));
-    assert_eq!(story.restore(&[]).as_deref(), Ok("orders 2 0 0 0;customers 1 0 0 0;"));
-    assert_eq!(story.value("SELECT group_concat(customer) FROM orders"), "1,2,2,1");
+    let mut fixture = Fixture::new(SHOP, "DELETE FROM customers WHERE id = 2", Some("INSERT INTO orders VALUES(4, 1)"));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("orders 2 0 0 0;customers 1 0 0 0;"));
+    assert_eq!(fixture.value("SELECT group_concat(customer) FROM orders"), "1,2,2,1");
 }
 
 /// A later order would be deleted together with its customer.
 #[test]
 fn a_row_stays_while_later_ones_refer_to_it() {
     let write = "INSERT INTO customers VALUES(3, 'Cleo', 2), (4, 'Dan', 3); INSERT INTO orders VALUES(4, 3), (5, 4)";
-    let mut story = Story::new(SHOP, write, Some("INSERT INTO orders VALUES(6, 4)"));
-    assert_eq!(story.restore(&[]).as_deref(), Ok("orders 0 2 0 0;customers 0 0 0 2;"));
-    assert_eq!(story.value("SELECT group_concat(id) FROM orders"), "1,2,3,6");
-    let mut story = Story::new(SHOP, write, Some("SELECT 1"));
-    assert_eq!(story.restore(&[]).as_deref(), Ok("orders 0 2 0 0;customers 0 2 0 0;"));
+    let mut fixture = Fixture::new(SHOP, write, Some("INSERT INTO orders VALUES(6, 4)"));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("orders 0 2 0 0;customers 0 0 0 2;"));
+    assert_eq!(fixture.value("SELECT group_concat(id) FROM orders"), "1,2,3,6");
+    let mut fixture = Fixture::new(SHOP, write, Some("SELECT 1"));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("orders 0 2 0 0;customers 0 2 0 0;"));
 }
 
 #[test]
 fn a_row_stays_away_if_what_it_refers_to_is_gone() {
-    let mut story = Story::new(SHOP, "DELETE FROM orders", Some("DELETE FROM customers WHERE id = 2"));
-    assert_eq!(story.restore(&[]).as_deref(), Ok("orders 1 0 0 2;"));
-    assert_eq!(story.value("SELECT group_concat(customer) FROM orders"), "1");
+    let mut fixture = Fixture::new(SHOP, "DELETE FROM orders", Some("DELETE FROM customers WHERE id = 2"));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("orders 1 0 0 2;"));
+    assert_eq!(fixture.value("SELECT group_concat(customer) FROM orders"), "1");
 }
 
 #[test]
@@ -282,25 +283,25 @@ fn a_dropped_table_comes_back_with_all_that_belongs_to_it() {
     let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a); CREATE INDEX i ON t(a); CREATE TABLE log(a);
         CREATE TRIGGER g AFTER INSERT ON t BEGIN INSERT INTO log VALUES(new.a); END;
         INSERT INTO t(a) VALUES('x'), ('y'), ('z'); DELETE FROM t WHERE a = 'z'; CREATE VIEW v AS SELECT a FROM t";
-    let mut story = Story::new(setup, "DROP TABLE t; DROP VIEW v", None);
+    let mut fixture = Fixture::new(setup, "DROP TABLE t; DROP VIEW v", None);
     let schema: Vec<_> =
-        story.compare().schema.into_iter().map(|(change, kind, name)| (change, kind + " " + &name)).collect();
+        fixture.compare().schema.into_iter().map(|(change, kind, name)| (change, kind + " " + &name)).collect();
     let want = ["table t", "index i", "trigger g", "view v"].map(|name| (Change::Added, name.to_string()));
     assert_eq!(schema, want);
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 2 0 0 0;"));
-    assert_eq!(content(&story.path("now")), content(&story.path("before")));
-    story.execute("INSERT INTO t(a) VALUES('new')");
-    assert_eq!(story.value("SELECT group_concat(id) FROM t"), "1,2,4");
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 2 0 0 0;"));
+    assert_eq!(content(&fixture.path("now")), content(&fixture.path("before")));
+    fixture.execute("INSERT INTO t(a) VALUES('new')");
+    assert_eq!(fixture.value("SELECT group_concat(id) FROM t"), "1,2,4");
 
-    // The other way round: the restore itself is taken back.
+    // The other way round: the restore itself is undone.
     let create = "CREATE TABLE t(a); INSERT INTO t VALUES(1), (2)";
-    let mut story = Story::new("CREATE TABLE u(a)", create, Some("INSERT INTO u VALUES(1)"));
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 0 2 0 0;"));
-    assert_eq!(story.value("SELECT group_concat(name) FROM sqlite_schema"), "u");
-    let mut story = Story::new("CREATE TABLE u(a)", create, Some("INSERT INTO t VALUES(3)"));
+    let mut fixture = Fixture::new("CREATE TABLE u(a)", create, Some("INSERT INTO u VALUES(1)"));
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 0 2 0 0;"));
+    assert_eq!(fixture.value("SELECT group_concat(name) FROM sqlite_schema"), "u");
+    let mut fixture = Fixture::new("CREATE TABLE u(a)", create, Some("INSERT INTO t VALUES(3)"));
     let why = "nothing was changed: the table t would be removed, but others have written to it since";
-    assert_eq!(story.restore(&[]), Err(why.into()));
-    assert_eq!(story.value("SELECT group_concat(a) FROM t"), "1,2,3");
+    assert_eq!(fixture.restore(&[]), Err(why.into()));
+    assert_eq!(fixture.value("SELECT group_concat(a) FROM t"), "1,2,3");
 }
 
 #[test]
@@ -309,34 +310,34 @@ fn a_full_text_search_of_other_texts_is_built_again() {
         CREATE TRIGGER gone AFTER DELETE ON t BEGIN INSERT INTO f(f, rowid, a) VALUES('delete', old.id, old.a); END;
         CREATE TRIGGER come AFTER INSERT ON t BEGIN INSERT INTO f(rowid, a) VALUES(new.id, new.a); END;
         INSERT INTO t(a) VALUES('some words'), ('other words')";
-    let mut story = Story::new(setup, "DELETE FROM t WHERE id = 1", None);
-    assert_eq!(story.restore(&[]).as_deref(), Ok("t 1 0 0 0;"));
-    assert_eq!(story.value("SELECT group_concat(rowid) FROM f WHERE f MATCH 'words'"), "1,2");
+    let mut fixture = Fixture::new(setup, "DELETE FROM t WHERE id = 1", None);
+    assert_eq!(fixture.restore(&[]).as_deref(), Ok("t 1 0 0 0;"));
+    assert_eq!(fixture.value("SELECT group_concat(rowid) FROM f WHERE f MATCH 'words'"), "1,2");
 }
 
 #[test]
-fn what_cannot_be_taken_back_is_refused() {
+fn what_cannot_be_undone_is_refused() {
     let setup = "CREATE TABLE t(a); INSERT INTO t VALUES(1); CREATE TABLE u(a)";
     for (write, later) in [("ALTER TABLE t ADD COLUMN b", None), ("DELETE FROM t", Some("ALTER TABLE t ADD COLUMN b"))]
     {
-        let mut story = Story::new(setup, write, later);
-        let refused = story.restore(&["t"]).unwrap_err();
+        let mut fixture = Fixture::new(setup, write, later);
+        let refused = fixture.restore(&["t"]).unwrap_err();
         assert!(refused.starts_with("the columns of t have changed since"), "{refused}");
         if later.is_none() {
-            assert_eq!(story.restore(&["u"]).as_deref(), Ok(""));
+            assert_eq!(fixture.restore(&["u"]).as_deref(), Ok(""));
         }
     }
-    let mut story = Story::new(setup, "DELETE FROM t", None);
-    let why = "there is no table x, neither now nor at this moment";
-    assert_eq!(story.restore(&["t", "x"]), Err(why.into()));
+    let mut fixture = Fixture::new(setup, "DELETE FROM t", None);
+    let why = "there is no table x, neither now nor at this recovery point";
+    assert_eq!(fixture.restore(&["t", "x"]), Err(why.into()));
 }
 
 #[test]
 fn samples_are_few_and_short() {
     let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, a);
         INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50) SELECT i, hex(zeroblob(1000)) FROM n";
-    let story = Story::new(setup, "DELETE FROM t WHERE id <= 40; UPDATE t SET a = 'short' WHERE id > 41", None);
-    let difference = story.compare();
+    let fixture = Fixture::new(setup, "DELETE FROM t WHERE id <= 40; UPDATE t SET a = 'short' WHERE id > 41", None);
+    let difference = fixture.compare();
     let [table] = &difference.tables[..] else { panic!("{difference:?}") };
     assert_eq!(table.counts, Counts { added: 40, removed: 0, changed: 9, kept: 0 });
     assert_eq!(table.columns, ["id", "a"]);

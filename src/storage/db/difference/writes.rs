@@ -1,10 +1,10 @@
-//! The statements that take one state of the database back to another.
+//! The statements that undo the step from one state of the database to another.
 //!
 //! Each row has a statement of its own, which does nothing if the row has changed since. So every node does the same, and what
 //! others write meanwhile stays. All of them run in one transaction, in this order:
 //!
 //! ```text
-//! triggers off ─► rows change ─► rows go ─► rows change that couldn't before ─► tables and rows come back ─► triggers on
+//! drop triggers ─► update rows ─► delete rows ─► retry updates ─► create tables, insert rows ─► create triggers
 //! ```
 //!
 //! The statements of a small restore become an ordinary write. Those of a large one are written to a file, which is loaded as SQL text.
@@ -61,14 +61,14 @@ enum Step {
     Other,
 }
 
-/// What is needed to tell what a restore has done.
+/// Interprets the results of a restore's statements.
 pub struct Purpose {
     difference: Difference,
     steps: Vec<(Step, usize)>,
 }
 
 impl Comparison {
-    /// Finds out how to take back the difference of these tables, or of all if there are none. `foreign_keys` says whether they are
+    /// Plans how to undo the difference of these tables, or of all if there are none. `foreign_keys` says whether they are
     /// enforced.
     pub fn plan(&self, wanted: &[String], foreign_keys: bool) -> Result<Plan<'_>, Error> {
         let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(name));
@@ -97,7 +97,7 @@ impl Comparison {
 
 fn other_columns(table: &str) -> Error {
     Error::Refused(format!(
-        "the columns of {table} have changed since, so its rows can't be taken back; read them with /db/query?at= and write them \
+        "the columns of {table} have changed since, so the changes to its rows can't be undone; read them with /db/query?at= and write them \
          yourself, or restore the whole database"
     ))
 }
@@ -112,8 +112,8 @@ impl Plan<'_> {
         // What others have changed since stays as it is.
         let is_untouched =
             |object: &Object| current(object).map(|now| &now.sql) == after(object).map(|after| &after.sql);
-        let goes = |(change, object): &&(Change, &Object)| *change != Change::Added && is_untouched(object);
-        let comes = |(change, object): &&(Change, &Object)| *change != Change::Removed && is_untouched(object);
+        let is_dropped = |(change, object): &&(Change, &Object)| *change != Change::Added && is_untouched(object);
+        let is_created = |(change, object): &&(Change, &Object)| *change != Change::Removed && is_untouched(object);
         let changes_rows = |counts: &Counts| counts.added + counts.removed + counts.changed > 0;
         let is_part = |name: &str| {
             let mut parts = difference.tables.iter().filter(|table| changes_rows(&table.counts));
@@ -122,13 +122,13 @@ impl Plan<'_> {
 
         let mut before = Vec::new();
         let mut at_end = Vec::new();
-        for (_, object) in changes.iter().filter(goes).filter(|(_, object)| !object.is_table()) {
+        for (_, object) in changes.iter().filter(is_dropped).filter(|(_, object)| !object.is_table()) {
             before.push(drop_of(object));
         }
-        for (_, object) in changes.iter().filter(comes).filter(|(_, object)| !object.is_table()) {
+        for (_, object) in changes.iter().filter(is_created).filter(|(_, object)| !object.is_table()) {
             at_end.push(object.sql.clone());
         }
-        // They have done their part when the rows were written first, and what they did then is taken back too.
+        // Triggers must not fire again: their effects of the original write are undone too.
         for trigger in now.iter().filter(|object| object.kind == "trigger" && is_part(&object.table)) {
             if !changes.iter().any(|(_, object)| object.is(trigger) && is_untouched(object)) {
                 before.push(drop_of(trigger));
@@ -191,12 +191,12 @@ impl Plan<'_> {
             script.push(object.sql.clone(), Step::Other)?;
         }
         for &at in &order {
-            // A row that has to move gets the next number after the last one, which mustn't be the place of another that follows.
+            // A row that has to move gets the next free rowid, which must not be that of a row that is inserted later.
             let can_move = tables[at].table.identity == Identity::HiddenRowid;
             self.rows(at, Change::Added, can_move, script)?;
         }
         for object in &new {
-            if let Some(last) = comparison.last_number(&object.name)? {
+            if let Some(last) = comparison.autoincrement_counter(&object.name)? {
                 let name = literal(&object.name);
                 let is_known = format!("SELECT 1 FROM sqlite_sequence WHERE name={name}");
                 for sql in [
@@ -230,7 +230,7 @@ impl Plan<'_> {
         script.end_rows()
     }
 
-    /// Returns what is needed to tell what the statements have done.
+    /// Returns the interpreter for the results of `script`.
     pub fn purpose(self, script: Script<'_>) -> Purpose {
         Purpose { difference: self.difference, steps: script.steps }
     }
@@ -279,7 +279,7 @@ impl<'a> Script<'a> {
         Ok(())
     }
 
-    /// Ends the statements for a table. A load only tells how many rows it had changed at each read.
+    /// Ends the statements for a table. A load only reports how many rows it had changed at each read.
     fn end_rows(&mut self) -> Result<(), Error> {
         match &self.output {
             Output::Entry(_) => Ok(()),
@@ -296,8 +296,8 @@ impl Comparison {
         Ok(self.connection.look(indexes)?.iter().any(|(is_unique, origin)| *is_unique && origin != "pk"))
     }
 
-    /// Returns the last number that AUTOINCREMENT has given in a table.
-    fn last_number(&self, table: &str) -> Result<Option<i64>, Error> {
+    /// Returns a table's AUTOINCREMENT counter.
+    fn autoincrement_counter(&self, table: &str) -> Result<Option<i64>, Error> {
         let has_numbers = format!("SELECT 1 FROM {BEFORE}.sqlite_schema WHERE name='sqlite_sequence'");
         let sql = format!("SELECT seq FROM {BEFORE}.sqlite_sequence WHERE name={}", literal(table));
         self.connection.look(|raw| {
@@ -396,9 +396,10 @@ fn has_triggers() -> Error {
 }
 
 fn refusal(error: &SqlError) -> Error {
-    let why = match error.message.contains("FOREIGN KEY") {
-        true => " (rows that would come back refer to others that are gone; restore their tables too)",
-        false => "",
+    let why = if error.message.contains("FOREIGN KEY") {
+        " (rows that would come back refer to others that are gone; restore their tables too)"
+    } else {
+        ""
     };
     Error::Refused(format!("nothing was changed: {error}{why}"))
 }

@@ -23,8 +23,8 @@ pub(crate) struct Counters(BTreeMap<Vec<u8>, Value>);
 
 /// A table with AUTOINCREMENT.
 struct Counted<'a> {
-    /// Its place among the tables of the dump.
-    place: usize,
+    /// Its position among the tables of the dump.
+    position: usize,
     name: &'a [u8],
     counter: Option<&'a Value>,
     /// The counter that the rows alone would leave. `None`: there are no rows.
@@ -44,25 +44,25 @@ impl Counters {
     /// Returns the steps that set the counters, and the number of `tables` that come before them.
     pub(crate) fn plan(&self, connection: &Connection, tables: &[Object]) -> Result<(usize, Vec<Step>), SqlError> {
         let mut counted = Vec::new();
-        for (place, table) in tables.iter().enumerate().filter(|(_, table)| has_autoincrement(table)) {
+        for (position, table) in tables.iter().enumerate().filter(|(_, table)| has_autoincrement(table)) {
             let implied = implied(connection, &table.name)?;
-            counted.push(Counted { place, name: &table.name, counter: self.0.get(&table.name), implied });
+            counted.push(Counted { position, name: &table.name, counter: self.0.get(&table.name), implied });
         }
-        let Some(place) = tables.iter().position(|table| table.kind == Kind::Sequence) else {
+        let Some(position) = tables.iter().position(|table| table.kind == Kind::Sequence) else {
             return Ok((tables.len(), counted.iter().filter_map(Counted::correction).collect()));
         };
         if counted.is_empty() && self.0.is_empty() {
-            return Ok((place, Vec::new()));
+            return Ok((position, Vec::new()));
         }
 
         let mut steps = Vec::from_iter(counted.is_empty().then(|| Step::text(CREATE)));
         // Quirk: there are two semicolons, as in rqlite's dump.
         steps.push(Step::text("DELETE FROM \"sqlite_sequence\";;\n"));
-        steps.push(Step::Rows(Table::read(connection, &tables[place].name)?.without_rowids()));
+        steps.push(Step::Rows(Table::read(connection, &tables[position].name)?.without_rowids()));
         // rqlite writes `sqlite_sequence` in its alphabetical place, even if it doesn't exist yet, or later rows change it.
-        let fits = counted.iter().any(|table| table.place < place)
-            && counted.iter().all(|table| table.place < place || !table.is_raised_by_rows());
-        Ok((if fits { place } else { tables.len() }, steps))
+        let fits = counted.iter().any(|table| table.position < position)
+            && counted.iter().all(|table| table.position < position || !table.is_raised_by_rows());
+        Ok((if fits { position } else { tables.len() }, steps))
     }
 }
 

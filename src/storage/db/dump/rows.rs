@@ -8,12 +8,12 @@ use super::schema::{bytes, pragma, prepare};
 use crate::db::SqlError;
 use crate::db::connection::Connection;
 use crate::db::statement::Statement;
-use crate::db::value::Value;
+use crate::db::value::{ROWID_NAMES, Value};
 use rqlite_base::sql::identifier_bytes;
 use rqlite_import::dump::LENGTH_MAX;
 use rqlite_import::own_dump::TextEncoding;
 
-/// What it takes to read and insert the rows of a table.
+/// The names that are needed to read and insert the rows of a table.
 pub(crate) struct Table {
     /// In quotes, as are the columns.
     name: Vec<u8>,
@@ -52,7 +52,7 @@ impl Table {
             && !pragma(connection, "index_list", name)?.iter().any(|row| bytes(&row[3]) == b"pk");
         let is_without_rowid = !pragma(connection, "index_info", name)?.is_empty();
         let is_free = |rowid: &&str| !columns.iter().any(|row| bytes(&row[1]).eq_ignore_ascii_case(rowid.as_bytes()));
-        let rowid = ["rowid", "_rowid_", "oid"].into_iter().find(is_free).filter(|_| !is_column && !is_without_rowid);
+        let rowid = ROWID_NAMES.into_iter().find(is_free).filter(|_| !is_column && !is_without_rowid);
         Ok(Table { name: identifier_bytes(name), columns: stored.join(&b','), rowid })
     }
 

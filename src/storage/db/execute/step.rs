@@ -1,4 +1,4 @@
-//! Runs a transaction that a client has built up step by step: first in the client's private view, later as a log entry. Both
+//! Runs a transaction that a client has built up step by step: first in the client's private overlay, later as a log entry. Both
 //! times it is the same code, so a step returns the same if nothing has changed that it depends on.
 
 use super::{Count, Executed, Options, Reads, Run};
@@ -43,7 +43,7 @@ pub(in crate::db) fn run(
     };
     let Run { executed: Executed { changed: is_write, rows_bytes, rows_deleted, .. }, violated_constraint, .. } = run;
     let counts = writer.connection.counts();
-    // SQLite's own text names the constraint, which a client may depend on. Of other errors only counts that they happened:
+    // SQLite's own text names the constraint, which a client may depend on. For other errors, only the failure counts:
     // another version of this program may word them differently.
     let error = match &result {
         StatementResult::Error(error) if violated_constraint => Some(error.message.as_str()),
@@ -53,9 +53,9 @@ pub(in crate::db) fn run(
     Ok(Ran { result, is_write, last_insert_rowid: counts[1], outcome, rows_bytes, rows_deleted })
 }
 
-/// Which steps run again.
+/// Which steps are replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Again {
+pub(in crate::db) enum Replay {
     All,
     /// Nothing has changed since the transaction began, so those that only read would return the same.
     Writes,
@@ -63,16 +63,16 @@ pub(in crate::db) enum Again {
 
 /// Runs `steps` again, in the transaction that is open on `writer`. Returns how many rows they have deleted. The inner error is the
 /// number of the first step that returns something else than before.
-pub(in crate::db) fn run_again(
+pub(in crate::db) fn replay(
     writer: &mut Writer,
     steps: &[Step],
-    again: Again,
+    again: Replay,
     precision: Precision,
     limits: &Limits,
 ) -> Result<Result<u64, usize>, Fault> {
     let mut rows_deleted = 0;
     for (number, step) in steps.iter().enumerate() {
-        if again == Again::Writes && step.is_read {
+        if again == Replay::Writes && step.is_read {
             continue;
         }
         let ran = run(writer, number, &step.sql, &step.parameters, limits)?;

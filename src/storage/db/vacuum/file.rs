@@ -8,11 +8,11 @@ use crate::db::connection::Connection;
 use crate::db::fault::Fault;
 use crate::db::main_file;
 
-/// Where the header of the file has its number of pages, the first free page and their number, the version of the schema, and
-/// the largest root page, which is 0 except in auto-vacuum mode. And where it has the bytes of each page that SQLite doesn't use.
+/// Offsets in the file's header: the number of pages, the first free page (their count follows), and the schema's version.
 pub(crate) const PAGES: usize = 28;
 pub(crate) const FREE: usize = 32;
 pub(crate) const SCHEMA_VERSION: usize = 40;
+/// The largest root page, which is 0 except in auto-vacuum mode, and the number of unused bytes in each page.
 const LARGEST_ROOT: usize = 52;
 const RESERVED: usize = 20;
 
@@ -41,7 +41,7 @@ pub(crate) struct File<'a> {
     pub locked: u32,
     pub is_changed: bool,
     /// A part reads inner pages once for each leaf below them, and others a few times. More reads would mean that pages refer to each
-    /// other in a circle.
+    /// other in a cycle.
     reads_left: u64,
     touched: Touched,
 }

@@ -33,7 +33,7 @@ impl FreePages {
     pub(crate) fn read(file: &mut File<'_>) -> Result<Self, Stop> {
         let header = file.read(1)?;
         let (mut trunk, count) = (number(&header, FREE)?, number(&header, FREE + 4)?);
-        // SQLite itself uses no more places of a trunk than this.
+        // SQLite itself uses no more slots of a trunk than this.
         let range = (file.usable / 4 - 8) as u32 + 1;
         let trunks = vec![Trunk::Missing; (file.count / range) as usize + 1];
         let bits = vec![0; file.count as usize / 64 + 2];
@@ -58,7 +58,7 @@ impl FreePages {
     }
 
     /// Whether there is a free page before the end that the file will have. Otherwise, no page needs to move.
-    pub(crate) fn has_places(&mut self, file: &File<'_>) -> bool {
+    pub(crate) fn has_gaps(&mut self, file: &File<'_>) -> bool {
         if self.count > 0 {
             self.lowest = self.next(self.lowest).expect("there is a free page");
         }
@@ -66,8 +66,8 @@ impl FreePages {
     }
 
     /// Whether `page` lies behind that end, and can move.
-    pub(crate) fn has_place_for(&mut self, file: &File<'_>, page: u32) -> bool {
-        file.end_without(self.count) < page && self.has_places(file)
+    pub(crate) fn can_move(&mut self, file: &File<'_>, page: u32) -> bool {
+        file.end_without(self.count) < page && self.has_gaps(file)
     }
 
     /// Returns the lowest free page, which is in use from now on.

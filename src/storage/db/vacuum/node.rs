@@ -1,7 +1,7 @@
 //! A page of a b-tree, and the cells in it.
 //!
 //! ```text
-//! leaf:   header | places of the cells | free space | cells              a cell is a row, or an entry of an index
+//! leaf:   header | cell pointers       | free space | cells              a cell is a row, or an entry of an index
 //! inner:  the same, and the right child in the header                    a cell is a child, and what divides it from the next one
 //! ```
 //!
@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use super::file::{File, Stop, number, set, short, varint};
 
-/// Most levels of a b-tree, as in SQLite.
-pub(crate) const DEPTH: usize = 20;
+/// Maximum depth of a b-tree, as in SQLite.
+pub(crate) const DEPTH_MAX: usize = 20;
 
 /// Bytes before the b-tree's header in the first page.
 const FILE_HEADER: usize = 100;
@@ -90,15 +90,15 @@ impl Node {
     }
 
     pub(crate) fn child(&self, n: usize) -> Result<u32, Stop> {
-        number(&self.bytes, self.place_of_child(n)?)
+        number(&self.bytes, self.child_offset(n)?)
     }
 
     pub(crate) fn set_child(&mut self, n: usize, page: u32) -> Result<(), Stop> {
-        let at = self.place_of_child(n)?;
+        let at = self.child_offset(n)?;
         set(&mut self.bytes, at, &page.to_be_bytes())
     }
 
-    fn place_of_child(&self, n: usize) -> Result<usize, Stop> {
+    fn child_offset(&self, n: usize) -> Result<usize, Stop> {
         if n < self.cells { self.start(n) } else { Ok(self.header + 8) }
     }
 
@@ -135,13 +135,13 @@ impl Node {
     /// Source: <https://sqlite.org/fileformat2.html#cell_payload_overflow_pages>.
     fn length_here(&self, length: u64) -> (usize, bool) {
         let share = |part: usize| (self.usable - 12) * part / 255 - 23;
-        let most = if self.kind.is_table { self.usable - 35 } else { share(64) };
-        if length <= most as u64 {
+        let max = if self.kind.is_table { self.usable - 35 } else { share(64) };
+        if length <= max as u64 {
             return (length as usize, false);
         }
         let least = share(32);
         let rest = ((length - least as u64) % (self.usable as u64 - 4)) as usize;
-        (if least + rest <= most { least + rest } else { least }, true)
+        (if least + rest <= max { least + rest } else { least }, true)
     }
 
     /// Returns what divides child `n` of an inner page from the next one: a key, or an entry of an index.
@@ -151,7 +151,7 @@ impl Node {
     }
 
     /// Returns how many bytes the cells may take, together with two for each that say where it is.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.usable - self.header - self.kind.header()
     }
 
@@ -164,17 +164,17 @@ impl Node {
     ) -> Option<Vec<u8>> {
         let mut bytes = vec![0; self.bytes.len()];
         bytes[..self.header].copy_from_slice(&self.bytes[..self.header]);
-        let mut place = self.header + kind.header();
+        let mut pointer = self.header + kind.header();
         let (mut top, mut count) = (self.usable, 0_u16);
         for cell in cells {
             // SQLite gives each cell four bytes at least, so that it can become free space.
             top = top.checked_sub(cell.len().max(4))?;
-            if top < place + 2 {
+            if top < pointer + 2 {
                 return None;
             }
             bytes[top..top + cell.len()].copy_from_slice(cell);
-            bytes[place..place + 2].copy_from_slice(&(top as u16).to_be_bytes());
-            (place, count) = (place + 2, count + 1);
+            bytes[pointer..pointer + 2].copy_from_slice(&(top as u16).to_be_bytes());
+            (pointer, count) = (pointer + 2, count + 1);
         }
         bytes[self.header] = kind.byte();
         bytes[self.header + 3..self.header + 5].copy_from_slice(&count.to_be_bytes());

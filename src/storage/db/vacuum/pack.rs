@@ -18,11 +18,11 @@ use super::file::{File, Stop, varint};
 use super::free::FreePages;
 use super::node::{Kind, Node};
 
-/// Pages are written anew if that saves the space of one for so many.
-const WORTH: isize = 32;
+/// Maximum number of pages that are rewritten to save the space of one page.
+const WRITES_PER_SAVED_PAGE: isize = 32;
 
-/// An inner page that isn't a root has so many cells at least, as in SQLite.
-const CELLS: usize = 2;
+/// Minimum number of cells in an inner page that isn't a root, as in SQLite.
+const CELLS_MIN: usize = 2;
 
 /// Result of packing.
 pub(crate) struct Packed {
@@ -32,16 +32,16 @@ pub(crate) struct Packed {
     pub(crate) saved: usize,
 }
 
-/// Packs up to `most` leaves of a b-tree, from the one on to which `path` leads. Afterwards, it leads to the first one of the new
+/// Packs up to `max` leaves of a b-tree, from the one on to which `path` leads. Afterwards, it leads to the first one of the new
 /// leaves.
 pub(crate) fn pack(
     file: &mut File<'_>,
     free: &mut FreePages,
     root: u32,
     path: &mut Vec<u32>,
-    most: usize,
+    max: usize,
 ) -> Result<Packed, Stop> {
-    let window = Window::read(file, root, path, most)?;
+    let window = Window::read(file, root, path, max)?;
     // The last leaf of the tree is as full as it can be.
     let full = |leaves: usize| if window.is_at_end() { leaves } else { leaves - 1 };
     let Some(plan) = window.plan(path)?.filter(Plan::is_worth_it) else {
@@ -49,9 +49,9 @@ pub(crate) fn pack(
     };
     let mut contents = Vec::new();
     for (number, page) in &plan.pages {
-        let place = if *number == root { &window.levels[0].nodes[0] } else { &window.leaves[0] };
+        let template = if *number == root { &window.levels[0].nodes[0] } else { &window.leaves[0] };
         let cells = page.cells.iter().map(|cell| &**cell);
-        match place.with(page.kind, cells, page.right) {
+        match template.with(page.kind, cells, page.right) {
             Some(content) => contents.push((*number, content)),
             // The first page of the file has less room than others.
             None => return Ok(Packed { leaves: full(window.leaves.len()), saved: 0 }),
@@ -68,8 +68,16 @@ struct Window {
     /// From the root to the parents of the leaves.
     levels: Vec<Level>,
     leaves: Vec<Node>,
-    /// For each leaf but the first one, where the cell stands that divides it from the one before: level, page and number.
-    dividers: Vec<(usize, usize, usize)>,
+    /// For each leaf but the first one, the cell that divides it from the one before.
+    dividers: Vec<CellPosition>,
+}
+
+/// Indexes of a cell within a window.
+#[derive(Clone, Copy)]
+struct CellPosition {
+    level: usize,
+    node: usize,
+    cell: usize,
 }
 
 struct Level {
@@ -86,7 +94,7 @@ impl Level {
 }
 
 impl Window {
-    fn read(file: &mut File<'_>, root: u32, path: &[u32], most: usize) -> Result<Self, Stop> {
+    fn read(file: &mut File<'_>, root: u32, path: &[u32], max: usize) -> Result<Self, Stop> {
         let (mut levels, mut page) = (Vec::new(), root);
         let is_table = Node::read(file, root)?.kind.is_table;
         let mut read = |page, is_leaf| {
@@ -99,11 +107,11 @@ impl Window {
             levels.push(Level { nodes: vec![node], first, last: first });
         }
         let (mut leaves, mut dividers) = (vec![read(page, true)?], Vec::new());
-        while leaves.len() < most {
-            // The way to the next leaf begins in the lowest page that has one more child.
+        while leaves.len() < max {
+            // The path to the next leaf begins in the lowest page that has one more child.
             let Some(top) = levels.iter().rposition(|level| level.last < level.last_node().cells) else { break };
             let level = &mut levels[top];
-            dividers.push((top, level.nodes.len() - 1, level.last));
+            dividers.push(CellPosition { level: top, node: level.nodes.len() - 1, cell: level.last });
             level.last += 1;
             let mut page = level.last_node().child(level.last)?;
             for level in &mut levels[top + 1..] {
@@ -125,7 +133,7 @@ impl Window {
     fn plan(&self, path: &[u32]) -> Result<Option<Plan<'_>>, Stop> {
         let Some((mut plan, mut below)) = self.plan_leaves()? else { return Ok(None) };
         // The new path, from its end.
-        let mut way = vec![0];
+        let mut new_path = vec![0];
         // Whether the page below has too few cells, unless it becomes the root.
         let mut must_rise = false;
         for (depth, level) in self.levels.iter().enumerate().rev() {
@@ -144,22 +152,24 @@ impl Window {
                 };
                 plan.free.push(number);
                 plan.pages.push((node.page, page));
-                return Ok(Some(plan.with_path(way)));
+                return Ok(Some(plan.with_path(new_path)));
             }
             if must_rise {
                 return Ok(None);
             }
-            let fits = all.dividers.iter().map(|divider| space(4 + divider.len())).sum::<usize>() <= node.room();
-            if level.nodes.len() == 1 && fits && (is_root || all.dividers.len() >= CELLS) {
+            let fits = all.dividers.iter().map(|divider| space(4 + divider.len())).sum::<usize>() <= node.capacity();
+            if level.nodes.len() == 1 && fits && (is_root || all.dividers.len() >= CELLS_MIN) {
                 // The pages above don't notice anything.
                 plan.pages.push((node.page, all.page(node.kind, 0..all.dividers.len())));
-                way.push(at as u32);
-                way.extend(path[..depth].iter().rev());
-                return Ok(Some(plan.with_path(way)));
+                new_path.push(at as u32);
+                new_path.extend(path[..depth].iter().rev());
+                return Ok(Some(plan.with_path(new_path)));
             }
             let sizes = all.dividers.iter().map(|divider| 4 + divider.len());
-            let Some(pages) = divide(sizes, node.room(), CELLS, false).filter(|_| !is_root) else { return Ok(None) };
-            must_rise = pages[0].len() < CELLS;
+            let Some(pages) = divide(sizes, node.capacity(), CELLS_MIN, false).filter(|_| !is_root) else {
+                return Ok(None);
+            };
+            must_rise = pages[0].len() < CELLS_MIN;
             let mut numbers: Vec<_> = level.nodes.iter().map(|node| node.page).collect();
             if numbers.len() < pages.len() {
                 // The entries of an index that divide its pages may have become longer.
@@ -172,7 +182,7 @@ impl Window {
             numbers.sort_unstable();
             plan.free.extend(numbers.drain(pages.len()..));
             let first = pages.iter().position(|page| at <= page.end).expect("the last page has the last child");
-            way.push((at - pages[first].start) as u32);
+            new_path.push((at - pages[first].start) as u32);
             let dividers = pages[..pages.len() - 1].iter().map(|page| all.dividers[page.end].clone()).collect();
             for (number, page) in numbers.iter().zip(&pages) {
                 plan.pages.push((*number, all.page(node.kind, page.clone())));
@@ -190,7 +200,7 @@ impl Window {
         for (n, leaf) in self.leaves.iter().enumerate() {
             if n > 0 && !kind.is_table {
                 // In an index, this is an entry like others.
-                let (level, node, cell) = self.dividers[n - 1];
+                let CellPosition { level, node, cell } = self.dividers[n - 1];
                 rows.push(self.levels[level].nodes[node].divider(cell)?);
             }
             let start = rows.len();
@@ -200,7 +210,7 @@ impl Window {
             before.push(start..rows.len());
         }
         let sizes = rows.iter().map(|row| row.len());
-        let pages = divide(sizes, leaf.room(), 1, kind.is_table);
+        let pages = divide(sizes, leaf.capacity(), 1, kind.is_table);
         let Some(pages) = pages.filter(|pages| pages.len() <= before.len()) else { return Ok(None) };
 
         // The first leaves may be full already.
@@ -223,7 +233,8 @@ impl Window {
             rows.iter().map(|row| space(row.len())).sum::<usize>() as isize
         };
         let gained = if self.is_at_end() { 0 } else { used(before.last()) - used(pages.last()) };
-        let plan = Plan { pages: written, free, leaves: pages.len(), path: Vec::new(), room: leaf.room(), gained };
+        let plan =
+            Plan { pages: written, free, leaves: pages.len(), path: Vec::new(), capacity: leaf.capacity(), gained };
         Ok(Some((plan, Siblings { children: numbers, dividers, first: 0 })))
     }
 }
@@ -235,21 +246,21 @@ struct Plan<'a> {
     free: Vec<u32>,
     /// Number of leaves that are left.
     leaves: usize,
-    /// The way to the first one of them.
+    /// The path to the first one of them.
     path: Vec<u32>,
-    /// Room in a leaf, and how many bytes more than before are free in the last one.
-    room: usize,
+    /// Capacity of a leaf, and how many bytes more than before are free in the last one.
+    capacity: usize,
     gained: isize,
 }
 
 impl Plan<'_> {
     fn is_worth_it(&self) -> bool {
-        let saved = (self.free.len() * self.room) as isize + self.gained;
-        saved > 0 && saved * WORTH >= (self.pages.len() * self.room) as isize
+        let saved = (self.free.len() * self.capacity) as isize + self.gained;
+        saved > 0 && saved * WRITES_PER_SAVED_PAGE >= (self.pages.len() * self.capacity) as isize
     }
 
-    fn with_path(self, way: Vec<u32>) -> Self {
-        Self { path: way.into_iter().rev().collect(), ..self }
+    fn with_path(self, new_path: Vec<u32>) -> Self {
+        Self { path: new_path.into_iter().rev().collect(), ..self }
     }
 }
 
@@ -300,37 +311,38 @@ fn key(row: &[u8]) -> Result<&[u8], Stop> {
     Ok(&row[start..end])
 }
 
-/// Returns how much room a cell of `size` bytes takes. Two bytes say where it is, and it has four itself at least.
+/// Returns how much space a cell of `size` bytes takes. Two bytes say where it is, and it has four itself at least.
 fn space(size: usize) -> usize {
     size.max(4) + 2
 }
 
-/// Divides cells of these sizes into pages with `room` bytes each, which are as full as possible. Unless `keeps_all`, the cell between
-/// two pages is in neither. If there are several pages, each has `least` cells or more. `None`: this isn't possible.
+/// Divides cells of these sizes into pages with `capacity` bytes each, which are as full as possible. Unless `keeps_all`, the
+/// cell between two pages is in neither. If there are several pages, each has `min_cells` cells or more. `None`: this isn't
+/// possible.
 fn divide(
     sizes: impl ExactSizeIterator<Item = usize>,
-    room: usize,
-    least: usize,
+    capacity: usize,
+    min_cells: usize,
     keeps_all: bool,
 ) -> Option<Vec<Range<usize>>> {
-    let (mut pages, mut start, mut left, end) = (Vec::new(), 0, room, sizes.len());
+    let (mut pages, mut start, mut left, end) = (Vec::new(), 0, capacity, sizes.len());
     for (n, size) in sizes.enumerate() {
         let need = space(size);
         if need <= left {
             left -= need;
             continue;
         }
-        if n < start + least {
+        if n < start + min_cells {
             return None;
         }
         pages.push(start..n);
-        (start, left) = if keeps_all { (n, room.checked_sub(need)?) } else { (n + 1, room) };
+        (start, left) = if keeps_all { (n, capacity.checked_sub(need)?) } else { (n + 1, capacity) };
     }
     pages.push(start..end);
     if let [.., before, last] = &mut pages[..] {
         // The last page gets some cells of the one before.
-        let missing = least.saturating_sub(last.len());
-        if before.len() < least + missing {
+        let missing = min_cells.saturating_sub(last.len());
+        if before.len() < min_cells + missing {
             return None;
         }
         (before.end, last.start) = (before.end - missing, last.start - missing);
@@ -357,8 +369,8 @@ mod tests {
         check(&[19, 1], 1, true, None);
 
         #[track_caller]
-        fn check(sizes: &[usize], least: usize, keeps_all: bool, want: Option<&[Range<usize>]>) {
-            assert_eq!(divide(sizes.iter().copied(), 20, least, keeps_all).as_deref(), want, "{sizes:?}");
+        fn check(sizes: &[usize], min_cells: usize, keeps_all: bool, want: Option<&[Range<usize>]>) {
+            assert_eq!(divide(sizes.iter().copied(), 20, min_cells, keeps_all).as_deref(), want, "{sizes:?}");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::file::{File, Stop, Touched, number};
 use super::free::FreePages;
-use super::node::{DEPTH, Node};
+use super::node::{DEPTH_MAX, Node};
 
 /// The state before a b-tree is changed.
 pub(crate) struct Proof {
@@ -106,7 +106,7 @@ impl Traversal<'_, '_> {
     }
 
     fn subtree(&mut self, page: u32, depth: usize) -> Result<(), Stop> {
-        require(depth < DEPTH)?;
+        require(depth < DEPTH_MAX)?;
         let Some(bytes) = self.enter(page)? else {
             let height = self.leaf_depth.and_then(|leaves| leaves.checked_sub(depth)).ok_or(Stop::Unfit)?;
             self.divider.map(Item::Divider).hash(&mut self.hasher);

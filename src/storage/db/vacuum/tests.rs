@@ -120,8 +120,8 @@ fn the_file_becomes_as_small_as_with_sqlite_s_own_vacuum() {
     }
 }
 
-/// All nodes must make the same file, also while some of them run an older version. So if this fails, what was changed needs a new level
-/// of format (`docs/design/levels.md`), unless no release has a VACUUM in parts yet.
+/// All nodes must make the same file, also while some of them run an older version. So if this fails, what was changed needs a new
+/// format version (`docs/design/levels.md`), unless no release has a VACUUM in parts yet.
 #[test]
 fn parts_write_the_same_bytes_as_in_earlier_versions() {
     let directory = TempDir::new().unwrap();

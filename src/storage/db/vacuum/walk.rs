@@ -1,29 +1,28 @@
 //! Goes through the b-trees, and packs and moves their pages.
 //!
-//! Who knows the number of a page is always the page above it, or the one before it in a chain of overflow pages. So each page is moved
-//! from there.
+//! Only its parent, or its predecessor in a chain of overflow pages, refers to a page. So each page is moved from there.
 
 use super::file::{File, SCHEMA_VERSION, Stop, number, set};
 use super::free::FreePages;
-use super::node::{DEPTH, Node};
+use super::node::{DEPTH_MAX, Node};
 use super::pack::pack;
 use super::proof::Proof;
 use super::schema::{self, Row};
 use crate::command::{Vacuum, VacuumPlace};
 
 /// A long value is read from its beginning again until all of its pages have moved. So that this doesn't take a time that grows with the
-/// square of the length, one more page may move for so many that are already in their places.
-const PASSED: usize = 16;
+/// square of the length, one more page may move each time this many were read that need not move.
+const PAGES_PER_EXTRA_MOVE: usize = 16;
 
-/// So many leaves are packed together at least, however large the pages are.
-const LEAVES: usize = 8;
+/// Minimum number of leaves that are packed together, however large the pages are.
+const LEAVES_MIN: usize = 8;
 
 /// A part of a VACUUM.
 pub(crate) struct Walk<'a, 'b> {
     file: &'a mut File<'b>,
     free: FreePages,
     /// Number of pages after which the part ends, and how many it has gone through.
-    most: usize,
+    max: usize,
     done: usize,
     /// Whether the part has got further than its beginning. Otherwise the next one would do the same again.
     has_advanced: bool,
@@ -38,52 +37,42 @@ pub(crate) struct Walk<'a, 'b> {
 impl<'a, 'b> Walk<'a, 'b> {
     pub(crate) fn begin(file: &'a mut File<'b>, part: &Vacuum) -> Result<Self, Stop> {
         let free = FreePages::read(file)?;
-        let most = (part.bytes as usize / file.page_size).max(LEAVES);
-        let (moves_left, packs) = (2 * most, part.packs);
-        Ok(Self {
-            file,
-            free,
-            most,
-            done: 0,
-            has_advanced: false,
-            moves_left,
-            is_full: false,
-            packs,
-            moved_root: false,
-        })
+        let max = (part.bytes as usize / file.page_size).max(LEAVES_MIN);
+        let (moves_left, packs) = (2 * max, part.packs);
+        Ok(Self { file, free, max, done: 0, has_advanced: false, moves_left, is_full: false, packs, moved_root: false })
     }
 
-    /// Goes on from a place. Returns where the next part begins.
-    pub(crate) fn run(&mut self, mut place: VacuumPlace) -> Result<Option<VacuumPlace>, Stop> {
+    /// Continues from a position. Returns where the next part begins.
+    pub(crate) fn run(&mut self, mut position: VacuumPlace) -> Result<Option<VacuumPlace>, Stop> {
         while !self.is_over() {
-            if !self.packs && !self.free.has_places(self.file) {
+            if !self.packs && !self.free.has_gaps(self.file) {
                 return Ok(None);
             }
             self.done += 1;
             let mut row = None;
-            if place.table != 0 {
-                let Some(found) = schema::find(self.file, place.table)? else { return Ok(None) };
-                if found.id != place.table {
-                    place = VacuumPlace { table: found.id, ..VacuumPlace::default() };
+            if position.table != 0 {
+                let Some(found) = schema::find(self.file, position.table)? else { return Ok(None) };
+                if found.id != position.table {
+                    position = VacuumPlace { table: found.id, ..VacuumPlace::default() };
                 }
                 row = Some(found);
             }
             let proof = Proof::begin(self.file, &self.free, row.as_ref().map_or(1, |row| row.root.page));
             let root = row.map_or(Ok(1), |row| self.move_root(&row))?;
-            let is_done = self.tree(root, &mut place.path)?;
+            let is_done = self.tree(root, &mut position.path)?;
             proof.check(self.file, &self.free, root)?;
             if !is_done {
                 break;
             }
-            let Some(table) = place.table.checked_add(1) else { return Ok(None) };
-            place = VacuumPlace { table, ..VacuumPlace::default() };
+            let Some(table) = position.table.checked_add(1) else { return Ok(None) };
+            position = VacuumPlace { table, ..VacuumPlace::default() };
             self.has_advanced = true;
         }
-        Ok(Some(place))
+        Ok(Some(position))
     }
 
     fn is_over(&self) -> bool {
-        self.is_full || self.has_advanced && self.done >= self.most
+        self.is_full || self.has_advanced && self.done >= self.max
     }
 
     /// Saves the list of free pages. Returns how many are left, and whether a root page was moved.
@@ -110,7 +99,7 @@ impl<'a, 'b> Walk<'a, 'b> {
 
     /// Moves a page if it lies behind the end that the file will have. Returns its number.
     fn moved(&mut self, page: u32) -> Result<u32, Stop> {
-        if !self.free.has_place_for(self.file, page) {
+        if !self.free.can_move(self.file, page) {
             return Ok(page);
         }
         if self.moves_left == 0 {
@@ -128,7 +117,7 @@ impl<'a, 'b> Walk<'a, 'b> {
     /// Goes on with a b-tree from `path` on. Returns whether it has come to the end.
     fn tree(&mut self, root: u32, path: &mut Vec<u32>) -> Result<bool, Stop> {
         self.adjust(path, root)?;
-        // Number of leaves that needn't be packed any more. That includes one whose turn has already begun.
+        // Number of leaves that needn't be packed any more. That includes one that is partly done.
         let mut packed = usize::from(path.last() > Some(&0));
         while !self.is_over() {
             let Some(leaf) = self.leaf(root, path)? else { return Ok(true) };
@@ -136,8 +125,8 @@ impl<'a, 'b> Walk<'a, 'b> {
                 return Ok(false);
             }
             if self.packs && packed == 0 && path.len() > 1 {
-                let left = self.most.saturating_sub(self.done);
-                if self.has_advanced && left < self.most / 2 {
+                let left = self.max.saturating_sub(self.done);
+                if self.has_advanced && left < self.max / 2 {
                     // With more leaves at once, the next part can save more.
                     return Ok(false);
                 }
@@ -163,7 +152,7 @@ impl<'a, 'b> Walk<'a, 'b> {
     fn adjust(&mut self, path: &mut Vec<u32>, root: u32) -> Result<(), Stop> {
         let (mut node, mut levels) = (Node::read(self.file, root)?, 1);
         while !node.kind.is_leaf {
-            if levels == DEPTH {
+            if levels == DEPTH_MAX {
                 return Err(Stop::Unfit);
             }
             (node, levels) = (Node::read(self.file, node.child(0)?)?, levels + 1);
@@ -187,8 +176,8 @@ impl<'a, 'b> Walk<'a, 'b> {
             }
             let n = path[level] as usize;
             if n < node.children() {
-                // An entry of an index that stands in an inner page has its turn before the child on its left.
-                if n < node.cells && path[level + 1..].iter().all(|n| *n == 0) && self.free.has_places(self.file) {
+                // An entry of an index that stands in an inner page is handled before the child on its left.
+                if n < node.cells && path[level + 1..].iter().all(|n| *n == 0) && self.free.has_gaps(self.file) {
                     self.move_chain_of(&mut node, n)?;
                 }
                 (node, level) = (self.descend(&mut node, n)?, level + 1);
@@ -216,8 +205,8 @@ impl<'a, 'b> Walk<'a, 'b> {
     fn rows(&mut self, mut leaf: Node, next: &mut u32) -> Result<bool, Stop> {
         let before = self.done;
         // If no page needs to move, the many pages of a large value needn't be read.
-        while (*next as usize) < leaf.cells && self.free.has_places(self.file) {
-            if self.done > before && self.done >= self.most {
+        while (*next as usize) < leaf.cells && self.free.has_gaps(self.file) {
+            if self.done > before && self.done >= self.max {
                 return Ok(false);
             }
             self.move_chain_of(&mut leaf, *next as usize)?;
@@ -247,7 +236,7 @@ impl<'a, 'b> Walk<'a, 'b> {
     /// Moves the overflow pages behind `page`. Each begins with the number of the next one.
     fn move_chain(&mut self, mut page: u32) -> Result<(), Stop> {
         let mut passed = 0;
-        while !self.is_full && self.free.has_places(self.file) {
+        while !self.is_full && self.free.has_gaps(self.file) {
             self.done += 1;
             let next = self.file.read_number(page)?;
             if next == 0 {
@@ -256,7 +245,7 @@ impl<'a, 'b> Walk<'a, 'b> {
             let to = self.moved(next)?;
             if to == next {
                 passed += 1;
-                self.moves_left += usize::from(passed % PASSED == 0);
+                self.moves_left += usize::from(passed % PAGES_PER_EXTRA_MOVE == 0);
             } else {
                 let mut content = self.file.read(page)?;
                 set(&mut content, 0, &to.to_be_bytes())?;

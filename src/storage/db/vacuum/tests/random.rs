@@ -113,7 +113,7 @@ struct Numbers {
 #[derive(Clone, Debug)]
 enum Step {
     Write(&'static str, Numbers),
-    /// Runs so many parts of a VACUUM. If it touches rows, others write between the parts.
+    /// Runs this many parts of a VACUUM. If it touches rows, others write between the parts.
     Vacuum {
         parts: usize,
         bytes: u32,
@@ -124,7 +124,7 @@ enum Step {
     Read,
     Checkpoint,
     Reopen,
-    /// Changes some bytes, each named by its page and its place, begins a VACUUM, and undoes everything.
+    /// Changes some bytes, each named by its page and its offset, begins a VACUUM, and undoes everything.
     Damage(Vec<(u32, u32, u8)>, u32),
 }
 
