@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::db::database::{Paths, generation_of};
-use crate::db::state::{self, State};
+use crate::db::state;
 use crate::db::temporary::is_temporary;
 use crate::raft::log;
 use crate::world::disk::{read_small, remove_all, replace_small, shortage};
@@ -102,10 +102,10 @@ struct NodeFile {
     node_id: String,
     /// Log and database have existed. If a part of them is missing now, it has been lost.
     is_complete: bool,
-    /// A random name that tells this directory from every other one that a node with this id had. Empty if an older
-    /// version wrote the file.
+    /// A random name that distinguishes this directory from every other one that a node with this id had. Empty if an older version
+    /// wrote the file.
     instance: String,
-    /// Where the backup is (`-auto-restore`) that this node was to start from; empty if there is none.
+    /// Location of the backup (`-auto-restore`) that this node was to start from; empty if there is none.
     begins_with: String,
     /// When the directory `db` was created, if the file system knows that. In a copy it is newer.
     created: Option<u64>,
@@ -260,19 +260,15 @@ fn check(disk: &dyn Disk, path: &Path, node_id: &str) -> Result<Option<NodeFile>
         };
     };
     let is_complete = node.is_complete || was_in_use(disk, path).map_err(io(path))?;
-    let node = match node.node_id == node_id {
-        true => node,
+    let node = if node.node_id == node_id {
+        node
+    } else if !is_complete && !node.instance.is_empty() {
         // The first start has failed, for example because its port was taken. By default, the port is a part of the id.
-        false if !is_complete && !node.instance.is_empty() => {
-            NodeFile { node_id: node_id.into(), instance: String::new(), ..node }
-        }
-        false if node.is_in_copy(disk, path) => {
-            return Err(Error::Copied { path: path.to_path_buf(), node_id: node.node_id });
-        }
-        false => {
-            let path = path.join("node.json");
-            return Err(Error::OtherNode { path, found: node.node_id, wanted: node_id.into() });
-        }
+        NodeFile { node_id: node_id.into(), instance: String::new(), ..node }
+    } else if node.is_in_copy(disk, path) {
+        return Err(Error::Copied { path: path.to_path_buf(), node_id: node.node_id });
+    } else {
+        return Err(Error::OtherNode { path: path.join("node.json"), found: node.node_id, wanted: node_id.into() });
     };
     match missing_part(disk, path).map_err(io(path))? {
         Some(part) if is_complete => Err(missing(part)),
@@ -322,8 +318,8 @@ fn missing_part(disk: &dyn Disk, path: &Path) -> io::Result<Option<String>> {
     }
     let paths = Paths::new(path);
     match state::read(disk, &paths.state()) {
-        Ok(Some(State { generation, .. })) if !disk.exists(&paths.main(generation))? => {
-            Ok(Some(format!("db/{generation}.sqlite")))
+        Ok(Some(state)) if !disk.exists(&paths.main(state.generation))? => {
+            Ok(Some(format!("db/{}.sqlite", state.generation)))
         }
         // If `db.state` is damaged, opening the database reports it.
         _ => Ok(None),

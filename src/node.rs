@@ -48,8 +48,8 @@ use crate::world::{World, spawn};
 /// result can be as large as the database.
 const SPOOL_BYTES: u64 = 1 << 30;
 
-/// How long an ordinary stop may take. The end of the process comes after it.
-const STOP: Duration = Duration::from_secs(9);
+/// How long a graceful shutdown may take. The process ends after it.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// A read that is older than this is interrupted when a checkpoint waits for it.
 const READ_AGE_MAX: Duration = Duration::from_secs(300);
@@ -57,8 +57,8 @@ const READ_AGE_MAX: Duration = Duration::from_secs(300);
 /// How often a node with a full disk checks whether there is space again.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long to wait for the data directory. After SIGKILL, the system needs a moment to end a process with much memory.
-const ENDING: Duration = Duration::from_secs(5);
+/// How long to wait for the lock of the data directory. After SIGKILL, the system takes a while to end a process with much memory.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The answer to plain HTTP on a port with HTTPS.
 ///
@@ -133,12 +133,12 @@ pub fn run(
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let auto = Auto::read(&world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?;
-        live(world, config, auto, stop, announce).await
+        run_with(world, config, auto, stop, announce).await
     })
 }
 
-/// Runs a node with automatic backups and restores as `auto` says.
-async fn live(
+/// Like [`run`], with the settings for automatic backups and restores in `auto`.
+async fn run_with(
     world: World,
     config: Config,
     auto: Option<Auto>,
@@ -151,11 +151,12 @@ async fn live(
         Some(node_id) if config.node_id == config.raft_adv => Config { node_id, ..config },
         _ => config,
     };
-    let backups = config
-        .auto_backup
-        .as_deref()
-        .zip(auto.as_ref())
-        .and_then(|(path, auto)| Some(backups::follow(&world, path, (auto.http.clone(), auto.backup.clone()?))));
+    let backups = match (&config.auto_backup, &auto) {
+        (Some(path), Some(Auto { http, backup: Some(backup), .. })) => {
+            Some(backups::reload(&world, path, (http.clone(), backup.clone())))
+        }
+        _ => None,
+    };
     let cdc =
         config.cdc.as_ref().map(|given| Cdc::read(&world, given.reveal())).transpose().map_err(reported(Error::Cdc))?;
     let metrics = Arc::<Metrics>::default();
@@ -171,7 +172,7 @@ async fn live(
     let mut data_dir = tokio::select! {
         biased;
         data_dir = lock(&world, &config) => data_dir?,
-        () = asked(stop.clone()) => return Ok(()),
+        () = stop_requested(stop.clone()) => return Ok(()),
     };
     if !config.extensions.is_empty() {
         let (directory, temporary) = (config.data_dir.join("extensions"), Paths::new(&config.data_dir).temporary());
@@ -213,11 +214,11 @@ async fn live(
         Clients::new(&api, ROUTES),
         shares.connections,
         config.http_tls.is_some(),
-        Box::pin(asked(stop.clone())),
+        Box::pin(stop_requested(stop.clone())),
     ));
 
-    // Clients get answers from now on. The start of the store may take long, or wait for other nodes, and nobody who starts
-    // one node after the other should have to wait for that.
+    // Clients get answers from now on. Opening the store may take long or wait for other nodes, and a rolling restart shouldn't have to
+    // wait for that.
     world.host.report_started();
     spawn(hour::watch(api.clone()));
 
@@ -230,13 +231,13 @@ async fn live(
         opened = opened => opened.map_err(|error| {
             let paths = Paths::new(&config.data_dir);
             let is_short = || shortage(&*world.disk, &paths.directory(), &paths.temporary()).is_some();
-            // A restart mends no damage.
+            // A restart doesn't repair corruption.
             let is_lasting = matches!(&error, Error::Store(error) if error.is_lasting());
             if !is_lasting && is_short() { Error::DiskFull(error.to_string()) } else { error }
         })?,
         // The node hasn't acknowledged anything yet, and the next start completes whatever this one has begun.
-        () = asked(stop.clone()) => {
-            // It may be applying an entry that takes long. That is no crash.
+        () = stop_requested(stop.clone()) => {
+            // The node may be applying a slow entry. The next start must not count that as a crash.
             let _ = world.disk.remove(&Paths::new(&config.data_dir).attempt());
             return Ok(());
         }
@@ -247,8 +248,8 @@ async fn live(
     let formed = tokio::select! {
         biased;
         formed = cluster::form::form(&world, &store, client, &config.cluster, api.discovery.as_ref()) => formed,
-        why = store.failed() => return only_read(&store, &config, &api, asked(stop), why).await,
-        () = asked(stop.clone()) => {
+        why = store.failed() => return only_read(&store, &config, &api, stop_requested(stop), why).await,
+        () = stop_requested(stop.clone()) => {
             // A member has answered clients while it looked for its cluster.
             let _ = serving.await;
             queue.close().await;
@@ -271,14 +272,14 @@ async fn live(
     };
     tokio::select! {
         biased;
-        why = store.failed() => return only_read(&store, &config, &api, asked(stop), why).await,
-        () = asked(stop.clone()) => {}
+        why = store.failed() => return only_read(&store, &config, &api, stop_requested(stop), why).await,
+        () = stop_requested(stop.clone()) => {}
         why = without_backup => {
             store.close().await;
             return Err(Error::Restore(why));
         }
     }
-    let deadline = Instant::now() + STOP;
+    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     tracing::info!("closing HTTP service on {}", api.bound);
     // Serving ends in bounded time. The result could only report a panic, and a panic ends the process.
     let _ = serving.await;
@@ -292,13 +293,13 @@ async fn live(
     Ok(())
 }
 
-/// Ends a node that can't go on. If the reason is that the disk takes no more data, the node first answers reads until the
-/// disk does, or until the node is asked to stop.
+/// Ends a node that can't continue. If the disk is full, the node first serves reads until there is space again, or until it is asked
+/// to stop.
 async fn only_read(
     store: &Store,
     config: &Config,
     api: &Api,
-    asked: impl Future<Output = ()>,
+    stop_requested: impl Future<Output = ()>,
     why: String,
 ) -> Result<(), Error> {
     let Some(shortage) = store.disk_shortage() else { return Err(Error::Fatal(why)) };
@@ -314,7 +315,7 @@ async fn only_read(
     };
     tokio::select! {
         biased;
-        () = asked => Ok(()),
+        () = stop_requested => Ok(()),
         () = freed => Err(Error::DiskFull("the disk has space again".into())),
     }
 }
@@ -334,10 +335,10 @@ async fn lock(world: &World, config: &Config) -> Result<DataDir, data_dir::Error
         opened = open();
     }
     if let Err(error @ data_dir::Error::InUse(_)) = &opened {
-        tracing::info!("{error}; waiting up to {ENDING:?} for it to end");
+        tracing::info!("{error}; waiting up to {LOCK_TIMEOUT:?} for it to end");
     }
     let began = Instant::now();
-    while matches!(opened, Err(data_dir::Error::InUse(_))) && began.elapsed() < ENDING {
+    while matches!(opened, Err(data_dir::Error::InUse(_))) && began.elapsed() < LOCK_TIMEOUT {
         sleep(Duration::from_millis(50)).await;
         opened = open();
     }
@@ -390,12 +391,10 @@ fn shares(world: &World, config: &Config) -> Shares {
 }
 
 /// Waits until the node is asked to stop.
-async fn asked(mut stop: watch::Receiver<bool>) {
-    while !*stop.borrow_and_update() {
-        // The sender is gone, so nobody can ask any more.
-        if stop.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
+async fn stop_requested(mut stop: watch::Receiver<bool>) {
+    // If the sender is gone, nobody can ask any more.
+    if stop.wait_for(|stop| *stop).await.is_err() {
+        std::future::pending().await
     }
 }
 
@@ -415,7 +414,7 @@ fn server(world: &World, store: &Store, client: &cluster::Client, config: &Confi
     Server { client: store.peers().0.clone(), services: services.into_iter().collect() }
 }
 
-/// Returns the credentials that this node shows to others (`-join-as`).
+/// Returns the credentials that this node presents to others (`-join-as`).
 fn credentials(config: &Config, auth: &Auth) -> Option<Credentials> {
     let username = config.join_as.as_deref()?;
     match auth.credentials(username) {
@@ -507,7 +506,7 @@ async fn open(
     let store = Store::open(nodes, options).await?;
     // No other node can reach this one yet, so it has neither voted nor acknowledged anything.
     data_dir.complete(world)?;
-    // A node that has begun with its backup needs it only once.
+    // A node that has restored its backup doesn't need it again.
     let awaits_backup = awaits_backup && !store.was_written();
     if restore.is_some() && !awaits_backup {
         let directory = config.data_dir.display();
@@ -541,7 +540,7 @@ async fn open(
     if let Some(settings) = backups {
         let (world, store, metrics) = (world.clone(), store.clone(), api.metrics.clone());
         let begins_with = data_dir.begins_with().into();
-        spawn(backups::make(world, store, metrics, settings, running, begins_with));
+        spawn(backups::run(world, store, metrics, settings, running, begins_with));
     }
     let Some(Auto { http, recovered, .. }) = auto else { return Ok((store, None)) };
     let restore = restore.filter(|_| awaits_backup).map(|settings| {

@@ -1,5 +1,4 @@
-//! Makes a backup at each interval while this node leads. Reads a backup back now and then to check it, and removes old
-//! ones.
+//! Makes a full backup at each interval while this node leads. Periodically reads a backup back to verify it, and removes old ones.
 
 use std::mem;
 use std::sync::Arc;
@@ -9,15 +8,15 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub use super::backup_state::Backups;
+use super::backup_state::{BackupMemory, DAILY_POLL_INTERVAL, FullBackups};
 use super::config::{self, DAY, Keep};
-pub use super::copies::Backups;
-use super::copies::{Copies, DAILY_POLL_INTERVAL, Memory};
-use super::examine::{Enforcement, Finding, conditions, judge};
+use super::examine::{Enforcement, Finding, check_rules, conditions};
 use super::failure::Failure;
-use super::history::archiver::{Archive, Archiver};
-use super::home::{self, Home};
-use super::publish::{Abilities, abilities, may_read};
-use super::publisher::{QUORUM_TIMEOUT, Standing, Work};
+use super::history::archiver::{Archiver, LogArchive};
+use super::home::{self, BackupPrefix};
+use super::publish::{Capabilities, capabilities, may_read};
+use super::publisher::{Health, Job, QUORUM_TIMEOUT};
 use super::upload::{Current, Upload};
 use super::{fetch, identity};
 use rqlite_base::go;
@@ -42,39 +41,40 @@ impl Backups {
         metrics: &Arc<Metrics>,
         begins_with: &str,
     ) -> Self {
-        let place = &settings.place;
-        let archive = settings.history.clone().map(Archive::new);
-        let archiver = archive.map(|archive| Archiver::with(archive, world, store, http, place, metrics));
-        let is_restore_source = place.to_string() == begins_with;
-        let own = Copies { settings: settings.clone(), is_restore_source, archiver, shown: Mutex::default() };
-        Self::with(own, world, store, http, place, metrics)
+        let location = &settings.place;
+        let archive = settings.history.clone().map(LogArchive::new);
+        let archiver = archive.map(|archive| Archiver::with(archive, world, store, http, location, metrics));
+        let is_restore_source = location.to_string() == begins_with;
+        let own =
+            FullBackups { settings: settings.clone(), is_restore_source, archiver, backup_status: Mutex::default() };
+        Self::with(own, world, store, http, location, metrics)
     }
 
-    /// Makes backups and writes the history, forever. Nothing goes on if this is dropped.
+    /// Makes backups and writes the log archive, forever. Dropping the future stops both.
     pub fn watch(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let interval = self.own.settings.interval;
-            tracing::info!("starting upload to {} every {}", self.place, go::Duration::from_std(interval));
-            let memory = Memory { begun: Some(Instant::now()), ..Memory::default() };
-            let history = async {
+            tracing::info!("starting upload to {} every {}", self.location, go::Duration::from_std(interval));
+            let memory = BackupMemory { begun: Some(Instant::now()), ..BackupMemory::default() };
+            let archiving = async {
                 if let Some(archiver) = self.history() {
                     archiver.watch().await;
                 }
             };
             let poll_interval = if self.own.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
-            tokio::join!(history, self.run(poll_interval, home::every(interval), memory));
+            tokio::join!(archiving, self.run(poll_interval, home::heartbeat_interval(interval), memory));
         })
     }
 
     /// Uploads a backup. Returns false if there is nothing new to upload.
-    async fn upload(&self, memory: &mut Memory) -> Result<bool, Failure> {
+    async fn upload(&self, memory: &mut BackupMemory) -> Result<bool, Failure> {
         let uploader = &self.metrics.uploader;
         let asked_at = self.world.clock.unix_now();
         let state = self.store.state(QUORUM_TIMEOUT).await?.map(|(state, _)| state);
         let known = memory.known.as_ref().filter(|_| !memory.is_damaged);
         let Some(wanted) = state.filter(|state| known != Some(state)) else {
             uploader.num_uploads_skipped.increment();
-            self.standing().complete_at = Some(asked_at);
+            self.health().complete_at = Some(asked_at);
             return Ok(false);
         };
         if known.is_some_and(|known| self.is_recent(known, memory.made_at, &wanted)) {
@@ -87,23 +87,23 @@ impl Backups {
         let bucket = self.bucket()?;
         let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
         let outcome = upload.run().await;
-        let Upload { sign, has_read, .. } = upload;
-        // An account that may not list objects is also refused a look at a backup that somebody has just removed.
+        let Upload { heartbeat, has_read, .. } = upload;
+        // An account that may not list objects also gets "forbidden" for a backup that was just removed.
         if let Err(Failure::Store(Error::Changed)) = &outcome
             && !has_read
-            && !may_read(&*bucket, &sign.name).await
+            && !may_read(&*bucket, &heartbeat.name).await
         {
-            // There is a backup, and this account can't know whose it is.
-            self.standing().abilities = Some(Abilities { is_conditional: false, may_read: false });
+            // There is a backup, and this account can't find out which cluster made it.
+            self.health().capabilities = Some(Capabilities { is_conditional: false, may_read: false });
         }
         let Some(Current { name, state, made_at, bytes }) = outcome? else { return Ok(false) };
-        let mut shown = self.shown();
-        (shown.index, shown.name) = (state.changed.1, sign.name.clone());
+        let mut status = self.backup_status();
+        (status.index, status.name) = (state.changed.1, heartbeat.name.clone());
         if let Some(bytes) = bytes {
             let took = started.elapsed();
             let size = go::bytes::friendly(bytes);
-            tracing::info!("completed auto upload of {size} to {} in {}", self.place, go::Duration::from_std(took));
-            (shown.uploaded_at, shown.took) = (Some(now), took);
+            tracing::info!("completed auto upload of {size} to {} in {}", self.location, go::Duration::from_std(took));
+            (status.uploaded_at, status.took) = (Some(now), took);
             uploader.num_uploads_ok.increment();
             uploader.last_upload_bytes.set(bytes as i64);
             uploader.total_upload_bytes.add(bytes as usize);
@@ -119,49 +119,49 @@ impl Backups {
         } else {
             uploader.num_uploads_skipped_id.increment();
         }
-        let mut standing = self.standing();
-        standing.complete_at = if bytes.is_some() || state == wanted { Some(asked_at) } else { made_at };
+        let mut health = self.health();
+        health.complete_at = if bytes.is_some() || state == wanted { Some(asked_at) } else { made_at };
         (memory.known, memory.made_at) = (Some(state), made_at);
-        (standing.newest, standing.sign, standing.error) = (vec![name], Some(sign), None);
+        (health.newest, health.heartbeat, health.error) = (vec![name], Some(heartbeat), None);
         Ok(bytes.is_some())
     }
 
     /// Finds out what the store and the account can do, and logs what weakens backups. Backups are tried even if that fails: some
     /// accounts may write only the backup itself.
-    async fn test_store(&self, memory: &mut Memory) -> Result<(), Error> {
-        if self.standing().abilities.is_none() {
-            let found = abilities(&*self.bucket()?, &self.place).await.ok();
-            self.standing().abilities = found;
+    async fn test_store(&self, memory: &mut BackupMemory) -> Result<(), Error> {
+        if self.health().capabilities.is_none() {
+            let found = capabilities(&*self.bucket()?, &self.location).await.ok();
+            self.health().capabilities = found;
             if let Some(archiver) = self.history() {
-                archiver.standing().abilities = found;
+                archiver.health().capabilities = found;
             }
         }
         let is_first = memory.examined.is_none();
-        let is_open = self.shown().enforces_conditions.is_none();
-        if !is_open || memory.examined.is_some_and(|at| at.elapsed() < EXAMINATION_PAUSE) {
+        let is_untested = self.backup_status().enforces_conditions.is_none();
+        if !is_untested || memory.examined.is_some_and(|at| at.elapsed() < EXAMINATION_PAUSE) {
             return Ok(());
         }
         memory.examined = Some(Instant::now());
         let bucket = self.bucket()?;
         if is_first && let Some(rules) = bucket.rules().await {
-            for finding in judge(&rules, self.place.name(), self.own.settings.timestamp) {
+            for finding in check_rules(&rules, self.location.name(), self.own.settings.timestamp) {
                 if let Finding::Warning(text) = finding {
-                    tracing::warn!("{}: {text}", self.place);
+                    tracing::warn!("{}: {text}", self.location);
                 }
             }
         }
-        if !self.standing().abilities.is_some_and(|abilities| abilities.may_read) {
+        if !self.health().capabilities.is_some_and(|capabilities| capabilities.may_read) {
             return Ok(());
         }
-        match conditions(&*bucket, &self.http, &self.place).await {
+        match conditions(&*bucket, &self.http, &self.location).await {
             Ok(found) => {
                 let ignored = found.iter().find(|found| !found.is_enforced);
                 if let Some(Finding::Note(text)) = ignored.map(Enforcement::finding) {
-                    tracing::info!("{}: {text}", self.place);
+                    tracing::info!("{}: {text}", self.location);
                 }
-                self.shown().enforces_conditions = Some(ignored.is_none());
+                self.backup_status().enforces_conditions = Some(ignored.is_none());
             }
-            Err(error) => tracing::debug!("cannot test the conditional writes of {}: {error}", self.place),
+            Err(error) => tracing::debug!("cannot test the conditional writes of {}: {error}", self.location),
         }
         Ok(())
     }
@@ -184,8 +184,7 @@ impl Backups {
         }
     }
 
-    /// Reads a backup back and checks it.
-    async fn verify(&self, name: String, memory: &mut Memory) -> Result<(), Failure> {
+    async fn verify(&self, name: String, memory: &mut BackupMemory) -> Result<(), Failure> {
         let (uploader, began) = (&self.metrics.uploader, Instant::now());
         if let Err(error) = self.try_restore(&name).await {
             uploader.num_verifications_fail.increment();
@@ -200,18 +199,18 @@ impl Backups {
         (memory.verified, memory.unverified) = (Some((Instant::now(), name)), None);
         let took = began.elapsed();
         uploader.last_verification_ms.set(took.as_millis() as i64);
-        let mut shown = self.shown();
-        (shown.verified_at, shown.verifying) = (Some(self.world.clock.unix_now()), took);
-        drop(shown);
-        self.standing().error = None;
+        let mut status = self.backup_status();
+        (status.verified_at, status.verification_took) = (Some(self.world.clock.unix_now()), took);
+        drop(status);
+        self.health().error = None;
         Ok(())
     }
 
-    /// Downloads and unpacks a backup. If the disk has room for the file, also checks it as a restore would.
+    /// Downloads and decompresses a backup. If the disk has room for the file, also checks it as a restore would.
     async fn try_restore(&self, name: &str) -> Result<(), Failure> {
         let bucket = self.bucket()?;
         let found = bucket.look(name).await.map_err(fetch::Error::from)?;
-        let size = found.and_then(|found| identity::seal(&found.labels)).map_or(0, |seal| seal.size);
+        let size = found.and_then(|found| identity::digest(&found.labels)).map_or(0, |digest| digest.size);
         let file = self.store.room_for(size).map(|path| TemporaryFile::new(self.world.disk.clone(), path));
         fetch::fetch(&self.world, &*bucket, name, file.as_ref().map(TemporaryFile::path), &mut 0).await?;
         let Some(file) = file else { return Ok(()) };
@@ -223,18 +222,18 @@ impl Backups {
 
     /// Removes this cluster's backups that the settings don't keep, except for the newest one and the last one that was
     /// read back without errors.
-    async fn clean_up(&self, memory: &mut Memory) -> Result<(), Failure> {
-        let (keep, Standing { newest, sign, .. }) = (self.own.settings.keep, self.standing().clone());
-        let (Some(sign), Some((_, verified))) = (sign.filter(|_| keep != Keep::All), &memory.verified) else {
+    async fn clean_up(&self, memory: &mut BackupMemory) -> Result<(), Failure> {
+        let (keep, Health { newest, heartbeat, .. }) = (self.own.settings.keep, self.health().clone());
+        let (Some(heartbeat), Some((_, verified))) = (heartbeat.filter(|_| keep != Keep::All), &memory.verified) else {
             return Ok(());
         };
         let bucket = self.bucket()?;
-        match memory.catalogue.complete(&*bucket, &sign.name).await {
+        match memory.catalogue.complete(&*bucket, &heartbeat.name).await {
             // The account may not list objects, so this node knows only its own ones.
             Err(Error::Forbidden(_)) => {}
             completed => completed?,
         }
-        for name in memory.catalogue.surplus(&sign.cluster, keep) {
+        for name in memory.catalogue.expired(&heartbeat.cluster, keep) {
             if !newest.contains(&name) && name != *verified {
                 bucket.remove(&name).await?;
             }
@@ -243,20 +242,20 @@ impl Backups {
     }
 }
 
-impl Work for Backups {
-    type Memory = Memory;
+impl Job for Backups {
+    type Memory = BackupMemory;
 
-    const FAILED: &'static str = "failed to upload to";
+    const FAILURE_PREFIX: &'static str = "failed to upload to";
 
     /// Makes a backup if the database has changed, and reads one back if that is due.
-    async fn turn(&self, memory: &mut Memory) -> Result<(), Failure> {
+    async fn round(&self, memory: &mut BackupMemory) -> Result<(), Failure> {
         let is_new = self.upload(memory).await?;
         // Without changes there are no new backups to check, so the newest one is read back again.
         let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);
         if !is_new && last.is_some_and(|at| at.elapsed() >= self.own.settings.verify) {
-            memory.unverified = self.standing().newest.first().cloned();
+            memory.unverified = self.health().newest.first().cloned();
         }
-        if self.abilities().may_read
+        if self.capabilities().may_read
             && let Some(name) = memory.unverified.clone()
         {
             self.verify(name, memory).await?;
@@ -268,23 +267,23 @@ impl Work for Backups {
         self.own.settings.interval.max(RETRY_LIMIT_MIN)
     }
 
-    fn forget(memory: &mut Memory) {
-        (memory.known, memory.home) = (None, Home::default());
+    fn forget(memory: &mut BackupMemory) {
+        (memory.known, memory.prefix) = (None, BackupPrefix::default());
     }
 
-    fn learn(&self, failure: &Failure, memory: &mut Memory) {
+    fn record_failure(&self, failure: &Failure, memory: &mut BackupMemory) {
         let uploader = &self.metrics.uploader;
         match failure {
-            Failure::Look(_) => uploader.num_sum_get_fail.increment(),
+            Failure::Head(_) => uploader.num_sum_get_fail.increment(),
             Failure::Ahead(there, _) => memory.ahead = Some(there.clone()),
             // Another cluster may live there.
-            Failure::Refused(_) => memory.home = Home::default(),
+            Failure::Refused(_) => memory.prefix = BackupPrefix::default(),
             _ => {}
         }
         uploader.num_uploads_fail.increment();
     }
 
-    fn lost(name: &str) -> String {
+    fn removed_message(name: &str) -> String {
         format!("the newest backup, {name}, was removed from the store; the next one follows at once")
     }
 }

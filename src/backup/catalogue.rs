@@ -1,8 +1,8 @@
 //! Backups that have objects of their own, with a time in the name: `a/db.gz` becomes `a/20261122215447_db.gz`. Finds the newest
 //! one, and those that aren't kept.
 //!
-//! Clocks are wrong by years now and then. So the numbers in their labels tell which cluster made the newest ones, and then the log
-//! entry counts.
+//! Clocks can be wrong by years. So backups are ordered by the sequence numbers in their labels, which show the newest cluster, and
+//! then by log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,40 +12,40 @@ use chrono::{DateTime, NaiveDateTime};
 use super::config::Keep;
 use super::error::RestoreError;
 use super::identity;
-use super::retention::surplus;
+use super::retention::expired;
 use rqlite_net::objects::{Bucket, Error, Labels, TIME_DIGITS, has_time, split};
 use rqlite_store::backup::State;
 
-const FORMAT: &str = "%Y%m%d%H%M%S";
+const TIME_FORMAT: &str = "%Y%m%d%H%M%S";
 
-/// Number of backups that a new leader looks at before it makes the first one of its own.
-const RECENT: usize = 300;
+/// Number of backups whose labels a new leader reads before it makes its first one.
+const RECENT_BACKUPS: usize = 300;
 
-/// Number of backups that are looked at before they are noted.
-const AT_ONCE: usize = 1000;
+/// Number of backups whose labels are read in one batch.
+const BATCH_SIZE: usize = 1000;
 
 /// Returns `name` with the time `now` (since 1970) in it.
 pub(crate) fn with_time(name: &str, now: Duration) -> String {
     let (directory, last) = split(name);
-    let time = DateTime::from_timestamp(now.as_secs() as i64, 0).unwrap_or_default().format(FORMAT);
+    let time = DateTime::from_timestamp(now.as_secs() as i64, 0).unwrap_or_default().format(TIME_FORMAT);
     format!("{directory}{time}_{last}")
 }
 
 /// Returns the time in a name (since 1970).
 fn time_of(name: &str) -> Duration {
     let digits = split(name).1.get(..TIME_DIGITS).unwrap_or_default();
-    let time = NaiveDateTime::parse_from_str(digits, FORMAT).unwrap_or_default().and_utc().timestamp();
+    let time = NaiveDateTime::parse_from_str(digits, TIME_FORMAT).unwrap_or_default().and_utc().timestamp();
     Duration::from_secs(u64::try_from(time).unwrap_or(0))
 }
 
-/// What a store has, as far as its names and labels tell.
+/// The backups in a store, according to their names and labels.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalogue(BTreeMap<String, Entry>);
 
 #[derive(Clone, Debug)]
 struct Entry {
     number: u64,
-    /// It has no cluster if the backup doesn't say which state it holds.
+    /// Its cluster id is empty if the backup doesn't say which state it holds.
     state: State,
 }
 
@@ -55,37 +55,38 @@ impl Entry {
         (&self.state.cluster_id, &self.state.incarnation)
     }
 
-    /// Returns the number, or what stands for it: a number is never lower than the index of the last entry.
+    /// Returns the sequence number, or the last entry's index in its place: a number is never lower than that index.
     fn rank(&self) -> u64 {
         self.number.max(self.state.changed.1)
     }
 }
 
 impl Catalogue {
-    /// Looks at the latest backups of `name` that are new, and forgets what is gone. This takes about as long however many there are.
+    /// Reads the labels of the latest new backups of `name`, and forgets removed ones. The time hardly depends on the number of
+    /// backups.
     pub(crate) async fn refresh(&mut self, bucket: &dyn Bucket, name: &str, now: Duration) -> Result<(), Error> {
         let there = self.list(bucket, name).await?;
-        self.look_at(bucket, recent(&there, &with_time(name, now))).await
+        self.read_labels(bucket, recent(&there, &with_time(name, now))).await
     }
 
-    /// Looks at all backups of `name` that are new, and forgets what is gone.
+    /// Reads the labels of all new backups of `name`, and forgets removed ones.
     pub(crate) async fn complete(&mut self, bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
         let there = self.list(bucket, name).await?;
-        self.look_at(bucket, there).await
+        self.read_labels(bucket, there).await
     }
 
-    /// Like [`Self::complete`], but passes over backups that the account may not look at. Returns the last name of those.
+    /// Like [`Self::complete`], but skips backups that the account may not read. Returns the last name among the skipped ones.
     pub(crate) async fn complete_readable(&mut self, bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error> {
         let there = self.list(bucket, name).await?;
-        match self.look_at(bucket, there.clone()).await {
+        match self.read_labels(bucket, there.clone()).await {
             Err(Error::Forbidden(_)) => {}
-            looked => return looked.map(|()| None),
+            read => return read.map(|()| None),
         }
         let mut unreadable = None;
         for name in there {
-            match self.look_at(bucket, vec![name.clone()]).await {
+            match self.read_labels(bucket, vec![name.clone()]).await {
                 Err(Error::Forbidden(_)) => unreadable = Some(name),
-                looked => looked?,
+                read => read?,
             }
         }
         Ok(unreadable)
@@ -99,11 +100,11 @@ impl Catalogue {
         Ok(there.into_iter().collect())
     }
 
-    /// Looks at those of `names` that aren't known yet.
-    async fn look_at(&mut self, bucket: &dyn Bucket, names: Vec<String>) -> Result<(), Error> {
+    /// Reads the labels of those `names` that aren't known yet.
+    async fn read_labels(&mut self, bucket: &dyn Bucket, names: Vec<String>) -> Result<(), Error> {
         let new: Vec<String> = names.into_iter().filter(|name| !self.0.contains_key(name)).collect();
-        // After an error, the next call goes on where this one has ended.
-        for names in new.chunks(AT_ONCE) {
+        // After an error, the next call resumes with the failed batch.
+        for names in new.chunks(BATCH_SIZE) {
             let found = bucket.look_at(names).await?;
             for (name, found) in names.iter().zip(found) {
                 if let Some(found) = found {
@@ -120,15 +121,14 @@ impl Catalogue {
         self.0.insert(name, Entry { number: identity::number(labels), state });
     }
 
-    /// Returns a number for the next backup.
     pub(crate) fn next_number(&self) -> u64 {
         self.0.values().map(Entry::rank).max().unwrap_or(0) + 1
     }
 
     /// Returns the backups of `cluster`, or all, with the oldest first.
     ///
-    /// The log with the highest number is the newest one. Clusters that have only run older versions give no numbers; then the last name
-    /// tells. In the same log, the last entry tells more than a number, because an account that may not list objects doesn't know the others.
+    /// The log with the highest sequence number is the newest one. Older versions give no numbers; then the last name decides. Within a
+    /// log, the last entry counts before the number, because an account that may not list objects doesn't know the other numbers.
     fn in_order(&self, cluster: Option<&str>) -> Vec<(&str, &Entry)> {
         let with_numbers = self.0.values().filter(|entry| entry.number > 0);
         let with_numbers: BTreeSet<&str> = with_numbers.map(|entry| entry.log().0).collect();
@@ -156,7 +156,7 @@ impl Catalogue {
         let Some(&(newest, entry)) = found.last() else { return Ok(None) };
         let cluster = entry.log().0;
         if !cluster.is_empty() && found.iter().all(|(_, entry)| entry.number == 0) {
-            // They are all of older versions. Since this cluster began, others may have made backups at the same time.
+            // Older versions made all of these. Other clusters may have made backups since this one began.
             let begun = found.iter().filter(|(_, other)| other.log().0 == cluster).map(|(name, _)| name).min();
             let since = found.iter().filter(|(name, _)| Some(name) >= begun).map(|(_, entry)| entry.log().0);
             let living: BTreeSet<&str> = since.filter(|cluster| !cluster.is_empty()).collect();
@@ -175,19 +175,19 @@ impl Catalogue {
     }
 
     /// Returns the backups of `cluster` that aren't kept.
-    pub(crate) fn surplus(&self, cluster: &str, keep: Keep) -> Vec<String> {
+    pub(crate) fn expired(&self, cluster: &str, keep: Keep) -> Vec<String> {
         let made = self.in_order(Some(cluster));
         let times: Vec<Duration> = made.iter().map(|(name, _)| time_of(name)).collect();
-        let surplus = made.iter().zip(surplus(&times, keep)).filter(|(_, is_old)| *is_old);
-        surplus.map(|((name, _), _)| (*name).into()).collect()
+        let expired = made.iter().zip(expired(&times, keep)).filter(|(_, is_old)| *is_old);
+        expired.map(|((name, _), _)| (*name).into()).collect()
     }
 }
 
-/// Returns the last of the sorted `names` up to `now`, and the last ones of all: these may come from a clock that was ahead.
+/// Returns the last of the sorted `names` up to `now`, and the last ones overall, which may come from a clock that was ahead.
 fn recent(names: &[String], now: &str) -> Vec<String> {
     let past = names.partition_point(|name| name.as_str() <= now);
-    let ahead = names.len().saturating_sub(RECENT).max(past);
-    [&names[past.saturating_sub(RECENT)..past], &names[ahead..]].concat()
+    let ahead = names.len().saturating_sub(RECENT_BACKUPS).max(past);
+    [&names[past.saturating_sub(RECENT_BACKUPS)..past], &names[ahead..]].concat()
 }
 
 #[cfg(test)]
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_looks_at_few_backups() {
+    fn a_new_leader_reads_few_labels() {
         let names: Vec<String> = (1000..3000).map(|year| year.to_string()).collect();
         assert_eq!(recent(&names, "9999"), names[1700..]);
         // A clock was ahead.
@@ -229,7 +229,7 @@ mod tests {
         // The clock was ahead while 2028 was written.
         let ahead = [("2027_a", "c", 1, 5), ("2028_a", "c", 2, 6), ("2027_b", "c", 3, 7)];
         assert_eq!(catalogue(&ahead).newest().unwrap(), Some("2027_b"));
-        // A new cluster goes on with the backups of a lost one, and its log is shorter.
+        // A new cluster continues with the backups of a lost one, and its log is shorter.
         let followed = [("2027_a", "c", 50, 50), ("2028_a", "d", 51, 6)];
         assert_eq!(catalogue(&followed).newest().unwrap(), Some("2028_a"));
         assert_eq!(catalogue(&followed).newest_of("c"), Some("2027_a"));
@@ -240,7 +240,7 @@ mod tests {
             [("2026", "c", 0, 3), ("2027", "c", 1, 5), ("2028", "c", 0, 7), ("2029", "c", 2, 8), ("2030", "c", 0, 9)];
         assert_eq!(catalogue(&mixed).newest().unwrap(), Some("2030"));
         assert_eq!(catalogue(&mixed[..4]).newest_of("c"), Some("2029"));
-        assert_eq!(catalogue(&mixed).surplus("c", Keep::Newest(2)), ["2026", "2027", "2028"]);
+        assert_eq!(catalogue(&mixed).expired("c", Keep::Newest(2)), ["2026", "2027", "2028"]);
         // The next leader could not list the others.
         assert_eq!(catalogue(&[("2027", "c", 9, 5), ("2028", "c", 1, 7)]).newest().unwrap(), Some("2028"));
         // An older version has made the backup after a boot. Or the account may not list objects, and the number is the index.
@@ -248,7 +248,7 @@ mod tests {
             let booted = catalogue(&[("2027", "c", 8, 8), ("2028", "c booted", number, 9), ("2029", "b", 3, 3)]);
             assert_eq!((booted.newest().unwrap(), booted.newest_of("b")), (Some("2028"), Some("2029")));
         }
-        // After a recovery without its last entries, a cluster goes on with lower indexes.
+        // After a recovery without its last entries, a cluster continues with lower indexes.
         assert_eq!(catalogue(&[("2027", "c", 8, 8), ("2026", "c recovered", 9, 6)]).newest().unwrap(), Some("2026"));
 
         // Older versions have made these.

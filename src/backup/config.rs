@@ -21,16 +21,16 @@ use rqlite_net::objects::{Place, gcs, s3, with_scheme};
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Default of `verify`: how often a backup is read back and checked.
-const VERIFY: Duration = Duration::from_secs(24 * 3600);
+const VERIFY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Default of `every` of the history.
-const EVERY: Duration = Duration::from_secs(10);
+/// Default of `history.every`.
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The fields of `sub` for all kinds of stores. Those for another kind have no effect, as in rqlite: a file may still have them
-/// after somebody has changed its `type`.
-const SUB: [&str; 11] = [
+/// The fields of `sub` for all kinds of stores. As in rqlite, fields for another kind are ignored: a file may still have them after its
+/// `type` was changed.
+const SUB_FIELDS: [&str; 11] = [
     "access_key_id",
     "bucket",
     "credentials_path",
@@ -75,7 +75,7 @@ pub struct Backup {
     pub(crate) adopt: bool,
     /// Time after which a backup is read back and checked again. Not in rqlite.
     pub(crate) verify: Duration,
-    /// Not in rqlite.
+    /// Settings of the log archive. Not in rqlite.
     pub history: Option<history::Settings>,
 }
 
@@ -98,13 +98,13 @@ pub struct Restore {
     pub continue_on_failure: bool,
     /// Whether to restore the newest of the objects with a time in their names. Not in rqlite.
     pub latest: bool,
-    /// Whose backups these objects are, if several clusters have made some. Not in rqlite.
+    /// Id of the cluster whose backups to restore, if the store has several. Not in rqlite.
     pub cluster: String,
     /// Which state to restore. Not in rqlite.
     pub at: Target,
-    /// What the same file says about the backups: whether they have a time in their names, and a log archive beside them.
+    /// Whether the same file asks for backups with a time in their names, and for a log archive.
     pub timestamp: bool,
-    pub has_history: bool,
+    pub has_archive: bool,
 }
 
 /// The content of a file. Both kinds have the same fields, because people use one file for backups and for the restore.
@@ -199,12 +199,12 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
     if file.encrypt_to.is_empty() != file.decrypt_with.as_os_str().is_empty() {
         return Err("encrypt_to and decrypt_with must be given together: backups are read back to check them".into());
     }
-    let place = encrypted(place(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
+    let location = encrypted(location(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
     let is_daily = file.interval.is_null() && !file.history.is_null();
     let interval = if is_daily { Some(DAY) } else { duration(&file.interval)? };
     let interval = interval.filter(|interval| !interval.is_zero()).ok_or("invalid interval")?;
     Ok(Backup {
-        place,
+        place: location,
         interval,
         is_daily,
         compress: !file.no_compress,
@@ -212,8 +212,8 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
         timestamp: file.timestamp,
         keep: keep(&file.keep, file.timestamp)?,
         adopt: file.adopt,
-        verify: duration(&file.verify)?.unwrap_or(VERIFY),
-        history: history(file.history)?,
+        verify: duration(&file.verify)?.unwrap_or(VERIFY_INTERVAL),
+        history: archive_settings(file.history)?,
     })
 }
 
@@ -221,20 +221,20 @@ fn parse_restore(text: &str) -> Result<Restore, Cause> {
     let file: File = parse(text)?;
     check_version(file.version)?;
     let at = if file.at.is_empty() { Target::Latest } else { file.at.parse().map_err(|why| format!("at: {why}"))? };
-    if matches!(at, Target::Moment(_)) && file.latest {
+    if matches!(at, Target::Point(_)) && file.latest {
         return Err("at and latest exclude each other".into());
     }
-    let place = encrypted(place(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
+    let location = encrypted(location(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
     let timeout = duration(&file.timeout)?.filter(|timeout| !timeout.is_zero()).unwrap_or(RESTORE_TIMEOUT);
     Ok(Restore {
-        place: place.for_restore(timeout),
+        place: location.for_restore(timeout),
         timeout,
         continue_on_failure: file.continue_on_failure,
         latest: file.latest,
         cluster: file.cluster,
         at,
         timestamp: file.timestamp,
-        has_history: !file.history.is_null(),
+        has_archive: !file.history.is_null(),
     })
 }
 
@@ -242,12 +242,12 @@ fn check_version(version: i64) -> Result<(), Cause> {
     if version > 1 { Err("invalid version".into()) } else { Ok(()) }
 }
 
-fn place(kind: &str, sub: Value) -> Result<Place, Cause> {
+fn location(kind: &str, sub: Value) -> Result<Place, Cause> {
     let missing = |name: &str| format!("{name} is missing").into();
     let sub = if sub.is_null() { Value::Object(Map::new()) } else { sub };
     match kind {
         "s3" => {
-            let mut settings: s3::Settings = decode_ignoring(sub, &SUB)?;
+            let mut settings: s3::Settings = decode_ignoring(sub, &SUB_FIELDS)?;
             if !settings.endpoint.is_empty() {
                 settings.endpoint = with_scheme(settings.endpoint.reveal())?.into();
             }
@@ -261,14 +261,14 @@ fn place(kind: &str, sub: Value) -> Result<Place, Cause> {
             Ok(Place::S3(settings))
         }
         "gcs" => {
-            let settings: gcs::Settings = decode_ignoring(sub, &SUB)?;
+            let settings: gcs::Settings = decode_ignoring(sub, &SUB_FIELDS)?;
             if settings.bucket.is_empty() || settings.name.is_empty() {
                 return Err(missing(if settings.bucket.is_empty() { "bucket" } else { "name" }));
             }
             Ok(Place::Gcs(settings))
         }
         "file" => {
-            let Folder { dir, name } = decode_ignoring(sub, &SUB)?;
+            let Folder { dir, name } = decode_ignoring(sub, &SUB_FIELDS)?;
             if !Path::new(&dir).is_absolute() {
                 return Err(format!("directory path must be absolute: {dir}").into());
             }
@@ -284,33 +284,33 @@ fn place(kind: &str, sub: Value) -> Result<Place, Cause> {
     }
 }
 
-fn encrypted(place: Place, encrypt_to: Vec<String>, decrypt_with: PathBuf) -> Result<Place, Cause> {
+fn encrypted(location: Place, encrypt_to: Vec<String>, decrypt_with: PathBuf) -> Result<Place, Cause> {
     if decrypt_with.as_os_str().is_empty() {
-        return Ok(place);
+        return Ok(location);
     }
     if decrypt_with.to_string_lossy().starts_with("AGE-SECRET-KEY-") {
         return Err("decrypt_with must be the path of a file with the key, not the key itself".into());
     }
-    Ok(Place::Encrypted(Box::new(place), Keys { encrypt_to, decrypt_with }))
+    Ok(Place::Encrypted(Box::new(location), Keys { encrypt_to, decrypt_with }))
 }
 
-fn history(value: Value) -> Result<Option<history::Settings>, Cause> {
+fn archive_settings(value: Value) -> Result<Option<history::Settings>, Cause> {
     if value.is_null() {
         return Ok(None);
     }
     let History { every, keep } = decode(value).map_err(|why| format!("history: {why}"))?;
-    let every = duration(&every)?.filter(|every| !every.is_zero()).unwrap_or(EVERY);
+    let every = duration(&every)?.filter(|every| !every.is_zero()).unwrap_or(ARCHIVE_INTERVAL);
     let invalid = || format!("invalid keep {keep} of history: use a time such as \"7d\"");
     let keep = match &keep {
         Value::Null => None,
-        Value::String(text) => Some(time(text).ok_or_else(invalid)?),
+        Value::String(text) => Some(period(text).ok_or_else(invalid)?),
         _ => return Err(invalid().into()),
     };
     Ok(Some(history::Settings { every, keep }))
 }
 
-/// Parses a time that isn't zero: `30d`, or a Go duration.
-fn time(text: &str) -> Option<Duration> {
+/// Parses a duration that isn't zero: `30d`, or a Go duration.
+fn period(text: &str) -> Option<Duration> {
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok()).map(|days| DAY * days);
     let time = days.or_else(|| go::Duration::parse(text).ok().map(go::Duration::to_std));
     time.filter(|time| !time.is_zero())
@@ -322,7 +322,7 @@ fn keep(value: &Value, timestamp: bool) -> Result<Keep, Cause> {
     let keep = match value {
         Value::Null => return Ok(Keep::All),
         Value::Number(number) => Keep::Newest(number.as_u64().filter(|count| *count > 0).ok_or_else(invalid)?),
-        Value::String(text) => Keep::For(time(text).ok_or_else(invalid)?),
+        Value::String(text) => Keep::For(period(text).ok_or_else(invalid)?),
         _ => return Err(invalid().into()),
     };
     if timestamp { Ok(keep) } else { Err("keep needs timestamp: without it there is only one backup".into()) }
@@ -335,26 +335,31 @@ mod tests {
     const S3: &str = r#""sub":{"bucket":"b","path":"/p/db.gz","access_key_id":"k","secret_access_key":"s"}"#;
 
     #[test]
-    fn what_a_backup_file_says() {
-        let said = parse_backup(&format!(r#"{{"version":1,"type":"s3","interval":"5m",{S3}}}"#)).unwrap();
-        let Place::S3(settings) = &said.place else { panic!("{said:?}") };
-        assert_eq!((settings.bucket.as_str(), settings.path.as_str()), ("b", "p/db.gz"));
-        assert_eq!(said.place.to_string(), "s3://b/p/db.gz");
-        assert_eq!((said.interval, said.verify, said.keep), (Duration::from_secs(300), VERIFY, Keep::All));
-        assert!(said.compress && !said.vacuum && !said.timestamp && !said.adopt);
+    fn a_backup_file_is_parsed() {
+        let settings = parse_backup(&format!(r#"{{"version":1,"type":"s3","interval":"5m",{S3}}}"#)).unwrap();
+        let Place::S3(s3) = &settings.place else { panic!("{settings:?}") };
+        assert_eq!((s3.bucket.as_str(), s3.path.as_str()), ("b", "p/db.gz"));
+        assert_eq!(settings.place.to_string(), "s3://b/p/db.gz");
+        assert_eq!(
+            (settings.interval, settings.verify, settings.keep),
+            (Duration::from_secs(300), VERIFY_INTERVAL, Keep::All)
+        );
+        assert!(settings.compress && !settings.vacuum && !settings.timestamp && !settings.adopt);
 
         let file = r#""type":"file","SUB":{"dir":"/d","name":"n"},"interval":1000000000,"_other":[1],"vacuum":null"#;
-        let said = parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":"30d","no_compress":true}}"#)).unwrap();
-        assert_eq!(said.place.to_string(), "dir:/d, file:n");
-        assert_eq!((said.interval, said.keep), (Duration::from_secs(1), Keep::For(DAY * 30)));
-        assert_eq!(said.history, None);
-        let said = parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":7,"history":{{"keep":"7d"}}}}"#)).unwrap();
-        assert_eq!(said.keep, Keep::Newest(7));
-        assert_eq!(said.history, Some(history::Settings { every: EVERY, keep: Some(DAY * 7) }));
+        let settings =
+            parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":"30d","no_compress":true}}"#)).unwrap();
+        assert_eq!(settings.place.to_string(), "dir:/d, file:n");
+        assert_eq!((settings.interval, settings.keep), (Duration::from_secs(1), Keep::For(DAY * 30)));
+        assert_eq!(settings.history, None);
+        let settings =
+            parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":7,"history":{{"keep":"7d"}}}}"#)).unwrap();
+        assert_eq!(settings.keep, Keep::Newest(7));
+        assert_eq!(settings.history, Some(history::Settings { every: ARCHIVE_INTERVAL, keep: Some(DAY * 7) }));
     }
 
     #[test]
-    fn what_is_wrong_with_a_backup_file() {
+    fn an_invalid_backup_file_is_refused() {
         let s3 = |rest: &str| format!(r#"{{"type":"s3",{S3},{rest}}}"#);
         let file = |dir: &str, name: &str| {
             format!(r#"{{"type":"file","interval":"1s","sub":{{"dir":"{dir}","name":"{name}"}}}}"#)
@@ -403,16 +408,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_restore_file_says() {
-        let said = parse_restore(&format!(r#"{{"type":"s3","timeout":"5s","latest":true,{S3}}}"#)).unwrap();
-        assert_eq!((said.timeout, said.continue_on_failure, said.latest), (Duration::from_secs(5), false, true));
-        let said =
+    fn a_restore_file_is_parsed() {
+        let settings = parse_restore(&format!(r#"{{"type":"s3","timeout":"5s","latest":true,{S3}}}"#)).unwrap();
+        assert_eq!(
+            (settings.timeout, settings.continue_on_failure, settings.latest),
+            (Duration::from_secs(5), false, true)
+        );
+        let settings =
             parse_restore(r#"{"type":"file","continue_on_failure":true,"sub":{"dir":"/d","name":"n"}}"#).unwrap();
-        assert_eq!((said.timeout, said.continue_on_failure), (RESTORE_TIMEOUT, true));
+        assert_eq!((settings.timeout, settings.continue_on_failure), (RESTORE_TIMEOUT, true));
 
-        let said = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","decrypt_with":"/key",{S3}}}"#)).unwrap();
-        assert_eq!(said.at, Target::Moment(history::restore::Moment::Entry { line: "a".into(), index: 7 }));
-        assert!(matches!(&said.place, Place::Encrypted(_, keys) if keys.decrypt_with == Path::new("/key")));
+        let settings = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","decrypt_with":"/key",{S3}}}"#)).unwrap();
+        assert_eq!(settings.at, Target::Point(history::restore::Moment::Entry { line: "a".into(), index: 7 }));
+        assert!(matches!(&settings.place, Place::Encrypted(_, keys) if keys.decrypt_with == Path::new("/key")));
         let of_backups = parse_restore(&format!(r#"{{"type":"s3","interval":"5m","vacuum":true,{S3}}}"#));
         assert!(of_backups.is_ok(), "one file can serve for both");
         let unknown = parse_restore(&format!(r#"{{"type":"s3","time_out":"5s",{S3}}}"#));

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::publish::{TESTS, probe_name, sweep};
+use super::publish::{TEST_ATTEMPTS, probe_name, sweep};
 use rqlite_net::objects::dialect::{Form, Kind};
 use rqlite_net::objects::rules::{Action, Rule, Rules};
 use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Place, split};
@@ -28,11 +28,10 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What the store does with the condition of one kind of write.
+/// Whether the store enforces the condition of one kind of write.
 pub(crate) struct Enforcement {
     kind: Kind,
     form: Form,
-    /// Whether it refuses the write if the condition isn't met.
     pub is_enforced: bool,
 }
 
@@ -53,10 +52,10 @@ impl Enforcement {
     }
 }
 
-/// Tries each kind of conditional write on the test object, with a condition that holds and one that doesn't. `http` learns on the way
-/// how the store wants them. The account has to be able to read.
-pub(crate) async fn conditions(bucket: &dyn Bucket, http: &Http, place: &Place) -> Result<Vec<Enforcement>, Error> {
-    let mut probe = Probe { bucket, http, name: probe_name(place), writes: 0 };
+/// Tries each kind of conditional write on the test object, with a condition that holds and one that doesn't. Meanwhile `http` learns
+/// the store's dialect. The account must be able to read.
+pub(crate) async fn conditions(bucket: &dyn Bucket, http: &Http, location: &Place) -> Result<Vec<Enforcement>, Error> {
+    let mut probe = Probe { bucket, http, name: probe_name(location), writes: 0 };
     // A crash may have interrupted the last test.
     sweep(bucket, &probe.name, std::time::Duration::ZERO).await;
     let testing = async {
@@ -84,8 +83,8 @@ impl Probe<'_> {
         let removed = self.bucket.remove(&self.name).await;
         // An account that may not delete can't try to create the object a second time.
         let condition = if removed.is_ok() { Condition::Absent } else { Condition::None };
-        let Some(outdated) = self.write_and_look(condition, is_multipart).await? else { return Ok(Vec::new()) };
-        self.write_and_look(outdated.clone(), is_multipart).await?;
+        let Some(outdated) = self.write_version(condition, is_multipart).await? else { return Ok(Vec::new()) };
+        self.write_version(outdated.clone(), is_multipart).await?;
         let mut found = Vec::new();
         for (replaces, unmet) in [(false, Condition::Absent), (true, outdated)] {
             let kind = Kind { replaces, is_multipart };
@@ -96,7 +95,7 @@ impl Probe<'_> {
     }
 
     /// Writes with a condition that holds. Returns the condition that the object is still this version.
-    async fn write_and_look(&mut self, condition: Condition, is_multipart: bool) -> Result<Option<Condition>, Error> {
+    async fn write_version(&mut self, condition: Condition, is_multipart: bool) -> Result<Option<Condition>, Error> {
         let Some(labels) = self.write(condition, is_multipart).await? else { return Ok(None) };
         match self.bucket.look(&self.name).await? {
             Some(found) if found.labels == labels => Ok(Some(Condition::Still(found.version))),
@@ -105,7 +104,7 @@ impl Probe<'_> {
     }
 
     async fn is_refused(&mut self, unmet: Condition, is_multipart: bool) -> Result<bool, Error> {
-        for _ in 0..TESTS {
+        for _ in 0..TEST_ATTEMPTS {
             match self.write(unmet.clone(), is_multipart).await {
                 Err(Error::Changed) => return Ok(true),
                 written => written?,
@@ -136,8 +135,8 @@ impl Probe<'_> {
     }
 }
 
-/// Judges what the bucket does to the objects of the backup `name` by itself. `is_timed`: their names begin with a time.
-pub(crate) fn judge(Rules { is_versioned, lifecycle }: &Rules, name: &str, is_timed: bool) -> Vec<Finding> {
+/// Checks what versioning and lifecycle rules do to the objects of the backup `name`. `is_timed`: their names begin with a time.
+pub(crate) fn check_rules(Rules { is_versioned, lifecycle }: &Rules, name: &str, is_timed: bool) -> Vec<Finding> {
     let rules = lifecycle.as_deref().unwrap_or_default();
     // A rule for old versions has to cover all objects, but one that does harm needs only a few.
     let common = if is_timed { split(name).0 } else { name };
@@ -202,7 +201,7 @@ mod tests {
             ("b/", Action::ExpireNoncurrent, false, true, 1),
         ] {
             let lifecycle = Some(vec![Rule { id: "r".into(), prefix: prefix.into(), action }]);
-            let findings = judge(&Rules { is_versioned: Some(is_versioned), lifecycle }, "a/db", is_timed);
+            let findings = check_rules(&Rules { is_versioned: Some(is_versioned), lifecycle }, "a/db", is_timed);
             let warnings = findings.iter().filter(|finding| matches!(finding, Finding::Warning(_)));
             assert_eq!(warnings.count(), want, "{prefix} {action:?}: {findings:?}");
         }

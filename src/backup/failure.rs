@@ -1,4 +1,4 @@
-//! Why a backup or a part of the history is not published.
+//! Why a backup or a log segment was not published.
 
 use std::io;
 
@@ -7,11 +7,11 @@ use rqlite_net::objects::{Error, Place};
 use rqlite_store as store;
 use rqlite_store::backup::State;
 
-/// Why something isn't published. The texts are for operators.
+/// Why a round of uploads has failed. The texts are for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    #[error("cannot look at the old backup: {0}")]
-    Look(#[source] Error),
+    #[error("cannot read the old backup's metadata: {0}")]
+    Head(#[source] Error),
     #[error(transparent)]
     Store(#[from] Error),
     #[error(transparent)]
@@ -30,13 +30,13 @@ pub enum Failure {
     /// The backup is newer than this node's data, which may come from an old disk, for example.
     #[error("{1} holds a newer state than this node: restore that backup, or choose another name")]
     Ahead(State, Place),
-    /// Another node with this cluster's id lives.
+    /// Another node with this cluster's id is running.
     #[error(
         "another node makes backups to {0}, and one of the two runs from a copy of the other's disk: stop one, or choose another \
          name for its backups"
     )]
     Twin(String),
-    /// Nothing is wrong, but it is too early.
+    /// Nothing is wrong, but the upload has to wait for a later round.
     #[error("it is too early")]
     Early,
 }

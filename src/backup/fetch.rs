@@ -1,4 +1,4 @@
-//! Downloads a backup, unpacks it, and compares it with the size and SHA-256 in its labels.
+//! Downloads a backup, decompresses it, and compares it with the size and SHA-256 in its labels.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use rqlite_net::objects::{self, Bucket, Labels};
 use rqlite_storage::db::backup::BackupDigest;
 
 /// First bytes of gzip data.
-const GZIP: &[u8] = &[0x1f, 0x8b, 8];
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b, 8];
 
 /// Bytes written between two checks of the free disk space.
-const LOOK: u64 = 1 << 20;
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
 
 /// Why a backup can't be read. The texts are for operators.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ pub enum Error {
 
 impl Error {
     /// Whether the failure concerns one object, which is missing, damaged or locked away in cold storage. Others may be readable.
-    pub(crate) fn is_of_object(&self) -> bool {
+    pub(crate) fn affects_one_object(&self) -> bool {
         matches!(self, Self::Damaged(_) | Self::Store(objects::Error::Missing(_) | objects::Error::Forbidden(_)))
     }
 
@@ -68,7 +68,7 @@ impl From<io::Error> for Error {
     }
 }
 
-/// Downloads the object `name` and writes it, unpacked, to `target`. Without a target its content is only checked. Adds
+/// Downloads the object `name` and writes it, decompressed, to `target`. Without a target its content is only checked. Adds
 /// the number of bytes that came from the store to `received`. Returns the labels of what was read.
 pub(crate) async fn fetch(
     world: &World,
@@ -79,16 +79,16 @@ pub(crate) async fn fetch(
 ) -> Result<Labels, Error> {
     let unread = |error| Error::from(error).naming(name);
     let (found, mut content) = bucket.read(name).await.map_err(unread)?;
-    let seal = identity::seal(&found.labels);
-    let most = seal.as_ref().map_or(u64::MAX, |seal| seal.size);
+    let digest = identity::digest(&found.labels);
+    let size_max = digest.as_ref().map_or(u64::MAX, |digest| digest.size);
     let (disk, path) = (world.disk.clone(), target.map(Path::to_path_buf));
     let lane = Lane::start(&*world.lanes, "fetch", None::<Unpacker>);
     let opened = lane.call(move |unpacker| {
-        *unpacker = Some(Unpacker::Unknown(Vec::new(), Output::open(disk, path, most)?));
+        *unpacker = Some(Unpacker::Unknown(Vec::new(), Output::open(disk, path, size_max)?));
         Ok::<_, io::Error>(())
     });
     opened.await?;
-    // Errors of the first three kinds come from the gzip decoder, all others from the disk.
+    // Errors of these three kinds come from the gzip decoder, all others from the disk.
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
             Error::Damaged(format!("{name} is damaged: {error}"))
@@ -102,7 +102,7 @@ pub(crate) async fn fetch(
         written.await.map_err(failed)?;
     }
     let unpacked = lane.call(|unpacker| unpacker.take().expect("opened above").finish()).await.map_err(failed)?;
-    match seal {
+    match digest {
         Some(wanted) if wanted != unpacked => Err(Error::Damaged(format!(
             "{name} is damaged: unpacked, it has {} bytes and SHA-256 {}, but should have {} bytes and {}",
             unpacked.size, unpacked.sha256, wanted.size, wanted.sha256
@@ -111,7 +111,7 @@ pub(crate) async fn fetch(
     }
 }
 
-/// Unpacks an object. Its first bytes show whether it is compressed.
+/// Decompresses an object. Its first bytes show whether it is compressed.
 enum Unpacker {
     Unknown(Vec<u8>, Output),
     Plain(Output),
@@ -123,7 +123,7 @@ impl Unpacker {
         match self {
             Self::Unknown(head, _) => {
                 head.extend_from_slice(bytes);
-                if head.len() >= GZIP.len() { self.begin() } else { Ok(()) }
+                if head.len() >= GZIP_MAGIC.len() { self.begin() } else { Ok(()) }
             }
             Self::Plain(output) => output.write_all(bytes),
             Self::Gzip(decoder) => decoder.write_all(bytes),
@@ -136,9 +136,10 @@ impl Unpacker {
             return Err(io::Error::new(io::ErrorKind::InvalidData, NO_KEY));
         }
         let (head, output) = (std::mem::take(head), std::mem::take(output));
-        *self = match head.starts_with(GZIP) {
-            true => Self::Gzip(Box::new(MultiGzDecoder::new(output))),
-            false => Self::Plain(output),
+        *self = if head.starts_with(GZIP_MAGIC) {
+            Self::Gzip(Box::new(MultiGzDecoder::new(output)))
+        } else {
+            Self::Plain(output)
         };
         self.write(&head)
     }
@@ -159,7 +160,7 @@ struct Output {
     target: Option<Target>,
     length: u64,
     /// Maximum length. Otherwise a small compressed object could fill the disk.
-    most: u64,
+    size_max: u64,
     sha256: Sha256,
 }
 
@@ -170,24 +171,24 @@ struct Target {
 }
 
 impl Output {
-    fn open(disk: Arc<dyn Disk>, path: Option<PathBuf>, most: u64) -> io::Result<Self> {
+    fn open(disk: Arc<dyn Disk>, path: Option<PathBuf>, size_max: u64) -> io::Result<Self> {
         let target = match path {
             Some(path) => Some(Target { file: disk.open(&path, Open::CreateNew)?, disk, path }),
             None => None,
         };
-        Ok(Self { target, most, ..Self::default() })
+        Ok(Self { target, size_max, ..Self::default() })
     }
 }
 
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let end = self.length + bytes.len() as u64;
-        if end > self.most {
-            let text = format!("unpacked, it is longer than the {} bytes that its labels say", self.most);
+        if end > self.size_max {
+            let text = format!("unpacked, it is longer than the {} bytes that its labels say", self.size_max);
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         if let Some(Target { disk, path, file }) = &self.target {
-            if end / LOOK > self.length / LOOK && disk.free_space(path)? < FREE_MIN {
+            if end / SPACE_CHECK_BYTES > self.length / SPACE_CHECK_BYTES && disk.free_space(path)? < FREE_MIN {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             file.write_at(bytes, self.length)?;
@@ -228,7 +229,7 @@ mod tests {
         assert_eq!(unpack(b"", 1).unwrap().size, 0);
 
         fn unpack(bytes: &[u8], pieces: usize) -> io::Result<BackupDigest> {
-            let mut unpacker = Unpacker::Unknown(Vec::new(), Output { most: 400_000, ..Output::default() });
+            let mut unpacker = Unpacker::Unknown(Vec::new(), Output { size_max: 400_000, ..Output::default() });
             for piece in bytes.chunks(pieces) {
                 unpacker.write(piece)?;
             }

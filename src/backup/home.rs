@@ -1,19 +1,19 @@
-//! Decides where the backups of this cluster go, so that no cluster takes the place of another one that still lives.
+//! Chooses the backup prefix of this cluster, so that no cluster overwrites the backups of another one that is still running.
 //!
-//! While a cluster makes backups, its leader rewrites a small object beside them again and again: the *sign of life*. A cluster
-//! that finds the sign of another one watches the place for a while:
+//! While a cluster makes backups, its leader periodically rewrites a small object beside them: the *ownership heartbeat*. A cluster
+//! that finds another one's heartbeat watches the prefix for a while:
 //!
 //! ```text
-//! no sign, or our own ─────────────────────► the place is ours
-//! another's ─┬─ another sign or backup ────► `NAME.CLUSTER` is ours, for ever
-//!            └─ nothing new for some time ─► that cluster is lost, and this one may go on with its backups
+//! no heartbeat, or our own ───────────────────► `NAME` is ours
+//! another's ─┬─ a new heartbeat or backup ────► `NAME.CLUSTER` is ours, for ever
+//!            └─ nothing new for some time ────► that cluster is lost, and this one takes over `NAME`
 //! ```
 //!
-//! Times are never compared with those of other machines here, because clocks may be wrong. A cluster that was only down for longer comes
-//! back and finds its place taken. So whoever replaces its last backup keeps a copy (`upload`).
+//! Times of different machines are never compared here, because clocks may be wrong. A cluster that was only down for longer comes back
+//! and finds its prefix taken. So the cluster that replaces its last backup keeps a copy (`upload`).
 //!
-//! A node that runs from a copied disk has the same cluster id as its original, and would need another one to get a place of its own.
-//! So it makes no backups while the other one lives.
+//! A node that runs from a copied disk has the same cluster id as its original, so it can't get a prefix of its own. It makes no
+//! backups while that twin is running.
 
 use std::time::Duration;
 
@@ -22,58 +22,66 @@ use tokio::time::Instant;
 
 use super::failure::Failure;
 use super::identity::{CLUSTER, TIME};
-use super::publish::{Abilities, publish, sweep};
+use super::publish::{Capabilities, publish, sweep};
 use rqlite_base::go;
 use rqlite_base::world::World;
 use rqlite_net::objects::{Bucket, Error, Found, Labels, has_time, split};
 
-/// The sign is rewritten as often as backups are made, within these limits.
-const EVERY_MIN: Duration = Duration::from_secs(1);
-const EVERY_MAX: Duration = Duration::from_secs(60);
+/// The heartbeat is rewritten as often as backups are made, within these limits.
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// A cluster is lost if its sign stays the same for this long. That is several times [`EVERY_MAX`], and longer than a restart or a short
-/// outage takes, whatever the interval is.
-pub(crate) const LOST: Duration = Duration::from_secs(5 * 60);
+/// A cluster counts as lost if its heartbeat stays the same for this long. That is several times [`HEARTBEAT_INTERVAL_MAX`], and longer
+/// than a restart or a short outage.
+pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5 * 60);
 
-/// A sign that has changed this often is rewritten by somebody who lives. Requests of a dead process may change it once or twice.
-const ALIVE: u32 = 3;
+/// Number of changes of a heartbeat that prove that its writer is running. Requests of a dead process may still change it once or
+/// twice.
+const CHANGES_TO_PROVE_ALIVE: u32 = 3;
 
-/// Label of a sign: something that differs each time. It begins with the name of the process.
-const SIGN: &str = "rqlite-sign";
+/// Label of a heartbeat: the name of the process, and a random number that differs each time.
+const NONCE: &str = "rqlite-sign";
 
-/// Label of a sign: the timeline that the leader writes. If two copies of a disk have run side by side, a recovery takes this one.
-pub(crate) const LINE: &str = "rqlite-line";
+/// Label of a heartbeat: the timeline that the leader writes. If two copies of a disk have run side by side, a recovery takes this one.
+pub(crate) const TIMELINE: &str = "rqlite-line";
 
-/// Returns how often the sign is rewritten if a backup is made in each `interval`.
-pub(crate) fn every(interval: Duration) -> Duration {
-    interval.clamp(EVERY_MIN, EVERY_MAX)
+/// Returns how often the heartbeat is rewritten if a backup is made in each `interval`.
+pub(crate) fn heartbeat_interval(interval: Duration) -> Duration {
+    interval.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX)
 }
 
-/// Where the backups of this cluster go.
+/// The backup prefix of this cluster, and the search for it.
 #[derive(Default)]
-pub(crate) struct Home {
+pub(crate) struct BackupPrefix {
     /// The name, once it is known.
     name: Option<String>,
-    /// The sign that was found there.
+    /// The heartbeat that was found under that name.
     found: Option<Found>,
-    /// Somebody else's sign and newest backup, how often they have changed, and since when they are the same.
-    watched: Option<(Labels, Option<String>, u32, Instant)>,
-    /// Whether this leader has left a sign there.
+    watched: Option<Watched>,
+    /// Whether this leader has left a heartbeat there.
     is_claimed: bool,
 }
 
-/// Returns the name of the sign beside the backups of `name`.
+/// The heartbeat and the newest backup of another process.
+struct Watched {
+    labels: Labels,
+    backup: Option<String>,
+    changes: u32,
+    unchanged_since: Instant,
+}
+
+/// Returns the name of the heartbeat beside the backups of `name`.
 ///
-/// It is in a directory of its own. In a store that is a directory, one file has the labels of all objects beside each other. Not
-/// every file system has the locks that protect this file, and signs are written often.
-pub(crate) fn sign_of(name: &str) -> String {
+/// The heartbeat has a directory of its own. If the store is a file system, one file holds the labels of all objects in a directory.
+/// Not every file system has the locks that protect this file, and heartbeats are written often.
+pub(crate) fn heartbeat_name(name: &str) -> String {
     format!("{name}.owner/sign")
 }
 
-/// Looks for a sign or a backup.
-async fn look(bucket: &dyn Bucket, name: &str) -> Result<Option<Found>, Error> {
+/// Returns the metadata of a heartbeat or a backup.
+pub(crate) async fn head_if_allowed(bucket: &dyn Bucket, name: &str) -> Result<Option<Found>, Error> {
     match bucket.look(name).await {
-        // The account may not read, or there is no such object: S3 doesn't tell accounts that may not list objects.
+        // The account may not read, or the object doesn't exist: S3 gives the same answer to accounts that may not list objects.
         Err(Error::Forbidden(_)) => Ok(None),
         found => found,
     }
@@ -81,7 +89,7 @@ async fn look(bucket: &dyn Bucket, name: &str) -> Result<Option<Found>, Error> {
 
 /// Returns what changes with each backup of `name`: the version of the object, or the last name if each backup has its own.
 async fn newest(bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error> {
-    if let Some(backup) = look(bucket, name).await? {
+    if let Some(backup) = head_if_allowed(bucket, name).await? {
         return Ok(Some(backup.version));
     }
     match bucket.names(split(name).0).await {
@@ -91,9 +99,9 @@ async fn newest(bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error
     }
 }
 
-impl Home {
-    /// Returns the name for the backups of `cluster`, if the settings say `name`. Returns `None` as long as another cluster may
-    /// still live there.
+impl BackupPrefix {
+    /// Returns the prefix for the backups of `cluster`, if the settings say `name`. Returns `None` as long as another cluster may still
+    /// be using `name`.
     pub(crate) async fn find(
         &mut self,
         bucket: &dyn Bucket,
@@ -104,79 +112,91 @@ impl Home {
             return Ok(self.name.clone());
         }
         let own = format!("{name}.{cluster}");
-        let (ours, there) = (look(bucket, &sign_of(&own)).await?, look(bucket, &sign_of(name)).await?);
+        let (ours, there) = (
+            head_if_allowed(bucket, &heartbeat_name(&own)).await?,
+            head_if_allowed(bucket, &heartbeat_name(name)).await?,
+        );
         if ours.is_some() {
-            return Ok(self.settle(own, ours));
+            return Ok(self.choose(own, ours));
         }
-        let is_other = |sign: &&Found| sign.labels.get(CLUSTER).is_some_and(|other| other != cluster);
-        let Some(sign) = there.as_ref().filter(is_other) else { return Ok(self.settle(name.into(), there)) };
-        if look(bucket, &own).await?.is_some() {
+        let is_other = |heartbeat: &&Found| heartbeat.labels.get(CLUSTER).is_some_and(|other| other != cluster);
+        let Some(heartbeat) = there.as_ref().filter(is_other) else { return Ok(self.choose(name.into(), there)) };
+        if head_if_allowed(bucket, &own).await?.is_some() {
             tracing::warn!(
-                "another cluster took this one for lost and copied its last backup to {own}, so its backups go there from now on"
+                "another cluster considered this one lost and copied its last backup to {own}, so its backups go there from now on"
             );
-            return Ok(self.settle(own, None));
+            return Ok(self.choose(own, None));
         }
-        let other = &sign.labels[CLUSTER];
-        // If some nodes of that cluster run an older version, their leader may leave no signs, but it makes backups.
-        let (changes, silent) = self.watch(&sign.labels, newest(bucket, name).await?);
+        let other = &heartbeat.labels[CLUSTER];
+        // A leader that runs an older version writes no heartbeats, but it makes backups.
+        let (changes, silent) = self.watch(&heartbeat.labels, newest(bucket, name).await?);
         if changes > 0 {
             tracing::warn!(
                 "cluster {other} makes backups to {name}, so those of this cluster go to {own}; to restore one of them, use that name"
             );
-            return Ok(self.settle(own, None));
+            return Ok(self.choose(own, None));
         }
-        if silent < LOST {
+        if silent < LOST_AFTER {
             return Ok(None);
         }
         let silent = go::Duration::from_std(silent);
-        tracing::info!("cluster {other} has given no sign of life for {silent}, so this cluster may go on with {name}");
-        Ok(self.settle(name.into(), there))
+        tracing::info!("cluster {other} has written no heartbeat for {silent}, so this cluster may take over {name}");
+        Ok(self.choose(name.into(), there))
     }
 
-    fn settle(&mut self, name: String, found: Option<Found>) -> Option<String> {
+    fn choose(&mut self, name: String, found: Option<Found>) -> Option<String> {
         (self.name, self.found) = (Some(name), found);
         self.name.clone()
     }
 
-    /// Returns how often the sign and the newest backup of somebody else have changed, and for how long they haven't.
-    fn watch(&mut self, sign: &Labels, backup: Option<String>) -> (u32, Duration) {
-        let new = || (sign.clone(), backup.clone(), 0, Instant::now());
-        let (labels, before, changes, since) = self.watched.get_or_insert_with(new);
-        if *labels != *sign || backup.is_some() && *before != backup {
-            (*labels, *before, *changes, *since) = (sign.clone(), backup, *changes + 1, Instant::now());
+    /// Returns how often another process's heartbeat and newest backup have changed, and for how long they haven't.
+    fn watch(&mut self, heartbeat: &Labels, backup: Option<String>) -> (u32, Duration) {
+        let new = |changes| Watched {
+            labels: heartbeat.clone(),
+            backup: backup.clone(),
+            changes,
+            unchanged_since: Instant::now(),
+        };
+        let watched = self.watched.get_or_insert_with(|| new(0));
+        if watched.labels != *heartbeat || backup.is_some() && watched.backup != backup {
+            *watched = new(watched.changes + 1);
         }
-        (*changes, since.elapsed())
+        (watched.changes, watched.unchanged_since.elapsed())
     }
 
-    /// Fails while a node may live that runs from a copy of this node's disk, or from the original. A sign of this node's last
-    /// process looks the same, but doesn't change any more. `every`: see [`every`].
+    /// Fails while a twin may be running: a node with a copy of this node's disk, or with the original. The heartbeat of this node's
+    /// previous process looks the same, but has stopped changing. `interval` is the [`heartbeat_interval`].
     pub(crate) async fn wait_for_twin(
         &mut self,
         bucket: &dyn Bucket,
-        sign: &Sign,
-        every: Duration,
+        heartbeat: &Heartbeat,
+        interval: Duration,
     ) -> Result<(), Failure> {
         if self.is_claimed {
             return Ok(());
         }
-        let there = look(bucket, &sign_of(&sign.name)).await.map_err(Failure::Look)?;
-        let Some(there) = there.filter(|there| sign.is_of_twin(&there.labels)) else { return Ok(()) };
+        let there = head_if_allowed(bucket, &heartbeat_name(&heartbeat.name)).await.map_err(Failure::Head)?;
+        let Some(there) = there.filter(|there| heartbeat.is_from_twin(&there.labels)) else { return Ok(()) };
         let (changes, silent) = self.watch(&there.labels, None);
         self.found = Some(there);
-        match () {
-            () if silent >= every * 2 => Ok(()),
-            () if changes >= ALIVE => Err(Failure::Twin(sign.name.clone())),
-            () => Err(Failure::Early),
+        if silent >= interval * 2 {
+            return Ok(());
         }
+        Err(if changes >= CHANGES_TO_PROVE_ALIVE { Failure::Twin(heartbeat.name.clone()) } else { Failure::Early })
     }
 
-    /// Leaves the first sign of this leader. Of two clusters that go on with the backups of the same lost one, one fails.
-    pub(crate) async fn claim(&mut self, bucket: &dyn Bucket, sign: &Sign, abilities: Abilities) -> Result<(), Error> {
+    /// Writes the first heartbeat of this leader. If two clusters take over the prefix of the same lost cluster, one of them fails.
+    pub(crate) async fn claim(
+        &mut self,
+        bucket: &dyn Bucket,
+        heartbeat: &Heartbeat,
+        capabilities: Capabilities,
+    ) -> Result<(), Error> {
         if self.is_claimed {
             return Ok(());
         }
-        sweep(bucket, split(&sign_of(&sign.name)).0, sign.world.clock.unix_now()).await;
-        let claimed = sign.write(bucket, self.found.clone(), abilities).await;
+        sweep(bucket, split(&heartbeat_name(&heartbeat.name)).0, heartbeat.world.clock.unix_now()).await;
+        let claimed = heartbeat.write(bucket, self.found.clone(), capabilities).await;
         match claimed {
             Err(Error::Changed) => *self = Self::default(),
             _ => self.is_claimed = claimed.is_ok(),
@@ -185,51 +205,51 @@ impl Home {
     }
 }
 
-/// What a sign of life says.
+/// The content of an ownership heartbeat.
 #[derive(Clone)]
-pub(crate) struct Sign {
+pub(crate) struct Heartbeat {
     pub world: World,
-    /// The name that the backups have, or that a time is added to.
+    /// The backup prefix.
     pub name: String,
     pub cluster: String,
     /// Random name of this process.
     pub process: String,
-    /// See [`LINE`].
-    pub line: Option<String>,
+    /// See [`TIMELINE`].
+    pub timeline: Option<String>,
 }
 
-impl Sign {
-    /// Rewrites the sign. Returns false if another cluster has taken the place.
+impl Heartbeat {
+    /// Rewrites the heartbeat. Returns false if another cluster has taken the prefix.
     pub(crate) async fn renew(&self, bucket: &dyn Bucket) -> Result<bool, Error> {
-        let found = look(bucket, &sign_of(&self.name)).await?;
+        let found = head_if_allowed(bucket, &heartbeat_name(&self.name)).await?;
         if found.is_some_and(|found| found.labels.get(CLUSTER).is_some_and(|other| *other != self.cluster)) {
             return Ok(false);
         }
-        // Nobody else has written the sign a moment ago, so another look isn't worth a request.
-        self.write(bucket, None, Abilities { is_conditional: false, may_read: false }).await?;
+        // The heartbeat was just checked, so another comparison isn't worth a request.
+        self.write(bucket, None, Capabilities { is_conditional: false, may_read: false }).await?;
         Ok(true)
     }
 
-    /// Whether another process has left the sign `there`, with the same cluster id.
-    fn is_of_twin(&self, there: &Labels) -> bool {
-        let is_ours = there.get(SIGN).is_some_and(|sign| sign.starts_with(&self.process));
+    /// Whether another process with the same cluster id has written the heartbeat `there`.
+    fn is_from_twin(&self, there: &Labels) -> bool {
+        let is_ours = there.get(NONCE).is_some_and(|heartbeat| heartbeat.starts_with(&self.process));
         there.get(CLUSTER) == Some(&self.cluster) && !is_ours
     }
 
-    async fn write(&self, bucket: &dyn Bucket, before: Option<Found>, abilities: Abilities) -> Result<(), Error> {
-        let Self { world, name, cluster, process, line } = self;
-        let sign = format!("{process}{:016x}", world.entropy.next_u64());
+    async fn write(&self, bucket: &dyn Bucket, before: Option<Found>, capabilities: Capabilities) -> Result<(), Error> {
+        let Self { world, name, cluster, process, timeline } = self;
+        let heartbeat = format!("{process}{:016x}", world.entropy.next_u64());
         let labels =
-            [(CLUSTER, cluster.clone()), (SIGN, sign), (TIME, go::time::rfc3339(Some(world.clock.unix_now())))]
+            [(CLUSTER, cluster.clone()), (NONCE, heartbeat), (TIME, go::time::rfc3339(Some(world.clock.unix_now())))]
                 .into_iter()
-                .chain(line.clone().map(|line| (LINE, line)));
+                .chain(timeline.clone().map(|timeline| (TIMELINE, timeline)));
         let labels: Labels = labels.map(|(name, value)| (name.into(), value)).collect();
         let text = format!(
-            "Cluster {cluster} makes backups to {name}. It rewrites this object all the time, so that no other cluster takes that \
-             place while it lives.\n"
+            "Cluster {cluster} makes backups to {name}. It rewrites this heartbeat periodically, so that no other cluster takes \
+             over that prefix while it is running.\n"
         );
         let (size, content) = (text.len() as u64, stream::iter([Ok(text.into())]));
-        match publish(bucket, &sign_of(name), labels, before, abilities, size, content).await {
+        match publish(bucket, &heartbeat_name(name), labels, before, capabilities, size, content).await {
             // The account may only write the backups.
             Err(Error::Forbidden(_)) => Ok(()),
             written => written.map(drop),
@@ -246,63 +266,67 @@ mod tests {
     use rqlite_net::objects::{Condition, put};
     use rqlite_os as os;
 
-    fn sign(process: &str) -> Sign {
-        Sign {
+    fn heartbeat(process: &str) -> Heartbeat {
+        Heartbeat {
             world: os::world(),
             name: "db".into(),
             cluster: "production".into(),
             process: process.into(),
-            line: None,
+            timeline: None,
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_short_outage_costs_no_cluster_its_place() {
+    async fn a_short_outage_costs_no_cluster_its_prefix() {
         let directory = tempfile::tempdir().unwrap();
         let bucket = Folder::open(&os::world(), directory.path());
-        assert_eq!(sign("1").renew(&bucket).await, Ok(true));
+        assert_eq!(heartbeat("1").renew(&bucket).await, Ok(true));
 
-        let mut home = Home::default();
-        assert_eq!(home.find(&bucket, "db", "copy").await, Ok(None));
+        let mut prefix = BackupPrefix::default();
+        assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(None));
         advance(Duration::from_secs(200)).await;
-        assert_eq!(home.find(&bucket, "db", "copy").await, Ok(None));
+        assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(None));
         advance(Duration::from_secs(100)).await;
-        assert_eq!(home.find(&bucket, "db", "copy").await, Ok(Some("db".into())));
+        assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(Some("db".into())));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_copied_disk_never_takes_the_place_of_its_original() {
+    async fn a_copied_disk_never_takes_the_prefix_of_its_original() {
         let directory = tempfile::tempdir().unwrap();
-        let (bucket, every) = (Folder::open(&os::world(), directory.path()), EVERY_MIN);
-        let (original, copy) = (sign("1"), sign("2"));
-        let mut home = Home::default();
-        for _ in 0..=ALIVE {
+        let (bucket, interval) = (Folder::open(&os::world(), directory.path()), HEARTBEAT_INTERVAL_MIN);
+        let (original, copy) = (heartbeat("1"), heartbeat("2"));
+        let mut prefix = BackupPrefix::default();
+        for _ in 0..=CHANGES_TO_PROVE_ALIVE {
             assert_eq!(original.renew(&bucket).await, Ok(true));
-            assert_eq!(home.find(&bucket, "db", "production").await, Ok(Some("db".into())));
-            let early = home.wait_for_twin(&bucket, &copy, every).await;
-            assert_eq!(matches!(early, Err(Failure::Early)), home.watched.as_ref().unwrap().2 < ALIVE, "{early:?}");
+            assert_eq!(prefix.find(&bucket, "db", "production").await, Ok(Some("db".into())));
+            let early = prefix.wait_for_twin(&bucket, &copy, interval).await;
+            assert_eq!(
+                matches!(early, Err(Failure::Early)),
+                prefix.watched.as_ref().unwrap().changes < CHANGES_TO_PROVE_ALIVE,
+                "{early:?}"
+            );
         }
-        assert!(matches!(home.wait_for_twin(&bucket, &copy, every).await, Err(Failure::Twin(_))));
+        assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Twin(_))));
 
-        // The original is lost. It would know its own sign.
-        let mut home = Home::default();
-        assert!(matches!(home.wait_for_twin(&bucket, &copy, every).await, Err(Failure::Early)));
-        assert!(Home::default().wait_for_twin(&bucket, &original, every).await.is_ok());
-        advance(every * 2).await;
-        assert!(home.wait_for_twin(&bucket, &copy, every).await.is_ok());
+        // The original is lost. It would know its own heartbeat.
+        let mut prefix = BackupPrefix::default();
+        assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Early)));
+        assert!(BackupPrefix::default().wait_for_twin(&bucket, &original, interval).await.is_ok());
+        advance(interval * 2).await;
+        assert!(prefix.wait_for_twin(&bucket, &copy, interval).await.is_ok());
     }
 
     #[tokio::test]
-    async fn a_new_backup_shows_that_a_cluster_lives() {
+    async fn a_new_backup_shows_that_a_cluster_is_running() {
         for backups in [["db", "db"], ["20261122215447_db", "20261122215448_db"]] {
             let directory = tempfile::tempdir().unwrap();
             let bucket = Folder::open(&os::world(), directory.path());
-            assert_eq!(sign("1").renew(&bucket).await, Ok(true));
+            assert_eq!(heartbeat("1").renew(&bucket).await, Ok(true));
 
-            let mut home = Home::default();
+            let mut prefix = BackupPrefix::default();
             for (backup, found) in backups.into_iter().zip([None, Some("db.copy".to_string())]) {
                 put(&bucket, backup, &Labels::new(), Condition::None, "content".into()).await.unwrap();
-                assert_eq!(home.find(&bucket, "db", "copy").await, Ok(found));
+                assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(found));
             }
         }
     }

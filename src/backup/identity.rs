@@ -17,26 +17,26 @@ const CHANGED: &str = "rqlite-changed";
 const SHA256: &str = "rqlite-sha256";
 const SIZE: &str = "rqlite-size";
 pub(crate) const TIME: &str = "rqlite-time";
-/// Each backup has a higher number than those that were there before, also than those of a cluster that it goes on with.
+/// Sequence number of a backup. It is higher than all before it, including those of a cluster whose prefix this one took over.
 const NUMBER: &str = "rqlite-number";
 
 /// Where an object comes from, as one cluster sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// It is a backup of this cluster, in this state.
+    /// A backup of this cluster, in this state.
     Ours(State),
-    /// It is the backup that the cluster's database was loaded from.
+    /// The backup that the cluster's database was loaded from.
     Origin,
-    /// It is a backup made by rqlite, which doesn't note the cluster.
+    /// A backup made by rqlite, which doesn't record the cluster.
     Rqlite,
-    /// It is a backup of another cluster, or no backup at all.
+    /// A backup of another cluster, or no backup at all.
     Foreign,
 }
 
 /// What a cluster's database was loaded from. Its text is a part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// SHA-256 of the file. After a recovery with a log archive, that of the whole backup beside it, which the cluster may replace.
+    /// SHA-256 of the file. After a recovery with a log archive, that of the full backup beside it, which the cluster may replace.
     pub(crate) sha256: String,
     /// The timeline and the entry with which that log archive ended.
     pub end: Option<(String, u64)>,
@@ -45,7 +45,7 @@ pub(crate) struct Origin {
 impl Origin {
     pub(crate) fn parse(text: &str) -> Self {
         let (sha256, end) = text.split_once(' ').unwrap_or((text, ""));
-        let end = end.split_once('/').and_then(|(line, index)| Some((line.into(), index.parse().ok()?)));
+        let end = end.split_once('/').and_then(|(timeline, index)| Some((timeline.into(), index.parse().ok()?)));
         Self { sha256: sha256.into(), end }
     }
 }
@@ -53,20 +53,20 @@ impl Origin {
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.sha256)?;
-        self.end.iter().try_for_each(|(line, index)| write!(f, " {line}/{index}"))
+        self.end.iter().try_for_each(|(timeline, index)| write!(f, " {timeline}/{index}"))
     }
 }
 
-/// Returns the labels for a backup that goes to `place`.
-pub(crate) fn labels(place: &Place, state: &State, seal: &BackupDigest, number: u64, now: Duration) -> Labels {
+/// Returns the labels for a backup that goes to `location`.
+pub(crate) fn labels(location: &Place, state: &State, digest: &BackupDigest, number: u64, now: Duration) -> Labels {
     let (term, index) = state.changed;
     let labels = [
-        (place.index_label(), index.to_string()),
+        (location.index_label(), index.to_string()),
         (CLUSTER, state.cluster_id.clone()),
         (INCARNATION, state.incarnation.clone()),
         (CHANGED, format!("{term}-{index}")),
-        (SHA256, seal.sha256.clone()),
-        (SIZE, seal.size.to_string()),
+        (SHA256, digest.sha256.clone()),
+        (SIZE, digest.size.to_string()),
         (TIME, rfc3339(Some(now))),
         (NUMBER, number.to_string()),
     ];
@@ -92,21 +92,21 @@ pub(crate) fn number(labels: &Labels) -> u64 {
     labels.get(NUMBER).and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// Returns until when everything that was written is in the backup, as time since 1970, or `None` if the labels don't say.
+/// Returns the Unix time up to which the backup has all writes, or `None` if the labels don't say.
 pub(crate) fn time(labels: &Labels) -> Option<Duration> {
     let time = DateTime::parse_from_rfc3339(labels.get(TIME)?).ok()?;
     time.signed_duration_since(DateTime::UNIX_EPOCH).to_std().ok()
 }
 
-/// Returns the size and SHA-256 that the unpacked object must have, or `None` if the labels don't say.
-pub(crate) fn seal(labels: &Labels) -> Option<BackupDigest> {
+/// Returns the size and SHA-256 that the decompressed object must have, or `None` if the labels don't say.
+pub(crate) fn digest(labels: &Labels) -> Option<BackupDigest> {
     Some(BackupDigest { sha256: labels.get(SHA256)?.clone(), size: labels.get(SIZE)?.parse().ok()? })
 }
 
-/// Describes for people what a backup is.
-pub(crate) fn describe(place: &Place, labels: &Labels) -> String {
+/// Describes a backup for operators.
+pub(crate) fn describe(location: &Place, labels: &Labels) -> String {
     let time = labels.get(TIME).map_or_else(String::new, |time| format!(", of {time}"));
-    match (state(labels), labels.get(place.index_label())) {
+    match (state(labels), labels.get(location.index_label())) {
         (Some(State { cluster_id, changed: (_, index), .. }), _) => {
             format!("the state of cluster {cluster_id} after log entry {index}{time}")
         }
@@ -117,13 +117,13 @@ pub(crate) fn describe(place: &Place, labels: &Labels) -> String {
 
 /// Returns where an object with these labels comes from, as the cluster `cluster_id` sees it. `origin` is the text of
 /// its [`Origin`], or empty.
-pub(crate) fn whose(place: &Place, labels: &Labels, cluster_id: &str, origin: &str) -> Owner {
+pub(crate) fn owner(location: &Place, labels: &Labels, cluster_id: &str, origin: &str) -> Owner {
     let origin = Origin::parse(origin).sha256;
     let is_origin = !origin.is_empty() && labels.get(SHA256) == Some(&origin);
     match state(labels) {
         Some(state) if state.cluster_id == cluster_id => Owner::Ours(state),
         _ if is_origin => Owner::Origin,
-        None if labels.contains_key(place.index_label()) => Owner::Rqlite,
+        None if labels.contains_key(location.index_label()) => Owner::Rqlite,
         _ => Owner::Foreign,
     }
 }
@@ -135,25 +135,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_tells_whose_it_is() {
-        let place = Place::Folder { directory: PathBuf::from("/d"), name: "n".into() };
+    fn labels_identify_the_owner() {
+        let location = Place::Folder { directory: PathBuf::from("/d"), name: "n".into() };
         let state = State { cluster_id: "c".into(), incarnation: String::new(), changed: (2, 17) };
-        let seal = BackupDigest { sha256: "ab".into(), size: 4096 };
-        let labels = labels(&place, &state, &seal, 3, Duration::from_secs(1_795_384_487));
+        let digest = BackupDigest { sha256: "ab".into(), size: 4096 };
+        let labels = labels(&location, &state, &digest, 3, Duration::from_secs(1_795_384_487));
         assert_eq!(labels.get("id").map(String::as_str), Some("17"));
-        assert_eq!(super::seal(&labels), Some(seal));
+        assert_eq!(super::digest(&labels), Some(digest));
         assert_eq!(number(&labels), 3);
-        assert_eq!(describe(&place, &labels), "the state of cluster c after log entry 17, of 2026-11-22T21:54:47Z");
+        assert_eq!(describe(&location, &labels), "the state of cluster c after log entry 17, of 2026-11-22T21:54:47Z");
 
-        assert_eq!(whose(&place, &labels, "c", ""), Owner::Ours(state));
-        assert_eq!(whose(&place, &labels, "other", "ab"), Owner::Origin);
+        assert_eq!(owner(&location, &labels, "c", ""), Owner::Ours(state));
+        assert_eq!(owner(&location, &labels, "other", "ab"), Owner::Origin);
         let recovered = Origin { sha256: "ab".into(), end: Some(("line".into(), 20)) };
         assert_eq!(Origin::parse(&recovered.to_string()), recovered);
-        assert_eq!(whose(&place, &labels, "other", &recovered.to_string()), Owner::Origin);
-        assert_eq!(whose(&place, &labels, "other", "cd"), Owner::Foreign);
+        assert_eq!(owner(&location, &labels, "other", &recovered.to_string()), Owner::Origin);
+        assert_eq!(owner(&location, &labels, "other", "cd"), Owner::Foreign);
         let rqlite = Labels::from([("id".into(), "17".into())]);
-        assert_eq!(whose(&place, &rqlite, "c", ""), Owner::Rqlite);
-        assert_eq!(whose(&place, &Labels::new(), "c", ""), Owner::Foreign);
+        assert_eq!(owner(&location, &rqlite, "c", ""), Owner::Rqlite);
+        assert_eq!(owner(&location, &Labels::new(), "c", ""), Owner::Foreign);
         let mut evil = labels.clone();
         evil.insert(CLUSTER.into(), "/../x".into());
         assert_eq!(super::state(&evil), None);

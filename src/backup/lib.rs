@@ -1,18 +1,18 @@
-//! Automatic backups to an object store, and clusters that start from such a backup.
+//! Automatic backups to an object store, point-in-time recovery (PITR), and clusters that start from a backup.
 //!
 //! ```text
 //! config ─► backups ─► upload ──► objects        at each interval, on the leader
-//!        ├► history ──────────────► objects        every few seconds, on the leader
+//!        ├► archive ────────────► objects        every few seconds, on the leader
 //!        └► restore ─► recovery ► objects        once, on the leader of an empty cluster
 //! ```
 //!
-//! A [`publisher`] runs the backups, and another one the history. [`publish`] writes every object. The labels of a backup say which state
-//! of which cluster it holds ([`identity`]). So an unchanged database isn't uploaded again, and no cluster overwrites another one's
-//! backups. [`home`] finds a place for them.
+//! One [`publisher`] runs the full backups, and another one the log archive. [`publish`] writes every object. The labels of a backup
+//! say which state of which cluster it holds ([`identity`]). So an unchanged database isn't uploaded again, and no cluster overwrites
+//! another one's backups. [`home`] chooses their prefix.
 
+mod backup_state;
 pub mod backups;
 pub mod config;
-mod copies;
 mod download;
 mod error;
 mod failure;
@@ -48,7 +48,7 @@ pub struct Auto {
     pub http: Http,
     pub backup: Option<config::Backup>,
     pub restore: Option<config::Restore>,
-    /// Is told what the restore has recovered.
+    /// Receives what the restore has recovered.
     pub recovered: watch::Sender<Option<recovery::Recovered>>,
 }
 

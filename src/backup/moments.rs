@@ -1,5 +1,5 @@
-//! Reads of the past: restores moments to copies beside the database, and keeps these for a while. Files
-//! that somebody has opened are kept in the same way.
+//! Time-travel queries: restores recovery points to copies beside the database, and caches these for a while. Files that a client has
+//! opened are cached in the same way.
 //!
 //! ```text
 //! get ─► known? ─┬─ yes ► wait until it is restored ───────────────────────┬─► PastDatabase ─► 10 minutes without a read ─► removed
@@ -7,7 +7,7 @@
 //!                                       └─ older ► archive ─────────────────┘
 //! ```
 //!
-//! The running database has no part in it. One moment is restored after the other, because each restore keeps a processor busy.
+//! The live database is not involved. Recovery points are restored one at a time, because each restore keeps a processor busy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,13 +31,13 @@ use rqlite_store::writes::End;
 const COPIES_MAX: usize = 3;
 
 /// A copy that nobody has read for this long is removed.
-const IDLE: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How often to look for such copies, and for a full disk.
-const LOOK: Duration = Duration::from_secs(5);
+/// How often to check for idle copies, and for a full disk.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long the archive may take until it has the last writes. Usually that is the interval in which it is written.
-const ARCHIVED: Duration = Duration::from_secs(60);
+/// Longest wait until the archive has the last writes. It usually takes one upload interval.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why there is no copy.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -45,11 +45,11 @@ pub enum Error {
     /// The copy will be there later.
     #[error("the database as it was is being restored ({0}); ask again, or set a longer timeout")]
     Preparing(String),
-    #[error("too many moments are being restored; ask again later")]
+    #[error("too many recovery points are being restored; ask again later")]
     Busy,
     #[error("{0}")]
     Unknown(String),
-    #[error("cannot restore this moment: {0}")]
+    #[error("cannot restore this recovery point: {0}")]
     Failed(#[source] Arc<dyn std::error::Error + Send + Sync>),
 }
 
@@ -57,182 +57,185 @@ fn failed(error: impl Into<Cause>) -> Error {
     Error::Failed(error.into().into())
 }
 
-/// The copies of one node.
+/// The cached copies of one node.
 #[derive(Default)]
 pub struct Moments {
-    known: Mutex<Vec<Known>>,
+    cached: Mutex<Vec<CachedCopy>>,
     /// Held by the restore that runs now.
-    turn: tokio::sync::Mutex<()>,
+    restore_lock: tokio::sync::Mutex<()>,
 }
 
-struct Known {
-    moment: Moment,
+struct CachedCopy {
+    point: Moment,
     /// When it was last asked for.
     used: Instant,
-    state: watch::Receiver<State>,
+    state: watch::Receiver<CopyState>,
 }
 
 #[derive(Clone)]
-enum State {
-    /// The text says how far it is.
+enum CopyState {
+    /// The text describes the progress.
     Preparing(String),
     Done(Result<Arc<PastDatabase>, Error>),
 }
 
 impl Moments {
-    /// Returns the database as it was at `moment`. Restores it first if nobody has asked for it lately. That goes on if it takes longer
-    /// than `patience`.
+    /// Returns the database as of `point`, and restores it first if it isn't cached. The restore continues if it takes longer than
+    /// `wait_max`.
     pub async fn get(
         self: &Arc<Self>,
         archiver: &Archiver,
-        moment: Moment,
-        patience: Duration,
+        point: Moment,
+        wait_max: Duration,
     ) -> Result<Arc<PastDatabase>, Error> {
-        let mut state = self.state(archiver, moment)?;
-        let done = timeout(patience, state.wait_for(|state| matches!(state, State::Done(_)))).await;
+        let mut state = self.state(archiver, point)?;
+        let done = timeout(wait_max, state.wait_for(|state| matches!(state, CopyState::Done(_)))).await;
         if done.is_ok_and(|state| state.is_err()) {
             return Err(failed("the node is stopping"));
         }
-        let known = state.borrow().clone();
-        match known {
-            State::Done(copy) => copy,
-            State::Preparing(progress) => Err(Error::Preparing(progress)),
+        let cached = state.borrow().clone();
+        match cached {
+            CopyState::Done(copy) => copy,
+            CopyState::Preparing(progress) => Err(Error::Preparing(progress)),
         }
     }
 
-    /// Keeps the copy of a file like that of a moment.
+    /// Caches the copy of a file like that of a recovery point.
     pub fn hold(self: &Arc<Self>, store: &Store, copy: PastDatabase) -> Result<(), Error> {
-        let moment = Moment::Entry { line: copy.moment.line.clone(), index: copy.moment.index };
-        let state = add(&mut self.known(), &moment, State::Done(Ok(Arc::new(copy))))?;
-        spawn(self.clone().keep(store.clone(), moment, state));
+        let point = Moment::Entry { line: copy.moment.line.clone(), index: copy.moment.index };
+        let state = add(&mut self.cached(), &point, CopyState::Done(Ok(Arc::new(copy))))?;
+        spawn(self.clone().evict_when_idle(store.clone(), point, state));
         Ok(())
     }
 
     /// Returns the copy of a file.
-    pub fn held(&self, moment: &Moment) -> Result<Arc<PastDatabase>, Error> {
-        match used(&mut self.known(), moment).map(|state| state.borrow().clone()) {
-            Some(State::Done(copy)) => copy,
+    pub fn held(&self, point: &Moment) -> Result<Arc<PastDatabase>, Error> {
+        match used(&mut self.cached(), point).map(|state| state.borrow().clone()) {
+            Some(CopyState::Done(copy)) => copy,
             _ => Err(Error::Unknown(
                 "this file isn't open any more: nobody has used it for ten minutes, its space was needed, or another node leads".into(),
             )),
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Vec<Known>> {
-        self.known.lock()
+    fn cached(&self) -> MutexGuard<'_, Vec<CachedCopy>> {
+        self.cached.lock()
     }
 
-    /// Returns the state of the copy for `moment`, which begins here if there is none.
-    fn state(self: &Arc<Self>, archiver: &Archiver, moment: Moment) -> Result<watch::Receiver<State>, Error> {
-        let mut known = self.known();
+    /// Returns the state of the copy for `point`, and starts its restore if there is none.
+    fn state(self: &Arc<Self>, archiver: &Archiver, point: Moment) -> Result<watch::Receiver<CopyState>, Error> {
+        let mut cached = self.cached();
         // After a failure, the next request tries again.
-        known.retain(|one| !matches!(&*one.state.borrow(), State::Done(Err(_))));
-        if let Some(state) = used(&mut known, &moment) {
+        cached.retain(|copy| !matches!(&*copy.state.borrow(), CopyState::Done(Err(_))));
+        if let Some(state) = used(&mut cached, &point) {
             return Ok(state);
         }
-        let sender = add(&mut known, &moment, State::Preparing("it begins".into()))?;
+        let sender = add(&mut cached, &point, CopyState::Preparing("it begins".into()))?;
         let state = sender.subscribe();
-        let source =
-            Source { world: archiver.world.clone(), store: archiver.store.clone(), place: archiver.place.clone() };
-        spawn(self.clone().make(source, moment, sender));
+        let source = CopySource {
+            world: archiver.world.clone(),
+            store: archiver.store.clone(),
+            location: archiver.location.clone(),
+        };
+        spawn(self.clone().make(source, point, sender));
         Ok(state)
     }
 
-    /// Makes a copy, and keeps it.
-    async fn make(self: Arc<Self>, source: Source, moment: Moment, state: watch::Sender<State>) {
+    /// Restores a copy, and caches it.
+    async fn make(self: Arc<Self>, source: CopySource, point: Moment, state: watch::Sender<CopyState>) {
         let copy = {
-            let _turn = self.turn.lock().await;
-            source.copy(&moment, &state).await
+            let _restoring = self.restore_lock.lock().await;
+            source.copy(&point, &state).await
         };
         if let Err(error @ Error::Failed(_)) = &copy {
-            tracing::warn!("a query wants to see the database as it was, but the node {error}");
+            tracing::warn!("a time-travel query has failed: {error}");
         }
         let has_failed = copy.is_err();
-        state.send_replace(State::Done(copy.map(Arc::new)));
+        state.send_replace(CopyState::Done(copy.map(Arc::new)));
         if !has_failed {
-            self.keep(source.store, moment, state).await;
+            self.evict_when_idle(source.store, point, state).await;
         }
     }
 
-    /// Removes a copy when nobody wants it any more.
-    async fn keep(self: Arc<Self>, store: Store, moment: Moment, state: watch::Sender<State>) {
+    /// Evicts a copy when it is idle, or the disk is short of space.
+    async fn evict_when_idle(self: Arc<Self>, store: Store, point: Moment, state: watch::Sender<CopyState>) {
         loop {
             tokio::select! {
                 biased;
-                // Another copy has taken its place.
+                // The copy was evicted.
                 () = state.closed() => return,
-                () = sleep(LOOK) => {}
+                () = sleep(EVICTION_INTERVAL) => {}
             }
             let is_short = store.is_short_of_space();
-            self.known().retain(|one| one.moment != moment || (one.used.elapsed() < IDLE && !is_short));
+            self.cached().retain(|copy| copy.point != point || (copy.used.elapsed() < IDLE_TIMEOUT && !is_short));
         }
     }
 }
 
-/// Returns the state of the copy for `moment`, if there is one, and notes that it was asked for.
-fn used(known: &mut [Known], moment: &Moment) -> Option<watch::Receiver<State>> {
-    let found = known.iter_mut().find(|one| one.moment == *moment)?;
+/// Returns the state of the copy for `point`, if there is one, and notes that it was asked for.
+fn used(cached: &mut [CachedCopy], point: &Moment) -> Option<watch::Receiver<CopyState>> {
+    let found = cached.iter_mut().find(|copy| copy.point == *point)?;
     found.used = Instant::now();
     Some(found.state.clone())
 }
 
-/// Adds a copy. If there are too many, it takes the place of the one that wasn't used for longest.
-fn add(known: &mut Vec<Known>, moment: &Moment, state: State) -> Result<watch::Sender<State>, Error> {
-    if known.len() >= COPIES_MAX {
-        let done = known.iter().enumerate().filter(|(_, one)| matches!(&*one.state.borrow(), State::Done(_)));
-        let (oldest, _) = done.min_by_key(|(_, one)| one.used).ok_or(Error::Busy)?;
-        known.remove(oldest);
+/// Adds a copy. If there are too many, evicts the least recently used one.
+fn add(cached: &mut Vec<CachedCopy>, point: &Moment, state: CopyState) -> Result<watch::Sender<CopyState>, Error> {
+    if cached.len() >= COPIES_MAX {
+        let done = cached.iter().enumerate().filter(|(_, copy)| matches!(&*copy.state.borrow(), CopyState::Done(_)));
+        let (oldest, _) = done.min_by_key(|(_, copy)| copy.used).ok_or(Error::Busy)?;
+        cached.remove(oldest);
     }
     let (sender, state) = watch::channel(state);
-    known.push(Known { moment: moment.clone(), used: Instant::now(), state });
+    cached.push(CachedCopy { point: point.clone(), used: Instant::now(), state });
     Ok(sender)
 }
 
 /// Where copies come from.
-struct Source {
+struct CopySource {
     world: World,
     store: Store,
-    place: Place,
+    location: Place,
 }
 
-impl Source {
-    async fn copy(&self, moment: &Moment, state: &watch::Sender<State>) -> Result<PastDatabase, Error> {
+impl CopySource {
+    async fn copy(&self, point: &Moment, state: &watch::Sender<CopyState>) -> Result<PastDatabase, Error> {
         self.store.admit_copy().map_err(failed)?;
-        let End { line, .. } = self.store.applied_end();
-        let index = match moment {
+        let End { line: timeline, .. } = self.store.applied_end();
+        let index = match point {
             Moment::Time { line: None, time } => self.store.entry_at(*time).await.map_err(failed)?,
-            Moment::Entry { line: wanted, index } if *wanted == line => Some(*index),
+            Moment::Entry { line: wanted, index } if *wanted == timeline => Some(*index),
             _ => None,
         };
-        // Before the history has begun, a moment would be gone with the next checkpoint.
-        if let Some(index) = index.filter(|_| has_begun(&line)) {
-            match self.store.restore_recent(&line, index).await {
+        // Before the archive has begun, a recovery point would be gone with the next checkpoint.
+        if let Some(index) = index.filter(|_| has_begun(&timeline)) {
+            match self.store.restore_recent(&timeline, index).await {
                 Ok(Some(copy)) => return Ok(copy),
                 Ok(None) => {}
-                Err(error) => tracing::debug!("cannot restore log entry {index} without the history: {error}"),
+                Err(error) => tracing::debug!("cannot restore log entry {index} without the log archive: {error}"),
             }
         }
-        let moment = self.find(moment, &line, index).await?;
+        let point = self.find(point, &timeline, index).await?;
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
-        let tell = &mut |line: &str| drop(state.send_replace(State::Preparing(line.into())));
-        let restored = restore(&self.world, &self.place, &moment, directory.path(), &mut 0, tell).await;
-        let Restored { path, line, index, time } = restored.map_err(failed)?;
-        self.store.open_copy(directory, &path, past::Moment { line, index, time: Some(time) }).map_err(failed)
+        let on_progress = &mut |message: &str| drop(state.send_replace(CopyState::Preparing(message.into())));
+        let restored = restore(&self.world, &self.location, &point, directory.path(), &mut 0, on_progress).await;
+        let Restored { path, timeline, index, time } = restored.map_err(failed)?;
+        self.store.open_copy(directory, &path, past::Moment { line: timeline, index, time: Some(time) }).map_err(failed)
     }
 
-    /// Returns a moment of this cluster's own history that means the same state. Others may have theirs in the same place. `index` is the
-    /// entry of the moment, if it is known to be in the current `line`.
-    async fn find(&self, wanted: &Moment, line: &str, index: Option<u64>) -> Result<Moment, Error> {
+    /// Returns a recovery point with the same state in this cluster's own timelines; other clusters may use the same location. `index`
+    /// is the entry of the recovery point, if it is known to be in the current `timeline`.
+    async fn find(&self, wanted: &Moment, timeline: &str, index: Option<u64>) -> Result<Moment, Error> {
         let mut candidates = vec![wanted.clone()];
         // The last writes may not be in the archive yet. A time is only known there once something was written after it.
         if let Some(index) = index {
-            let Some(index) = self.store.wait_until_archived(index, ARCHIVED).await else {
-                return Err(failed("the history doesn't have the last writes yet"));
+            let Some(index) = self.store.wait_until_archived(index, ARCHIVE_TIMEOUT).await else {
+                return Err(failed("the log archive doesn't have the last writes yet"));
             };
-            candidates.insert(0, Moment::Entry { line: line.into(), index });
+            candidates.insert(0, Moment::Entry { line: timeline.into(), index });
         }
-        let (_, ranges, _) = ranges(&self.world, &self.place).await.map_err(failed)?;
-        let own = own(&ranges, line);
+        let (_, ranges, _) = ranges(&self.world, &self.location).await.map_err(failed)?;
+        let own = own(&ranges, timeline);
         for candidate in &candidates {
             if let Some(range) = own.iter().find(|range| range.has(candidate)) {
                 return Ok(match candidate {
@@ -240,23 +243,23 @@ impl Source {
                     entry @ Moment::Entry { .. } => entry.clone(),
                 });
             }
-            // The first copy of a line was made after its last change, and contains some entries that have changed nothing.
-            if let Moment::Entry { line, index } = candidate
-                && let Some(range) = own.iter().find(|range| range.line.name == *line)
+            // The first base backup of a timeline may contain entries after its last change. They all have the same state.
+            if let Moment::Entry { line: timeline, index } = candidate
+                && let Some(range) = own.iter().find(|range| range.line.name == *timeline)
                 && (range.base.changed..range.first.0).contains(index)
             {
-                return Ok(Moment::Entry { line: line.clone(), index: range.first.0 });
+                return Ok(Moment::Entry { line: timeline.clone(), index: range.first.0 });
             }
         }
         if own.is_empty() {
-            return Err(Error::Unknown("the history has only just begun".into()));
+            return Err(Error::Unknown("the log archive has only just begun".into()));
         }
-        let moments: Vec<String> = own.iter().map(|range| range.moments()).collect();
-        Err(Error::Unknown(format!("the history doesn't have this moment. It has:\n{}", moments.join("\n"))))
+        let points: Vec<String> = own.iter().map(|range| range.moments()).collect();
+        Err(Error::Unknown(format!("the log archive doesn't have this recovery point. It has:\n{}", points.join("\n"))))
     }
 }
 
-/// Returns the line `name` and those that it goes on with, the newest first.
+/// Returns the timeline `name` and its predecessors, the newest first.
 fn own<'a>(ranges: &'a [Range], name: &str) -> Vec<&'a Range> {
     let (mut own, mut name) = (Vec::<&Range>::new(), name);
     while let Some(range) = ranges.iter().find(|range| range.line.name == name)

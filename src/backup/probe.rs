@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::TryStreamExt;
 
 use super::config;
-use super::examine::{conditions, judge};
-use super::history::restore::Tell;
+use super::examine::{check_rules, conditions};
+use super::history::restore::OnProgress;
 use super::publish::probe_name;
 use rqlite_base::world::World;
 use rqlite_base::world::net::BoxFuture;
@@ -17,15 +17,15 @@ use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Place, put};
 const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will work, and removes it\n";
 
 /// Size of a test object that has a whole part of a multipart upload, and a little more.
-const LARGE: usize = (8 << 20) + 1024;
+const LARGE_BYTES: usize = (8 << 20) + 1024;
 
-/// What is missing without a right that many accounts lack.
+/// What doesn't work without each of the permissions that many accounts lack.
 const NO_READ: &str = "the account may not read. Backups are made, but not checked, each start uploads one, and a backup of another \
-                       cluster would be replaced. The history and -auto-restore need this right";
+                       cluster would be replaced. The log archive and -auto-restore need this permission";
 const NO_LIST: &str = "the account may not list objects. With timestamp, each start uploads a backup, keep removes none, and a restore \
-                       can't find the latest one. The history needs this right";
+                       can't find the latest one. The log archive needs this permission";
 const NO_DELETE: &str = "the account may not delete objects, so keep removes nothing. On Google's store, only backups with timestamp \
-                         can be made, because replacing an object needs this right too";
+                         can be made, because replacing an object needs this permission too";
 const NO_REPLACE: &str =
     "the account may not replace an object or upload one in parts, so only small backups with timestamp can be made";
 const NO_SWEEP: &str =
@@ -48,87 +48,94 @@ enum ProbeError {
     Step(&'static str, #[source] Error),
 }
 
-/// Does everything that backups need with a test object beside them. Reports each step to `tell`, and returns whether
-/// backups can be made.
-pub fn run<'a>(world: &'a World, path: &'a Path, tell: Tell<'a>) -> BoxFuture<'a, bool> {
+/// Tries everything that backups need on a test object beside them. Reports each step to `on_progress`, and returns whether backups can
+/// be made.
+pub fn run<'a>(world: &'a World, path: &'a Path, on_progress: OnProgress<'a>) -> BoxFuture<'a, bool> {
     Box::pin(async {
-        let done = steps(world, path, tell).await;
+        let done = steps(world, path, on_progress).await;
         if let Err(why) = &done {
-            tell(&format!("FAILED  {why}"));
+            on_progress(&format!("FAILED  {why}"));
         }
         done.is_ok()
     })
 }
 
-async fn steps(world: &World, path: &Path, tell: Tell<'_>) -> Result<(), ProbeError> {
+async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Result<(), ProbeError> {
     let settings = config::backup(world, path)?;
-    let place = &settings.place;
-    tell(&format!("ok      {} is valid: {place}", path.display()));
+    let location = &settings.place;
+    on_progress(&format!("ok      {} is valid: {location}", path.display()));
     let http = Http::new(world)?;
-    place.prepare(&http)?;
-    let mut bucket = place.open(&http)?;
-    let probe = probe_name(place);
+    location.prepare(&http)?;
+    let mut bucket = location.open(&http)?;
+    let probe = probe_name(location);
     let labels = Labels::from([("rqlite-probe".into(), "1".into())]);
 
     let mut written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
     if written.is_err() && http.wants_checksums() {
-        // Backups have them too, once the store has asked for them.
-        bucket = place.open(&http)?;
+        // Backups send checksums too, once the store has asked for them.
+        bucket = location.open(&http)?;
         written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
     }
     written.map_err(|error| match error {
         Error::Forbidden(_) => {
-            ProbeError::MayNotWrite { source: error, probe: probe.clone(), backup: place.name().into() }
+            ProbeError::MayNotWrite { source: error, probe: probe.clone(), backup: location.name().into() }
         }
         _ => ProbeError::Step("write", error),
     })?;
-    tell("ok      write");
-    let may_read = report(tell, "read", read(&*bucket, &probe, &labels).await, NO_READ)?;
+    on_progress("ok      write");
+    let may_read = report(on_progress, "read", read(&*bucket, &probe, &labels).await, NO_READ)?;
     if may_read {
-        let unencrypted = place.unencrypted().open(&http)?;
+        let unencrypted = location.unencrypted().open(&http)?;
         match read_range(&*unencrypted, &probe).await {
-            Ok(true) => tell("ok      read a range"),
+            Ok(true) => on_progress("ok      read a range"),
             Ok(false) => {}
             Err(error @ Error::Damaged(_)) => return Err(ProbeError::Step("read a range", error)),
-            Err(error) => tell(&format!("note    read a range: {error}: {NO_RANGES}")),
+            Err(error) => on_progress(&format!("note    read a range: {error}: {NO_RANGES}")),
         }
     }
-    if report(tell, "list", list(&*bucket, &probe).await, NO_LIST)? && settings.history.is_some() {
-        report(tell, "list after a name", list_after(&*bucket, place.name()).await, NO_LIST)?;
+    if report(on_progress, "list", list(&*bucket, &probe).await, NO_LIST)? && settings.history.is_some() {
+        report(on_progress, "list after a name", list_after(&*bucket, location.name()).await, NO_LIST)?;
     }
-    if matches!(place.unencrypted(), Place::S3(_)) {
+    if matches!(location.unencrypted(), Place::S3(_)) {
         let swept = bucket.sweep(&probe, Duration::ZERO).await;
-        report(tell, "list unfinished uploads", swept.map_err(optional), NO_SWEEP)?;
+        report(on_progress, "list unfinished uploads", swept.map_err(optional), NO_SWEEP)?;
     }
     // A proxy in front of the store may limit the size of a request.
-    let large = put(&*bucket, &probe, &labels, Condition::None, vec![0; LARGE].into()).await;
+    let large = put(&*bucket, &probe, &labels, Condition::None, vec![0; LARGE_BYTES].into()).await;
     let removed = remove(&*bucket, &probe).await;
-    report(tell, "write a large object", large, NO_REPLACE)?;
-    report(tell, "delete", removed, NO_DELETE)?;
-    // Without the right to read, backups have no conditions.
+    report(on_progress, "write a large object", large, NO_REPLACE)?;
+    report(on_progress, "delete", removed, NO_DELETE)?;
+    // Without permission to read, backups have no conditions.
     if may_read {
-        match conditions(&*bucket, &http, place).await {
-            Ok(found) => found.iter().for_each(|found| tell(&found.finding().to_string())),
-            Err(error) => _ = report(tell, "conditional and multipart writes", Err(error), NO_REPLACE)?,
+        match conditions(&*bucket, &http, location).await {
+            Ok(found) => found.iter().for_each(|found| on_progress(&found.finding().to_string())),
+            Err(error) => _ = report(on_progress, "conditional and multipart writes", Err(error), NO_REPLACE)?,
         }
     }
     if let Some(rules) = bucket.rules().await {
-        judge(&rules, place.name(), settings.timestamp).iter().for_each(|finding| tell(&finding.to_string()));
+        check_rules(&rules, location.name(), settings.timestamp)
+            .iter()
+            .for_each(|finding| on_progress(&finding.to_string()));
     }
     Ok(())
 }
 
-/// Reports a step. A missing right is a note, with what is lost `without` it. Returns whether the step has succeeded.
-fn report(tell: Tell<'_>, what: &'static str, result: Result<(), Error>, without: &str) -> Result<bool, ProbeError> {
+/// Reports a step. A missing permission is only a note, which says what is lost `without` it. Returns whether the step has succeeded.
+fn report(
+    on_progress: OnProgress<'_>,
+    what: &'static str,
+    result: Result<(), Error>,
+    without: &str,
+) -> Result<bool, ProbeError> {
     match &result {
-        Ok(()) => tell(&format!("ok      {what}")),
-        Err(Error::Forbidden(why)) => tell(&format!("note    {what}: {why}: {without}")),
+        Ok(()) => on_progress(&format!("ok      {what}")),
+        Err(Error::Forbidden(why)) => on_progress(&format!("note    {what}: {why}: {without}")),
         Err(error) => return Err(ProbeError::Step(what, error.clone())),
     }
     Ok(result.is_ok())
 }
 
-/// Makes any failure count as a missing right, for a step that backups can do without.
+/// Makes any failure count as a missing permission, for a step that backups can do without.
 fn optional(error: Error) -> Error {
     Error::Forbidden(error.to_string())
 }

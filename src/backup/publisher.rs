@@ -1,10 +1,10 @@
-//! Publishes something again and again while this node leads, and looks after it. The automatic backups and the history are its
-//! two uses.
+//! Runs rounds of uploads while this node leads, and monitors what it has uploaded. One publisher makes the full backups, and another
+//! one writes the log archive.
 //!
 //! ```text
-//! publish     wait ─► still the leader? ─► turn: upload what is new ─► …
-//! look after  wait ─► are the newest objects still there? ─► …
-//!                                             └─ no ► the next turn begins at once, and looks at the store anew
+//! publish  wait ─► still the leader? ─► round: upload what is new ─► …
+//! monitor  wait ─► are the newest objects still there? ─► …
+//!                                          └─ no ► the next round begins at once, and reads the store anew
 //! ```
 
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::failure::Failure;
-use super::history::beginning::has_begun;
-use super::home::Sign;
-use super::publish::Abilities;
+use super::history::placeholder::has_begun;
+use super::home::Heartbeat;
+use super::publish::Capabilities;
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
@@ -26,12 +26,12 @@ use rqlite_net::objects::retry::RetryPolicy;
 use rqlite_net::objects::{Bucket, Error, Http, Place};
 use rqlite_store::Store;
 
-/// Pause before a failed turn is tried again. It doubles after each failure, up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// Pause before a failed round is tried again. It doubles after each failure, up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
-/// Longest wait for a turn as long as the store has nothing, because everything would be lost with the nodes.
-const FIRST: Duration = Duration::from_secs(10);
+/// Longest wait for a round while the store is empty, because losing the nodes would then lose everything.
+const FIRST_ROUND_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Begins the error that /status shows while a transfer waits for the store.
 const UNAVAILABLE: &str = "the store is unavailable";
@@ -39,73 +39,73 @@ const UNAVAILABLE: &str = "the store is unavailable";
 /// Longest wait for a quorum, or for the end of a load.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What differs between the uses of [`Publisher`].
-pub trait Work {
-    /// What is remembered from turn to turn.
+/// What a [`Publisher`] uploads: full backups, or the log archive.
+pub trait Job {
+    /// What is remembered between rounds.
     type Memory: Send;
 
-    /// Begins the message about a failure. The place follows.
-    const FAILED: &'static str;
+    /// Begins the message about a failure. The location follows.
+    const FAILURE_PREFIX: &'static str;
 
     /// Uploads what is new.
-    fn turn(&self, memory: &mut Self::Memory) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn round(&self, memory: &mut Self::Memory) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Returns when the next turn is wanted before its time.
+    /// Completes when the next round should start early.
     fn wanted(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 
-    /// Returns for how long a large transfer waits for a store that is unavailable. The log archive stands still meanwhile, even if
-    /// the store would take its small objects.
+    /// Returns how long a large transfer waits for an unavailable store. The log archive stalls meanwhile, even if the store would
+    /// accept its small objects.
     fn retry_limit(&self) -> Duration {
         Duration::from_secs(600)
     }
 
-    /// Forgets what others may change: another leader, or somebody who removes objects.
+    /// Forgets what another leader, or somebody who removes objects, may have changed.
     fn forget(memory: &mut Self::Memory);
 
-    /// Learns from a failure.
-    fn learn(&self, _failure: &Failure, _memory: &mut Self::Memory) {}
+    /// Records a failure, for the metrics and the next round.
+    fn record_failure(&self, _failure: &Failure, _memory: &mut Self::Memory) {}
 
-    /// Says what it means that somebody has removed the object `name`.
-    fn lost(name: &str) -> String;
+    /// Returns the error message for the case that somebody has removed the object `name`.
+    fn removed_message(name: &str) -> String;
 }
 
-/// Publishes to one place. `T` is what only this use has.
+/// Runs the job `T` against one location in a store.
 pub struct Publisher<T> {
     pub(crate) world: World,
     pub(crate) store: Store,
     pub(crate) http: Http,
-    pub(crate) place: Place,
+    pub(crate) location: Place,
     pub(crate) metrics: Arc<Metrics>,
     pub own: T,
-    standing: Arc<Mutex<Standing>>,
-    /// The store isn't as this node has left it.
-    disturbed: Notify,
+    health: Arc<Mutex<Health>>,
+    /// Signals that the store has changed behind this node's back.
+    store_changed: Notify,
 }
 
-/// How things stand. Times are since 1970.
+/// The status that both jobs share. Times are since 1970.
 #[derive(Clone, Default)]
-pub(crate) struct Standing {
+pub(crate) struct Health {
     /// When this node began to publish, if it leads now.
     begun: Option<Duration>,
     /// When the store was last known to have everything.
     pub complete_at: Option<Duration>,
     pub error: Option<String>,
-    /// `None` as long as nobody has found out.
-    pub abilities: Option<Abilities>,
+    /// `None` until the store was tested.
+    pub capabilities: Option<Capabilities>,
     /// Names of the newest objects in the store, as long as this node leads.
     pub newest: Vec<String>,
-    /// The sign of life beside them, if there is one.
-    pub sign: Option<Sign>,
+    /// The ownership heartbeat beside them, if there is one.
+    pub heartbeat: Option<Heartbeat>,
 }
 
-impl Standing {
-    /// Checks what must hold between the fields after each turn. A node that doesn't lead must not look after anything in the store: what
-    /// it remembers belongs to an earlier leader. In production the mistake would do less harm than the end of the node.
+impl Health {
+    /// Checks after each round that a node that doesn't lead monitors nothing: what it remembers belongs to an earlier term. In
+    /// production, stopping the node would do more harm than this mistake.
     fn check(&self) {
-        let is_idle = self.newest.is_empty() && self.sign.is_none();
-        debug_assert!(self.begun.is_some() || is_idle, "a node that doesn't publish looks after {:?}", self.newest);
+        let is_idle = self.newest.is_empty() && self.heartbeat.is_none();
+        debug_assert!(self.begun.is_some() || is_idle, "a node that doesn't publish monitors {:?}", self.newest);
     }
 }
 
@@ -115,66 +115,66 @@ impl<T> Publisher<T> {
         world: &World,
         store: &Store,
         http: &Http,
-        place: &Place,
+        location: &Place,
         metrics: &Arc<Metrics>,
     ) -> Self {
         Self {
             world: world.clone(),
             store: store.clone(),
             http: http.clone(),
-            place: place.clone(),
+            location: location.clone(),
             metrics: metrics.clone(),
             own,
-            standing: Arc::default(),
-            disturbed: Notify::new(),
+            health: Arc::default(),
+            store_changed: Notify::new(),
         }
     }
 
-    pub(crate) fn standing(&self) -> MutexGuard<'_, Standing> {
-        self.standing.lock()
+    pub(crate) fn health(&self) -> MutexGuard<'_, Health> {
+        self.health.lock()
     }
 
     /// Returns the timeline that the cluster writes, if it has one.
-    pub(crate) fn line(&self) -> Option<String> {
-        Some(self.store.applied_end().line).filter(|line| has_begun(line))
+    pub(crate) fn timeline(&self) -> Option<String> {
+        Some(self.store.applied_end().line).filter(|timeline| has_begun(timeline))
     }
 
-    pub(crate) fn abilities(&self) -> Abilities {
-        // Some accounts may write only the backup itself, so the test of their abilities fails.
-        let mut abilities = self.standing().abilities.unwrap_or(Abilities::USUAL);
-        abilities.is_conditional &=
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        // Some accounts may write only the backup itself, so the test of their capabilities fails.
+        let mut capabilities = self.health().capabilities.unwrap_or(Capabilities::USUAL);
+        capabilities.is_conditional &=
             self.http.dialect().form(Kind { replaces: false, is_multipart: false }) != Form::Omitted;
-        abilities
+        capabilities
     }
 
-    /// Returns for how long the store has lacked something, at most. `None`: this node doesn't have to publish anything.
+    /// Returns an upper bound for the age of the oldest write that the store lacks. `None`: this node has nothing to publish.
     pub fn age(&self) -> Option<Duration> {
-        let Standing { begun, complete_at, .. } = *self.standing();
+        let Health { begun, complete_at, .. } = *self.health();
         Some(self.world.clock.unix_now().saturating_sub(begun?.max(complete_at.unwrap_or_default())))
     }
 }
 
 impl<T: Send + Sync> Publisher<T>
 where
-    Self: Work,
+    Self: Job,
 {
     pub(crate) fn bucket(&self) -> Result<Box<dyn Bucket>, Error> {
         let policy = WhileLeading { store: self.store.clone(), limit: self.retry_limit(), errors: self.errors() };
-        self.place.open(&self.http.with_policy(Arc::new(policy)))
+        self.location.open(&self.http.with_policy(Arc::new(policy)))
     }
 
-    /// Publishes forever, in each `interval`. Looks after the newest objects in each interval `look`.
-    pub(crate) async fn run(&self, interval: Duration, look: Duration, memory: <Self as Work>::Memory) {
-        tokio::join!(self.publish(interval, memory), self.look_after(look));
+    /// Runs a round in each `interval`, and checks the newest objects in each `monitor_interval`. Never returns.
+    pub(crate) async fn run(&self, interval: Duration, monitor_interval: Duration, memory: <Self as Job>::Memory) {
+        tokio::join!(self.publish(interval, memory), self.monitor(monitor_interval));
     }
 
-    async fn publish(&self, interval: Duration, mut memory: <Self as Work>::Memory) {
-        let (mut next, mut pause) = (Instant::now(), PAUSE);
+    async fn publish(&self, interval: Duration, mut memory: <Self as Job>::Memory) {
+        let (mut next, mut backoff) = (Instant::now(), BACKOFF_MIN);
         let mut due = next;
         loop {
             let is_wanted = tokio::select! {
                 biased;
-                () = self.disturbed.notified() => {
+                () = self.store_changed.notified() => {
                     Self::forget(&mut memory);
                     true
                 }
@@ -182,69 +182,69 @@ where
                 () = sleep_until(due) => false,
             };
             if is_wanted || Instant::now() >= next {
-                (next, pause) = (Instant::now() + interval, PAUSE);
+                (next, backoff) = (Instant::now() + interval, BACKOFF_MIN);
             }
             let mut outcome = Ok(());
             if self.store.is_leader() {
                 let now = self.world.clock.unix_now();
-                _ = self.standing().begun.get_or_insert(now);
-                outcome = self.turn(&mut memory).await;
+                _ = self.health().begun.get_or_insert(now);
+                outcome = self.round(&mut memory).await;
             }
             let (now, mut is_refused) = (Instant::now(), false);
             due = next;
             match outcome {
                 _ if !self.store.is_leader() => {
                     Self::forget(&mut memory);
-                    let mut standing = self.standing();
-                    (standing.begun, standing.sign) = (None, None);
-                    standing.newest.clear();
-                    standing.error.take_if(|error| error.starts_with(UNAVAILABLE));
-                    // A new leader takes its first turn at once. If it runs from an old disk, it has to find out before it has written so
-                    // much that its state seems to be newer than what is in the store.
-                    due = next.min(now + PAUSE);
+                    let mut health = self.health();
+                    (health.begun, health.heartbeat) = (None, None);
+                    health.newest.clear();
+                    health.error.take_if(|error| error.starts_with(UNAVAILABLE));
+                    // A new leader runs its first round at once. If it runs from an old disk, it must notice that before it has written
+                    // so much that its state seems newer than the store's.
+                    due = next.min(now + BACKOFF_MIN);
                 }
                 Ok(()) => {}
-                Err(Failure::Early) => due = now + interval.min(FIRST),
+                Err(Failure::Early) => due = now + interval.min(FIRST_ROUND_WAIT_MAX),
                 Err(failure) => {
-                    self.learn(&failure, &mut memory);
+                    self.record_failure(&failure, &mut memory);
                     self.report(&failure.to_string());
                     is_refused = matches!(failure, Failure::Refused(_) | Failure::Ahead(..) | Failure::Twin(_));
-                    if !is_refused && now + pause < next {
-                        (due, pause) = (now + pause, PAUSE_MAX.min(pause * 2));
+                    if !is_refused && now + backoff < next {
+                        (due, backoff) = (now + backoff, BACKOFF_MAX.min(backoff * 2));
                     }
                 }
             }
-            self.standing().check();
-            if !is_refused && self.standing().newest.is_empty() {
-                due = due.min(now + FIRST);
+            self.health().check();
+            if !is_refused && self.health().newest.is_empty() {
+                due = due.min(now + FIRST_ROUND_WAIT_MAX);
             }
         }
     }
 
-    /// Looks again and again whether the newest objects are still there, and shows that this cluster lives.
-    async fn look_after(&self, every: Duration) {
+    /// Periodically checks that the newest objects still exist, and renews the ownership heartbeat.
+    async fn monitor(&self, interval: Duration) {
         loop {
-            sleep(every).await;
-            let Standing { newest, sign, .. } = self.standing().clone();
-            // The first upload can take longer than other clusters wait for a sign.
-            if newest.is_empty() && sign.is_none() || !self.store.is_leader() {
+            sleep(interval).await;
+            let Health { newest, heartbeat, .. } = self.health().clone();
+            // The first upload can take longer than other clusters wait for a heartbeat.
+            if newest.is_empty() && heartbeat.is_none() || !self.store.is_leader() {
                 continue;
             }
-            let sign = sign.map(|sign| Sign { line: self.line(), ..sign });
-            let looked = async { look_at(&*self.bucket()?, &newest, sign.as_ref()).await };
-            match looked.await {
+            let heartbeat = heartbeat.map(|heartbeat| Heartbeat { timeline: self.timeline(), ..heartbeat });
+            let checked = async { check_newest(&*self.bucket()?, &newest, heartbeat.as_ref()).await };
+            match checked.await {
                 // What was replaced meanwhile is no loss.
-                Ok((gone, is_ours)) if (gone.is_some() || !is_ours) && self.standing().newest == newest => {
-                    self.standing().newest.clear();
-                    let why = match (gone, sign) {
-                        (_, Some(sign)) if !is_ours => {
-                            self.standing().sign = None;
-                            format!("another cluster has taken the place of {}", sign.name)
+                Ok((gone, is_ours)) if (gone.is_some() || !is_ours) && self.health().newest == newest => {
+                    self.health().newest.clear();
+                    let why = match (gone, heartbeat) {
+                        (_, Some(heartbeat)) if !is_ours => {
+                            self.health().heartbeat = None;
+                            format!("another cluster has taken over the backup prefix {}", heartbeat.name)
                         }
-                        (gone, _) => Self::lost(&gone.unwrap_or_default()),
+                        (gone, _) => Self::removed_message(&gone.unwrap_or_default()),
                     };
                     self.report(&why);
-                    self.disturbed.notify_one();
+                    self.store_changed.notify_one();
                 }
                 Ok(_) => {}
                 Err(error) => tracing::debug!("cannot check whether {newest:?} are still there: {error}"),
@@ -252,29 +252,29 @@ where
         }
     }
 
-    /// Notes an error for /status and the log.
+    /// Records an error for /status and the log.
     pub(crate) fn report(&self, text: &str) {
         self.errors().report(text);
     }
 
-    fn errors(&self) -> Errors {
-        Errors { standing: self.standing.clone(), subject: format!("{} {}", Self::FAILED, self.place) }
+    fn errors(&self) -> ErrorReporter {
+        ErrorReporter { health: self.health.clone(), subject: format!("{} {}", Self::FAILURE_PREFIX, self.location) }
     }
 }
 
-/// Where the errors of a publisher go.
-struct Errors {
-    standing: Arc<Mutex<Standing>>,
+/// Reports the errors of a publisher.
+struct ErrorReporter {
+    health: Arc<Mutex<Health>>,
     /// Begins each line in the log.
     subject: String,
 }
 
-impl Errors {
+impl ErrorReporter {
     /// Notes an error for /status. Logs it, unless the one before was of the same kind.
     fn report(&self, text: &str) {
         // The names of objects contain numbers, which differ each time.
         let kind = |text: &str| text.replace(|c: char| c.is_ascii_hexdigit(), "");
-        let before = self.standing.lock().error.replace(text.into());
+        let before = self.health.lock().error.replace(text.into());
         if before.is_none_or(|before| kind(&before) != kind(text)) {
             tracing::error!("{}: {text}", self.subject);
         }
@@ -285,7 +285,7 @@ impl Errors {
 struct WhileLeading {
     store: Store,
     limit: Duration,
-    errors: Errors,
+    errors: ErrorReporter,
 }
 
 impl RetryPolicy for WhileLeading {
@@ -305,15 +305,19 @@ impl RetryPolicy for WhileLeading {
     }
 
     fn recovered(&self) {
-        if self.errors.standing.lock().error.take_if(|error| error.starts_with(UNAVAILABLE)).is_some() {
+        if self.errors.health.lock().error.take_if(|error| error.starts_with(UNAVAILABLE)).is_some() {
             tracing::info!("the object store is available again, and the transfer continues");
         }
     }
 }
 
-/// Returns which of the newest objects is gone, if one is. Also renews the sign of life, and returns whether the place still belongs to this
+/// Returns which of the newest objects is gone, if any. Also renews the heartbeat, and returns whether the prefix still belongs to this
 /// cluster.
-async fn look_at(bucket: &dyn Bucket, newest: &[String], sign: Option<&Sign>) -> Result<(Option<String>, bool), Error> {
+async fn check_newest(
+    bucket: &dyn Bucket,
+    newest: &[String],
+    heartbeat: Option<&Heartbeat>,
+) -> Result<(Option<String>, bool), Error> {
     let mut gone = None;
     for name in newest {
         let found = bucket.look(name).await;
@@ -323,9 +327,9 @@ async fn look_at(bucket: &dyn Bucket, newest: &[String], sign: Option<&Sign>) ->
             break;
         }
     }
-    // The sign comes last: if somebody has removed everything, this cluster still finds its place by it.
-    let is_ours = match sign {
-        Some(sign) => sign.renew(bucket).await?,
+    // The heartbeat comes last: if everything was removed, this cluster still finds its prefix by it.
+    let is_ours = match heartbeat {
+        Some(heartbeat) => heartbeat.renew(bucket).await?,
         None => true,
     };
     Ok((gone, is_ours))
@@ -340,7 +344,7 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::home::Home;
+    use crate::home::BackupPrefix;
     use rqlite_net::objects::folder::Folder;
     use rqlite_net::objects::{Condition, Content, Found, Labels, Listing, Upload, put};
     use rqlite_os as os;
@@ -394,18 +398,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_keeps_its_place_although_the_store_is_emptied() {
+    async fn a_cluster_keeps_its_prefix_although_the_store_is_emptied() {
         let (directory, world) = (tempfile::tempdir().unwrap(), os::world());
         let path = directory.path().join("store");
         fs::create_dir(&path).unwrap();
         let bucket = Emptied { name: "db.copy", folder: Folder::open(&world, &path), path };
         put(&bucket, "db.copy", &Labels::new(), Condition::None, "content".into()).await.unwrap();
-        let sign = Sign { world, name: "db.copy".into(), cluster: "copy".into(), process: "1".into(), line: None };
-        assert_eq!(sign.renew(&bucket).await, Ok(true));
+        let heartbeat =
+            Heartbeat { world, name: "db.copy".into(), cluster: "copy".into(), process: "1".into(), timeline: None };
+        assert_eq!(heartbeat.renew(&bucket).await, Ok(true));
 
-        let looked = look_at(&bucket, &["db.copy".into()], Some(&sign)).await;
-        assert_eq!(looked, Ok((Some("db.copy".into()), true)));
-        // The leader now forgets what it knew of the store. The place of the original is free too.
-        assert_eq!(Home::default().find(&bucket.folder, "db", "copy").await, Ok(Some("db.copy".into())));
+        let checked = check_newest(&bucket, &["db.copy".into()], Some(&heartbeat)).await;
+        assert_eq!(checked, Ok((Some("db.copy".into()), true)));
+        // The leader now forgets what it knew of the store. The original's prefix is free too.
+        assert_eq!(BackupPrefix::default().find(&bucket.folder, "db", "copy").await, Ok(Some("db.copy".into())));
     }
 }

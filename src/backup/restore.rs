@@ -20,14 +20,13 @@ use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
 use rqlite_store::members::Member;
 use rqlite_store::{self as store, Store};
 
-/// How often to check whether this node leads.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often to check whether this node may load the backup.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Longest wait for an answer of the leader.
-const ANSWER: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause before a failed download is tried again. It doubles after each failure.
-const PAUSE: Duration = Duration::from_millis(500);
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
 
 /// Begins the message if there is no database to begin with. The text is rqlite's.
 pub const DOWNLOAD_FAILED: &str = "failed to download auto-restore file: ";
@@ -43,7 +42,6 @@ pub enum Error {
     Load { from: String, source: store::Error },
 }
 
-/// Everything that an automatic restore needs.
 pub struct Restore {
     pub world: World,
     pub store: Store,
@@ -57,10 +55,10 @@ pub struct Restore {
 
 impl Restore {
     /// Returns when the cluster has started, with the backup or without it. An error means that the restore has failed
-    /// and the settings forbid this node to go on without the backup.
+    /// and the settings forbid this node to continueout the backup.
     pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let place = &self.settings.place;
+            let location = &self.settings.place;
             let mut asked = None;
             loop {
                 if self.store.was_written() {
@@ -75,22 +73,22 @@ impl Restore {
                         self.ask_to_lead(&leader).await;
                         asked = Some(leader.id);
                     }
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                     continue;
                 }
-                tracing::info!("this node is now leader, auto-restoring from {place}");
+                tracing::info!("this node is now leader, auto-restoring from {location}");
                 let (file, recovered) = match self.recover().await {
                     Ok(recovered) => recovered,
                     // Another node leads now, and restores the backup.
                     Err(_) if !self.store.is_leader() => continue,
                     Err(error) => return self.fail(Error::Download(error)),
                 };
-                recovered.doubts.iter().for_each(|doubt| tracing::warn!("auto-restore: {doubt}"));
+                recovered.warnings.iter().for_each(|warning| tracing::warn!("auto-restore: {warning}"));
                 let origin = recovered.origin.as_ref().map(ToString::to_string);
                 self.recovered.send_replace(Some(recovered));
                 match self.store.begin_with(file, origin).await {
                     Ok(()) => {
-                        tracing::info!("node auto-restored successfully from {place}");
+                        tracing::info!("node auto-restored successfully from {location}");
                         self.metrics.store.num_auto_restores.increment();
                         return Ok(());
                     }
@@ -98,32 +96,32 @@ impl Restore {
                     // leader. The next round finds out.
                     Err(error @ (store::Error::Changed | store::Error::LoadUnknown(_))) => {
                         tracing::warn!(
-                            "auto-restore from {place}: {error}; trying again if the database is still empty"
+                            "auto-restore from {location}: {error}; trying again if the database is still empty"
                         );
-                        sleep(LOOK).await;
+                        sleep(POLL_INTERVAL).await;
                     }
                     Err(error) if error.is_refusal() || matches!(error, store::Error::LoadAlreadyInProgress) => {
-                        sleep(LOOK).await;
+                        sleep(POLL_INTERVAL).await;
                     }
                     Err(store::Error::InvalidData(why)) => {
-                        return self.fail(Error::InvalidData { from: place.to_string(), why });
+                        return self.fail(Error::InvalidData { from: location.to_string(), why });
                     }
-                    Err(source) => return self.fail(Error::Load { from: place.to_string(), source }),
+                    Err(source) => return self.fail(Error::Load { from: location.to_string(), source }),
                 }
             }
         })
     }
 
-    /// Has the leader hand leadership to this node, unless it restores the backup itself.
+    /// Asks the leader to transfer leadership to this node, unless the leader restores the backup itself.
     async fn ask_to_lead(&self, leader: &Member) {
         let (address, id) = (&leader.node.raft_addr, &leader.id);
         let asking = async {
-            if !self.client.describe(address, ANSWER).await?.is_empty {
+            if !self.client.describe(address, LEADER_TIMEOUT).await?.is_empty {
                 tracing::info!("node {id} leads, and restores the backup");
                 return Ok(());
             }
             tracing::info!("node {id} leads without -auto-restore; asking it to let this node lead");
-            self.client.step_down(address, Some(&self.node_id), ANSWER).await
+            self.client.step_down(address, Some(&self.node_id), LEADER_TIMEOUT).await
         };
         if let Err(error) = asking.await {
             tracing::warn!("node {id} may begin without the backup ({error}): start all nodes with -auto-restore");
@@ -160,10 +158,10 @@ impl Restore {
         Err(recovery::advise(why, &alternatives))
     }
 
-    /// Downloads and unpacks the backup. Tries again until, for the time that the settings allow, no attempt has
-    /// received more bytes than all earlier ones.
+    /// Downloads and decompresses the backup. Retries until no attempt has got further than the earlier ones for the settings'
+    /// `timeout`.
     async fn download(&self, settings: &config::Restore) -> Result<(TemporaryFile, Recovered), RestoreError> {
-        let (started, mut pause) = (Instant::now(), PAUSE);
+        let (started, mut backoff) = (Instant::now(), BACKOFF_MIN);
         let (mut advanced, mut furthest) = (started, 0);
         loop {
             let file = TemporaryFile::new(self.world.disk.clone(), self.store.temporary("backup"));
@@ -180,14 +178,14 @@ impl Restore {
             };
             self.metrics.downloader.num_downloads_fail.increment();
             if bytes > furthest {
-                (furthest, advanced, pause) = (bytes, Instant::now(), PAUSE);
+                (furthest, advanced, backoff) = (bytes, Instant::now(), BACKOFF_MIN);
             }
-            if advanced.elapsed() + pause >= self.settings.timeout {
+            if advanced.elapsed() + backoff >= self.settings.timeout {
                 return Err(error);
             }
             tracing::warn!("auto-restore: {error}; trying again");
-            sleep(pause).await;
-            pause *= 2;
+            sleep(backoff).await;
+            backoff *= 2;
         }
     }
 
@@ -198,8 +196,9 @@ impl Restore {
         received: &mut u64,
     ) -> Result<Recovered, RestoreError> {
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
-        let tell = &mut |line: &str| tracing::info!("auto-restore: {line}");
-        let recovered = recovery::recover(&self.world, &self.http, settings, directory.path(), received, tell).await?;
+        let on_progress = &mut |message: &str| tracing::info!("auto-restore: {message}");
+        let recovered =
+            recovery::recover(&self.world, &self.http, settings, directory.path(), received, on_progress).await?;
         self.world.disk.rename(&recovered.path, file.path())?;
         Ok(Recovered { path: file.path().into(), ..recovered })
     }

@@ -1,5 +1,5 @@
-//! Decides which stored objects aren't kept, from a list of them with their times. Clocks are wrong by years now and then, so the age of
-//! an object is what has passed between the ones after it, and no pause counts in full.
+//! Retention: decides which stored objects are removed. Clocks can be wrong by years, so the age of an object is the sum of the
+//! intervals between the objects after it, and each interval is capped.
 
 use std::iter;
 use std::time::Duration;
@@ -7,44 +7,44 @@ use std::time::Duration;
 use futures::TryStreamExt;
 
 use super::config::Keep;
-use super::history::lines::{Line, Numbered, Packs};
+use super::history::lines::{IndexedObject, Segments, Timeline};
 use rqlite_net::objects::{Bucket, Error, Listed};
 
 /// Adds up the time that has passed between objects.
-struct Passed {
+struct Elapsed {
     /// Longest time that counts between two of them.
-    pause: Duration,
+    step_max: Duration,
     last: Option<Duration>,
     total: Duration,
 }
 
-impl Passed {
-    fn new(pause: Duration) -> Self {
-        Self { pause, last: None, total: Duration::ZERO }
+impl Elapsed {
+    fn new(step_max: Duration) -> Self {
+        Self { step_max, last: None, total: Duration::ZERO }
     }
 
-    /// Returns how much time has passed from the first object until the next one, which is of this `time`.
+    /// Adds an object of this `time`, and returns how much time has passed since the first object.
     fn until(&mut self, time: Duration) -> Duration {
         let since = self.last.replace(time).map_or(Duration::ZERO, |last| time.saturating_sub(last));
-        self.total += since.min(self.pause);
+        self.total += since.min(self.step_max);
         self.total
     }
 }
 
-/// Tells of each backup whether it isn't kept. The oldest one comes first, although the clock may say something else.
-pub(crate) fn surplus(times: &[Duration], keep: Keep) -> Vec<bool> {
-    let mut passed = Passed::new(if let Keep::For(time) = keep { time / 4 } else { Duration::MAX });
-    let until: Vec<Duration> = times.iter().map(|time| passed.until(*time)).collect();
+/// Returns for each backup whether to remove it. `times` has the oldest backup first, even if the clock says otherwise.
+pub(crate) fn expired(times: &[Duration], keep: Keep) -> Vec<bool> {
+    let mut elapsed = Elapsed::new(if let Keep::For(time) = keep { time / 4 } else { Duration::MAX });
+    let until: Vec<Duration> = times.iter().map(|time| elapsed.until(*time)).collect();
     let is_old = |at: usize| match keep {
         Keep::All => false,
         Keep::Newest(most) => (times.len() - at) as u64 > most,
-        Keep::For(time) => passed.total - until[at] > time,
+        Keep::For(time) => elapsed.total - until[at] > time,
     };
     (0..times.len()).map(is_old).collect()
 }
 
-impl Line {
-    /// Removes what isn't needed to restore any moment of the last `keep`.
+impl Timeline {
+    /// Removes what isn't needed to restore any recovery point of the last `keep`.
     pub(crate) async fn clean_up(&mut self, bucket: &dyn Bucket, keep: Duration) -> Result<(), Error> {
         let Some(kept) = first_kept(&self.bases, self.packs(bucket, 0), keep).await? else { return Ok(()) };
         let bases = self.bases.extract_if(.., |(index, _)| *index < kept);
@@ -52,12 +52,12 @@ impl Line {
         for (_, object) in bases.chain(proofs) {
             bucket.remove(&object.name).await?;
         }
-        // A pack ends where the next one begins.
-        let (mut packs, mut before) = (self.packs(bucket, 0), None::<Listed>);
-        while let Some((first, pack)) = packs.try_next().await?
+        // A segment ends where the next one begins.
+        let (mut segments, mut before) = (self.packs(bucket, 0), None::<Listed>);
+        while let Some((first, segment)) = segments.try_next().await?
             && first <= kept + 1
         {
-            if let Some(before) = before.replace(pack) {
+            if let Some(before) = before.replace(segment) {
                 bucket.remove(&before.name).await?;
             }
         }
@@ -65,22 +65,26 @@ impl Line {
     }
 }
 
-/// Returns the index of the second newest of the history's `bases` that are older than `keep`. What comes before it isn't needed to
-/// restore any moment since, also if one base is damaged.
+/// Returns the index of the second newest of the `bases` that are older than `keep`. No recovery point since then needs anything before
+/// it, even if one base backup is damaged.
 ///
-/// Time is what the store's clock says between two packs. That may be a node's clock, because a store can be a directory. A pause counts
-/// as an eighth of `keep` at most, and what is removed is older by as much.
-pub(crate) async fn first_kept(bases: &[Numbered], mut packs: Packs, keep: Duration) -> Result<Option<u64>, Error> {
-    let (pause, mut bases) = (keep / 8, bases.iter().peekable());
-    let (mut passed, mut newest, mut ends) = (Passed::new(pause), Duration::ZERO, Vec::new());
-    while let Some((first, pack)) = packs.try_next().await? {
-        let until = (passed.until(pack.written), pack.written);
-        newest = newest.max(pack.written);
-        // All that is in a base was there before a pack that begins behind it.
+/// Time is measured by the store's clock between two segments. That may be a node's clock, because a store can be a directory. An
+/// interval counts as at most an eighth of `keep`, and what is removed is older than `keep` by that much.
+pub(crate) async fn first_kept(
+    bases: &[IndexedObject],
+    mut segments: Segments,
+    keep: Duration,
+) -> Result<Option<u64>, Error> {
+    let (step_max, mut bases) = (keep / 8, bases.iter().peekable());
+    let (mut elapsed, mut newest, mut ends) = (Elapsed::new(step_max), Duration::ZERO, Vec::new());
+    while let Some((first, segment)) = segments.try_next().await? {
+        let until = (elapsed.until(segment.written), segment.written);
+        newest = newest.max(segment.written);
+        // Everything in a base backup is older than a segment that begins after it.
         ends.extend(iter::from_fn(|| bases.next_if(|(base, _)| *base < first)).map(|(base, _)| (*base, until)));
     }
     // In a copy of the store, the times may be in any order.
-    let is_old = |(until, written)| passed.total - until >= keep + pause && newest - written >= keep;
+    let is_old = |(until, written)| elapsed.total - until >= keep + step_max && newest - written >= keep;
     Ok(ends.iter().rev().filter(|(_, end)| is_old(*end)).nth(1).map(|(base, _)| *base))
 }
 
@@ -91,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_jump_counts_as_a_pause() {
+    fn a_jump_of_the_clock_is_capped() {
         for (times, wanted) in [
             (&[97, 99, 100][..], &[0, 2, 3][..]),
             // Nothing was stored for long, or the clock was put forward.
@@ -100,8 +104,9 @@ mod tests {
             (&[101, 102, 9_000, 9_001, 103], &[0, 1, 11, 12, 12]),
             (&[101, 102, 1, 2, 103], &[0, 1, 1, 2, 12]),
         ] {
-            let mut passed = Passed::new(Duration::from_secs(10));
-            let until: Vec<u64> = times.iter().map(|time| passed.until(Duration::from_secs(*time)).as_secs()).collect();
+            let mut elapsed = Elapsed::new(Duration::from_secs(10));
+            let until: Vec<u64> =
+                times.iter().map(|time| elapsed.until(Duration::from_secs(*time)).as_secs()).collect();
             assert_eq!(until, wanted);
         }
     }
@@ -122,21 +127,24 @@ mod tests {
             // A jump counts as a quarter of the time.
             (&ahead, Keep::For(day(20)), 10),
         ] {
-            let surplus = surplus(times, keep);
-            assert_eq!(surplus.iter().filter(|is_old| **is_old).count(), removed, "{keep:?}");
-            assert!(surplus.is_sorted_by(|one, other| one >= other), "{keep:?}: only the oldest ones go");
+            let expired = expired(times, keep);
+            assert_eq!(expired.iter().filter(|is_old| **is_old).count(), removed, "{keep:?}");
+            assert!(expired.is_sorted_by(|one, other| one >= other), "{keep:?}: only the oldest ones go");
         }
     }
 
     const HOUR: u64 = 3600;
 
-    /// What is kept for a week of a line that got a pack in each of `hours`, with ten entries, and a base every day.
+    /// Returns the first base backup that is kept for a week, if a segment with ten entries was written in each of `hours`, and a base
+    /// backup every day.
     fn kept_of(hours: impl Iterator<Item = u64>) -> Option<u64> {
         let object = |hour| Listed { name: String::new(), size: 1, written: Duration::from_secs(hour * HOUR) };
-        let packs: Vec<Numbered> = hours.enumerate().map(|(at, hour)| (at as u64 * 10 + 1, object(hour))).collect();
-        let bases: Vec<Numbered> = packs.iter().step_by(24).map(|(first, pack)| (first - 1, pack.clone())).collect();
-        let packs = stream::iter(packs.into_iter().map(Ok)).boxed().peekable();
-        first_kept(&bases, packs, Duration::from_secs(7 * 24 * HOUR)).now_or_never().expect("nothing waits").unwrap()
+        let segments: Vec<IndexedObject> =
+            hours.enumerate().map(|(at, hour)| (at as u64 * 10 + 1, object(hour))).collect();
+        let bases: Vec<IndexedObject> =
+            segments.iter().step_by(24).map(|(first, segment)| (first - 1, segment.clone())).collect();
+        let segments = stream::iter(segments.into_iter().map(Ok)).boxed().peekable();
+        first_kept(&bases, segments, Duration::from_secs(7 * 24 * HOUR)).now_or_never().expect("nothing waits").unwrap()
     }
 
     #[test]
@@ -145,7 +153,7 @@ mod tests {
         let (days, years) = (|days: u64| NOW - days * 24, 10 * 365 * 24);
         assert_eq!(kept_of(days(7)..NOW), None);
         assert_eq!(kept_of(days(9)..NOW), Some(0));
-        // The base of each day is that of its first hour.
+        // The base backup of each day is that of its first hour.
         assert_eq!(kept_of(days(20)..NOW), Some(11 * 240));
         let wrong = |from: u64, to: u64, by: i64| {
             let clock = move |hour: u64| if (from..to).contains(&hour) { hour.strict_add_signed(by) } else { hour };
@@ -158,7 +166,7 @@ mod tests {
             }
         }
         // A copy of all, made at once by several programs.
-        assert_eq!(kept_of((0..5000).map(|pack| NOW + pack % 7)), None);
+        assert_eq!(kept_of((0..5000).map(|segment| NOW + segment % 7)), None);
         // A database that is written once a month.
         assert_eq!(kept_of((0..30).map(|month| NOW + month * 720)), None);
     }

@@ -4,34 +4,35 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::copies::{Backups, Shown};
-use super::publish::Abilities;
+use super::backup_state::{BackupStatus, Backups};
+use super::publish::Capabilities;
 use rqlite_base::go;
 use rqlite_base::go::time::rfc3339;
 
 impl Backups {
     /// Returns `auto_backups` in /status: rqlite's keys, and some of our own.
     pub fn status(&self) -> Value {
-        let (Shown { index, name, uploaded_at, took, verified_at, verifying, enforces_conditions }, standing) =
-            (self.shown().clone(), self.standing().clone());
+        let BackupStatus { index, name, uploaded_at, took, verified_at, verification_took, enforces_conditions } =
+            self.backup_status().clone();
+        let health = self.health().clone();
         let age = |at| self.since(at).map_or("never".into(), |age| go::Duration::from_std(age).to_string());
         let mut status = json!({
             "last_index": index.to_string(),
             "last_upload_duration": go::Duration::from_std(took).to_string(),
             "last_upload_time": rfc3339(uploaded_at),
-            "upload_destination": self.place.to_string(),
+            "upload_destination": self.location.to_string(),
             "upload_interval": go::Duration::from_std(self.own.settings.interval).to_string(),
             "last_upload_age": age(uploaded_at),
             "last_verified_age": age(verified_at),
-            "last_verification_duration": go::Duration::from_std(verifying).to_string(),
-            "last_error": standing.error.unwrap_or_default(),
+            "last_verification_duration": go::Duration::from_std(verification_took).to_string(),
+            "last_error": health.error.unwrap_or_default(),
         });
-        if self.http.dialect().omits_conditions() || standing.abilities.is_some_and(|found| !found.is_conditional) {
+        if self.http.dialect().omits_conditions() || health.capabilities.is_some_and(|found| !found.is_conditional) {
             status["conditional_writes"] = json!(false);
-        } else if standing.abilities.is_some() {
+        } else if health.capabilities.is_some() {
             status["conditional_writes"] = json!(enforces_conditions != Some(false));
         }
-        if let Some(Abilities { may_read, .. }) = standing.abilities {
+        if let Some(Capabilities { may_read, .. }) = health.capabilities {
             status["may_read"] = json!(may_read);
         }
         if !name.is_empty() {
@@ -45,7 +46,7 @@ impl Backups {
 
     /// Updates the metrics that are ages, in seconds. -1 means never.
     pub fn count_ages(&self) {
-        let Shown { uploaded_at, verified_at, .. } = *self.shown();
+        let BackupStatus { uploaded_at, verified_at, .. } = *self.backup_status();
         let age = |at| self.since(at).map_or(-1, |age| age.as_secs() as i64);
         self.metrics.uploader.last_upload_age_s.set(age(uploaded_at));
         self.metrics.uploader.last_verified_age_s.set(age(verified_at));

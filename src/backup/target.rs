@@ -1,22 +1,20 @@
-//! Which state a recovery is asked for, and where a state comes from.
+//! The state that a recovery is asked for, and where that state comes from.
 
 use std::str::FromStr;
 
-use super::history::moment::Moment;
+use super::history::recovery_point::Moment;
 
-/// Which state to recover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// The newest state in the store.
     Latest,
     /// The newest state that this source has.
-    Only(Source),
-    Moment(Moment),
+    Only(RecoverySource),
+    Point(Moment),
 }
 
-/// Where a state comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum RecoverySource {
     Backup,
     Archive,
 }
@@ -27,8 +25,8 @@ impl FromStr for Target {
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
             "latest" => Ok(Self::Latest),
-            "backup" => Ok(Self::Only(Source::Backup)),
-            moment => moment.parse().map(Self::Moment),
+            "backup" => Ok(Self::Only(RecoverySource::Backup)),
+            point => point.parse().map(Self::Point),
         }
     }
 }

@@ -17,8 +17,8 @@ use crate::world::{World, spawn};
 /// What the configuration file says, and a client for the store that it names.
 pub type Settings = (Http, Backup);
 
-/// Reads the configuration file at `path` again whenever it changes. `now` was read from it a moment ago.
-pub fn follow(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
+/// Reloads the configuration file at `path` whenever it changes. `now` is its current content.
+pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
     let (inside, file) = (world.clone(), path.to_path_buf());
     let parse = move |contents: &[Vec<u8>]| parse(&inside, &file, &contents[0]).map_err(|error| error.to_string());
     let settings = Reloaded::parsed(&*world.disk, vec![path.into()], now, parse);
@@ -34,7 +34,7 @@ fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> 
 }
 
 /// Makes backups forever. `running` is what /status shows, and `begins_with` the backup that the node began with.
-pub async fn make(
+pub async fn run(
     world: World,
     store: Store,
     metrics: Arc<Metrics>,
@@ -49,17 +49,17 @@ pub async fn make(
         running.send_replace(Some(backups.clone()));
         let next = tokio::select! {
             biased;
-            next = another(&settings, &now) => next,
+            next = changed_settings(&settings, &now) => next,
             () = backups.watch() => unreachable!("backups are made forever"),
         };
-        // What ran with the old settings ends as it would if the process did. The new ones find the rest in the store.
+        // Uploads with the old settings end as they would in a crash. The new publisher finds their remains in the store.
         store.set_archives(next.1.history.is_some()).await;
         now = next;
     }
 }
 
-/// Waits until the settings are others than `now`. Another comment in the file makes no difference.
-async fn another(settings: &Reloaded<Settings>, now: &Arc<Settings>) -> Arc<Settings> {
+/// Waits until the settings differ from `now`. A changed comment in the file doesn't count.
+async fn changed_settings(settings: &Reloaded<Settings>, now: &Arc<Settings>) -> Arc<Settings> {
     let mut next = settings.changed(now).await;
     while next.1 == now.1 {
         next = settings.changed(&next).await;

@@ -3,14 +3,14 @@
 //!
 //! ```text
 //! the recovery       ─► a node begins with -auto-restore ─► ready? ─► stop ─► SQLite's checks ─┬─► report
-//! the other source   ─► another one does, with the whole backup or the log archive alone  ─► … ─┘
+//! the other source   ─► another one does, with the full backup or the log archive alone   ─► … ─┘
 //! ```
 //!
-//! These are ordinary nodes. They have a temporary directory, and nobody can reach them ([`enclosed`]). Nothing in the store changes.
+//! These are ordinary nodes. They have a temporary directory, and nobody can reach them ([`isolated`]). Nothing in the store changes.
 
 pub mod report;
 
-mod enclosed;
+mod isolated;
 
 use std::io;
 use std::path::Path;
@@ -28,7 +28,7 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::auto::recovery::{self, Recovered, Source, Target};
+use crate::auto::recovery::{self, Recovered, RecoverySource, Target};
 use crate::auto::restore::DOWNLOAD_FAILED;
 use crate::auto::{Auto, Cause, config};
 use crate::config::{Outcome, parse};
@@ -37,37 +37,37 @@ use crate::db::database::Paths;
 use crate::objects::Http;
 use crate::world::disk::remove_all;
 use crate::world::{Lane, Net, World, spawn};
-use enclosed::Enclosed;
+use isolated::IsolatedNet;
 use report::{Check, Recovery, Report};
 
-/// The addresses of a node. Nobody else can have them.
-const HTTP: &str = "drill.invalid:4001";
-const RAFT: &str = "drill.invalid:4002";
+/// The addresses of the drill's node. No real host can have them.
+const HTTP_ADDR: &str = "drill.invalid:4001";
+const RAFT_ADDR: &str = "drill.invalid:4002";
 
 /// How often to ask a node whether it is ready.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Recovers the database as the configuration file of automatic backups at `path` says. Works in `directory`, which is empty. Calls
-/// `tell` after each check.
+/// `on_check` after each check.
 ///
 /// The future is boxed, because an `async fn` is compiled in the crate that awaits it: the program would compile the whole node again.
 pub fn run<'a>(
     world: &'a World,
     path: &'a Path,
     directory: &'a Path,
-    tell: &'a mut (dyn FnMut(&Check) + Send),
+    on_check: &'a mut (dyn FnMut(&Check) + Send),
 ) -> BoxFuture<'a, Report> {
-    Box::pin(drill(world, path, directory, tell))
+    Box::pin(drill(world, path, directory, on_check))
 }
 
-async fn drill(world: &World, path: &Path, directory: &Path, tell: &mut (dyn FnMut(&Check) + Send)) -> Report {
+async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn FnMut(&Check) + Send)) -> Report {
     let at = world.clock.unix_now();
     let settings = match config::recovery_of(world, path) {
         Ok(settings) => settings,
         Err(error) => {
             let why = error.to_string();
             let check = Check::failed("settings", why.clone());
-            tell(&check);
+            on_check(&check);
             return Report { place: path.display().to_string(), at, recovery: Err(why), checks: vec![check] };
         }
     };
@@ -76,20 +76,20 @@ async fn drill(world: &World, path: &Path, directory: &Path, tell: &mut (dyn FnM
     let drill = Drill { world, settings, directory };
     let real = drill.recover(drill.settings.at.clone()).await;
     let mut checks = Vec::new();
-    for (name, source) in [("backup", Source::Backup), ("history", Source::Archive)] {
+    for (name, source) in [("backup", RecoverySource::Backup), ("history", RecoverySource::Archive)] {
         // A recovery uses one source. The operator relies on the other one too, so that gets a node of its own.
         let check = match &real {
             Ok((recovered, recovery)) if recovered.source == source => {
-                let problem = Some(recovered.doubts.join("; ")).filter(|doubts| !doubts.is_empty());
+                let problem = Some(recovered.warnings.join("; ")).filter(|warnings| !warnings.is_empty());
                 Check { name, recovery: Some(recovery.clone()), problem }
             }
-            _ if source == Source::Archive && !drill.expects_archive().await => continue,
+            _ if source == RecoverySource::Archive && !drill.expects_archive().await => continue,
             _ => match drill.recover(Target::Only(source)).await {
                 Ok((_, recovery)) => Check { name, recovery: Some(recovery), problem: None },
                 Err(why) => Check::failed(name, why),
             },
         };
-        tell(&check);
+        on_check(&check);
         checks.push(check);
     }
     Report { place: drill.settings.place.to_string(), at, recovery: real.map(|(_, recovery)| recovery), checks }
@@ -105,14 +105,14 @@ impl Drill<'_> {
     /// Whether there has to be a log archive. A file for restores doesn't say it, but the store may have one.
     async fn expects_archive(&self) -> bool {
         let has_archive = async { recovery::has_archive(&Http::new(self.world)?, &self.settings).await };
-        self.settings.has_history || has_archive.await.unwrap_or(false)
+        self.settings.has_archive || has_archive.await.unwrap_or(false)
     }
 
     /// Starts a node with the state `at`, and checks its database. The error is a text for the report.
     async fn recover(&self, at: Target) -> Result<(Recovered, Recovery), String> {
         let directory = self.directory.join("node");
         let recovered = self.recover_in(&directory, at).await;
-        // The next node must be a new one.
+        // The next node must start with an empty directory.
         match remove_all(&*self.world.disk, &directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
             _ => recovered.map_err(|error| error.to_string().rsplit(DOWNLOAD_FAILED).next().unwrap_or_default().into()),
@@ -120,20 +120,21 @@ impl Drill<'_> {
     }
 
     async fn recover_in(&self, directory: &Path, at: Target) -> Result<(Recovered, Recovery), Cause> {
-        let world = World { net: Arc::new(Enclosed::new(self.world.net.clone())), ..self.world.clone() };
-        let arguments = ["-http-addr", HTTP, "-raft-addr", RAFT, &directory.to_string_lossy()].map(String::from);
+        let world = World { net: Arc::new(IsolatedNet::new(self.world.net.clone())), ..self.world.clone() };
+        let arguments =
+            ["-http-addr", HTTP_ADDR, "-raft-addr", RAFT_ADDR, &directory.to_string_lossy()].map(String::from);
         let Outcome::Run(config) = parse(&arguments, Path::new("/")) else {
             return Err(format!("a node can't use the directory {}", directory.display()).into());
         };
         let restore = config::Restore { at, ..self.settings.clone() };
-        let (recovered, told) = watch::channel(None);
+        let (recovered, outcome) = watch::channel(None);
         let auto = Auto { http: Http::new(&world)?, backup: None, restore: Some(restore), recovered };
         let (stop, stopped) = watch::channel(false);
         let began = Instant::now();
-        let mut node = pin!(super::live(world.clone(), *config, Some(auto), stopped, Box::new(|_| ())));
+        let mut node = pin!(super::run_with(world.clone(), *config, Some(auto), stopped, Box::new(|_| ())));
         let ready = async {
             while !is_ready(&*world.net).await.unwrap_or(false) {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -144,7 +145,7 @@ impl Drill<'_> {
         let took = began.elapsed();
         stop.send_replace(true);
         node.await?;
-        let recovered = told.borrow().clone().ok_or("the node has begun without a backup")?;
+        let recovered = outcome.borrow().clone().ok_or("the node has started without a backup")?;
         let bytes = inspect(&world, directory).await?;
         let recovery = Recovery { state: recovered.state.clone(), until: recovered.until, took, bytes };
         Ok((recovered, recovery))
@@ -153,7 +154,7 @@ impl Drill<'_> {
 
 /// Whether the node answers requests.
 async fn is_ready(net: &dyn Net) -> io::Result<bool> {
-    let stream = TokioIo::new(net.connect(HTTP).await?);
+    let stream = TokioIo::new(net.connect(HTTP_ADDR).await?);
     let (mut sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
     spawn(async { drop(connection.await) });
     let request = Request::get("/readyz").header(HOST, "localhost").body(Empty::<Bytes>::new());

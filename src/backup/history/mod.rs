@@ -1,36 +1,36 @@
-//! The archive: everything that was ever written, in the object store beside the backups. From it, the database can be
-//! restored as it was after any log entry.
+//! The log archive, for point-in-time recovery (PITR): all writes, in the object store beside the full backups. From it, the database
+//! can be restored as of any log entry.
 //!
 //! ```text
-//! NAME.history/CLUSTER/LINE/base/INDEX.sqlite.gz    the database after entry INDEX, and the replicated state beside it
+//! NAME.history/CLUSTER/LINE/base/INDEX.sqlite.gz    the database after entry INDEX, with the replicated state as metadata
 //! NAME.history/CLUSTER/LINE/log/FIRST.gz            applied entries from FIRST on
-//! NAME.history/CLUSTER/LINE/proof/INDEX.txt         a replay up to INDEX was equal to the base there
+//! NAME.history/CLUSTER/LINE/proof/INDEX.txt         a replay up to INDEX was equal to the base backup there
 //! ```
 //!
-//! A *line* is one unbroken history. Applying an entry needs nothing but the entry itself, and has the same result each
-//! time. So a base and the entries after it give the database at every moment since. A leader goes on with a line only if
-//! the cluster's log has the last entry there, to the byte. Otherwise it begins another line, so two clusters that come from
-//! copies of one disk never mix their histories.
+//! A *timeline* is one unbroken sequence of base backups and log segments. Applying an entry is deterministic, so a base backup and the
+//! entries after it give the database at every later recovery point. A leader continues a timeline only if the cluster's log has its
+//! last entry, to the byte. Otherwise it begins a new timeline, so two clusters that run from copies of one disk never mix their
+//! entries.
 //!
 //! - [`lines`] knows the names, and reads the objects.
-//! - [`archiver`] writes them, on the leader: [`position`] finds out where it goes on, and [`packs`] and [`bases`] upload.
-//! - [`ranges`] finds out where each line begins and ends, and [`spans`] where it has gaps: for the leader ([`gaps`]), and for those who
-//!   ask what can be restored ([`restorable`]).
-//! - [`restore`] restores one, without any node, and proves that a replay has the same result.
+//! - [`archiver`] writes them, on the leader: [`position`] finds out where to continue, and [`segments`] and [`base_backups`] upload.
+//! - [`ranges`] finds out where each timeline begins and ends, and [`spans`] where it has gaps: for the leader ([`gaps`]), and for
+//!   `-history` ([`restorable`]).
+//! - [`restore`] restores a recovery point without any node, and proves that a replay has the same result.
 //! - [`writes`] reads the entries again, the newest first.
 
 pub mod archiver;
-mod bases;
-pub(crate) mod beginning;
+mod base_backups;
 mod gaps;
 pub mod lines;
-pub(crate) mod moment;
-mod packs;
+pub(crate) mod placeholder;
 mod position;
 mod prefetch;
 pub mod ranges;
+pub(crate) mod recovery_point;
 pub mod restorable;
 pub mod restore;
+mod segments;
 mod spans;
 pub mod writes;
 
@@ -41,6 +41,6 @@ use std::time::Duration;
 pub struct Settings {
     /// How often the leader uploads what was written.
     pub(crate) every: Duration,
-    /// For how long every moment can be restored. `None`: nothing is ever removed.
+    /// Retention period of recovery points. `None`: nothing is ever removed.
     pub keep: Option<Duration>,
 }

@@ -1,58 +1,58 @@
-//! Finds out where a leader goes on with the history: behind the end of the line if the cluster's log has the last entry there, and
-//! otherwise in another line.
+//! Finds out where a leader continues the archive: after the end of the timeline if the cluster's log has its last entry, and otherwise
+//! in a new timeline.
 
 use std::time::Duration;
 
 use futures::StreamExt;
 
-use super::archiver::{Archiver, Memory, Position};
-use super::beginning::follows;
-use super::lines::{self, Line, Numbered, Pack};
+use super::archiver::{ArchiveMemory, Archiver, Position};
+use super::lines::{self, IndexedObject, SegmentReader, Timeline};
+use super::placeholder::predecessor;
 use crate::failure::Failure;
 use crate::fetch;
 use rqlite_net::objects::{Bucket, Error, Listed};
 use rqlite_store::history::{Base, Progress};
 
-/// Returns a number for the pack that begins at `first`, if the one before it has none. It is far from the numbers of all others, so
-/// nobody counts from those to this one.
+/// Returns a number for the segment that begins at `first`, if the one before it has none. The number is far from all others, so the
+/// search for gaps never takes the two for consecutive.
 fn first_number(first: u64) -> u64 {
     first.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 impl Archiver {
-    /// Finds out where the line ends, or begins another one.
+    /// Finds out where the timeline ends, or begins another one.
     pub(super) async fn find(
         &self,
         bucket: &dyn Bucket,
         progress: &Progress,
-        memory: &mut Memory,
+        memory: &mut ArchiveMemory,
     ) -> Result<Position, Failure> {
-        let Progress { cluster_id, line, archived, .. } = progress;
-        if let Some(previous) = follows(line) {
+        let Progress { cluster_id, line: timeline, archived, .. } = progress;
+        if let Some(previous) = predecessor(timeline) {
             return self.begin(bucket, progress, previous, memory).await;
         }
-        if !line.is_empty() {
-            let directory = lines::directory(&self.place, cluster_id, line);
-            let found = Line::open(bucket, &directory).await?;
-            let why = match self.go_on(bucket, &found, progress).await {
+        if !timeline.is_empty() {
+            let directory = lines::directory(&self.location, cluster_id, timeline);
+            let found = Timeline::open(bucket, &directory).await?;
+            let why = match self.resume(bucket, &found, progress).await {
                 Err(Failure::Read(fetch::Error::Damaged(why))) => why,
                 position => match position? {
                     Some(position) => return Ok(position),
-                    None => "this node's log doesn't follow on it".into(),
+                    None => "this node's log doesn't continue it".into(),
                 },
             };
             tracing::warn!(
-                "the history can't go on with line {line}, which ends at log entry {archived} or later, and begins another one: \
+                "the log archive can't continue timeline {timeline}, which ends at log entry {archived} or later, and begins another one: \
                  {why}. What was written in between can't be restored"
             );
         }
-        self.begin(bucket, progress, (line.clone(), *archived), memory).await
+        self.begin(bucket, progress, (timeline.clone(), *archived), memory).await
     }
 
-    /// Returns the position right behind the newest base of a line.
-    pub(super) fn behind(&self, line: String, directory: String, base: &Base) -> Position {
+    /// Returns the position right after the newest base backup of a timeline.
+    pub(super) fn position_after(&self, timeline: String, directory: String, base: &Base) -> Position {
         Position {
-            line,
+            timeline,
             directory,
             next: base.index + 1,
             time: base.time,
@@ -61,46 +61,58 @@ impl Archiver {
             base: (base.index, base.time),
             applying: self.applying(),
             compared: self.world.clock.unix_now(),
-            pack: None,
+            segment: None,
             number: first_number(base.index + 1),
         }
     }
 
-    /// Returns where this node goes on with the line, if the log does.
-    async fn go_on(&self, bucket: &dyn Bucket, found: &Line, progress: &Progress) -> Result<Option<Position>, Failure> {
+    /// Returns where this node continues the timeline, or `None` if its log doesn't match.
+    async fn resume(
+        &self,
+        bucket: &dyn Bucket,
+        found: &Timeline,
+        progress: &Progress,
+    ) -> Result<Option<Position>, Failure> {
         let Some((_, newest)) = found.bases.last() else { return Ok(None) };
         let base = lines::describe(bucket, &newest.name).await?;
-        let mut at = self.behind(found.name.clone(), found.directory.clone(), &base);
-        let packs = found.newest_packs(bucket).await?;
-        let is_ours = match packs.is_empty() {
-            true => self.store.has_entry(base.term, base.index).await,
-            false => self.move_behind(bucket, &packs, &mut at).await?,
+        let mut at = self.position_after(found.name.clone(), found.directory.clone(), &base);
+        let segments = found.newest_segments(bucket).await?;
+        let is_ours = if segments.is_empty() {
+            self.store.has_entry(base.term, base.index).await
+        } else {
+            self.advance(bucket, &segments, &mut at).await?
         };
-        if let Some((_, pack)) = packs.last() {
-            let number = lines::number(bucket, &pack.name).await?;
+        if let Some((_, segment)) = segments.last() {
+            let number = lines::number(bucket, &segment.name).await?;
             at.number = number.map_or(first_number(at.next), |number| number.wrapping_add(1));
         }
         Ok(if is_ours && !has_applied(bucket, found, &progress.skipped).await? { Some(at) } else { None })
     }
 
-    /// Moves `at` behind the pack whose upload has just failed, if only the answer was lost. Fails if that pack has another history.
-    pub(super) async fn pass_arrived(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
-        let name = lines::pack_name(&at.directory, at.next);
+    /// Moves `at` past the segment whose upload has just failed, if only the answer was lost. Fails if that segment comes from another
+    /// log.
+    pub(super) async fn skip_if_uploaded(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
+        let name = lines::segment_name(&at.directory, at.next);
         let Some(found) = bucket.look(&name).await? else { return Ok(()) };
-        let pack = (at.next, Listed { name, size: found.size, written: Duration::ZERO });
+        let segment = (at.next, Listed { name, size: found.size, written: Duration::ZERO });
         at.number = at.number.wrapping_add(1);
-        if self.move_behind(bucket, &[pack], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
+        if self.advance(bucket, &[segment], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
     }
 
-    /// Moves `at` from the newest base behind the last one of `packs`. Returns whether the log has the last entry there.
-    async fn move_behind(&self, bucket: &dyn Bucket, packs: &[Numbered], at: &mut Position) -> Result<bool, Failure> {
-        // If the clock was put back since the newest base, any pack since then may have the latest time.
-        let first = if self.world.clock.unix_now() < at.time { 0 } else { packs.len() - 1 };
+    /// Moves `at` from the newest base backup past the last of `segments`. Returns whether this node's log has their last entry.
+    async fn advance(
+        &self,
+        bucket: &dyn Bucket,
+        segments: &[IndexedObject],
+        at: &mut Position,
+    ) -> Result<bool, Failure> {
+        // If the clock was put back since the newest base backup, any segment since then may have the latest time.
+        let first = if self.world.clock.unix_now() < at.time { 0 } else { segments.len() - 1 };
         let mut last = None;
-        for (first, pack) in &packs[first..] {
-            at.pack = Some(*first);
-            let mut pack = Pack::open(bucket, &pack.name).await?;
-            while let Some(entry) = pack.next().await? {
+        for (first, segment) in &segments[first..] {
+            at.segment = Some(*first);
+            let mut segment = SegmentReader::open(bucket, &segment.name).await?;
+            while let Some(entry) = segment.next().await? {
                 at.latest = at.latest.max(entry.time().unwrap_or_default());
                 last = Some(entry);
             }
@@ -112,12 +124,12 @@ impl Archiver {
     }
 }
 
-/// Whether the line has one of these entries as applied. They were skipped later, so the database lacks them now.
-async fn has_applied(bucket: &dyn Bucket, line: &Line, skipped: &[u64]) -> Result<bool, Failure> {
+/// Whether the timeline has one of these entries as applied. They were skipped later, so the database lacks them now.
+async fn has_applied(bucket: &dyn Bucket, timeline: &Timeline, skipped: &[u64]) -> Result<bool, Failure> {
     for &index in skipped {
-        let Some(pack) = lines::pack_at(&mut line.packs(bucket, index), index).await? else { continue };
-        let mut pack = Pack::open(bucket, &pack.name).await?;
-        while let Some(entry) = pack.next().await? {
+        let Some(segment) = lines::pack_at(&mut timeline.packs(bucket, index), index).await? else { continue };
+        let mut segment = SegmentReader::open(bucket, &segment.name).await?;
+        while let Some(entry) = segment.next().await? {
             if entry.index == index && entry.command.is_some() {
                 return Ok(true);
             }

@@ -10,55 +10,59 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinHandle;
 
-use super::lines::{Numbered, Pack, Packs};
+use super::lines::{IndexedObject, SegmentReader, Segments};
 use crate::fetch::Error;
 use rqlite_base::world::spawn;
 use rqlite_net::objects::{self, Bucket};
 
-/// Most segments, and most bytes, that are being downloaded or wait for the reader. A larger segment is streamed when its turn comes.
+/// Most segments, and most bytes, that are being downloaded or wait for the reader. A larger segment is streamed when the reader
+/// reaches it.
 const SEGMENTS_MAX: usize = 32;
 const BYTES_MAX: u64 = 8 << 20;
 
 type Download = JoinHandle<Result<Vec<Bytes>, objects::Error>>;
 
-/// Segments in the order of a listing. A segment that can't be read fails only in its turn, so the reader doesn't depend on those that
-/// it never asks for.
+/// Segments in the order of a listing. An unreadable segment fails only when the reader reaches it, so the reader doesn't depend on
+/// segments that it never asks for.
 pub(crate) struct Prefetch {
     bucket: Arc<dyn Bucket>,
-    listing: Packs,
-    downloads: VecDeque<(Numbered, Download)>,
+    listing: Segments,
+    downloads: VecDeque<(IndexedObject, Download)>,
     /// Size of `downloads`.
     bytes: u64,
 }
 
 impl Prefetch {
-    pub(crate) fn new(bucket: &Arc<dyn Bucket>, listing: BoxStream<'static, Result<Numbered, objects::Error>>) -> Self {
+    pub(crate) fn new(
+        bucket: &Arc<dyn Bucket>,
+        listing: BoxStream<'static, Result<IndexedObject, objects::Error>>,
+    ) -> Self {
         Self { bucket: bucket.clone(), listing: listing.peekable(), downloads: VecDeque::new(), bytes: 0 }
     }
 
     /// Returns the next segment. The outer error is that of the listing.
-    pub(crate) async fn next(&mut self) -> Result<Option<(Numbered, Result<Pack, Error>)>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(IndexedObject, Result<SegmentReader, Error>)>, Error> {
         self.start_downloads().await;
         let Some((segment, download)) = self.downloads.pop_front() else {
             let Some(segment) = self.listing.try_next().await? else { return Ok(None) };
-            let pack = Pack::open(&*self.bucket, &segment.1.name).await;
-            return Ok(Some((segment, pack)));
+            let reader = SegmentReader::open(&*self.bucket, &segment.1.name).await;
+            return Ok(Some((segment, reader)));
         };
         self.bytes -= segment.1.size;
         let pieces = download.await.unwrap_or_else(|_| Err(objects::Error::Failed("the node is stopping".into())));
-        let pack = pieces.map(|pieces| Pack::new(&segment.1.name, stream::iter(pieces).map(Ok).boxed()));
-        let pack = pack.map_err(|error| Error::from(error).naming(&segment.1.name));
-        Ok(Some((segment, pack)))
+        let reader = pieces.map(|pieces| SegmentReader::new(&segment.1.name, stream::iter(pieces).map(Ok).boxed()));
+        let reader = reader.map_err(|error| Error::from(error).naming(&segment.1.name));
+        Ok(Some((segment, reader)))
     }
 
     async fn start_downloads(&mut self) {
         while self.downloads.len() < SEGMENTS_MAX {
-            let room = BYTES_MAX - self.bytes;
-            let fits = |next: &Result<Numbered, _>| next.as_ref().is_ok_and(|(_, object)| object.size <= room);
+            let free = BYTES_MAX - self.bytes;
+            let fits = |next: &Result<IndexedObject, _>| next.as_ref().is_ok_and(|(_, object)| object.size <= free);
             let Some(Ok(segment)) = Pin::new(&mut self.listing).next_if(fits).await else { return };
             let (bucket, name) = (self.bucket.clone(), segment.1.name.clone());
             self.bytes += segment.1.size;
-            // A task goes on while the reader is busy. A future would stand still, and its request would time out.
+            // A task keeps running while the reader is busy. A future would stall, and its request would time out.
             let download = spawn(async move { bucket.read(&name).await?.1.try_collect().await });
             self.downloads.push_back((segment, download));
         }

@@ -1,4 +1,5 @@
-//! Finds out which recovery points of a timeline can really be restored: those that a readable base backup and the segments after it lead to.
+//! Finds out which recovery points of a timeline can really be restored: those that a readable base backup and the segments after it
+//! lead to.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,9 +8,9 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::ready;
 
-use super::lines::{self, Line, Numbered};
-use super::ranges::{describe_moments, first_time};
-use super::spans::{Reach, Spans};
+use super::lines::{self, IndexedObject, Timeline};
+use super::ranges::{describe_points, first_time};
+use super::spans::{Extent, Spans};
 use crate::fetch::{Error, fetch};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
@@ -27,7 +28,7 @@ pub struct Restorable {
     pub stretches: Vec<Stretch>,
     /// Base backups that can't be read, although a stretch would begin with them.
     pub unreadable: Vec<String>,
-    /// Describes for people what the store has of the timeline.
+    /// Describes the timeline's objects for operators.
     pub content: String,
     /// Whether everything was read that the stretches need. Otherwise it is there, but its content may be damaged.
     pub is_read: bool,
@@ -35,7 +36,7 @@ pub struct Restorable {
 
 /// Recovery points without a gap between them.
 pub struct Stretch {
-    line: String,
+    timeline: String,
     base: Base,
     pub(crate) last: (u64, Duration),
     gap: Option<Error>,
@@ -51,34 +52,40 @@ impl Stretch {
 impl fmt::Display for Stretch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let first = (self.base.index, self.began());
-        f.write_str(&describe_moments(&self.line, first, self.last, self.gap.as_ref().map(Error::to_string).as_deref()))
+        f.write_str(&describe_points(
+            &self.timeline,
+            first,
+            self.last,
+            self.gap.as_ref().map(Error::to_string).as_deref(),
+        ))
     }
 }
 
 impl Restorable {
-    pub async fn find(world: &World, bucket: &Arc<dyn Bucket>, line: &Line) -> Result<Self, Error> {
-        let add = |(count, bytes): (usize, u64), (_, pack): Numbered| ready(Ok((count + 1, bytes + pack.size)));
-        let (count, log_bytes) = line.packs(&**bucket, 0).try_fold((0, 0), add).await?;
+    pub async fn find(world: &World, bucket: &Arc<dyn Bucket>, timeline: &Timeline) -> Result<Self, Error> {
+        let add =
+            |(count, bytes): (usize, u64), (_, segment): IndexedObject| ready(Ok((count + 1, bytes + segment.size)));
+        let (count, log_bytes) = timeline.packs(&**bucket, 0).try_fold((0, 0), add).await?;
         let reads_log = count <= SEGMENTS_READ_MAX && log_bytes <= BYTES_READ_MAX;
-        let content = describe_content(line, log_bytes, line.proved(&**bucket).await);
+        let content = describe_content(timeline, log_bytes, timeline.proved(&**bucket).await);
         let mut found = Self { stretches: Vec::new(), unreadable: Vec::new(), content, is_read: reads_log };
-        found.unreadable.extend(line.bases.is_empty().then(|| lines::no_base(&line.directory)));
-        let mut spans = Spans::new(&**bucket, line, &line.bases);
+        found.unreadable.extend(timeline.bases.is_empty().then(|| lines::no_base(&timeline.directory)));
+        let mut spans = Spans::new(&**bucket, timeline, &timeline.bases);
         while let Some(span) = spans.next().await? {
             if found.stretches.last().is_none_or(|stretch| stretch.gap.is_some()) {
                 match found.read_base(world, &**bucket, span.base).await {
                     Ok(base) => {
                         let last = (base.index, base.time);
-                        found.stretches.push(Stretch { line: line.name.clone(), base, last, gap: None });
+                        found.stretches.push(Stretch { timeline: timeline.name.clone(), base, last, gap: None });
                     }
-                    Err(error) if error.is_of_object() => {
+                    Err(error) if error.affects_one_object() => {
                         found.unreadable.push(error.to_string());
                         continue;
                     }
                     Err(error) => return Err(error),
                 }
             }
-            let Reach { last, gap } = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
+            let Extent { last, gap } = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
             let stretch = found.stretches.last_mut().expect("it was there, or has just begun");
             stretch.last = last.map_or(stretch.last, |last| (last.index, last.time));
             stretch.gap = gap;
@@ -86,7 +93,12 @@ impl Restorable {
         Ok(found)
     }
 
-    async fn read_base(&mut self, world: &World, bucket: &dyn Bucket, (_, object): &Numbered) -> Result<Base, Error> {
+    async fn read_base(
+        &mut self,
+        world: &World,
+        bucket: &dyn Bucket,
+        (_, object): &IndexedObject,
+    ) -> Result<Base, Error> {
         let base = lines::describe(bucket, &object.name).await?;
         if object.size <= BYTES_READ_MAX {
             fetch(world, bucket, &object.name, None, &mut 0).await?;
@@ -97,9 +109,9 @@ impl Restorable {
     }
 }
 
-fn describe_content(line: &Line, log_bytes: u64, proved: Option<Duration>) -> String {
-    let size = friendly(line.bases.iter().map(|(_, base)| base.size).sum());
+fn describe_content(timeline: &Timeline, log_bytes: u64, proved: Option<Duration>) -> String {
+    let size = friendly(timeline.bases.iter().map(|(_, base)| base.size).sum());
     let proved = proved.map_or("not proved yet".into(), |time| format!("proved up to {}", rfc3339(Some(time))));
     let log = friendly(log_bytes);
-    format!("copies of the database: {} ({size}); log: {log}; {proved}; in {}", line.bases.len(), line.directory)
+    format!("base backups: {} ({size}); log: {log}; {proved}; in {}", timeline.bases.len(), timeline.directory)
 }

@@ -1,19 +1,18 @@
-//! Restores the database as it was at one moment, without any node: downloads the last base before it, and applies the
-//! entries that follow.
+//! Restores the database as of a recovery point, without any node: downloads the last base backup before it, and applies the entries
+//! that follow.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::future::{join_all, ready};
+use futures::future::{BoxFuture, join_all, ready};
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::lines::{self, Line, Numbered};
-use super::moment::CLOCKS;
-pub use super::moment::Moment;
+use super::lines::{self, IndexedObject, Timeline};
 use super::prefetch::Prefetch;
 use super::ranges::{self, Range, Unreadable, ranges, ranges_of};
+use super::recovery_point::CLOCK_SKEW_MAX;
+pub use super::recovery_point::Moment;
 use crate::error::RestoreError;
 use crate::fetch::{Error, fetch};
 use rqlite_base::go::time::rfc3339;
@@ -24,158 +23,117 @@ use rqlite_store::history::{Archived, Base};
 use rqlite_store::replay::{self, Replay};
 
 /// After this many entries, the progress is reported.
-const REPORT: u64 = 10_000;
+const ENTRIES_PER_REPORT: u64 = 10_000;
 
-/// Number of bases that are looked at together.
-const AT_ONCE: usize = 16;
+/// Number of base backups whose headers are read concurrently.
+const BATCH_SIZE: usize = 16;
 
-/// Reports progress, a line at a time.
-pub type Tell<'a> = &'a mut (dyn FnMut(&str) + Send);
+/// Receives progress messages, one line at a time.
+pub type OnProgress<'a> = &'a mut (dyn FnMut(&str) + Send);
 
-/// Finds the line that has the moment. If other lines are `unreadable`, they may have the same time.
-fn choose<'a>(ranges: &'a [Range], unreadable: &[Unreadable], moment: &Moment) -> Result<&'a Range, RestoreError> {
+/// Finds the timeline that has the recovery point. If other timelines are `unreadable`, they may have the same time.
+fn choose<'a>(ranges: &'a [Range], unreadable: &[Unreadable], point: &Moment) -> Result<&'a Range, RestoreError> {
     let describe = |ranges: &[&Range]| ranges.iter().map(|range| range.moments()).collect::<Vec<_>>().join("\n");
     let all = describe(&ranges.iter().collect::<Vec<_>>());
-    let why = unreadable.iter().map(|line| format!("\n{}", line.why)).collect::<String>();
-    let may_have =
-        |other: &&Unreadable| matches!(moment, Moment::Time { line: None, time } if other.written + CLOCKS >= *time);
-    let unreadable: Vec<&str> = unreadable.iter().filter(may_have).map(|line| &*line.why).collect();
+    let why = unreadable.iter().map(|timeline| format!("\n{}", timeline.why)).collect::<String>();
+    let may_have = |other: &&Unreadable| matches!(point, Moment::Time { line: None, time } if other.written + CLOCK_SKEW_MAX >= *time);
+    let unreadable: Vec<&str> = unreadable.iter().filter(may_have).map(|timeline| &*timeline.why).collect();
     if !unreadable.is_empty() {
         let unreadable = unreadable.join("\n");
         return Err(match &*all {
             "" => RestoreError::NotFound(unreadable),
             _ => RestoreError::Ambiguous(format!(
-                "{unreadable}\nIt may have this time too; choose a line, as in LINE/TIME:\n{all}"
+                "{unreadable}\nIt may have this time too; choose a timeline, as in LINE/TIME:\n{all}"
             )),
         });
     }
-    match &ranges::meant(ranges, moment)[..] {
+    match &ranges::meant(ranges, point)[..] {
         [range] => Ok(range),
-        [] if all.is_empty() => Err(RestoreError::NotFound(format!("there is no history that can be read{why}"))),
-        [] => Err(RestoreError::NotFound(format!("the history doesn't have this moment. It has:\n{all}{why}"))),
+        [] if all.is_empty() => Err(RestoreError::NotFound(format!("there is no log archive that can be read{why}"))),
+        [] => Err(RestoreError::NotFound(format!(
+            "the log archive doesn't have this recovery point. It has:\n{all}{why}"
+        ))),
         found => Err(RestoreError::Ambiguous(format!(
-            "this moment may be about several lines; choose one, as in LINE/TIME or LINE/INDEX:\n{}",
+            "this recovery point may refer to several timelines; choose one, as in LINE/TIME or LINE/INDEX:\n{}",
             describe(found)
         ))),
     }
 }
 
-/// A database as it was.
+/// A database as of a recovery point.
 #[derive(Debug)]
 pub struct Restored {
     pub path: PathBuf,
-    pub(crate) line: String,
-    /// The last entry that it contains, and when that was proposed, as time since 1970.
+    pub(crate) timeline: String,
+    /// The last entry that it contains, and when that was proposed, as Unix time.
     pub index: u64,
     pub(crate) time: Duration,
 }
 
-/// Restores `moment` from the archive beside the backups at `place`. Works in `directory`, which is empty or doesn't exist
-/// yet. Reports progress to `tell`, and adds the number of bytes that came from the store to `received`.
+/// Restores `point` from the archive beside the backups at `location`. Works in `directory`, which is empty or doesn't exist
+/// yet. Reports progress to `on_progress`, and adds the number of bytes that came from the store to `received`.
 pub async fn restore(
     world: &World,
-    place: &Place,
-    moment: &Moment,
+    location: &Place,
+    point: &Moment,
     directory: &Path,
     received: &mut u64,
-    tell: Tell<'_>,
+    on_progress: OnProgress<'_>,
 ) -> Result<Restored, RestoreError> {
-    let bucket = place.open(&Http::new(world)?)?.into();
-    restore_from(world, &bucket, place, moment, directory, received, tell).await
+    let bucket = location.open(&Http::new(world)?)?.into();
+    Replaying { world, bucket: &bucket, directory, received, on_progress }.restore(location, point).await
 }
 
-/// Like [`restore`], in a store that is open.
-pub(crate) async fn restore_from(
-    world: &World,
-    bucket: &Arc<dyn Bucket>,
-    place: &Place,
-    moment: &Moment,
-    directory: &Path,
-    received: &mut u64,
-    tell: Tell<'_>,
-) -> Result<Restored, RestoreError> {
-    let mut lines = lines::lines(&**bucket, &lines::root(place)).await?;
-    // If the moment names its line, the objects of the others don't matter.
-    if let Moment::Entry { line: name, .. } | Moment::Time { line: Some(name), .. } = moment
-        && lines.iter().any(|line| line.name == *name)
-    {
-        lines.retain(|line| line.name == *name);
-    }
-    let (ranges, unreadable) = ranges_of(&**bucket, lines).await?;
-    let Range { line, last, .. } = choose(&ranges, &unreadable, moment)?;
-    Replaying { world, bucket, directory, received, tell }.run(line, &line.bases, *last, moment).await
-}
-
-/// Restores the state after the entry at `index` of `line`, and reads nothing that comes after it.
-pub(crate) async fn replay(
-    world: &World,
-    bucket: &Arc<dyn Bucket>,
-    line: &Line,
-    index: u64,
-    directory: &Path,
-    received: &mut u64,
-    tell: Tell<'_>,
-) -> Result<Restored, RestoreError> {
-    let moment = Moment::Entry { line: line.name.clone(), index };
-    Replaying { world, bucket, directory, received, tell }.run(line, &line.bases, (index, Duration::MAX), &moment).await
-}
-
-/// Replays each line from its last base but one to the newest, and compares the two. If they are equal, notes this in the
+/// Replays each timeline from its second newest base backup to the newest, and compares the two. If they are equal, records this in the
 /// archive. Works in `directory`, which is empty.
 pub fn prove<'a>(
     world: &'a World,
-    place: &'a Place,
+    location: &'a Place,
     directory: &'a Path,
-    tell: Tell<'a>,
+    on_progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<(), RestoreError>> {
     Box::pin(async move {
-        let (bucket, ranges, unreadable) = ranges(world, place).await?;
+        let (bucket, ranges, unreadable) = ranges(world, location).await?;
         let bucket: Arc<dyn Bucket> = bucket.into();
-        let mut failed: Vec<String> = unreadable.into_iter().map(|line| line.why).collect();
-        for Range { line, .. } in &ranges {
-            let name = &line.name;
-            let [.., before, (index, newest)] = &line.bases[..] else {
-                tell(&format!("line {name} has only one copy of the database, so there is nothing to compare yet"));
+        let mut failed: Vec<String> = unreadable.into_iter().map(|timeline| timeline.why).collect();
+        for Range { line: timeline, .. } in &ranges {
+            let name = &timeline.name;
+            let [.., before, (index, newest)] = &timeline.bases[..] else {
+                on_progress(&format!("timeline {name} has only one base backup, so there is nothing to compare yet"));
                 continue;
             };
-            if line.proofs.iter().any(|(proved, _)| proved == index) {
-                tell(&format!("line {name} was proved before"));
+            if timeline.proofs.iter().any(|(proved, _)| proved == index) {
+                on_progress(&format!("timeline {name} was proved before"));
                 continue;
             }
             let directory = directory.join(name);
             let proving = async {
                 let base = lines::describe(&*bucket, &before.1.name).await?;
                 if let Some(why) = replay::difference(world, &base).unwrap_or_else(|error| Some(error.to_string())) {
-                    tell(&format!("line {name} is left out, because its replay may differ: {why}"));
+                    on_progress(&format!("timeline {name} is left out, because its replay may differ: {why}"));
                     return Ok(());
                 }
                 // What follows the last change may not be archived yet.
                 let end = lines::describe(&*bucket, &newest.name).await?.changed;
-                let moment = Moment::Entry { line: name.clone(), index: end };
-                let mut received = 0;
-                let replaying = Replaying {
-                    world,
-                    bucket: &bucket,
-                    directory: &directory,
-                    received: &mut received,
-                    tell: &mut *tell,
-                };
-                let end = (end, Duration::MAX);
-                let replayed = replaying.run(line, std::slice::from_ref(before), end, &moment).await?;
+                let mut replaying =
+                    Replaying { world, bucket: &bucket, directory: &directory, received: &mut 0, on_progress };
+                let replayed = replaying.replay(timeline, std::slice::from_ref(before), end).await?;
                 let copy = directory.join("newest.sqlite");
-                fetch(world, &*bucket, &newest.name, Some(&copy), &mut received).await?;
+                fetch(world, &*bucket, &newest.name, Some(&copy), &mut 0).await?;
                 if !replay::are_equal(world, [replayed.path, copy]).await? {
                     return Err(RestoreError::damaged(format!(
                         "the replay up to entry {index} differs from {}",
                         newest.name
                     )));
                 }
-                note_proof(&*bucket, &lines::proof_name(&line.directory, *index), &before.1.name).await?;
-                tell(&format!("line {name} is proved up to entry {index}"));
+                let text = format!("A replay from {} up to here had the same result.\n", before.1.name);
+                let proof = lines::proof_name(&timeline.directory, *index);
+                put(&*bucket, &proof, &Labels::new(), Condition::None, text.into()).await?;
+                on_progress(&format!("timeline {name} is proved up to entry {index}"));
                 Ok(())
             };
             let proved: Result<(), RestoreError> = proving.await;
-            failed.extend(proved.err().map(|why| format!("line {name} can't be proved: {why}")));
+            failed.extend(proved.err().map(|why| format!("timeline {name} can't be proved: {why}")));
             // What can't be removed now goes with the whole directory.
             let _ = remove_all(&*world.disk, &directory);
         }
@@ -183,29 +141,49 @@ pub fn prove<'a>(
     })
 }
 
-async fn note_proof(bucket: &dyn Bucket, name: &str, from: &str) -> Result<(), Error> {
-    let text = format!("A replay from {from} up to here had the same result.\n");
-    Ok(put(bucket, name, &Labels::new(), Condition::None, text.into()).await?)
-}
-
-/// A replay of entries from the archive.
-struct Replaying<'a> {
-    world: &'a World,
-    bucket: &'a Arc<dyn Bucket>,
-    directory: &'a Path,
-    received: &'a mut u64,
-    tell: Tell<'a>,
+/// The context of a restore; see [`restore`].
+pub(crate) struct Replaying<'a> {
+    pub world: &'a World,
+    pub bucket: &'a Arc<dyn Bucket>,
+    pub directory: &'a Path,
+    pub received: &'a mut u64,
+    pub on_progress: OnProgress<'a>,
 }
 
 impl Replaying<'_> {
-    /// Returns those of `bases` that have nothing from after `moment`, and the earliest time of what follows. `end`: see [`before`].
+    /// Restores `point` from the archive beside the backups at `location`.
+    pub(crate) async fn restore(&mut self, location: &Place, point: &Moment) -> Result<Restored, RestoreError> {
+        let mut timelines = lines::list(&**self.bucket, &lines::root(location)).await?;
+        // If the recovery point names its timeline, the objects of the others don't matter.
+        if let Moment::Entry { line: name, .. } | Moment::Time { line: Some(name), .. } = point
+            && timelines.iter().any(|timeline| timeline.name == *name)
+        {
+            timelines.retain(|timeline| timeline.name == *name);
+        }
+        let (ranges, unreadable) = ranges_of(&**self.bucket, timelines).await?;
+        let Range { line: timeline, last, .. } = choose(&ranges, &unreadable, point)?;
+        self.run(timeline, &timeline.bases, *last, point).await
+    }
+
+    /// Restores the state after the entry at `index` from one of `bases`, and reads nothing that comes after that entry.
+    pub(crate) async fn replay(
+        &mut self,
+        timeline: &Timeline,
+        bases: &[IndexedObject],
+        index: u64,
+    ) -> Result<Restored, RestoreError> {
+        let point = Moment::Entry { line: timeline.name.clone(), index };
+        self.run(timeline, bases, (index, Duration::MAX), &point).await
+    }
+
+    /// Returns those of `bases` that have nothing from after `point`, and the earliest time of what follows. `end`: see [`before`].
     async fn bases_before<'a>(
         &mut self,
-        bases: &'a [Numbered],
+        bases: &'a [IndexedObject],
         end: Duration,
-        moment: &Moment,
+        point: &Moment,
     ) -> Result<(Vec<&'a str>, Duration), RestoreError> {
-        let time = match moment {
+        let time = match point {
             Moment::Time { time, .. } => *time,
             Moment::Entry { index, .. } => {
                 let before = bases.iter().filter(|(base, _)| base <= index);
@@ -213,12 +191,12 @@ impl Replaying<'_> {
             }
         };
         let (mut found, mut failure) = (Vec::new(), None);
-        for bases in bases.chunks(AT_ONCE) {
+        for bases in bases.chunks(BATCH_SIZE) {
             let described = join_all(bases.iter().map(|(_, base)| lines::describe(&**self.bucket, &base.name))).await;
             for ((_, object), base) in bases.iter().zip(described) {
                 match base {
                     Ok(base) => found.push((base, &*object.name)),
-                    Err(error) if error.is_of_object() => failure = Some(unread(error)),
+                    Err(error) if error.affects_one_object() => failure = Some(unread(error)),
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -230,11 +208,11 @@ impl Replaying<'_> {
         }
     }
 
-    /// Downloads the newest of the bases with these `names`. Passes over those that are damaged, cold, or just removed by the leader: the
-    /// one before them and more entries have the same result. Also returns why the newest one was passed over, if it was.
+    /// Downloads the newest of the base backups with these `names`. Skips those that are damaged, in cold storage, or just removed by
+    /// the leader: an older one and more entries give the same result. Also returns why the newest one was skipped, if it was.
     async fn fetch_base(
         &mut self,
-        line: &Line,
+        timeline: &Timeline,
         names: &[&str],
     ) -> Result<(Base, PathBuf, Option<RestoreError>), RestoreError> {
         let mut failure = None;
@@ -244,105 +222,109 @@ impl Replaying<'_> {
                 Ok(base) => {
                     let difference = replay::difference(self.world, &base);
                     if let Some(difference) = difference.map_err(|error| RestoreError::Incompatible(error.into()))? {
-                        (self.tell)(&difference);
+                        (self.on_progress)(&difference);
                     }
-                    (self.tell)(&format!("restoring from {name}"));
+                    (self.on_progress)(&format!("restoring from {name}"));
                     match fetch(self.world, &**self.bucket, name, Some(&file), self.received).await {
                         Ok(_) => return Ok((base, file, failure)),
-                        // It was there a moment ago. `keep` has removed the older ones first.
+                        // The base backup existed just now, and `keep` removes the older ones first.
                         Err(error @ Error::Store(objects::Error::Missing(_))) => return Err(unread(error)),
                         Err(error) => error,
                     }
                 }
                 Err(error) => error,
             };
-            if !error.is_of_object() {
+            if !error.affects_one_object() {
                 return Err(error.into());
             }
-            (self.tell)(&error.to_string());
+            (self.on_progress)(&error.to_string());
             failure.get_or_insert(unread(error));
-            // It may not exist. Otherwise the next download fails, and says why.
+            // The file may not exist. If it can't be removed, the next download reports that.
             let _ = self.world.disk.remove(&file);
         }
         Err(match failure {
             Some(failure) => failure,
-            None if line.bases.is_empty() => RestoreError::damaged(lines::no_base(&line.directory)),
+            None if timeline.bases.is_empty() => RestoreError::damaged(lines::no_base(&timeline.directory)),
             None => RestoreError::NotFound("the timeline has no base backup before this recovery point".into()),
         })
     }
 
-    /// Applies the entries of `line` that follow the last one of `bases` before `moment`, up to there. The last entry of the
-    /// line has the index and the time `end`.
+    /// Applies the entries of `timeline` that follow the last one of `bases` before `point`, up to there. The last entry of the
+    /// timeline has the index and the time `end`.
     async fn run(
-        mut self,
-        line: &Line,
-        bases: &[Numbered],
+        &mut self,
+        timeline: &Timeline,
+        bases: &[IndexedObject],
         end: (u64, Duration),
-        moment: &Moment,
+        point: &Moment,
     ) -> Result<Restored, RestoreError> {
         self.world.disk.create_dir(self.directory)?;
-        let (names, later) = self.bases_before(bases, end.1, moment).await?;
-        let (base, file, passed_over) = self.fetch_base(line, &names).await?;
+        let (names, later) = self.bases_before(bases, end.1, point).await?;
+        let (base, file, skipped) = self.fetch_base(timeline, &names).await?;
         let replay = Replay::begin(self.world, self.directory, file, &base).await?;
-        let mut state = Replayed { replay, line, moment, later, last: (base.index, base.time), next: None };
-        self.apply_log(&mut state, end.0).await.map_err(|error| match passed_over {
+        let mut state = Replayed { replay, timeline, point, later, last: (base.index, base.time), next: None };
+        self.apply_log(&mut state, end.0).await.map_err(|error| match skipped {
             Some(first) => RestoreError::context(format!("{first}; and from an older base backup"), error),
             None => error,
         })?;
         let Replayed { replay, last: (index, time), next, .. } = state;
         let path = replay.finish().await?;
-        (self.tell)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
+        (self.on_progress)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
         if let Some((index, time)) = next {
-            (self.tell)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
+            (self.on_progress)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
         }
-        Ok(Restored { path, line: line.name.clone(), index, time })
+        Ok(Restored { path, timeline: timeline.name.clone(), index, time })
     }
 
-    /// Applies entries until the moment is reached, or the entry at `end`.
+    /// Applies entries until the recovery point is reached, or the entry at `end`.
     async fn apply_log(&mut self, state: &mut Replayed<'_>, end: u64) -> Result<(), RestoreError> {
-        let Replayed { line, moment, last: (base, _), .. } = *state;
+        let Replayed { timeline, point, last: (base, _), .. } = *state;
         if base >= end {
             return Ok(());
         }
-        let mut listing = line.packs(&**self.bucket, base + 1);
+        let mut listing = timeline.packs(&**self.bucket, base + 1);
         let first = lines::pack_at(&mut listing, base + 1).await?;
-        // The entry after the moment is read too, to tell its time.
-        let upto = if let Moment::Entry { index, .. } = moment { end.min(index + 1) } else { end };
+        // The entry after the recovery point is read too, to report its time.
+        let upto = if let Moment::Entry { index, .. } = point { end.min(index + 1) } else { end };
         let listing = listing.try_take_while(move |(first, _)| ready(Ok(*first <= upto)));
-        let mut packs =
+        let mut segments =
             Prefetch::new(self.bucket, stream::iter(first.map(|first| Ok((0, first)))).chain(listing).boxed());
         let mut expected = base + 1;
         while state.next.is_none() && state.last.0 < end {
-            // Then the next pack would only tell the time of the next entry, so it may be missing or damaged.
-            let has_all = match moment {
+            // Then the next segment would only give the time of the next entry, so it may be missing or damaged.
+            let has_all = match point {
                 Moment::Entry { index, .. } => *index == state.last.0,
                 Moment::Time { time, .. } => *time == state.last.1,
             };
-            let mut pack = match packs.next().await? {
-                Some(((first, _), Ok(pack))) if first <= expected => pack,
-                Some((_, Err(error))) if has_all && error.is_of_object() => break,
+            let mut segment = match segments.next().await? {
+                Some(((first, _), Ok(segment))) if first <= expected => segment,
+                Some((_, Err(error))) if has_all && error.affects_one_object() => break,
                 Some(((first, _), Err(error))) if first <= expected => return Err(unread(error)),
                 _ if has_all => break,
                 _ => {
                     return Err(RestoreError::damaged(format!(
-                        "the history is damaged: {}",
-                        lines::missing(&line.directory, expected)
+                        "the log archive is damaged: {}",
+                        lines::missing(&timeline.directory, expected)
                     )));
                 }
             };
             let before = state.last;
-            // The whole pack is read, because its checksum comes last.
+            // The whole segment is read, because its checksum comes last.
             loop {
-                let entry = match pack.next().await {
+                let entry = match segment.next().await {
                     Ok(Some(entry)) => entry,
                     Ok(None) => break,
-                    Err(error) if has_all && state.last == before && error.is_of_object() => return Ok(()),
+                    Err(error) if has_all && state.last == before && error.affects_one_object() => return Ok(()),
                     Err(error) => return Err(error.into()),
                 };
                 expected = entry.index + 1;
                 *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
-                if state.take(entry).await? && state.last.0.is_multiple_of(REPORT) {
-                    (self.tell)(&format!("applied log entry {} of {}", state.last.0, rfc3339(Some(state.last.1))));
+                if state.take(entry).await? && state.last.0.is_multiple_of(ENTRIES_PER_REPORT) {
+                    (self.on_progress)(&format!(
+                        "applied log entry {} of {}",
+                        state.last.0,
+                        rfc3339(Some(state.last.1))
+                    ));
                 }
             }
         }
@@ -350,44 +332,44 @@ impl Replaying<'_> {
     }
 }
 
-/// A database on its way to a moment.
+/// A database that is being replayed up to a recovery point.
 struct Replayed<'a> {
     replay: Replay,
-    line: &'a Line,
-    moment: &'a Moment,
+    timeline: &'a Timeline,
+    point: &'a Moment,
     /// See [`before`].
     later: Duration,
-    /// Index and time of the last entry that was applied, and of the first one after the moment.
+    /// Index and time of the last entry that was applied, and of the first one after the recovery point.
     last: (u64, Duration),
     next: Option<(u64, Duration)>,
 }
 
 impl Replayed<'_> {
-    /// Applies an entry, unless it is in the base or after the moment. Returns whether it did.
+    /// Applies an entry, unless it is in the base backup or after the recovery point. Returns whether it did.
     async fn take(&mut self, entry: Archived) -> Result<bool, RestoreError> {
         if entry.index <= self.last.0 || self.next.is_some() {
             return Ok(false);
         }
         if entry.index != self.last.0 + 1 {
             return Err(RestoreError::damaged(format!(
-                "the history is damaged: log entry {} is missing",
+                "the log archive is damaged: log entry {} is missing",
                 self.last.0 + 1
             )));
         }
         let time = entry.time().unwrap_or(self.last.1);
-        if !is_after(&entry, time, self.moment) {
+        if !is_after(&entry, time, self.point) {
             self.last = (entry.index, time);
             self.replay.apply(entry).await?;
             return Ok(true);
         }
-        if matches!(self.moment, Moment::Time { .. }) && time.saturating_sub(self.later) > CLOCKS {
+        if matches!(self.point, Moment::Time { .. }) && time.saturating_sub(self.later) > CLOCK_SKEW_MAX {
             return Err(RestoreError::Ambiguous(format!(
                 "the clock of a leader was wrong: log entry {} is of {}, and later ones are of {}. So a time isn't enough here; \
                  choose an entry, from {}/{} on",
                 entry.index,
                 rfc3339(Some(time)),
                 rfc3339(Some(self.later)),
-                self.line.name,
+                self.timeline.name,
                 self.last.0
             )));
         }
@@ -396,11 +378,11 @@ impl Replayed<'_> {
     }
 }
 
-/// Removes the bases of a line that contain something from after `time`, and returns the earliest time of what follows on the
-/// others. `bases` has the oldest one first, and the line's last entry is of the time `end`.
+/// Removes the base backups that contain something from after `time`, and returns the earliest time of what follows the remaining ones.
+/// `bases` has the oldest one first, and `end` is the time of the timeline's last entry.
 ///
-/// The clock of a leader may have been wrong, so times can go back. If one is before the line's first time or after its
-/// last one, it is certainly wrong, and tells nothing. But the clock may still be behind, so what comes before `now` is possible.
+/// A leader's clock may have been wrong, so times can go backwards. A time before the timeline's first or after its last one is
+/// certainly wrong, and is ignored. But the clock may still be behind, so any time before `now` is possible.
 fn before<T>(bases: &mut Vec<(Base, T)>, (end, now): (Duration, Duration), time: Duration) -> Duration {
     let possible = bases.first().map_or(end, |(first, _)| first.time)..=end;
     let has_later = |(base, _): &(Base, T)| base.latest > time && base.latest <= end.max(now);
@@ -412,7 +394,7 @@ fn before<T>(bases: &mut Vec<(Base, T)>, (end, now): (Duration, Duration), time:
     later
 }
 
-/// Says why an object that was listed can't be read.
+/// Returns the error for an object that was listed, but can't be read.
 fn unread(error: Error) -> RestoreError {
     match error {
         Error::Store(missing @ objects::Error::Missing(_)) => RestoreError::Removed(missing),
@@ -420,8 +402,8 @@ fn unread(error: Error) -> RestoreError {
     }
 }
 
-fn is_after(entry: &Archived, time: Duration, moment: &Moment) -> bool {
-    match moment {
+fn is_after(entry: &Archived, time: Duration, point: &Moment) -> bool {
+    match point {
         Moment::Time { time: wanted, .. } => time > *wanted,
         Moment::Entry { index, .. } => entry.index > *index,
     }
@@ -459,7 +441,7 @@ mod tests {
         check(&far_ahead, 126, 40, (&[0], 45));
         check(&far_ahead, 126, 70, (&[0, 45, 69], 93));
 
-        /// The time of each base, and the latest one since the base before.
+        /// The time of each base backup, and the latest one since the base backup before.
         #[track_caller]
         fn check(bases: &[(u64, u64)], end: u64, time: u64, (want, later): (&[u64], u64)) {
             let hours = |hours| Duration::from_secs(hours * 3600);

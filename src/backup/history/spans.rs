@@ -1,7 +1,7 @@
 //! Finds gaps in a timeline. A *span* is a base backup with the log segments that lead from it to the next one. Whatever follows a missing
 //! or damaged segment in its span can't be restored.
 //!
-//! The name of a segment only tells its first entry, so a listing shows no gap. But the leader numbers the segments in their headers. If
+//! The name of a segment only gives its first entry, so a listing shows no gap. But the leader numbers the segments in their headers. If
 //! the numbers of two segments differ by as much as their positions in the listing, none is missing between them.
 
 use std::pin::Pin;
@@ -9,71 +9,72 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 
-use super::lines::{self, Last, Line, Numbered, Packs};
+use super::lines::{self, IndexedObject, LastEntry, Segments, Timeline};
 use super::prefetch::Prefetch;
 use crate::fetch::Error;
 use rqlite_net::objects::Bucket;
 
 /// The spans of a timeline, oldest first. Only one of them is in memory.
 pub(crate) struct Spans<'a> {
-    line: &'a Line,
-    bases: &'a [Numbered],
-    packs: Packs,
+    timeline: &'a Timeline,
+    bases: &'a [IndexedObject],
+    segments: Segments,
     /// The last segment of the span before, which may also be the first one of the next.
-    shared: Option<Numbered>,
+    shared: Option<IndexedObject>,
 }
 
 pub(crate) struct Span<'a> {
     directory: &'a str,
-    pub base: &'a Numbered,
-    pub packs: Vec<Numbered>,
+    pub base: &'a IndexedObject,
+    pub segments: Vec<IndexedObject>,
     /// Index of the next base backup, if there is one.
     pub end: Option<u64>,
 }
 
 /// How far the segments of a span lead.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reach {
+pub(crate) struct Extent {
     /// `None`: no further than the base backup.
-    pub last: Option<Last>,
+    pub last: Option<LastEntry>,
     /// Names the object that ends the span too early, if one does.
     pub gap: Option<Error>,
 }
 
 impl<'a> Spans<'a> {
-    /// Begins at the first of `bases`, which are the newest ones of `line`.
-    pub(crate) fn new(bucket: &dyn Bucket, line: &'a Line, bases: &'a [Numbered]) -> Self {
+    /// Begins at the first of `bases`, which are the newest ones of `timeline`.
+    pub(crate) fn new(bucket: &dyn Bucket, timeline: &'a Timeline, bases: &'a [IndexedObject]) -> Self {
         let first = bases.first().map_or(u64::MAX, |(index, _)| index + 1);
-        Self { line, bases, packs: line.packs(bucket, first), shared: None }
+        Self { timeline, bases, segments: timeline.packs(bucket, first), shared: None }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Span<'a>>, Error> {
         let Some((base, later)) = self.bases.split_first() else { return Ok(None) };
         self.bases = later;
         let end = later.first().map(|(index, _)| *index);
-        let mut packs = Vec::from_iter(self.shared.take());
-        let is_behind = |next: &Result<Numbered, _>| matches!((next, end), (Ok((first, _)), Some(end)) if *first > end);
-        while let Some(pack) = Pin::new(&mut self.packs).next_if(|next| !is_behind(next)).await {
-            let pack = pack?;
-            if pack.0 <= base.0 + 1 {
-                packs.clear();
+        let mut segments = Vec::from_iter(self.shared.take());
+        let is_behind =
+            |next: &Result<IndexedObject, _>| matches!((next, end), (Ok((first, _)), Some(end)) if *first > end);
+        while let Some(segment) = Pin::new(&mut self.segments).next_if(|next| !is_behind(next)).await {
+            let segment = segment?;
+            if segment.0 <= base.0 + 1 {
+                segments.clear();
             }
-            packs.push(pack);
+            segments.push(segment);
         }
-        self.shared = packs.last().cloned();
-        Ok(Some(Span { directory: &self.line.directory, base, packs, end }))
+        self.shared = segments.last().cloned();
+        Ok(Some(Span { directory: &self.timeline.directory, base, segments, end }))
     }
 }
 
 impl Span<'_> {
     /// Finds a segment that is missing, with a few requests. Only segments without numbers, which older versions wrote, are all read.
-    pub(crate) async fn count(&self, bucket: &Arc<dyn Bucket>) -> Result<Reach, Error> {
-        let number = async |at: usize| match lines::number(&**bucket, &self.packs[at].1.name).await {
-            Err(error) if error.is_of_object() => Ok(None),
+    pub(crate) async fn count(&self, bucket: &Arc<dyn Bucket>) -> Result<Extent, Error> {
+        let number = async |at: usize| match lines::number(&**bucket, &self.segments[at].1.name).await {
+            Err(error) if error.affects_one_object() => Ok(None),
             number => number,
         };
         // No segment is missing up to `good`. Most spans have no gap, so the search tries the last segment first.
-        let (mut good, mut bad) = (0, self.packs.len());
+        let (mut good, mut bad) = (0, self.segments.len());
         if bad > 2
             && let Some(first) = number(0).await?
         {
@@ -92,28 +93,28 @@ impl Span<'_> {
     }
 
     /// Finds a segment that is missing or damaged, by reading all but the first `sound` ones, which are known to follow on each other.
-    pub(crate) async fn read(&self, bucket: &Arc<dyn Bucket>, sound: usize) -> Result<Reach, Error> {
-        // The last of those tells where the next one has to begin.
+    pub(crate) async fn read(&self, bucket: &Arc<dyn Bucket>, sound: usize) -> Result<Extent, Error> {
+        // The last sound segment shows where the next one has to begin.
         let from = sound.saturating_sub(1);
         let missing = |first: u64| Some(Error::Damaged(lines::missing(self.directory, first)));
         let mut next = self.base.0 + 1;
-        if self.packs.first().is_some_and(|(first, _)| *first > next) {
-            return Ok(Reach { last: None, gap: missing(next) });
+        if self.segments.first().is_some_and(|(first, _)| *first > next) {
+            return Ok(Extent { last: None, gap: missing(next) });
         }
-        let mut packs = Prefetch::new(bucket, stream::iter(self.packs[from..].to_vec()).map(Ok).boxed());
-        let mut last = None::<Last>;
-        while let Some(((first, _), pack)) = packs.next().await? {
+        let mut segments = Prefetch::new(bucket, stream::iter(self.segments[from..].to_vec()).map(Ok).boxed());
+        let mut last = None::<LastEntry>;
+        while let Some(((first, _), segment)) = segments.next().await? {
             let reached = last.filter(|last| last.index > self.base.0);
             if last.is_some() && first > next {
-                return Ok(Reach { last: reached, gap: missing(next) });
+                return Ok(Extent { last: reached, gap: missing(next) });
             }
-            match async { pack?.last(last).await }.await {
+            match async { segment?.last(last).await }.await {
                 Ok(end) => (last, next) = (Some(end), end.index + 1),
-                Err(error) if error.is_of_object() => return Ok(Reach { last: reached, gap: Some(error) }),
+                Err(error) if error.affects_one_object() => return Ok(Extent { last: reached, gap: Some(error) }),
                 Err(error) => return Err(error),
             }
         }
         let gap = if self.end.is_some_and(|end| end >= next) { missing(next) } else { None };
-        Ok(Reach { last: last.filter(|last| last.index > self.base.0), gap })
+        Ok(Extent { last: last.filter(|last| last.index > self.base.0), gap })
     }
 }

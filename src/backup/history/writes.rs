@@ -1,47 +1,40 @@
-//! Reads the archive from its end to its beginning, for people who want to see what was written. Any node can do this whose settings
-//! name the archive.
+//! Reads the archive backwards, for clients that list past writes. Any node whose settings name the archive can do this.
 
 use std::collections::VecDeque;
-use std::io::Write;
 use std::mem;
 use std::time::Duration;
 
-use bytes::Bytes;
-use flate2::write::MultiGzDecoder;
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 
 use super::archiver::Archiver;
-use super::lines::{self, Line, Numbered};
+use super::lines::{self, IndexedObject, SegmentReader, Timeline};
 use crate::fetch::Error;
-use rqlite_net::objects::{Bucket, Content, Listed, Place};
-use rqlite_store::history::{Archived, Decoder};
-use rqlite_store::writes::{Outcome, PIECE};
+use rqlite_net::objects::{Bucket, Listed, Place};
+use rqlite_store::history::Archived;
+use rqlite_store::writes::Outcome;
 
-/// Number of packs whose names are remembered, so that not each one needs a new list.
-const PACKS_MAX: usize = 256;
-
-/// Bytes that are unpacked at once. They can become a thousand times as many.
-const PACKED: usize = 4 << 10;
+/// Number of segment names that are cached, so that not each segment needs a new listing.
+const SEGMENTS_MAX: usize = 256;
 
 /// By how much the clocks of two leaders may differ. Entries that are a little out of order are found all the same.
 pub const SKEW: Duration = Duration::from_secs(60);
 
-/// The archive before an entry.
+/// A cursor that moves backwards through the archive.
 pub struct Past {
     bucket: Box<dyn Bucket>,
-    place: Place,
+    location: Place,
     cluster_id: String,
-    line: Line,
-    /// Packs before this entry are still to come.
+    timeline: Timeline,
+    /// Segments before this entry are still to come.
     end: u64,
-    /// Only entries from before this time are wanted.
+    /// If set, only entries from before this time are wanted.
     until: Option<Duration>,
-    /// The newest of them, oldest first.
-    packs: VecDeque<Numbered>,
+    /// The newest segments before `end`, oldest first.
+    segments: VecDeque<IndexedObject>,
 }
 
 impl Past {
-    /// Begins before the entry at `end` of the line `name`. May leave out what is from after `until`.
+    /// Begins before the entry at `end` of the timeline `name`. May leave out what is from after `until`.
     pub async fn open(
         archiver: &Archiver,
         cluster_id: &str,
@@ -49,17 +42,17 @@ impl Past {
         end: u64,
         until: Option<Duration>,
     ) -> Result<Self, Error> {
-        let (bucket, place) = (archiver.bucket()?, archiver.place.clone());
-        let line = Line::open(&*bucket, &lines::directory(&place, cluster_id, name)).await?;
-        let packs = VecDeque::new();
-        let mut past = Self { bucket, place, cluster_id: cluster_id.into(), line, end, until, packs };
-        past.skip().await?;
-        Ok(past)
+        let (bucket, location) = (archiver.bucket()?, archiver.location.clone());
+        let timeline = Timeline::open(&*bucket, &lines::directory(&location, cluster_id, name)).await?;
+        let segments = VecDeque::new();
+        let mut cursor = Self { bucket, location, cluster_id: cluster_id.into(), timeline, end, until, segments };
+        cursor.skip().await?;
+        Ok(cursor)
     }
 
-    /// Name of the line that the next entries belong to.
+    /// Name of the timeline that the next entries belong to.
     pub fn line(&self) -> &str {
-        &self.line.name
+        &self.timeline.name
     }
 
     /// Everything from this entry on was returned.
@@ -67,54 +60,54 @@ impl Past {
         self.end
     }
 
-    /// Returns the pack before the last one, or `None` where the archive begins. The client may still not want all of it.
-    pub async fn older(&mut self) -> Result<Option<Beginnings>, Error> {
+    /// Returns the next older segment, or `None` where the archive begins. It may contain entries that the client doesn't want.
+    pub async fn older(&mut self) -> Result<Option<TruncatedEntries>, Error> {
         loop {
-            if self.packs.is_empty() {
+            if self.segments.is_empty() {
                 self.list().await?;
             }
-            if let Some((first, pack)) = self.packs.pop_back() {
+            if let Some((first, segment)) = self.segments.pop_back() {
                 let end = mem::replace(&mut self.end, first);
-                return Ok(Some(Beginnings::open(&*self.bucket, &pack, end).await?));
+                return Ok(Some(TruncatedEntries::open(&*self.bucket, &segment, end).await?));
             }
-            let Some((_, oldest)) = self.line.bases.first() else { return Ok(None) };
+            let Some((_, oldest)) = self.timeline.bases.first() else { return Ok(None) };
             let (name, last) = lines::describe(&*self.bucket, &oldest.name).await?.previous;
             if name.is_empty() {
                 return Ok(None);
             }
-            let directory = lines::directory(&self.place, &self.cluster_id, &name);
-            self.line = Line::open(&*self.bucket, &directory).await?;
+            let directory = lines::directory(&self.location, &self.cluster_id, &name);
+            self.timeline = Timeline::open(&*self.bucket, &directory).await?;
             self.end = self.end.min(last + 1);
             self.skip().await?;
         }
     }
 
-    /// Looks up the last packs before `end`.
+    /// Looks up the last segments before `end`.
     async fn list(&mut self) -> Result<(), Error> {
-        let mut packs = self.line.packs(&*self.bucket, self.end.saturating_sub(1));
-        while let Some((first, pack)) = packs.try_next().await?
+        let mut segments = self.timeline.packs(&*self.bucket, self.end.saturating_sub(1));
+        while let Some((first, segment)) = segments.try_next().await?
             && first < self.end
         {
-            if self.packs.len() == PACKS_MAX {
-                self.packs.pop_front();
+            if self.segments.len() == SEGMENTS_MAX {
+                self.segments.pop_front();
             }
-            self.packs.push_back((first, pack));
+            self.segments.push_back((first, segment));
         }
         Ok(())
     }
 
-    /// Moves `end` to the first pack that has only entries from after `until`, without reading all packs.
+    /// Moves `end` to the first segment that has only entries from after `until`, without reading all segments.
     async fn skip(&mut self) -> Result<(), Error> {
         let Some(until) = self.until else { return Ok(()) };
         // What was in the store before that time was also written before it.
-        let is_before = |(_, object): &&Numbered| object.written < until;
-        let base = self.line.bases.iter().rev().find(is_before).map_or(0, |(index, _)| *index);
-        let mut packs = self.line.packs(&*self.bucket, base + 1);
-        while let Some((first, pack)) = packs.try_next().await?
+        let is_before = |(_, object): &&IndexedObject| object.written < until;
+        let base = self.timeline.bases.iter().rev().find(is_before).map_or(0, |(index, _)| *index);
+        let mut segments = self.timeline.packs(&*self.bucket, base + 1);
+        while let Some((first, segment)) = segments.try_next().await?
             && first < self.end
         {
-            if pack.written >= until
-                && Beginnings::open(&*self.bucket, &pack, u64::MAX).await?.begins_after(until + SKEW).await?
+            if segment.written >= until
+                && TruncatedEntries::open(&*self.bucket, &segment, u64::MAX).await?.begins_after(until + SKEW).await?
             {
                 self.end = first;
             }
@@ -123,56 +116,26 @@ impl Past {
     }
 }
 
-/// Reads the entries of a pack. Large commands are cut off.
-pub struct Beginnings {
-    name: String,
-    content: Content,
-    /// What has arrived, and isn't unpacked yet.
-    packed: Bytes,
-    /// `None` after the end.
-    gunzip: Option<MultiGzDecoder<Vec<u8>>>,
-    decoder: Decoder,
+/// Reads the entries of a segment. Large commands are cut off.
+pub struct TruncatedEntries {
+    reader: SegmentReader,
     /// What follows from this entry on is left out.
     end: u64,
 }
 
-impl Beginnings {
-    async fn open(bucket: &dyn Bucket, pack: &Listed, end: u64) -> Result<Self, Error> {
-        let (_, content) = bucket.read(&pack.name).await?;
-        let (gunzip, decoder) = (Some(MultiGzDecoder::new(Vec::new())), Decoder::cutting(PIECE));
-        Ok(Self { name: pack.name.clone(), content, packed: Bytes::new(), gunzip, decoder, end })
+impl TruncatedEntries {
+    async fn open(bucket: &dyn Bucket, segment: &Listed, end: u64) -> Result<Self, Error> {
+        Ok(Self { reader: SegmentReader::open(bucket, &segment.name).await?.truncating(), end })
     }
 
     /// Returns the next entry, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Archived>, Error> {
-        let name = &self.name;
-        let damaged = |why: &dyn std::fmt::Display| Error::Damaged(format!("{name} is damaged: {why}"));
-        loop {
-            if let Some(entry) = self.decoder.take().map_err(|why| damaged(&why))? {
-                return Ok(Some(entry).filter(|entry| entry.index < self.end));
-            }
-            let Some(mut gunzip) = self.gunzip.take() else {
-                return if self.decoder.is_empty() { Ok(None) } else { Err(damaged(&"its last entry isn't complete")) };
-            };
-            if self.packed.is_empty() {
-                match self.content.next().await {
-                    Some(bytes) => self.packed = bytes?,
-                    None => {
-                        self.decoder.push(&gunzip.finish().map_err(|why| damaged(&why))?);
-                        continue;
-                    }
-                }
-            }
-            let piece = self.packed.split_to(self.packed.len().min(PACKED));
-            gunzip.write_all(&piece).map_err(|why| damaged(&why))?;
-            self.decoder.push(&mem::take(gunzip.get_mut()));
-            self.gunzip = Some(gunzip);
-        }
+        Ok(self.reader.next().await?.filter(|entry| entry.index < self.end))
     }
 
-    /// Returns what the entry has done that was returned last.
+    /// Returns the outcome of the entry that was returned last.
     pub fn outcome(&self) -> Outcome {
-        self.decoder.outcome()
+        self.reader.outcome()
     }
 
     /// Whether the first command was proposed after `time`.

@@ -9,19 +9,19 @@ use std::process::ExitCode;
 use rqlite::node::drill;
 use rqlite::node::drill::report::{Check, Report};
 
-use super::moments;
+use super::recovery;
 
 /// Monitoring runs as another user, and has to read the report.
 const READABLE: u32 = 0o644;
 
 pub fn run(config: &Path, reports: &[PathBuf], extensions: &[PathBuf]) -> ExitCode {
-    moments::run(async |world| {
+    recovery::run(async |world| {
         let directory = tempfile::tempdir()?;
-        moments::begin(world, extensions, directory.path())?;
-        let tell = &mut |check: &Check| moments::print(&check.to_string());
-        let drilling = drill::run(world, config, directory.path(), tell);
-        let report = moments::work_in(&directory, drilling).await?;
-        moments::print(&report.summary());
+        recovery::prepare_sqlite(world, extensions, directory.path())?;
+        let on_check = &mut |check: &Check| recovery::print(&check.to_string());
+        let drilling = drill::run(world, config, directory.path(), on_check);
+        let report = recovery::work_in(&directory, drilling).await?;
+        recovery::print(&report.summary());
         for file in reports {
             write(&report, file).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
         }
@@ -31,9 +31,10 @@ pub fn run(config: &Path, reports: &[PathBuf], extensions: &[PathBuf]) -> ExitCo
 
 /// Writes the report to a file, which others see only when it is complete.
 fn write(report: &Report, file: &Path) -> std::io::Result<()> {
-    let text = match file.extension().is_some_and(|ending| ending == "prom") {
-        true => report.metrics(),
-        false => format!("{:#}\n", report.json()),
+    let text = if file.extension().is_some_and(|ending| ending == "prom") {
+        report.metrics()
+    } else {
+        format!("{:#}\n", report.json())
     };
     let mut written = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(Path::new("/")))?;
     written.write_all(text.as_bytes())?;

@@ -12,11 +12,10 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 
-use crate::lines::Lines;
+use crate::log_writer::LogWriter;
 
-/// How paths begin in the crates of the server, and how they begin in `rqlite`, where that is more than a change from
-/// `rqlite_` to `rqlite::`. The first row that fits counts.
-const EXPORTS: [(&str, &str); 9] = [
+/// Maps the beginning of a module's path to that of its log target. The first row that matches counts.
+const TARGETS: [(&str, &str); 9] = [
     ("rqlite_backup", "rqlite::auto"),
     ("rqlite_base", "rqlite"),
     ("rqlite_cluster::cdc", "rqlite::cdc"),
@@ -29,7 +28,7 @@ const EXPORTS: [(&str, &str); 9] = [
 ];
 
 /// Writes the log to `lines`, as JSON or in rqlite's format.
-pub fn begin(log: &Log, lines: &Lines, trace: Option<impl Layer<Registry> + Send + Sync + 'static>) {
+pub fn begin(log: &Log, lines: &LogWriter, trace: Option<impl Layer<Registry> + Send + Sync + 'static>) {
     let raft_level = match log.raft_level.parse() {
         Ok(level @ (Level::INFO | Level::DEBUG | Level::TRACE)) => LevelFilter::from_level(level),
         _ => LevelFilter::OFF,
@@ -42,17 +41,18 @@ pub fn begin(log: &Log, lines: &Lines, trace: Option<impl Layer<Registry> + Send
         .with_default(log.level.min(Level::WARN));
     let lines = lines.clone();
     let lines = tracing_subscriber::fmt::layer().with_writer(move || lines.clone());
-    let lines = match log.is_json {
-        true => lines.json().flatten_event(true).with_current_span(false).map_event_format(Json).boxed(),
-        false => lines.event_format(Text).boxed(),
+    let lines = if log.is_json {
+        lines.json().flatten_event(true).with_current_span(false).map_event_format(Json).boxed()
+    } else {
+        lines.event_format(Text).boxed()
     };
     tracing_subscriber::registry().with(trace).with(lines.with_filter(ours)).init();
 }
 
-/// Returns the path under which `rqlite` exports the module `target`. Operators filter the log by these paths, so they
-/// don't depend on which crate a module is in.
+/// Returns the log target of the module `target`. Operators filter the log by targets, so these don't depend on which crate a module is
+/// in.
 fn exported(target: &str) -> String {
-    let renamed = EXPORTS.iter().find_map(|(inner, outer)| Some([outer, target.strip_prefix(inner)?].concat()));
+    let renamed = TARGETS.iter().find_map(|(inner, outer)| Some([outer, target.strip_prefix(inner)?].concat()));
     renamed.unwrap_or_else(|| target.into())
 }
 

@@ -3,10 +3,10 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod drill;
-mod lines;
 mod log;
-mod moments;
+mod log_writer;
 mod profiles;
+mod recovery;
 mod signals;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use lines::Lines;
+use log_writer::LogWriter;
 use mimalloc::MiMalloc;
 use profiles::Profiles;
 use rqlite::auth::hash;
@@ -28,14 +28,14 @@ use rqlite::{escape, node, panics, secret, version};
 use rustfs_mimalloc_profiling::SamplingAllocator;
 use tokio::sync::watch;
 
-/// After a process has run for this long, the count of ends on a full disk begins again.
-const LONG: Duration = Duration::from_secs(600);
+/// After a process has run for this long, the count of exits on a full disk is reset.
+const STABLE_AFTER: Duration = Duration::from_secs(600);
 
 /// How long the end of the process waits for a slow reader of the log.
-const LAST_LINES: Duration = Duration::from_secs(1);
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the end of the process waits for work that can't be interrupted. No acknowledged write depends on it.
-const LAST_WORK: Duration = Duration::from_millis(500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[global_allocator]
 static ALLOCATOR: SamplingAllocator<MiMalloc> = SamplingAllocator::with_allocator(MiMalloc);
@@ -48,8 +48,10 @@ fn main() -> ExitCode {
     let config = match config::parse(&arguments, &cwd) {
         Outcome::Run(config) => *config,
         Outcome::TestBackup(path) => return test_backup(&path),
-        Outcome::ShowHistory { config, prove, extensions } => return moments::show(&config, prove, &extensions),
-        Outcome::Restore { config, at, file, extensions } => return moments::restore(&config, &at, &file, &extensions),
+        Outcome::ShowHistory { config, prove, extensions } => return recovery::show(&config, prove, &extensions),
+        Outcome::Restore { config, at, file, extensions } => {
+            return recovery::restore(&config, &at, &file, &extensions);
+        }
         Outcome::Drill { config, reports, extensions } => return drill::run(&config, &reports, &extensions),
         Outcome::HashPassword => return hash_password(),
         Outcome::Exit { code, stdout, stderr } => {
@@ -58,57 +60,57 @@ fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    let lines = match Lines::start() {
-        Ok(lines) => lines,
+    let log_writer = match LogWriter::start() {
+        Ok(log_writer) => log_writer,
         Err(error) => {
             eprintln!("fatal: cannot start a thread for the log: {error}");
             return ExitCode::FAILURE;
         }
     };
-    stop_on_panic(lines.clone());
-    let ended = serve(config, given, &lines);
-    lines.flush(LAST_LINES);
+    stop_on_panic(log_writer.clone());
+    let ended = serve(config, given, &log_writer);
+    log_writer.flush(LOG_FLUSH_TIMEOUT);
     match ended {
         End::Exit(code) => code,
         End::StartAgain(mut command) => {
             // `exec` returns only if it fails, for example because the program's file is gone.
             let error = command.exec();
             tracing::error!("cannot start {} again: {error}", command.get_program().display());
-            lines.flush(LAST_LINES);
+            log_writer.flush(LOG_FLUSH_TIMEOUT);
             ExitCode::FAILURE
         }
     }
 }
 
-/// What follows after the node has ended.
+/// What the process does after the node has ended.
 enum End {
     Exit(ExitCode),
-    /// This command takes the place of the process.
+    /// This command replaces the process.
     StartAgain(Command),
 }
 
 /// Runs a node until it ends. `arguments` are those of this process.
-fn serve(config: Config, arguments: Vec<OsString>, lines: &Lines) -> End {
-    // An upgrade may replace the file while the node runs. Then the system doesn't tell this path any more.
+fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> End {
+    // An upgrade may replace the file while the node runs. After that, the system no longer reports this path.
     let program = std::env::current_exe();
     let world = os::world();
     let profiles = match Profiles::begin(&*world.host, &config.profiles) {
         Ok(profiles) => profiles,
         Err(error) => {
-            lines.add(format!("fatal: {error}\n").as_bytes());
+            log_writer.add(format!("fatal: {error}\n").as_bytes());
             return End::Exit(ExitCode::FAILURE);
         }
     };
-    log::begin(&config.log, lines, profiles.trace());
+    log::begin(&config.log, log_writer, profiles.trace());
     tracing::info!("rqlited starting, version {}, SQLite {}", version::RQLITE_VERSION, rusqlite::version());
     let shown: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     tracing::info!("launch command: rqlited {}", secret::command_line(&shown).join(" "));
-    for door in config::doors::open_doors(&config) {
-        tracing::warn!("{door}");
+    for warning in config::doors::open_doors(&config) {
+        tracing::warn!("{warning}");
     }
 
     let (stop, stopped) = watch::channel(false);
-    let runtime = signals::listen(stop, lines.clone()).and_then(|()| os::runtime());
+    let runtime = signals::listen(stop, log_writer.clone()).and_then(|()| os::runtime());
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => return End::Exit(failed(&error)),
@@ -119,7 +121,7 @@ fn serve(config: Config, arguments: Vec<OsString>, lines: &Lines) -> End {
     let started = Instant::now();
     let ended = runtime.block_on(runtime::scope(seed, run(world, config, stopped)));
     profiles.finish();
-    runtime.shutdown_timeout(LAST_WORK);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     match ended {
         Ok(()) => {
             tracing::info!("rqlite server stopped");
@@ -137,7 +139,7 @@ fn serve(config: Config, arguments: Vec<OsString>, lines: &Lines) -> End {
 fn test_backup(path: &Path) -> ExitCode {
     let runtime = os::runtime();
     let world = os::world();
-    let print = &mut moments::print;
+    let print = &mut recovery::print;
     let probing = probe::run(&world, path, print);
     match runtime {
         Ok(runtime) if runtime.block_on(runtime::scope(world.entropy.next_u64(), probing)) => ExitCode::SUCCESS,
@@ -148,9 +150,10 @@ fn test_backup(path: &Path) -> ExitCode {
 
 /// Reads a password, from the terminal without showing it, and prints its hash.
 fn hash_password() -> ExitCode {
-    let read = match std::io::stdin().is_terminal() {
-        true => rpassword::prompt_password("Password: "),
-        false => std::io::stdin().lines().next().unwrap_or_else(|| Ok(String::new())),
+    let read = if std::io::stdin().is_terminal() {
+        rpassword::prompt_password("Password: ")
+    } else {
+        std::io::stdin().lines().next().unwrap_or_else(|| Ok(String::new()))
     };
     match read {
         Ok(password) if password.is_empty() => eprintln!("the password is empty"),
@@ -167,7 +170,7 @@ fn hash_password() -> ExitCode {
 /// `tmp/`, and applies the log again, so it may have enough space.
 fn start_again(program: io::Result<PathBuf>, arguments: Vec<OsString>, started: Instant) -> End {
     let before = std::env::var(node::FULL_DISK_EXITS).ok().and_then(|ends| ends.parse().ok()).unwrap_or(0);
-    let ends: u32 = if started.elapsed() > LONG { 1 } else { before + 1 };
+    let ends: u32 = if started.elapsed() > STABLE_AFTER { 1 } else { before + 1 };
     // If the file is gone, Linux still has the program that is running.
     let program = program.ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut command = Command::new(program);
@@ -191,14 +194,14 @@ fn failed(error: &dyn std::error::Error) -> ExitCode {
 }
 
 /// Logs each panic, and ends the process after a panic on any thread, except where the panic can't have damaged anything.
-fn stop_on_panic(lines: Lines) {
+fn stop_on_panic(log_writer: LogWriter) {
     std::panic::set_hook(Box::new(move |panic| {
         let (thread, trace) = (std::thread::current(), Backtrace::capture());
         let trace = if trace.status() == BacktraceStatus::Captured { trace.to_string() } else { String::new() };
         let text = format!("thread '{}' {panic}", thread.name().unwrap_or("without a name"));
-        lines.add(format!("{}\n{trace}", escape::line(&text)).as_bytes());
+        log_writer.add(format!("{}\n{trace}", escape::line(&text)).as_bytes());
         if !panics::is_contained() {
-            lines.flush(LAST_LINES);
+            log_writer.flush(LOG_FLUSH_TIMEOUT);
             std::process::abort();
         }
     }));

@@ -35,7 +35,7 @@ impl Profiles {
         Ok(Self { recordings, trace })
     }
 
-    /// Returns what writes the trace.
+    /// Returns the layer that writes the trace.
     pub fn trace<S: tracing::Subscriber + for<'a> LookupSpan<'a>>(&self) -> Option<impl Layer<S> + use<S>> {
         let only = Targets::new().with_target(TRACE, LevelFilter::TRACE);
         self.trace.clone().map(|trace| trace.with_filter(only))
@@ -100,7 +100,7 @@ impl<S: tracing::Subscriber> Layer<S> for Trace {
     }
 }
 
-/// What an event says.
+/// The fields of a trace event.
 #[derive(Default)]
 struct Activity {
     name: String,

@@ -16,15 +16,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::LAST_LINES;
-use crate::lines::Lines;
+use crate::LOG_FLUSH_TIMEOUT;
+use crate::log_writer::LogWriter;
 
 /// How long a stop may take. The steps of an ordinary stop have limits of their own, which are shorter. The packaged
 /// service waits for a minute before it kills the process.
 const STOP_MAX: Duration = Duration::from_secs(50);
 
-/// Signals that would end the process if it didn't handle them. The one for files that exceed their limit comes with an
-/// error of the write, which the node handles.
+/// Signals that would end the process if it didn't handle them. SIGXFSZ comes with a write error, which the node handles.
 const UNUSED: [libc::c_int; 7] =
     [libc::SIGXFSZ, libc::SIGXCPU, libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM, libc::SIGVTALRM, libc::SIGIO];
 
@@ -35,7 +34,7 @@ struct Signals {
 }
 
 /// Starts to listen. `stop` becomes true when the node has to stop.
-pub fn listen(stop: watch::Sender<bool>, lines: Lines) -> io::Result<()> {
+pub fn listen(stop: watch::Sender<bool>, log_writer: LogWriter) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let entered = runtime.enter();
     for number in UNUSED {
@@ -48,12 +47,12 @@ pub fn listen(stop: watch::Sender<bool>, lines: Lines) -> io::Result<()> {
         hangup: signal(SignalKind::hangup())?,
     };
     drop(entered);
-    thread::Builder::new().name("signals".into()).spawn(move || runtime.block_on(signals.handle(stop, lines)))?;
+    thread::Builder::new().name("signals".into()).spawn(move || runtime.block_on(signals.handle(stop, log_writer)))?;
     Ok(())
 }
 
 impl Signals {
-    async fn handle(mut self, stop: watch::Sender<bool>, lines: Lines) {
+    async fn handle(mut self, stop: watch::Sender<bool>, log_writer: LogWriter) {
         let mut end = None;
         loop {
             let name = tokio::select! {
@@ -74,7 +73,7 @@ impl Signals {
             "the node has not stopped within {STOP_MAX:?}, so the process ends now; no acknowledged write is lost, but \
              the next start may take longer"
         );
-        lines.flush(LAST_LINES);
+        log_writer.flush(LOG_FLUSH_TIMEOUT);
         os::end_now(1);
     }
 }

@@ -1,4 +1,4 @@
-//! What a drill has shown, for people, for files that prove it, and for Prometheus.
+//! The result of a drill: as text for operators, as JSON for audits, and as metrics for Prometheus.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub struct Report {
     pub checks: Vec<Check>,
 }
 
-/// What was found out about a part of the store.
+/// The result for one part of the store.
 #[derive(Clone, Debug)]
 pub struct Check {
     /// `backup` or `history`, or `settings` if these can't be used.
@@ -34,12 +34,12 @@ pub struct Check {
     pub problem: Option<String>,
 }
 
-/// A node that has begun with a state from the store.
+/// A node that has started from a state in the store.
 #[derive(Clone, Debug)]
 pub struct Recovery {
-    /// Describes the state for people.
+    /// Describes the state for operators.
     pub state: String,
-    /// Everything that was written before this time is in the database. `None`: a backup of rqlite doesn't say it.
+    /// Time up to which the database has all writes. `None` for a backup made by rqlite.
     pub until: Option<Duration>,
     /// Time from the start of the node until it answered requests.
     pub took: Duration,
@@ -58,7 +58,7 @@ impl fmt::Display for Check {
         let Self { name, recovery, problem } = self;
         if let Some(Recovery { state, took, bytes, .. }) = recovery {
             let (size, took) = (friendly(*bytes), seconds(*took));
-            write!(f, "ok      {name}: a node has begun with {state}, in {took}; SQLite finds no error in {size}")?;
+            write!(f, "ok      {name}: a node has started from {state}, in {took}; SQLite finds no error in {size}")?;
         }
         match problem {
             Some(why) if recovery.is_some() => write!(f, "\nFAILED  {name}: {why}"),
@@ -159,7 +159,7 @@ impl Report {
     }
 }
 
-/// Returns a time for people, without more digits than they need.
+/// Rounds a duration to milliseconds, for display.
 fn seconds(time: Duration) -> go::Duration {
     go::Duration::from_millis(time.as_millis() as i64)
 }
@@ -176,8 +176,8 @@ mod tests {
             bytes: 4_200_000,
         };
         let backup = Check { name: "backup", recovery: Some(recovery("db.gz", 600, 1500)), problem: None };
-        let history = Check { name: "history", recovery: Some(recovery("line x", 892, 2250)), problem: None };
-        let recovery = Ok(recovery("line x", 892, 2250));
+        let history = Check { name: "history", recovery: Some(recovery("timeline x", 892, 2250)), problem: None };
+        let recovery = Ok(recovery("timeline x", 892, 2250));
         Report { place: "s3://b/db.gz".into(), at: Duration::from_secs(900), recovery, checks: vec![backup, history] }
     }
 
@@ -185,8 +185,8 @@ mod tests {
     fn the_newest_state_counts() {
         let shown = report().checks.iter().map(|check| format!("{check}\n")).collect::<String>() + &report().summary();
         insta::assert_snapshot!(shown, @"
-        ok      backup: a node has begun with db.gz, in 1.5s; SQLite finds no error in 4.2 MB
-        ok      history: a node has begun with line x, in 2.25s; SQLite finds no error in 4.2 MB
+        ok      backup: a node has started from db.gz, in 1.5s; SQLite finds no error in 4.2 MB
+        ok      history: a node has started from timeline x, in 2.25s; SQLite finds no error in 4.2 MB
         result  a recovery takes 2.25s; what was written since 1970-01-01T00:14:52Z, 8s before this drill, would be lost
         ");
         let metrics = report().metrics();
@@ -203,12 +203,16 @@ mod tests {
     #[test]
     fn what_is_wrong_is_said_beside_what_works() {
         let mut report = report();
-        report.checks[1].problem = Some("a pack is damaged".into());
+        report.checks[1].problem = Some("a segment is damaged".into());
         assert!(!report.is_ok() && report.metrics().contains("rqlite_drill_success 0"), "{}", report.metrics());
-        assert!(report.checks[1].to_string().ends_with("\nFAILED  history: a pack is damaged"), "{}", report.checks[1]);
-        // The whole backup is sound, but a recovery wouldn't take it.
-        report.recovery = Err("a pack is damaged".into());
-        assert_eq!(report.summary(), "result  a recovery fails: a pack is damaged");
+        assert!(
+            report.checks[1].to_string().ends_with("\nFAILED  history: a segment is damaged"),
+            "{}",
+            report.checks[1]
+        );
+        // The full backup is sound, but a recovery wouldn't take it.
+        report.recovery = Err("a segment is damaged".into());
+        assert_eq!(report.summary(), "result  a recovery fails: a segment is damaged");
         report.checks = vec![Check::failed("backup", "there is no db.gz".into())];
         assert_eq!(report.checks[0].to_string(), "FAILED  backup: there is no db.gz");
         assert_eq!(report.summary(), "result  nothing can be recovered from the store");

@@ -4,54 +4,54 @@ use std::time::Duration;
 
 use crate::error::RestoreError;
 use crate::fetch::Error;
-use crate::history::lines::{self, Last, Line, Numbered, Pack};
+use crate::history::lines::{self, IndexedObject, LastEntry, SegmentReader, Timeline};
 use rqlite_base::go::time::rfc3339;
 use rqlite_net::objects::Bucket;
 use rqlite_store::backup::State;
 use rqlite_store::history::Base;
 
 /// A timeline, and where it ends.
-pub(crate) struct Timeline {
+pub(crate) struct TimelineEnd {
     pub cluster: String,
-    pub line: Line,
+    pub timeline: Timeline,
     /// The highest index in the name of an object. The timeline reaches at least that far.
     pub(crate) highest: u64,
     /// When its last object was written, by the store's clock.
     pub written: Duration,
     /// Its last entry, or why that can't be read.
-    pub last: Result<Last, Error>,
+    pub last: Result<LastEntry, Error>,
     /// The state of its last base backup, if no segment follows that.
     pub state: Option<State>,
-    last_pack: Option<Numbered>,
+    last_segment: Option<IndexedObject>,
 }
 
-/// Returns the newest one of the `lines` of `cluster`. `announced` is the timeline that the cluster's leader has named last in its
+/// Returns the newest one of the `timelines` of `cluster`. `announced` is the timeline that the cluster's leader has named last in its
 /// heartbeat.
 pub(crate) async fn newest(
     bucket: &dyn Bucket,
     cluster: &str,
-    lines: &[Line],
+    timelines: &[Timeline],
     announced: Option<&str>,
-) -> Result<Option<Timeline>, RestoreError> {
+) -> Result<Option<TimelineEnd>, RestoreError> {
     let mut all = Vec::new();
-    for line in lines {
-        all.extend(Timeline::list(bucket, cluster, line).await?);
+    for timeline in timelines {
+        all.extend(TimelineEnd::list(bucket, cluster, timeline).await?);
     }
-    let Some(top) = all.iter().max_by_key(|timeline| timeline.highest) else { return Ok(None) };
+    let Some(top) = all.iter().max_by_key(|tail| tail.highest) else { return Ok(None) };
     let (first, written) = (top.first().unwrap_or(top.highest), top.written);
-    let is_announced = |timeline: &Timeline| Some(timeline.line.name.as_str()) == announced;
+    let is_announced = |tail: &TimelineEnd| Some(tail.timeline.name.as_str()) == announced;
     // Indexes go back only if a node runs from an old disk. What such a node wrote is newer by the store's clock.
-    all.retain(|timeline| timeline.highest >= first || timeline.written > written || is_announced(timeline));
-    for timeline in &mut all {
-        timeline.last = timeline.read_end(bucket).await;
+    all.retain(|tail| tail.highest >= first || tail.written > written || is_announced(tail));
+    for tail in &mut all {
+        tail.last = tail.read_end(bucket).await;
     }
     if all.len() > 1 {
         let mut beginnings = Vec::new();
-        for timeline in &all {
-            beginnings.push(timeline.line.beginning(bucket).await.ok());
+        for tail in &all {
+            beginnings.push(tail.timeline.beginning(bucket).await.ok());
         }
-        let is_superseded = |old: &Timeline| {
-            let others = all.iter().zip(&beginnings).filter(|(new, _)| new.line.name != old.line.name);
+        let is_superseded = |old: &TimelineEnd| {
+            let others = all.iter().zip(&beginnings).filter(|(new, _)| new.timeline.name != old.timeline.name);
             others.into_iter().any(|(new, base)| new.supersedes(base.as_ref(), old))
         };
         let mut superseded = all.iter().map(is_superseded).collect::<Vec<_>>().into_iter();
@@ -64,7 +64,7 @@ pub(crate) async fn newest(
         all.retain(is_announced);
     }
     if all.len() > 1 {
-        let ends: String = all.iter().map(|timeline| format!("\n  {}", timeline.describe())).collect();
+        let ends: String = all.iter().map(|tail| format!("\n  {}", tail.describe())).collect();
         return Err(RestoreError::Ambiguous(format!(
             "cluster {cluster} has several timelines that may be the newest; choose one with \"at\":{ends}"
         )));
@@ -72,33 +72,42 @@ pub(crate) async fn newest(
     Ok(all.pop())
 }
 
-impl Timeline {
-    /// Returns what the names tell, or `None` if the timeline has neither a base backup nor a segment.
-    async fn list(bucket: &dyn Bucket, cluster: &str, line: &Line) -> Result<Option<Self>, Error> {
-        let last_pack = line.newest_packs(bucket).await?.pop();
-        let newest = || line.bases.last().into_iter().chain(&last_pack);
+impl TimelineEnd {
+    /// Returns what the listing shows, or `None` if the timeline has neither a base backup nor a segment. [`Self::read_end`] completes
+    /// it.
+    async fn list(bucket: &dyn Bucket, cluster: &str, timeline: &Timeline) -> Result<Option<Self>, Error> {
+        let last_segment = timeline.newest_segments(bucket).await?.pop();
+        let newest = || timeline.bases.last().into_iter().chain(&last_segment);
         let Some(highest) = newest().map(|(index, _)| *index).max() else { return Ok(None) };
         let written = newest().map(|(_, object)| object.written).max().unwrap_or_default();
-        let last = Ok(Last { term: 0, index: highest, time: Duration::ZERO });
-        Ok(Some(Self { cluster: cluster.into(), line: line.clone(), highest, written, last, state: None, last_pack }))
+        let last = Ok(LastEntry { term: 0, index: highest, time: Duration::ZERO });
+        Ok(Some(Self {
+            cluster: cluster.into(),
+            timeline: timeline.clone(),
+            highest,
+            written,
+            last,
+            state: None,
+            last_segment,
+        }))
     }
 
-    async fn read_end(&mut self, bucket: &dyn Bucket) -> Result<Last, Error> {
-        let newest_base = self.line.bases.last();
-        if let Some((_, pack)) = &self.last_pack {
-            let last = Pack::open(bucket, &pack.name).await?.last(None).await?;
+    async fn read_end(&mut self, bucket: &dyn Bucket) -> Result<LastEntry, Error> {
+        let newest_base = self.timeline.bases.last();
+        if let Some((_, segment)) = &self.last_segment {
+            let last = SegmentReader::open(bucket, &segment.name).await?.last(None).await?;
             if newest_base.is_none_or(|(base, _)| last.index >= *base) {
                 return Ok(last);
             }
         }
-        let (_, object) = newest_base.ok_or_else(|| Error::Damaged(lines::no_base(&self.line.directory)))?;
+        let (_, object) = newest_base.ok_or_else(|| Error::Damaged(lines::no_base(&self.timeline.directory)))?;
         let base = lines::describe(bucket, &object.name).await?;
         self.state = base.state();
-        Ok(Last { term: base.term, index: base.index, time: base.time })
+        Ok(LastEntry { term: base.term, index: base.index, time: base.time })
     }
 
     fn first(&self) -> Option<u64> {
-        self.line.bases.first().map(|(index, _)| *index)
+        self.timeline.bases.first().map(|(index, _)| *index)
     }
 
     /// Returns the time of its last entry, or 0 if that can't be read.
@@ -111,16 +120,16 @@ impl Timeline {
         self.last.as_ref().map_or(self.highest, |last| last.index)
     }
 
-    /// Whether the cluster has gone on with this timeline after `old`. `base` is the oldest base backup of this timeline.
+    /// Whether the cluster continued with this timeline after `old`. `base` is the oldest base backup of this timeline.
     fn supersedes(&self, base: Option<&Base>, old: &Self) -> bool {
         let ended = old.ended();
         match base {
-            // If `old` goes on beyond the fork, either a node was set back, or two copies of it have run side by side.
-            Some(Base { previous: (line, fork), time, .. }) if *line == old.line.name => {
+            // If `old` continues beyond the fork, either a node was set back, or two copies of it have run side by side.
+            Some(Base { previous: (timeline, fork), time, .. }) if *timeline == old.timeline.name => {
                 old.end() <= *fork || ended <= *time
             }
             // A leader has completed a first base backup, but the cluster has taken that of the next leader.
-            _ if old.last_pack.is_none() && self.last_pack.is_some() && old.end() <= self.end() => true,
+            _ if old.last_segment.is_none() && self.last_segment.is_some() && old.end() <= self.end() => true,
             // Nothing links two timelines across a boot.
             _ => self.first() >= Some(old.end()) && self.last.as_ref().map_or(true, |last| last.time >= ended),
         }
@@ -128,8 +137,8 @@ impl Timeline {
 
     fn describe(&self) -> String {
         match &self.last {
-            Ok(last) => format!("{}/{} is of {}", self.line.name, last.index, rfc3339(Some(last.time))),
-            Err(why) => format!("{} can't be read: {why}", self.line.name),
+            Ok(last) => format!("{}/{} is of {}", self.timeline.name, last.index, rfc3339(Some(last.time))),
+            Err(why) => format!("{} can't be read: {why}", self.timeline.name),
         }
     }
 }

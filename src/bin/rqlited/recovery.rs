@@ -1,4 +1,4 @@
-//! `-history` and `-restore-from`: show which moments of a database can be restored, and restore one to a file.
+//! `-history` and `-restore-from`: list the recovery points of a database, and restore one to a file.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future;
 use rqlite::auto::history::restorable::Restorable;
 use rqlite::auto::history::{lines, restore};
-use rqlite::auto::recovery::{self, Source};
+use rqlite::auto::recovery::{self, RecoverySource};
 use rqlite::auto::{Cause, config};
 use rqlite::db::check::{CheckError, check};
 use rqlite::db::engine;
@@ -22,8 +22,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 /// How often and how long to wait for the threads of a restore that was interrupted.
-const TRIES: usize = 100;
-const PAUSE: Duration = Duration::from_millis(20);
+const REMOVE_ATTEMPTS: usize = 100;
+const REMOVE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs `work`, and prints why it failed if it did.
 pub fn run(work: impl AsyncFnOnce(&World) -> Result<(), Cause>) -> ExitCode {
@@ -48,10 +48,10 @@ pub async fn work_in<T>(directory: &TempDir, work: impl Future<Output = T>) -> R
         () = interrupted() => {}
         done = work => return Ok(done),
     }
-    // Some threads may still write there for a moment.
-    for _ in 0..TRIES {
+    // Some threads may still write there briefly.
+    for _ in 0..REMOVE_ATTEMPTS {
         let _ = std::fs::remove_dir_all(directory.path());
-        sleep(PAUSE).await;
+        sleep(REMOVE_PAUSE).await;
         if !directory.path().exists() {
             break;
         }
@@ -74,7 +74,7 @@ pub fn print(text: &str) {
 }
 
 /// Prepares SQLite. `directory` is for its temporary files and the extensions.
-pub fn begin(world: &World, paths: &[PathBuf], directory: &Path) -> Result<(), Cause> {
+pub fn prepare_sqlite(world: &World, paths: &[PathBuf], directory: &Path) -> Result<(), Cause> {
     engine::initialize(directory);
     if paths.is_empty() {
         return Ok(());
@@ -84,27 +84,27 @@ pub fn begin(world: &World, paths: &[PathBuf], directory: &Path) -> Result<(), C
 
 pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
-        let place = config::recovery_of(world, path)?.place;
+        let location = config::recovery_of(world, path)?.place;
         let mut proved = Ok(Ok(()));
         if prove {
             let directory = tempfile::tempdir()?;
-            begin(world, extensions, directory.path())?;
-            proved = work_in(&directory, restore::prove(world, &place, directory.path(), &mut print)).await;
+            prepare_sqlite(world, extensions, directory.path())?;
+            proved = work_in(&directory, restore::prove(world, &location, directory.path(), &mut print)).await;
         }
-        show_restorable(world, &place).await?;
+        show_restorable(world, &location).await?;
         Ok(proved??)
     })
 }
 
 /// Prints the recovery points that can be restored, the oldest first.
-async fn show_restorable(world: &World, place: &Place) -> Result<(), Cause> {
-    let bucket: Arc<dyn Bucket> = place.open(&Http::new(world)?)?.into();
-    let lines = lines::lines(&*bucket, &lines::root(place)).await?;
+async fn show_restorable(world: &World, location: &Place) -> Result<(), Cause> {
+    let bucket: Arc<dyn Bucket> = location.open(&Http::new(world)?)?.into();
+    let timelines = lines::list(&*bucket, &lines::root(location)).await?;
     let mut found = Vec::new();
-    for line in &lines {
-        let restorable = Restorable::find(world, &bucket, line).await?;
+    for timeline in &timelines {
+        let restorable = Restorable::find(world, &bucket, timeline).await?;
         for why in &restorable.unreadable {
-            eprintln!("{}", escape::screen(&format!("line {} can't be read: {why}", line.name)));
+            eprintln!("{}", escape::screen(&format!("timeline {} can't be read: {why}", timeline.name)));
         }
         found.extend(restorable.stretches.first().map(|first| first.began()).map(|began| (began, restorable)));
     }
@@ -114,15 +114,14 @@ async fn show_restorable(world: &World, place: &Place) -> Result<(), Cause> {
         println!("  {}", escape::screen(content));
         if !is_read {
             println!(
-                "  all objects for these moments are there, but too large or too many to be read now; -drill and -prove read them"
+                "  all objects for these recovery points are there, but too large or too many to be read now; -drill and -prove read them"
             );
         }
     }
-    match (lines.is_empty(), found.is_empty()) {
-        (true, _) => Err("there is no history".into()),
-        (false, true) => Err("there is no history that can be read".into()),
-        (false, false) => Ok(()),
+    if timelines.is_empty() {
+        return Err("there is no log archive".into());
     }
+    if found.is_empty() { Err("there is no log archive that can be read".into()) } else { Ok(()) }
 }
 
 pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> ExitCode {
@@ -136,7 +135,7 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
         // On the same disk, so that the result can be renamed.
         let directory = file.parent().ok_or("a file has a directory")?;
         let directory = tempfile::Builder::new().prefix(".restore-").tempdir_in(directory)?;
-        begin(world, extensions, directory.path())?;
+        prepare_sqlite(world, extensions, directory.path())?;
         let recovering = async {
             match recovery::recover(world, &http, &settings, &directory.path().join("db"), &mut 0, &mut print).await {
                 Err(why) => Err(recovery::advise(why, &recovery::alternatives(world, &http, &settings).await)),
@@ -144,13 +143,13 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
             }
         };
         let recovered = work_in(&directory, recovering).await??;
-        // Any file may have the name of a whole backup.
-        if recovered.source == Source::Backup
+        // Any file may have the name of a full backup.
+        if recovered.source == RecoverySource::Backup
             && let Err(CheckError::Invalid(why) | CheckError::Unreadable(why)) = check(&*world.disk, &recovered.path)
         {
             return Err(format!("{} is not a valid SQLite file: {why}", settings.place).into());
         }
-        recovered.doubts.iter().for_each(|doubt| eprintln!("warning: {}", escape::screen(doubt)));
+        recovered.warnings.iter().for_each(|warning| eprintln!("warning: {}", escape::screen(warning)));
         File::open(&recovered.path).and_then(|database| database.sync_all())?;
         std::fs::rename(recovered.path, file)?;
         println!("{} is the database", file.display());

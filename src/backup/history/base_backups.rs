@@ -1,7 +1,7 @@
-//! Uploads the bases of the history: the first one of a line, and later ones.
+//! Uploads the base backups: the first one of a timeline, and later ones.
 //!
-//! A base takes minutes, in which another node may come to lead. The old leader completes its base all the same. The new one can't
-//! know whether it will, so it begins one too, and gives that up if the other one is there first.
+//! A base backup takes minutes, in which leadership may change. The old leader still completes its upload. The new leader can't know
+//! whether it will, so it begins one too, and abandons it if the other one finishes first.
 
 use std::mem;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
-use super::archiver::{Archiver, FIRST_REST, Memory, Position, rest};
-use super::beginning::{beginning, follows};
-use super::lines::{self, Line};
+use super::archiver::{ArchiveMemory, Archiver, FIRST_REST, Position, backoff_until};
+use super::lines::{self, Timeline};
+use super::placeholder::{placeholder, predecessor};
 use crate::failure::Failure;
 use crate::publish::sweep;
 use crate::publisher::QUORUM_TIMEOUT;
@@ -20,112 +20,113 @@ use rqlite_store::Error;
 use rqlite_store::backup::Backup;
 use rqlite_store::history::{Base, Progress};
 
-/// Label of a base that tells which upload it comes from.
+/// Label that identifies the upload of a base backup.
 const UPLOAD: &str = "rqlite-upload";
 
-/// How often an upload looks whether an earlier leader has completed its base.
-const LOOK: Duration = Duration::from_secs(5);
+/// How often an upload checks whether an earlier leader has completed its base backup.
+const OVERTAKEN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often a complete upload looks whether the cluster has a leader again.
-const ELECTED: Duration = Duration::from_millis(100);
+/// How often a complete upload checks whether the cluster has a leader again.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a base is for.
+/// What a base backup is for.
 enum Purpose<'a> {
-    /// It begins a line.
+    /// The base backup begins a timeline.
     First(&'a Progress),
-    /// It belongs to a line whose log goes on meanwhile.
+    /// The base backup belongs to a timeline whose segments are uploaded meanwhile.
     Later(&'a mut Position),
 }
 
 impl Archiver {
-    /// Begins another line. `previous`: see [`Base::previous`].
+    /// Begins another timeline. `previous`: see [`Base::previous`].
     pub(super) async fn begin(
         &self,
         bucket: &dyn Bucket,
         progress: &Progress,
         previous: (String, u64),
-        memory: &mut Memory,
+        memory: &mut ArchiveMemory,
     ) -> Result<Position, Failure> {
         let (name, base) = match self.first_base(bucket, progress).await {
             Some(found) => found,
             None => self.upload_first(bucket, progress, previous, memory).await?,
         };
-        // The name is known only now, so every copy of this node's disk that goes on with this line has its base too.
+        // The cluster learns the name only now, so any copy of this node's disk that continues the timeline has its base backup too.
         self.store.set_archived(Some(name.clone()), base.index).await?;
-        let directory = lines::directory(&self.place, &progress.cluster_id, &name);
-        tracing::info!("every moment from now on can be restored from {directory}");
+        let directory = lines::directory(&self.location, &progress.cluster_id, &name);
+        tracing::info!("point-in-time recovery is possible from now on, from {directory}");
         self.world.chaos.reached("history: line begun");
-        let at = self.behind(name, directory, &base);
+        let at = self.position_after(name, directory, &base);
         Ok(Position { base: (base.index, at.compared), ..at })
     }
 
-    /// Uploads the whole database to a new line. Returns the name of that.
+    /// Uploads the first base backup of a new timeline. Returns the timeline's name too.
     async fn upload_first(
         &self,
         bucket: &dyn Bucket,
         progress: &Progress,
         previous: (String, u64),
-        memory: &mut Memory,
+        memory: &mut ArchiveMemory,
     ) -> Result<(String, Base), Failure> {
         let began = Instant::now();
-        if began < memory.line_after {
+        if began < memory.first_base_after {
             return Err(Failure::Early);
         }
-        // The base of an earlier leader needs the log behind it. But the log must not grow for ever while uploads fail.
+        // The base backup of an earlier leader needs the log after it. But the log must not grow for ever while uploads fail.
         let keeps_log = !mem::replace(&mut memory.has_tried, true) && may_follow(progress);
         let archived = if keeps_log { progress.archived } else { progress.changed.max(progress.engine_since) };
-        let progress = Progress { line: beginning(&previous), archived, ..progress.clone() };
+        let progress = Progress { line: placeholder(&previous), archived, ..progress.clone() };
         self.store.set_archived(Some(progress.line.clone()), archived).await?;
         let (mut base, backup) = self.store.base(QUORUM_TIMEOUT).await?;
         base.previous = previous;
         let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()));
-        let directory = lines::directory(&self.place, &progress.cluster_id, &name);
+        let directory = lines::directory(&self.location, &progress.cluster_id, &name);
         let uploaded = self.upload_base(bucket, &directory, &base, backup, Purpose::First(&progress)).await;
-        uploaded.inspect_err(|_| memory.line_after = rest(began, FIRST_REST))?;
+        uploaded.inspect_err(|_| memory.first_base_after = backoff_until(began, FIRST_REST))?;
         Ok((name, base))
     }
 
-    /// Returns the name for a line whose first base ends with the entry at `index`. Each command has a random seed, so only a cluster with
-    /// the same log up to there gets the same name. `None`: the entry has no command, or isn't in the log.
+    /// Returns the name for a timeline whose first base backup ends with the entry at `index`. Each command has a random seed, so only
+    /// a cluster with the same log up to there gets the same name. `None`: the entry has no command, or isn't in the log.
     async fn name_after(&self, index: u64) -> Option<String> {
         let last = self.store.entries_before(index + 1).await.ok()?.pop().filter(|entry| entry.index == index)?;
         // The seed is near the beginning, and a large command is cut off.
-        let beginning = last.command.as_deref()?.chunks(64).next()?;
-        let digest = Sha256::new().chain_update(index.to_be_bytes()).chain_update(beginning).finalize();
+        let start = last.command.as_deref()?.chunks(64).next()?;
+        let digest = Sha256::new().chain_update(index.to_be_bytes()).chain_update(start).finalize();
         Some(format!("{:016x}", u64::from_be_bytes(*digest.first_chunk()?)))
     }
 
-    /// Looks for a first base that is complete, but whose line the cluster doesn't know. Returns the name of the line too.
+    /// Looks for a first base backup that is complete, but whose timeline the cluster doesn't know. Returns the name of the timeline too.
     async fn first_base(&self, bucket: &dyn Bucket, progress: &Progress) -> Option<(String, Base)> {
         if !may_follow(progress) {
             return None;
         }
-        // If the store fails, another base does no harm.
-        let all = lines::lines(bucket, &format!("{}{}/", lines::root(&self.place), progress.cluster_id)).await.ok()?;
+        // If the store fails, an extra base backup does no harm.
+        let all =
+            lines::list(bucket, &format!("{}{}/", lines::root(&self.location), progress.cluster_id)).await.ok()?;
         let applied = self.store.applied_end().next;
-        for line in all {
-            if let [(index, object)] = &line.bases[..]
+        for timeline in all {
+            if let [(index, object)] = &timeline.bases[..]
                 && (progress.archived..applied).contains(index)
-                && self.name_after(*index).await.as_ref() == Some(&line.name)
+                && self.name_after(*index).await.as_ref() == Some(&timeline.name)
                 && let base = lines::describe(bucket, &object.name).await.ok()?
                 && base.fits(progress)
-                // A copy of this cluster may have gone on with it.
-                && line.newest_packs(bucket).await.ok()?.is_empty()
+                // A copy of this cluster may have continued it.
+                && timeline.newest_segments(bucket).await.ok()?.is_empty()
             {
-                return Some((line.name, base));
+                return Some((timeline.name, base));
             }
         }
         None
     }
 
-    /// Uploads the whole database as it is now. Returns false if the line has ended meanwhile.
+    /// Uploads another base backup. Returns false if the timeline has ended meanwhile.
     pub(super) async fn add_base(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<bool, Failure> {
         let (mut base, backup) = self.store.base(QUORUM_TIMEOUT).await?;
-        if base.line != at.line || base.engine_since > at.base.0 {
+        if base.line != at.timeline || base.engine_since > at.base.0 {
             return Ok(false);
         }
-        // The file must belong to the line, so the line has to reach it first. A cluster from a copy of this disk may have
-        // gone on with the line. Then this upload fails, because the name of the pack is taken.
+        // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy of this disk
+        // has continued the timeline, this upload fails, because the segment's name is taken.
         let behind = self.store.set_archived(None, at.next - 1).await?;
         self.upload_log(bucket, at, behind).await?;
         (base.previous, base.latest) = (at.previous.clone(), base.latest.max(mem::take(&mut at.latest)));
@@ -134,9 +135,9 @@ impl Archiver {
         Ok(true)
     }
 
-    /// Uploads a database.
+    /// Uploads a base backup.
     ///
-    /// Errors: [`Failure::Early`] if it isn't needed any more. The next turn finds the one that is there.
+    /// Errors: [`Failure::Early`] if it isn't needed any more. The next round finds the one that is there.
     async fn upload_base(
         &self,
         bucket: &dyn Bucket,
@@ -145,31 +146,31 @@ impl Archiver {
         mut backup: Backup,
         mut purpose: Purpose<'_>,
     ) -> Result<(), Failure> {
-        // A crash may have left a part of a base, also of one that was to begin a line.
+        // A crash may have left a part of a base backup, also of one that was to begin a timeline.
         let all = directory.trim_end_matches('/').rsplit_once('/').map_or(directory, |(all, _)| all);
         sweep(bucket, &format!("{all}/"), self.world.clock.unix_now()).await;
         let name = lines::base_name(directory, base.index);
         let labels = Labels::from([(UPLOAD.into(), format!("{:016x}", self.world.entropy.next_u64()))]);
         let mut upload = self.create(bucket, &name, labels, self.store.db_size().await).await?;
         let written = async {
-            let (mut logged, mut looked) = (Instant::now(), Instant::now());
+            let (mut logged, mut checked) = (Instant::now(), Instant::now());
             upload.push(lines::head(base)).await?;
             while let Some(piece) = backup.next().await? {
                 upload.push(piece).await?;
-                if looked.elapsed() >= LOOK {
+                if checked.elapsed() >= OVERTAKEN_CHECK_INTERVAL {
                     self.check_wanted(bucket, base, &purpose).await?;
-                    looked = Instant::now();
+                    checked = Instant::now();
                 }
                 if let Purpose::Later(at) = &mut purpose
                     && logged.elapsed() >= self.own.settings.every
                 {
-                    match self.upload_log_beside(bucket, at).await {
-                        // That is up to the next leader.
+                    match self.upload_log_meanwhile(bucket, at).await {
+                        // The next leader uploads these entries.
                         Err(Failure::Node(Error::LeaderNotFound | Error::QuorumLost | Error::LeadershipLost)) => {}
-                        // The base may have taken hours so far, and doesn't depend on this pack.
+                        // The base backup may have taken hours so far, and doesn't depend on this segment.
                         Err(Failure::Store(error)) => {
                             self.report(&error.to_string());
-                            self.pass_arrived(bucket, at).await?;
+                            self.skip_if_uploaded(bucket, at).await?;
                         }
                         uploaded => uploaded?,
                     }
@@ -183,17 +184,17 @@ impl Archiver {
         upload.finish(written).await
     }
 
-    /// Uploads the entries that are new, while a base is on its way.
-    async fn upload_log_beside(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
+    /// Uploads the new entries while a base backup is being uploaded.
+    async fn upload_log_meanwhile(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
         if !self.store.is_leader() {
             return Err(Error::LeaderNotFound.into());
         }
         let now = self.world.clock.unix_now();
         let progress = self.store.archive_progress(QUORUM_TIMEOUT).await?;
-        if progress.line == at.line && progress.engine_since <= at.base.0 {
+        if progress.line == at.timeline && progress.engine_since <= at.base.0 {
             self.upload_log(bucket, at, progress.changed).await?;
-            self.show_complete(at, now);
-            self.standing().error = None;
+            self.record_complete(at, now);
+            self.health().error = None;
         }
         Ok(())
     }
@@ -203,32 +204,32 @@ impl Archiver {
         let is_overtaken = match purpose {
             Purpose::First(progress) => self.first_base(bucket, progress).await.is_some(),
             Purpose::Later(at) => {
-                let line = Line::open(bucket, &at.directory).await;
-                line.is_ok_and(|line| line.bases.last().is_some_and(|(newest, _)| *newest > at.base.0))
+                let timeline = Timeline::open(bucket, &at.directory).await;
+                timeline.is_ok_and(|timeline| timeline.bases.last().is_some_and(|(newest, _)| *newest > at.base.0))
             }
         };
         if is_overtaken || self.has_left(base) { Err(Failure::Early) } else { Ok(()) }
     }
 
-    /// Whether the cluster has gone on with another line since `base` was made.
+    /// Whether the cluster has switched to another timeline since `base` was made.
     fn has_left(&self, base: &Base) -> bool {
         self.store.applied_end().line != base.line
     }
 
-    /// Waits until this node leads, or follows a leader. A node that is cut off can't know which line its cluster has.
+    /// Waits until this node leads, or follows a leader. A node that is cut off can't know which timeline its cluster has.
     async fn wait_for_leader(&self) -> Result<(), Failure> {
         let began = Instant::now();
         while self.store.leader().is_none() {
             if began.elapsed() >= QUORUM_TIMEOUT {
                 return Err(Error::LeaderNotFound.into());
             }
-            sleep(ELECTED).await;
+            sleep(LEADER_POLL_INTERVAL).await;
         }
         Ok(())
     }
 }
 
-/// Whether an earlier attempt has begun a line that this one could go on with.
+/// Whether an earlier attempt has begun a timeline that this one could continue.
 fn may_follow(progress: &Progress) -> bool {
-    follows(&progress.line).is_some() && progress.archived >= progress.engine_since
+    predecessor(&progress.line).is_some() && progress.archived >= progress.engine_since
 }

@@ -1,5 +1,4 @@
-//! What the automatic backups of a node know: their settings, what earlier attempts have found out, and what /status
-//! shows.
+//! The state of a node's full backups: their settings, what earlier rounds have found out, and what /status shows.
 
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use tokio::time::Instant;
 use super::catalogue::Catalogue;
 use super::config::{self, DAY};
 use super::history::archiver::Archiver;
-use super::home::Home;
+use super::home::BackupPrefix;
 use super::publisher::Publisher;
 use rqlite_store::backup::State;
 
@@ -17,30 +16,30 @@ use rqlite_store::backup::State;
 pub(crate) const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The automatic backups of one node.
-pub type Backups = Publisher<Copies>;
+pub type Backups = Publisher<FullBackups>;
 
-/// What only the backups have.
-pub struct Copies {
+/// The job of the publisher that makes full backups.
+pub struct FullBackups {
     pub settings: config::Backup,
-    /// Whether `-auto-restore` told this node to start from the backup in the same place. That backup isn't replaced unless
+    /// Whether `-auto-restore` told this node to start from the backup in the same location. That backup isn't replaced unless
     /// the database was loaded from a file.
     pub(crate) is_restore_source: bool,
     pub(crate) archiver: Option<Archiver>,
-    pub(crate) shown: Mutex<Shown>,
+    pub(crate) backup_status: Mutex<BackupStatus>,
 }
 
 /// What earlier attempts have found out.
 #[derive(Default)]
-pub struct Memory {
-    pub(crate) home: Home,
+pub struct BackupMemory {
+    pub(crate) prefix: BackupPrefix,
     pub(crate) catalogue: Catalogue,
     /// State that the newest backup holds.
     pub(crate) known: Option<State>,
-    /// When the newest backup was made, as time since 1970, if that is known.
+    /// When the newest backup was made, as Unix time, if that is known.
     pub(crate) made_at: Option<Duration>,
     /// When the store was last examined, or that was tried.
     pub(crate) examined: Option<Instant>,
-    /// Whether the log has said how much is uploaded each day.
+    /// Whether the daily upload volume was logged.
     pub(crate) has_logged_volume: bool,
     /// State of a backup that was found to be newer than this node's data.
     pub ahead: Option<State>,
@@ -57,24 +56,24 @@ pub struct Memory {
     pub(crate) replaced: Option<State>,
 }
 
-/// What the backups have shown. Times are since 1970.
+/// Values for /status. Times are since 1970.
 #[derive(Clone, Default)]
-pub(crate) struct Shown {
+pub(crate) struct BackupStatus {
     pub index: u64,
-    /// The name that this cluster's backups have. It is empty before the first one.
+    /// The backup prefix. It is empty before the first backup.
     pub name: String,
     pub uploaded_at: Option<Duration>,
     pub took: Duration,
     pub verified_at: Option<Duration>,
     /// How long it took to download and check the backup then.
-    pub verifying: Duration,
+    pub verification_took: Duration,
     /// Whether the store enforces the conditions of all kinds of writes. `None` until they have been tried.
     pub enforces_conditions: Option<bool>,
 }
 
 impl Backups {
-    /// Whether the backup of the state `there` will do for now, although the database is in the newer `state`. It does if backups
-    /// are daily and it is from the last day: the log archive has the rest.
+    /// Whether the backup of the state `there` is recent enough, although the database is in the newer `state`. A daily backup from the
+    /// last day is: the log archive has the rest.
     pub(crate) fn is_recent(&self, there: &State, made_at: Option<Duration>, state: &State) -> bool {
         // A backup from the future was made with a wrong clock.
         let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));
@@ -83,11 +82,11 @@ impl Backups {
             && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
     }
 
-    pub(crate) fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.own.shown.lock()
+    pub(crate) fn backup_status(&self) -> MutexGuard<'_, BackupStatus> {
+        self.own.backup_status.lock()
     }
 
-    /// Returns the archive, if there is one.
+    /// Returns the writer of the log archive, if the settings ask for one.
     pub fn history(&self) -> Option<&Archiver> {
         self.own.archiver.as_ref()
     }

@@ -1,4 +1,4 @@
-//! Uploads the packs of the history.
+//! Uploads the log segments.
 
 use std::io::{self, Write};
 use std::mem;
@@ -11,58 +11,58 @@ use futures::StreamExt;
 use super::archiver::{Archiver, PACK, Position};
 use super::lines;
 use crate::failure::Failure;
-use crate::publish::Publishing;
+use crate::publish::PendingObject;
 use crate::publisher::QUORUM_TIMEOUT;
 use rqlite_base::world::Lane;
 use rqlite_net::objects::{self, Bucket, Labels};
 use rqlite_store::history::Archived;
 
 /// Bytes that are sent at once.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
-/// The cluster is told how far the archive has got after this many packs, and at the end. Until then, it keeps the log.
-const PACKS: u32 = 16;
+/// The cluster records the archive's progress after this many segments, and at the end. Until then, it keeps the log.
+const SEGMENTS_PER_REPORT: u32 = 16;
 
 impl Archiver {
-    /// Uploads the entries up to `upto`, which has a command, and tells the cluster.
+    /// Uploads the entries up to `upto`, which has a command, and records the progress in the cluster.
     pub(super) async fn upload_log(&self, bucket: &dyn Bucket, at: &mut Position, upto: u64) -> Result<(), Failure> {
-        let mut packs = 0;
+        let mut segments = 0;
         while at.next <= upto {
-            let (last, latest) = self.upload_pack(bucket, at, upto).await?;
-            at.pack = Some(at.next);
+            let (last, latest) = self.upload_segment(bucket, at, upto).await?;
+            at.segment = Some(at.next);
             at.number = at.number.wrapping_add(1);
             (at.next, at.time, at.latest) = (last.index + 1, last.time().unwrap_or(at.time), at.latest.max(latest));
-            packs += 1;
-            if packs % PACKS == 0 || at.next > upto {
+            segments += 1;
+            if segments % SEGMENTS_PER_REPORT == 0 || at.next > upto {
                 self.store.set_archived(None, at.next - 1).await?;
             }
         }
         Ok(())
     }
 
-    /// Uploads as many entries as fit into a pack. Returns the last one, and the latest time of any.
-    async fn upload_pack(
+    /// Uploads as many entries as fit into a segment. Returns the last one, and the latest time of any.
+    async fn upload_segment(
         &self,
         bucket: &dyn Bucket,
         at: &Position,
         upto: u64,
     ) -> Result<(Archived, Duration), Failure> {
-        let name = lines::pack_name(&at.directory, at.next);
+        let name = lines::segment_name(&at.directory, at.next);
         let mut entries = self.store.archived(at.next, upto).await;
         let mut upload = self.create(bucket, &name, Labels::new(), PACK as u64).await?;
-        let lane = Lane::start(&*self.world.lanes, "archive", lines::pack_encoder(at.number));
+        let lane = Lane::start(&*self.world.lanes, "archive", lines::segment_encoder(at.number));
         let written = async {
             let (mut buffer, mut bytes, mut last, mut latest) = (Vec::new(), 0, None, Duration::ZERO);
-            // Every command has a random seed. So if the last entry of a pack has one, no other history has the same entry.
+            // Every command has a random seed. So if a segment ends with a command, no other log has the same last entry.
             let mut is_complete = false;
             while !is_complete && let Some(entry) = entries.next().await {
                 let entry = entry?;
                 let (head, command) =
                     (entry.head(self.store.outcome(entry.index)), entry.command.as_deref().unwrap_or_default());
-                for piece in [&head[..]].into_iter().chain(command.chunks(PIECE)) {
+                for piece in [&head[..]].into_iter().chain(command.chunks(CHUNK_BYTES)) {
                     buffer.extend_from_slice(piece);
                     bytes += piece.len();
-                    if buffer.len() >= PIECE {
+                    if buffer.len() >= CHUNK_BYTES {
                         let buffer = mem::take(&mut buffer);
                         upload.push(lane.call(move |gzip| compress(gzip, &buffer)).await?).await?;
                     }
@@ -92,11 +92,11 @@ impl Archiver {
         name: &str,
         labels: Labels,
         size: u64,
-    ) -> Result<Publishing<'a>, Failure> {
+    ) -> Result<PendingObject<'a>, Failure> {
         if bucket.look(name).await?.is_some() {
             return Err(objects::Error::Changed.into());
         }
-        Ok(Publishing::begin(bucket, name, labels, None, self.abilities(), size).await?)
+        Ok(PendingObject::begin(bucket, name, labels, None, self.capabilities(), size).await?)
     }
 
     /// Fails if another node leads by now.

@@ -1,4 +1,4 @@
-//! Finds the newest whole backup.
+//! Finds the newest full backup.
 
 use crate::catalogue::Catalogue;
 use crate::config::Restore;
@@ -7,28 +7,28 @@ use crate::identity;
 use rqlite_net::objects::{Bucket, Error, Labels, Place};
 use rqlite_store::backup::State;
 
-pub(crate) struct WholeBackup {
+pub(crate) struct FullBackup {
     pub name: String,
-    /// `None`: the account may not look, so nobody knows whether the backup is there.
+    /// `None`: the account may not read the metadata, so the backup may or may not exist.
     pub labels: Option<Labels>,
 }
 
-impl WholeBackup {
+impl FullBackup {
     pub(crate) fn state(&self) -> Option<State> {
         identity::state(self.labels.as_ref()?)
     }
 
     pub(crate) fn sha256(&self) -> Option<String> {
-        Some(identity::seal(self.labels.as_ref()?)?.sha256)
+        Some(identity::digest(self.labels.as_ref()?)?.sha256)
     }
 
-    pub(crate) fn describe(&self, place: &Place) -> String {
-        format!("{}, {}", self.name, identity::describe(place, &self.labels.clone().unwrap_or_default()))
+    pub(crate) fn describe(&self, location: &Place) -> String {
+        format!("{}, {}", self.name, identity::describe(location, &self.labels.clone().unwrap_or_default()))
     }
 }
 
 /// Looks for the backup that the settings name, and for the newest one of those with a time in their names.
-pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Option<WholeBackup>, RestoreError> {
+pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Option<FullBackup>, RestoreError> {
     let Restore { latest, timestamp, .. } = settings;
     if !latest
         && !timestamp
@@ -43,10 +43,10 @@ pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Opti
 
 async fn named(
     bucket: &dyn Bucket,
-    Restore { place, cluster, .. }: &Restore,
-) -> Result<Option<WholeBackup>, RestoreError> {
-    let backup = look(bucket, place.name()).await?;
-    let is_wanted = |backup: &WholeBackup| {
+    Restore { place: location, cluster, .. }: &Restore,
+) -> Result<Option<FullBackup>, RestoreError> {
+    let backup = head(bucket, location.name()).await?;
+    let is_wanted = |backup: &FullBackup| {
         cluster.is_empty()
             || backup.labels.is_none()
             || backup.state().is_some_and(|state| state.cluster_id == *cluster)
@@ -55,29 +55,29 @@ async fn named(
         Some(backup) if is_wanted(&backup) => Ok(Some(backup)),
         _ if cluster.is_empty() => Ok(None),
         // The backups of a cluster are here if another one has its name.
-        _ => Ok(look(bucket, &format!("{}.{cluster}", place.name())).await?.filter(is_wanted)),
+        _ => Ok(head(bucket, &format!("{}.{cluster}", location.name())).await?.filter(is_wanted)),
     }
 }
 
 async fn timed(
     bucket: &dyn Bucket,
-    Restore { place, cluster, .. }: &Restore,
-) -> Result<Option<WholeBackup>, RestoreError> {
+    Restore { place: location, cluster, .. }: &Restore,
+) -> Result<Option<FullBackup>, RestoreError> {
     let mut catalogue = Catalogue::default();
-    let unreadable = catalogue.complete_readable(bucket, place.name()).await?;
+    let unreadable = catalogue.complete_readable(bucket, location.name()).await?;
     let newest = if cluster.is_empty() { catalogue.newest()? } else { catalogue.newest_of(cluster) };
-    // If the account may not look at a backup, only its name tells whether it is older.
+    // If the account may not read a backup, only its name shows whether it is older.
     if let Some(name) = unreadable.filter(|name| Some(name.as_str()) > newest) {
-        return Ok(Some(WholeBackup { name, labels: None }));
+        return Ok(Some(FullBackup { name, labels: None }));
     }
     let Some(newest) = newest else { return Ok(None) };
-    look(bucket, newest).await
+    head(bucket, newest).await
 }
 
-async fn look(bucket: &dyn Bucket, name: &str) -> Result<Option<WholeBackup>, RestoreError> {
+async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<FullBackup>, RestoreError> {
     match bucket.look(name).await {
-        Ok(found) => Ok(found.map(|found| WholeBackup { name: name.into(), labels: Some(found.labels) })),
-        Err(Error::Forbidden(_)) => Ok(Some(WholeBackup { name: name.into(), labels: None })),
+        Ok(found) => Ok(found.map(|found| FullBackup { name: name.into(), labels: Some(found.labels) })),
+        Err(Error::Forbidden(_)) => Ok(Some(FullBackup { name: name.into(), labels: None })),
         Err(error) => Err(error.into()),
     }
 }

@@ -1,4 +1,4 @@
-//! A network for a node that nobody else may reach. The node can connect to itself, and to others such as the store of its backups.
+//! An isolated network: nobody else can reach the node. The node can connect to itself, and to others such as the store of its backups.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,19 +11,19 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::world::net::{BoxFuture, Listener, Net, Stream};
 
-/// Bytes that are on their way in each direction of a connection.
-const BUFFER: usize = 64 << 10;
+/// Bytes in flight in each direction of a connection.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Where the connections inside the process seem to come from.
-const HERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const LOCAL_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-pub struct Enclosed {
+pub struct IsolatedNet {
     outside: Arc<dyn Net>,
     /// The ports of the node. Nothing listens for them outside of this process.
     ports: Mutex<BTreeMap<String, UnboundedSender<Box<dyn Stream>>>>,
 }
 
-impl Enclosed {
+impl IsolatedNet {
     /// `outside` is the network for all other addresses.
     pub fn new(outside: Arc<dyn Net>) -> Self {
         Self { outside, ports: Mutex::default() }
@@ -40,18 +40,18 @@ impl Listener for Port {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
         Box::pin(async {
             match self.0.recv().await {
-                Some(stream) => Ok((stream, HERE)),
+                Some(stream) => Ok((stream, LOCAL_ADDR)),
                 None => std::future::pending().await,
             }
         })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(HERE)
+        Ok(LOCAL_ADDR)
     }
 }
 
-impl Net for Enclosed {
+impl Net for IsolatedNet {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let (sender, receiver) = unbounded_channel();
         self.ports.lock().insert(address.into(), sender);
@@ -61,7 +61,7 @@ impl Net for Enclosed {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         let Some(port) = self.port(address) else { return self.outside.connect(address) };
         Box::pin(async move {
-            let (ours, theirs) = duplex(BUFFER);
+            let (ours, theirs) = duplex(BUFFER_BYTES);
             port.send(Box::new(theirs)).map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(Box::new(ours) as Box<dyn Stream>)
         })
@@ -69,7 +69,7 @@ impl Net for Enclosed {
 
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         match self.port(address) {
-            Some(_) => Box::pin(async { Ok(vec![HERE]) }),
+            Some(_) => Box::pin(async { Ok(vec![LOCAL_ADDR]) }),
             None => self.outside.resolve(address),
         }
     }
@@ -88,7 +88,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_node_reaches_its_ports() {
-        let net = Enclosed::new(os::world().net);
+        let net = IsolatedNet::new(os::world().net);
         let mut port = net.listen("drill.invalid:4001").await.unwrap();
         let mut ours = net.connect("drill.invalid:4001").await.unwrap();
         let (mut theirs, from) = port.accept().await.unwrap();
@@ -96,10 +96,10 @@ mod tests {
         drop(ours);
         let mut received = String::new();
         theirs.read_to_string(&mut received).await.unwrap();
-        assert_eq!((&*received, from), ("hello", HERE));
+        assert_eq!((&*received, from), ("hello", LOCAL_ADDR));
 
         // Another network doesn't have the port, and this one reaches the others.
-        assert!(Enclosed::new(os::world().net).port("drill.invalid:4001").is_none());
+        assert!(IsolatedNet::new(os::world().net).port("drill.invalid:4001").is_none());
         let mut outside = os::world().net.listen("127.0.0.1:0").await.unwrap();
         let address = outside.local_addr().unwrap().to_string();
         let (connected, accepted) = tokio::join!(net.connect(&address), outside.accept());

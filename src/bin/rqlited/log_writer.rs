@@ -1,6 +1,5 @@
-//! Writes the log to standard error from a thread of its own. The server never waits for whoever reads the log: a
-//! terminal after Ctrl-S, or a program that collects logs and hangs. While they take nothing, the newest lines are
-//! dropped and counted.
+//! Writes the log to standard error from a thread of its own. The server never waits for the log's reader, such as a terminal after
+//! Ctrl-S or a log collector that hangs. While the reader is blocked, the newest lines are dropped and counted.
 //!
 //! ```text
 //! any thread ─► text, at most BYTES_MAX ─► thread "log" ─► standard error
@@ -19,12 +18,12 @@ use rqlite::escape;
 /// Bytes of the log that wait for a slow reader.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Pause before another attempt if standard error takes nothing now, and says so instead of waiting.
-const BUSY: Duration = Duration::from_millis(20);
+/// Pause before a retry if standard error is non-blocking and full.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The lines that aren't written yet. Cloning is cheap.
 #[derive(Clone, Default)]
-pub struct Lines(Arc<Shared>);
+pub struct LogWriter(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -42,7 +41,7 @@ struct Waiting {
     is_writing: bool,
 }
 
-impl Lines {
+impl LogWriter {
     /// Starts the thread that writes the lines.
     pub fn start() -> io::Result<Self> {
         let lines = Self::default();
@@ -71,12 +70,12 @@ impl Lines {
 
     fn run(&self, write: impl Fn(&[u8]) -> Result<(), Errno>) -> ! {
         loop {
-            self.turn(&write);
+            self.write_waiting(&write);
         }
     }
 
     /// Waits for lines and writes them. If lines were lost before, the log then says how many.
-    fn turn(&self, write: impl Fn(&[u8]) -> Result<(), Errno>) {
+    fn write_waiting(&self, write: impl Fn(&[u8]) -> Result<(), Errno>) {
         let is_empty = |waiting: &mut Waiting| waiting.text.is_empty();
         let mut waiting = self.lock();
         self.0.changed.wait_while(&mut waiting, is_empty);
@@ -103,7 +102,7 @@ impl Lines {
 }
 
 /// Lets `tracing` write lines. Each call has a whole one. Names, statements and errors in it may contain anything.
-impl io::Write for Lines {
+impl io::Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
         self.add(format!("{}\n", escape::line(text.trim_end_matches('\n'))).as_bytes());
@@ -121,7 +120,7 @@ fn write_all(mut text: &[u8]) -> Result<(), Errno> {
         match write(io::stderr(), text) {
             Ok(written) => text = &text[written..],
             Err(Errno::EINTR) => {}
-            Err(Errno::EAGAIN) => thread::sleep(BUSY),
+            Err(Errno::EAGAIN) => thread::sleep(RETRY_PAUSE),
             Err(error) => return Err(error),
         }
     }

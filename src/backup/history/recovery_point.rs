@@ -1,4 +1,4 @@
-//! A moment of the history, as people name it.
+//! A recovery point, as operators and clients name it.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -6,14 +6,14 @@ use std::time::Duration;
 use chrono::{DateTime, NaiveDateTime};
 
 /// By how much the clocks of the nodes and of the store may differ.
-pub(crate) const CLOCKS: Duration = Duration::from_secs(3600);
+pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
 
 /// Which state to restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// The state that held at this time, since 1970. If several lines have it, one must be named.
+    /// The state at this Unix time. If several timelines cover it, one must be named.
     Time { line: Option<String>, time: Duration },
-    /// The state after this entry of a line.
+    /// The state after this entry of a timeline.
     Entry { line: String, index: u64 },
 }
 
@@ -22,10 +22,11 @@ impl FromStr for Moment {
 
     /// Parses a time of RFC 3339, which is UTC if it has no offset, `LINE/TIME` or `LINE/INDEX`.
     fn from_str(text: &str) -> Result<Self, String> {
-        let (line, text) = text.split_once('/').map_or((None, text), |(line, text)| (Some(line.to_string()), text));
-        let line = match (line, text.parse()) {
-            (Some(line), Ok(index)) => return Ok(Self::Entry { line, index }),
-            (line, _) => line,
+        let (timeline, text) =
+            text.split_once('/').map_or((None, text), |(timeline, text)| (Some(timeline.to_string()), text));
+        let timeline = match (timeline, text.parse()) {
+            (Some(timeline), Ok(index)) => return Ok(Self::Entry { line: timeline, index }),
+            (timeline, _) => timeline,
         };
         let plain = || NaiveDateTime::parse_from_str(&text.replacen(' ', "T", 1), "%Y-%m-%dT%H:%M:%S%.f");
         let time =
@@ -33,7 +34,7 @@ impl FromStr for Moment {
         let time =
             time.map_err(|_| format!("{text} is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX"))?;
         let since_1970 = time.signed_duration_since(DateTime::UNIX_EPOCH).to_std();
-        since_1970.map(|time| Self::Time { line, time }).map_err(|_| format!("{text} is before 1970"))
+        since_1970.map(|time| Self::Time { line: timeline, time }).map_err(|_| format!("{text} is before 1970"))
     }
 }
 
@@ -42,15 +43,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_times_or_entries() {
-        let in_line = |line, millis| Ok(Moment::Time { line, time: Duration::from_millis(millis) });
-        let time = |millis: u64| in_line(None, millis);
+    fn recovery_points_are_times_or_entries() {
+        let in_timeline = |timeline, millis| Ok(Moment::Time { line: timeline, time: Duration::from_millis(millis) });
+        let time = |millis: u64| in_timeline(None, millis);
         check("2026-12-21T14:03:00Z", time(1_797_861_780_000));
         check("2026-12-21T14:03:00.5", time(1_797_861_780_500));
         check("2026-12-21 14:03:00", time(1_797_861_780_000));
         check("2026-12-21T15:03:00+01:00", time(1_797_861_780_000));
         check("abc/17", Ok(Moment::Entry { line: "abc".into(), index: 17 }));
-        check("abc/2026-12-21T14:03:00Z", in_line(Some("abc".into()), 1_797_861_780_000));
+        check("abc/2026-12-21T14:03:00Z", in_timeline(Some("abc".into()), 1_797_861_780_000));
         check("abc/x", Err("x is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
         check("noon", Err("noon is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
         check("1969-12-21T14:03:00Z", Err("1969-12-21T14:03:00Z is before 1970".into()));
