@@ -30,6 +30,9 @@ use rqlite_store::Store;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
+/// A new leader that found nothing to upload tries again this soon: the first writes of a cluster often follow its election.
+const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);
+
 /// Longest wait for a round while the store is empty, because losing the nodes would then lose everything.
 const FIRST_ROUND_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -171,6 +174,7 @@ where
     async fn publish(&self, interval: Duration, mut memory: <Self as Job>::Memory) {
         let (mut next, mut backoff) = (Instant::now(), BACKOFF_MIN);
         let mut due = next;
+        let mut wait_if_empty = FIRST_ROUND_WAIT_MAX;
         loop {
             let is_wanted = tokio::select! {
                 biased;
@@ -192,16 +196,14 @@ where
             }
             let (now, mut is_refused) = (Instant::now(), false);
             due = next;
+            let is_leader = self.store.is_leader();
             match outcome {
-                _ if !self.store.is_leader() => {
+                _ if !is_leader => {
                     Self::forget(&mut memory);
                     let mut health = self.health();
                     (health.begun, health.heartbeat) = (None, None);
                     health.newest.clear();
                     health.error.take_if(|error| error.starts_with(UNAVAILABLE));
-                    // A new leader runs its first round at once. If it runs from an old disk, it must notice that before it has written
-                    // so much that its state seems newer than the store's.
-                    due = next.min(now + BACKOFF_MIN);
                 }
                 Ok(()) => {}
                 Err(Failure::Early) => due = now + interval.min(FIRST_ROUND_WAIT_MAX),
@@ -215,9 +217,18 @@ where
                 }
             }
             self.health().check();
-            if !is_refused && self.health().newest.is_empty() {
-                due = due.min(now + FIRST_ROUND_WAIT_MAX);
+            if !is_leader {
+                // A new leader runs its first round at once. If it runs from an old disk, it must notice that before it has written
+                // so much that its state seems newer than the store's.
+                self.store.wait_for_leadership().await;
+                due = Instant::now();
+                wait_if_empty = NEW_LEADER_WAIT;
+                continue;
             }
+            if !is_refused && self.health().newest.is_empty() {
+                due = due.min(now + wait_if_empty);
+            }
+            wait_if_empty = FIRST_ROUND_WAIT_MAX;
         }
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +20,7 @@ use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
 use rqlite_store::members::Member;
 use rqlite_store::{self as store, Store};
 
-/// How often to check whether this node may load the backup.
+/// How often a leader checks whether it may load the backup.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,15 +64,11 @@ impl Restore {
                 if self.store.was_written() {
                     return Ok(());
                 }
+                if !self.store.is_leader() {
+                    self.follow(&mut asked).await;
+                    continue;
+                }
                 if !self.store.has_read_lease() {
-                    let leader = self
-                        .store
-                        .leader()
-                        .filter(|leader| !self.store.is_leader() && asked.as_ref() != Some(&leader.id));
-                    if let Some(leader) = leader {
-                        self.ask_to_lead(&leader).await;
-                        asked = Some(leader.id);
-                    }
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }
@@ -110,6 +106,24 @@ impl Restore {
                 }
             }
         })
+    }
+
+    /// Waits until this node leads, or its leader changes. `asked` is the id of the last leader that was asked to hand over.
+    async fn follow(&self, asked: &mut Option<String>) {
+        let asking = async {
+            if let Some(leader) =
+                self.store.leader().filter(|leader| leader.id != self.node_id && asked.as_ref() != Some(&leader.id))
+            {
+                *asked = Some(leader.id.clone());
+                self.ask_to_lead(&leader).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.store.wait_for_leadership() => {}
+            // The wait starts first, so it also sees a change during the request.
+            _ = join(self.store.wait_for_role_change(), asking) => {}
+        }
     }
 
     /// Asks the leader to transfer leadership to this node, unless the leader restores the backup itself.

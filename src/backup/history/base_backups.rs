@@ -7,7 +7,7 @@ use std::mem;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout_at};
 
 use super::archiver::{ArchiveMemory, Archiver, FIRST_REST, Position, backoff_until};
 use super::lines::{self, Timeline};
@@ -25,9 +25,6 @@ const UPLOAD: &str = "rqlite-upload";
 
 /// How often an upload checks whether an earlier leader has completed its base backup.
 const OVERTAKEN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// How often a complete upload checks whether the cluster has a leader again.
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a base backup is for.
 enum Purpose<'a> {
@@ -218,12 +215,12 @@ impl Archiver {
 
     /// Waits until this node leads, or follows a leader. A node that is cut off can't know which timeline its cluster has.
     async fn wait_for_leader(&self) -> Result<(), Failure> {
-        let began = Instant::now();
+        let deadline = Instant::now() + QUORUM_TIMEOUT;
         while self.store.leader().is_none() {
-            if began.elapsed() >= QUORUM_TIMEOUT {
+            if Instant::now() >= deadline {
                 return Err(Error::LeaderNotFound.into());
             }
-            sleep(LEADER_POLL_INTERVAL).await;
+            _ = timeout_at(deadline, self.store.wait_for_role_change()).await;
         }
         Ok(())
     }
