@@ -340,10 +340,8 @@ mod tests {
         let Place::S3(s3) = &settings.place else { panic!("{settings:?}") };
         assert_eq!((s3.bucket.as_str(), s3.path.as_str()), ("b", "p/db.gz"));
         assert_eq!(settings.place.to_string(), "s3://b/p/db.gz");
-        assert_eq!(
-            (settings.interval, settings.verify, settings.keep),
-            (Duration::from_secs(300), VERIFY_INTERVAL, Keep::All)
-        );
+        assert_eq!(settings.interval, Duration::from_secs(300));
+        assert_eq!((settings.verify, settings.keep), (VERIFY_INTERVAL, Keep::All));
         assert!(settings.compress && !settings.vacuum && !settings.timestamp && !settings.adopt);
 
         let file = r#""type":"file","SUB":{"dir":"/d","name":"n"},"interval":1000000000,"_other":[1],"vacuum":null"#;

@@ -112,10 +112,8 @@ impl BackupPrefix {
             return Ok(self.name.clone());
         }
         let own = format!("{name}.{cluster}");
-        let (ours, there) = (
-            head_if_allowed(bucket, &heartbeat_name(&own)).await?,
-            head_if_allowed(bucket, &heartbeat_name(name)).await?,
-        );
+        let ours = head_if_allowed(bucket, &heartbeat_name(&own)).await?;
+        let there = head_if_allowed(bucket, &heartbeat_name(name)).await?;
         if ours.is_some() {
             return Ok(self.choose(own, ours));
         }
@@ -300,11 +298,8 @@ mod tests {
             assert_eq!(original.renew(&bucket).await, Ok(true));
             assert_eq!(prefix.find(&bucket, "db", "production").await, Ok(Some("db".into())));
             let early = prefix.wait_for_twin(&bucket, &copy, interval).await;
-            assert_eq!(
-                matches!(early, Err(Failure::Early)),
-                prefix.watched.as_ref().unwrap().changes < CHANGES_TO_PROVE_ALIVE,
-                "{early:?}"
-            );
+            let changes = prefix.watched.as_ref().unwrap().changes;
+            assert_eq!(matches!(early, Err(Failure::Early)), changes < CHANGES_TO_PROVE_ALIVE, "{early:?}");
         }
         assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Twin(_))));
 

@@ -132,11 +132,8 @@ impl Moments {
         }
         let sender = add(&mut cached, &point, CopyState::Preparing("it begins".into()))?;
         let state = sender.subscribe();
-        let source = CopySource {
-            world: archiver.world.clone(),
-            store: archiver.store.clone(),
-            location: archiver.location.clone(),
-        };
+        let Archiver { world, store, location, .. } = archiver;
+        let source = CopySource { world: world.clone(), store: store.clone(), location: location.clone() };
         spawn(self.clone().make(source, point, sender));
         Ok(state)
     }

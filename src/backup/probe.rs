@@ -113,9 +113,9 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
         }
     }
     if let Some(rules) = bucket.rules().await {
-        check_rules(&rules, location.name(), settings.timestamp)
-            .iter()
-            .for_each(|finding| on_progress(&finding.to_string()));
+        for finding in check_rules(&rules, location.name(), settings.timestamp) {
+            on_progress(&finding.to_string());
+        }
     }
     Ok(())
 }

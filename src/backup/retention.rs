@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 
 use super::config::Keep;
-use super::history::lines::{IndexedObject, Segments, Timeline};
+use super::history::lines::{Indexed, Segments, Timeline};
 use rqlite_net::objects::{Bucket, Error, Listed};
 
 /// Adds up the time that has passed between objects.
@@ -71,7 +71,7 @@ impl Timeline {
 /// Time is measured by the store's clock between two segments. That may be a node's clock, because a store can be a directory. An
 /// interval counts as at most an eighth of `keep`, and what is removed is older than `keep` by that much.
 pub(crate) async fn first_kept(
-    bases: &[IndexedObject],
+    bases: &[Indexed],
     mut segments: Segments,
     keep: Duration,
 ) -> Result<Option<u64>, Error> {
@@ -139,9 +139,8 @@ mod tests {
     /// backup every day.
     fn kept_of(hours: impl Iterator<Item = u64>) -> Option<u64> {
         let object = |hour| Listed { name: String::new(), size: 1, written: Duration::from_secs(hour * HOUR) };
-        let segments: Vec<IndexedObject> =
-            hours.enumerate().map(|(at, hour)| (at as u64 * 10 + 1, object(hour))).collect();
-        let bases: Vec<IndexedObject> =
+        let segments: Vec<Indexed> = hours.enumerate().map(|(at, hour)| (at as u64 * 10 + 1, object(hour))).collect();
+        let bases: Vec<Indexed> =
             segments.iter().step_by(24).map(|(first, segment)| (first - 1, segment.clone())).collect();
         let segments = stream::iter(segments.into_iter().map(Ok)).boxed().peekable();
         first_kept(&bases, segments, Duration::from_secs(7 * 24 * HOUR)).now_or_never().expect("nothing waits").unwrap()

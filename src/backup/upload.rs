@@ -86,12 +86,8 @@ impl<'a> Upload<'a> {
         let (compared, store, settings) = (self.compare().await, &self.backups.store, &self.backups.own.settings);
         // Other members would notice a copy of this node.
         if store.is_alone().await == Ok(true) {
-            match self
-                .memory
-                .prefix
-                .wait_for_twin(self.bucket, &self.heartbeat, home::heartbeat_interval(settings.interval))
-                .await
-            {
+            let interval = home::heartbeat_interval(settings.interval);
+            match self.memory.prefix.wait_for_twin(self.bucket, &self.heartbeat, interval).await {
                 // Report the other failure instead of waiting silently.
                 Err(Failure::Early) if compared.is_err() => {}
                 waited => waited?,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::archiver::{Archiver, Gaps, UPLOADS_PER_CHECK};
-use super::lines::{self, IndexedObject, Timeline};
+use super::lines::{self, Indexed, Timeline};
 use super::ranges::first_time;
 use super::restorable::BYTES_READ_MAX;
 use super::spans::{Extent, Span, Spans};
@@ -38,7 +38,7 @@ struct GapWatch {
 
 /// A span as it was when it was checked.
 struct Checked {
-    base: IndexedObject,
+    base: Indexed,
     end: Option<u64>,
     segments: usize,
     /// See [`fingerprint`].
@@ -187,7 +187,7 @@ impl GapWatch {
 }
 
 /// Returns a number that changes if one of the segments is removed or replaced.
-fn fingerprint(segments: &[IndexedObject]) -> u64 {
+fn fingerprint(segments: &[Indexed]) -> u64 {
     let mut hasher = DefaultHasher::new();
     segments.iter().for_each(|(first, segment)| (first, segment.size, segment.written).hash(&mut hasher));
     hasher.finish()

@@ -30,10 +30,10 @@ const HEADER_BYTES_MAX: usize = 1 << 20;
 const INFLATE_BYTES: usize = 4 << 10;
 
 /// An object, and the index in its name.
-pub type IndexedObject = (u64, Listed);
+pub type Indexed = (u64, Listed);
 
 /// Segments, oldest first.
-pub type Segments = Peekable<BoxStream<'static, Result<IndexedObject, objects::Error>>>;
+pub type Segments = Peekable<BoxStream<'static, Result<Indexed, objects::Error>>>;
 
 /// The last entry of a segment or a base backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +51,9 @@ pub struct Timeline {
     pub(crate) directory: String,
     pub name: String,
     /// Oldest first.
-    pub bases: Vec<IndexedObject>,
+    pub bases: Vec<Indexed>,
     /// Markers of the base backups that a replay has reproduced.
-    pub(crate) proofs: Vec<IndexedObject>,
+    pub(crate) proofs: Vec<Indexed>,
 }
 
 /// Returns the directory of the archive that belongs to the backups at `location`.
@@ -111,7 +111,7 @@ pub async fn list(bucket: &dyn Bucket, directory: &str) -> Result<Vec<Timeline>,
 /// Returns the last segment that begins at or before `index`, and consumes all segments up to it.
 pub async fn pack_at(segments: &mut Segments, index: u64) -> Result<Option<Listed>, Error> {
     let mut found = None;
-    let is_behind = |next: &Result<IndexedObject, _>| next.as_ref().is_ok_and(|(first, _)| *first > index);
+    let is_behind = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|(first, _)| *first > index);
     while let Some(next) = Pin::new(&mut *segments).next_if(|next| !is_behind(next)).await {
         found = Some(next?.1);
     }
@@ -151,7 +151,7 @@ impl Timeline {
     }
 
     /// Returns at least the segments since the second newest base backup.
-    pub(crate) async fn newest_segments(&self, bucket: &dyn Bucket) -> Result<Vec<IndexedObject>, Error> {
+    pub(crate) async fn newest_segments(&self, bucket: &dyn Bucket) -> Result<Vec<Indexed>, Error> {
         Ok(self.packs(bucket, u64::MAX).try_collect().await?)
     }
 
@@ -175,7 +175,7 @@ impl Timeline {
     }
 }
 
-fn indexed(listing: Listing) -> BoxStream<'static, Result<IndexedObject, objects::Error>> {
+fn indexed(listing: Listing) -> BoxStream<'static, Result<Indexed, objects::Error>> {
     let indexed = |listed: Listed| {
         let index = parse(&listed.name).map(|(.., index)| index);
         ready(Ok(index.map(|index| (index, listed))))
@@ -338,14 +338,11 @@ mod tests {
             .map(|timeline| (&*timeline.directory, &*timeline.name, timeline.bases.len(), timeline.proofs.len()));
         assert!(names.eq([("h/c1.copy/l1/", "l1", 4, 1), ("h/c1/l1/", "l1", 4, 1), ("h/c1/l2/", "l2", 4, 1)]));
         for (index, begins, found) in [(0, 1, None), (5, 1, Some(1)), (1001, 1, Some(1001)), (2017, 1001, Some(2011))] {
-            let segments: Vec<IndexedObject> = timelines[2].packs(&bucket, index).try_collect().await.unwrap();
+            let segments: Vec<Indexed> = timelines[2].packs(&bucket, index).try_collect().await.unwrap();
             assert_eq!((segments[0].0, segments.last().unwrap().0), (begins, 3991), "{index}");
             let segment = pack_at(&mut timelines[2].packs(&bucket, index), index).await.unwrap();
-            assert_eq!(
-                segment.map(|segment| segment.name),
-                found.map(|first| segment_name("h/c1/l2/", first)),
-                "{index}"
-            );
+            let want = found.map(|first| segment_name("h/c1/l2/", first));
+            assert_eq!(segment.map(|segment| segment.name), want, "{index}");
         }
         assert_eq!(timelines[2].newest_segments(&bucket).await.unwrap().len(), 200);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 
 use super::archiver::{ArchiveMemory, Archiver, Position};
-use super::lines::{self, IndexedObject, SegmentReader, Timeline};
+use super::lines::{self, Indexed, SegmentReader, Timeline};
 use super::placeholder::predecessor;
 use crate::failure::Failure;
 use crate::fetch;
@@ -100,12 +100,7 @@ impl Archiver {
     }
 
     /// Moves `at` from the newest base backup past the last of `segments`. Returns whether this node's log has their last entry.
-    async fn advance(
-        &self,
-        bucket: &dyn Bucket,
-        segments: &[IndexedObject],
-        at: &mut Position,
-    ) -> Result<bool, Failure> {
+    async fn advance(&self, bucket: &dyn Bucket, segments: &[Indexed], at: &mut Position) -> Result<bool, Failure> {
         // If the clock was put back since the newest base backup, any segment since then may have the latest time.
         let first = if self.world.clock.unix_now() < at.time { 0 } else { segments.len() - 1 };
         let mut last = None;

@@ -10,7 +10,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinHandle;
 
-use super::lines::{IndexedObject, SegmentReader, Segments};
+use super::lines::{Indexed, SegmentReader, Segments};
 use crate::fetch::Error;
 use rqlite_base::world::spawn;
 use rqlite_net::objects::{self, Bucket};
@@ -27,21 +27,18 @@ type Download = JoinHandle<Result<Vec<Bytes>, objects::Error>>;
 pub(crate) struct Prefetch {
     bucket: Arc<dyn Bucket>,
     listing: Segments,
-    downloads: VecDeque<(IndexedObject, Download)>,
+    downloads: VecDeque<(Indexed, Download)>,
     /// Size of `downloads`.
     bytes: u64,
 }
 
 impl Prefetch {
-    pub(crate) fn new(
-        bucket: &Arc<dyn Bucket>,
-        listing: BoxStream<'static, Result<IndexedObject, objects::Error>>,
-    ) -> Self {
+    pub(crate) fn new(bucket: &Arc<dyn Bucket>, listing: BoxStream<'static, Result<Indexed, objects::Error>>) -> Self {
         Self { bucket: bucket.clone(), listing: listing.peekable(), downloads: VecDeque::new(), bytes: 0 }
     }
 
     /// Returns the next segment. The outer error is that of the listing.
-    pub(crate) async fn next(&mut self) -> Result<Option<(IndexedObject, Result<SegmentReader, Error>)>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(Indexed, Result<SegmentReader, Error>)>, Error> {
         self.start_downloads().await;
         let Some((segment, download)) = self.downloads.pop_front() else {
             let Some(segment) = self.listing.try_next().await? else { return Ok(None) };
@@ -58,7 +55,7 @@ impl Prefetch {
     async fn start_downloads(&mut self) {
         while self.downloads.len() < SEGMENTS_MAX {
             let free = BYTES_MAX - self.bytes;
-            let fits = |next: &Result<IndexedObject, _>| next.as_ref().is_ok_and(|(_, object)| object.size <= free);
+            let fits = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|(_, object)| object.size <= free);
             let Some(Ok(segment)) = Pin::new(&mut self.listing).next_if(fits).await else { return };
             let (bucket, name) = (self.bucket.clone(), segment.1.name.clone());
             self.bytes += segment.1.size;

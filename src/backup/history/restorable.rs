@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::ready;
 
-use super::lines::{self, IndexedObject, Timeline};
+use super::lines::{self, Indexed, Timeline};
 use super::ranges::{describe_points, first_time};
 use super::spans::{Extent, Spans};
 use crate::fetch::{Error, fetch};
@@ -52,19 +52,14 @@ impl Stretch {
 impl fmt::Display for Stretch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let first = (self.base.index, self.began());
-        f.write_str(&describe_points(
-            &self.timeline,
-            first,
-            self.last,
-            self.gap.as_ref().map(Error::to_string).as_deref(),
-        ))
+        let gap = self.gap.as_ref().map(Error::to_string);
+        f.write_str(&describe_points(&self.timeline, first, self.last, gap.as_deref()))
     }
 }
 
 impl Restorable {
     pub async fn find(world: &World, bucket: &Arc<dyn Bucket>, timeline: &Timeline) -> Result<Self, Error> {
-        let add =
-            |(count, bytes): (usize, u64), (_, segment): IndexedObject| ready(Ok((count + 1, bytes + segment.size)));
+        let add = |(count, bytes): (usize, u64), (_, segment): Indexed| ready(Ok((count + 1, bytes + segment.size)));
         let (count, log_bytes) = timeline.packs(&**bucket, 0).try_fold((0, 0), add).await?;
         let reads_log = count <= SEGMENTS_READ_MAX && log_bytes <= BYTES_READ_MAX;
         let content = describe_content(timeline, log_bytes, timeline.proved(&**bucket).await);
@@ -93,12 +88,7 @@ impl Restorable {
         Ok(found)
     }
 
-    async fn read_base(
-        &mut self,
-        world: &World,
-        bucket: &dyn Bucket,
-        (_, object): &IndexedObject,
-    ) -> Result<Base, Error> {
+    async fn read_base(&mut self, world: &World, bucket: &dyn Bucket, (_, object): &Indexed) -> Result<Base, Error> {
         let base = lines::describe(bucket, &object.name).await?;
         if object.size <= BYTES_READ_MAX {
             fetch(world, bucket, &object.name, None, &mut 0).await?;

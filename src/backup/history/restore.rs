@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all, ready};
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::lines::{self, IndexedObject, Timeline};
+use super::lines::{self, Indexed, Timeline};
 use super::prefetch::Prefetch;
 use super::ranges::{self, Range, Unreadable, ranges, ranges_of};
 use super::recovery_point::CLOCK_SKEW_MAX;
@@ -121,10 +121,8 @@ pub fn prove<'a>(
                 let copy = directory.join("newest.sqlite");
                 fetch(world, &*bucket, &newest.name, Some(&copy), &mut 0).await?;
                 if !replay::are_equal(world, [replayed.path, copy]).await? {
-                    return Err(RestoreError::damaged(format!(
-                        "the replay up to entry {index} differs from {}",
-                        newest.name
-                    )));
+                    let why = format!("the replay up to entry {index} differs from {}", newest.name);
+                    return Err(RestoreError::damaged(why));
                 }
                 let text = format!("A replay from {} up to here had the same result.\n", before.1.name);
                 let proof = lines::proof_name(&timeline.directory, *index);
@@ -169,7 +167,7 @@ impl Replaying<'_> {
     pub(crate) async fn replay(
         &mut self,
         timeline: &Timeline,
-        bases: &[IndexedObject],
+        bases: &[Indexed],
         index: u64,
     ) -> Result<Restored, RestoreError> {
         let point = Moment::Entry { line: timeline.name.clone(), index };
@@ -179,7 +177,7 @@ impl Replaying<'_> {
     /// Returns those of `bases` that have nothing from after `point`, and the earliest time of what follows. `end`: see [`before`].
     async fn bases_before<'a>(
         &mut self,
-        bases: &'a [IndexedObject],
+        bases: &'a [Indexed],
         end: Duration,
         point: &Moment,
     ) -> Result<(Vec<&'a str>, Duration), RestoreError> {
@@ -254,7 +252,7 @@ impl Replaying<'_> {
     async fn run(
         &mut self,
         timeline: &Timeline,
-        bases: &[IndexedObject],
+        bases: &[Indexed],
         end: (u64, Duration),
         point: &Moment,
     ) -> Result<Restored, RestoreError> {
@@ -301,12 +299,7 @@ impl Replaying<'_> {
                 Some((_, Err(error))) if has_all && error.affects_one_object() => break,
                 Some(((first, _), Err(error))) if first <= expected => return Err(unread(error)),
                 _ if has_all => break,
-                _ => {
-                    return Err(RestoreError::damaged(format!(
-                        "the log archive is damaged: {}",
-                        lines::missing(&timeline.directory, expected)
-                    )));
-                }
+                _ => return Err(gap(&lines::missing(&timeline.directory, expected))),
             };
             let before = state.last;
             // The whole segment is read, because its checksum comes last.
@@ -320,11 +313,8 @@ impl Replaying<'_> {
                 expected = entry.index + 1;
                 *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
                 if state.take(entry).await? && state.last.0.is_multiple_of(ENTRIES_PER_REPORT) {
-                    (self.on_progress)(&format!(
-                        "applied log entry {} of {}",
-                        state.last.0,
-                        rfc3339(Some(state.last.1))
-                    ));
+                    let (index, time) = state.last;
+                    (self.on_progress)(&format!("applied log entry {index} of {}", rfc3339(Some(time))));
                 }
             }
         }
@@ -351,10 +341,7 @@ impl Replayed<'_> {
             return Ok(false);
         }
         if entry.index != self.last.0 + 1 {
-            return Err(RestoreError::damaged(format!(
-                "the log archive is damaged: log entry {} is missing",
-                self.last.0 + 1
-            )));
+            return Err(gap(&format!("log entry {} is missing", self.last.0 + 1)));
         }
         let time = entry.time().unwrap_or(self.last.1);
         if !is_after(&entry, time, self.point) {
@@ -392,6 +379,10 @@ fn before<T>(bases: &mut Vec<(Base, T)>, (end, now): (Duration, Duration), time:
     let later = following.min().unwrap_or(end);
     bases.retain(|(base, _)| base.time <= time);
     later
+}
+
+fn gap(why: &str) -> RestoreError {
+    RestoreError::damaged(format!("the log archive is damaged: {why}"))
 }
 
 /// Returns the error for an object that was listed, but can't be read.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 
-use super::lines::{self, IndexedObject, LastEntry, Segments, Timeline};
+use super::lines::{self, Indexed, LastEntry, Segments, Timeline};
 use super::prefetch::Prefetch;
 use crate::fetch::Error;
 use rqlite_net::objects::Bucket;
@@ -17,16 +17,16 @@ use rqlite_net::objects::Bucket;
 /// The spans of a timeline, oldest first. Only one of them is in memory.
 pub(crate) struct Spans<'a> {
     timeline: &'a Timeline,
-    bases: &'a [IndexedObject],
+    bases: &'a [Indexed],
     segments: Segments,
     /// The last segment of the span before, which may also be the first one of the next.
-    shared: Option<IndexedObject>,
+    shared: Option<Indexed>,
 }
 
 pub(crate) struct Span<'a> {
     directory: &'a str,
-    pub base: &'a IndexedObject,
-    pub segments: Vec<IndexedObject>,
+    pub base: &'a Indexed,
+    pub segments: Vec<Indexed>,
     /// Index of the next base backup, if there is one.
     pub end: Option<u64>,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Extent {
 
 impl<'a> Spans<'a> {
     /// Begins at the first of `bases`, which are the newest ones of `timeline`.
-    pub(crate) fn new(bucket: &dyn Bucket, timeline: &'a Timeline, bases: &'a [IndexedObject]) -> Self {
+    pub(crate) fn new(bucket: &dyn Bucket, timeline: &'a Timeline, bases: &'a [Indexed]) -> Self {
         let first = bases.first().map_or(u64::MAX, |(index, _)| index + 1);
         Self { timeline, bases, segments: timeline.packs(bucket, first), shared: None }
     }
@@ -52,8 +52,7 @@ impl<'a> Spans<'a> {
         self.bases = later;
         let end = later.first().map(|(index, _)| *index);
         let mut segments = Vec::from_iter(self.shared.take());
-        let is_behind =
-            |next: &Result<IndexedObject, _>| matches!((next, end), (Ok((first, _)), Some(end)) if *first > end);
+        let is_behind = |next: &Result<Indexed, _>| matches!((next, end), (Ok((first, _)), Some(end)) if *first > end);
         while let Some(segment) = Pin::new(&mut self.segments).next_if(|next| !is_behind(next)).await {
             let segment = segment?;
             if segment.0 <= base.0 + 1 {

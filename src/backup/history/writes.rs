@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 
 use super::archiver::Archiver;
-use super::lines::{self, IndexedObject, SegmentReader, Timeline};
+use super::lines::{self, Indexed, SegmentReader, Timeline};
 use crate::fetch::Error;
 use rqlite_net::objects::{Bucket, Listed, Place};
 use rqlite_store::history::Archived;
@@ -30,7 +30,7 @@ pub struct Past {
     /// If set, only entries from before this time are wanted.
     until: Option<Duration>,
     /// The newest segments before `end`, oldest first.
-    segments: VecDeque<IndexedObject>,
+    segments: VecDeque<Indexed>,
 }
 
 impl Past {
@@ -100,7 +100,7 @@ impl Past {
     async fn skip(&mut self) -> Result<(), Error> {
         let Some(until) = self.until else { return Ok(()) };
         // What was in the store before that time was also written before it.
-        let is_before = |(_, object): &&IndexedObject| object.written < until;
+        let is_before = |(_, object): &&Indexed| object.written < until;
         let base = self.timeline.bases.iter().rev().find(is_before).map_or(0, |(index, _)| *index);
         let mut segments = self.timeline.packs(&*self.bucket, base + 1);
         while let Some((first, segment)) = segments.try_next().await?

@@ -126,10 +126,8 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
         {
             let index = backup.state().map_or(0, |state| state.changed.1);
             let state = backup.describe(&settings.place);
-            found.push((
-                index,
-                Alternative { target: Target::Only(RecoverySource::Backup), at: "backup".into(), state },
-            ));
+            let target = Target::Only(RecoverySource::Backup);
+            found.push((index, Alternative { target, at: "backup".into(), state }));
         }
         if let Some(Newest { tail: Some(tail), source, .. }) = &newest
             && let Ok(restorable) = Restorable::find(world, &bucket, &tail.timeline).await
@@ -138,10 +136,8 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
         {
             let timeline = tail.timeline.name.clone();
             let (at, state) = (format!("{timeline}/{index}"), format!("the state of {}", rfc3339(Some(time))));
-            found.push((
-                index,
-                Alternative { target: Target::Point(Moment::Entry { line: timeline, index }), at, state },
-            ));
+            let target = Target::Point(Moment::Entry { line: timeline, index });
+            found.push((index, Alternative { target, at, state }));
         }
         found.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
         found.into_iter().map(|(_, alternative)| alternative).collect()
@@ -189,12 +185,10 @@ async fn from_backup(
 
 /// Recovers the end of a timeline.
 async fn from_timeline(recovery: &mut Replaying<'_>, tail: &TimelineEnd) -> Result<Recovered, RestoreError> {
-    let index = tail.last.clone()?.index;
-    (recovery.on_progress)(&format!(
-        "the log archive of cluster {} reaches to {}/{index}",
-        tail.cluster, tail.timeline.name
-    ));
-    recovery.replay(&tail.timeline, &tail.timeline.bases, index).await.map(from_archive)
+    let TimelineEnd { cluster, timeline, last, .. } = tail;
+    let index = last.clone()?.index;
+    (recovery.on_progress)(&format!("the log archive of cluster {cluster} reaches to {}/{index}", timeline.name));
+    recovery.replay(timeline, &timeline.bases, index).await.map(from_archive)
 }
 
 fn from_archive(Restored { path, timeline, index, time }: Restored) -> Recovered {

@@ -108,13 +108,10 @@ impl Newest {
         for other in &others {
             let fork =
                 origin.as_ref().filter(|(timeline, _)| archives[&other.id].iter().any(|its| its.name == *timeline));
+            let advice = format!("to recover that one, set \"cluster\": \"{}\"", other.id);
             match newest.check_other(&cluster, alive, other, fork)? {
-                Some(warning) => newest.warnings.push(format!("{warning}; {}", advice_to_choose(other))),
-                None => on_progress(&format!(
-                    "cluster {} has a log archive here too; {}",
-                    other.id,
-                    advice_to_choose(other)
-                )),
+                Some(warning) => newest.warnings.push(format!("{warning}; {advice}")),
+                None => on_progress(&format!("cluster {} has a log archive here too; {advice}", other.id)),
             }
         }
         Ok(newest)
@@ -239,10 +236,6 @@ impl Newest {
     fn time(&self) -> Duration {
         self.backup.as_ref().and_then(|backup| identity::time(backup.labels.as_ref()?)).unwrap_or_default()
     }
-}
-
-fn advice_to_choose(other: &OtherCluster) -> String {
-    format!("to recover that one, set \"cluster\": \"{}\"", other.id)
 }
 
 fn ambiguous<'a>(cluster: &str, others: impl IntoIterator<Item = &'a OtherCluster>) -> RestoreError {

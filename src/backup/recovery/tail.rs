@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::error::RestoreError;
 use crate::fetch::Error;
-use crate::history::lines::{self, IndexedObject, LastEntry, SegmentReader, Timeline};
+use crate::history::lines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use rqlite_base::go::time::rfc3339;
 use rqlite_net::objects::Bucket;
 use rqlite_store::backup::State;
@@ -22,7 +22,7 @@ pub(crate) struct TimelineEnd {
     pub last: Result<LastEntry, Error>,
     /// The state of its last base backup, if no segment follows that.
     pub state: Option<State>,
-    last_segment: Option<IndexedObject>,
+    last_segment: Option<Indexed>,
 }
 
 /// Returns the newest one of the `timelines` of `cluster`. `announced` is the timeline that the cluster's leader has named last in its
@@ -81,15 +81,8 @@ impl TimelineEnd {
         let Some(highest) = newest().map(|(index, _)| *index).max() else { return Ok(None) };
         let written = newest().map(|(_, object)| object.written).max().unwrap_or_default();
         let last = Ok(LastEntry { term: 0, index: highest, time: Duration::ZERO });
-        Ok(Some(Self {
-            cluster: cluster.into(),
-            timeline: timeline.clone(),
-            highest,
-            written,
-            last,
-            state: None,
-            last_segment,
-        }))
+        let timeline = timeline.clone();
+        Ok(Some(Self { cluster: cluster.into(), timeline, highest, written, last, state: None, last_segment }))
     }
 
     async fn read_end(&mut self, bucket: &dyn Bucket) -> Result<LastEntry, Error> {

@@ -205,11 +205,8 @@ mod tests {
         let mut report = report();
         report.checks[1].problem = Some("a segment is damaged".into());
         assert!(!report.is_ok() && report.metrics().contains("rqlite_drill_success 0"), "{}", report.metrics());
-        assert!(
-            report.checks[1].to_string().ends_with("\nFAILED  history: a segment is damaged"),
-            "{}",
-            report.checks[1]
-        );
+        let shown = report.checks[1].to_string();
+        assert!(shown.ends_with("\nFAILED  history: a segment is damaged"), "{shown}");
         // The full backup is sound, but a recovery wouldn't take it.
         report.recovery = Err("a segment is damaged".into());
         assert_eq!(report.summary(), "result  a recovery fails: a segment is damaged");
