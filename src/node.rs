@@ -302,14 +302,14 @@ async fn only_read(
     stop_requested: impl Future<Output = ()>,
     why: String,
 ) -> Result<(), Error> {
-    let Some(shortage) = store.disk_shortage() else { return Err(Error::Fatal(why)) };
+    let Some(shortage) = store.free_space().disk_shortage() else { return Err(Error::Fatal(why)) };
     let text =
         format!("disk full: {} takes no more data ({shortage}), and {why}; free some space", config.data_dir.display());
     tracing::error!("{text}; the node answers only reads until then, and goes on by itself");
     store.only_read().await;
     api.obstacle.set(Some(text));
     let freed = async {
-        while store.disk_shortage().is_some() {
+        while store.free_space().disk_shortage().is_some() {
             sleep(SPACE_CHECK_INTERVAL).await;
         }
     };
@@ -411,7 +411,7 @@ fn server(world: &World, store: &Store, client: &cluster::Client, config: &Confi
     };
     let services =
         [(Purpose::Raft, Arc::new(store.raft_service()) as Arc<dyn Service>), (Purpose::Cluster, Arc::new(cluster))];
-    Server { client: store.peers().0.clone(), services: services.into_iter().collect() }
+    Server { client: store.members().peers().0.clone(), services: services.into_iter().collect() }
 }
 
 /// Returns the credentials that this node presents to others (`-join-as`).
@@ -507,7 +507,7 @@ async fn open(
     // No other node can reach this one yet, so it has neither voted nor acknowledged anything.
     data_dir.complete(world)?;
     // A node that has restored its backup doesn't need it again.
-    let awaits_backup = awaits_backup && !store.was_written();
+    let awaits_backup = awaits_backup && !store.consistency().was_written();
     if restore.is_some() && !awaits_backup {
         let directory = config.data_dir.display();
         tracing::info!("auto-restore requested, but data already exists in {directory}, skipping");
@@ -527,7 +527,7 @@ async fn open(
     spawn(maintenance::watch(store.clone()));
     spawn(attest::watch(store.clone()));
     spawn(backup::watch(store.clone()));
-    let client = cluster::Client::new(store.peers().0.clone(), credentials(config, &api.auth));
+    let client = cluster::Client::new(store.members().peers().0.clone(), credentials(config, &api.auth));
     let (options, first) = (config.write_queue.clone(), api.started.as_nanos() as i64);
     let queue = Queue::start(store.clone(), client.clone(), options, first, api.metrics.clone());
     let cdc = cdc.map(|cdc| Arc::new(Delivery::new(world, &store, cdc, &config.node_id, &api.metrics)));

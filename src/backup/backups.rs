@@ -70,7 +70,7 @@ impl Backups {
     async fn upload(&self, memory: &mut BackupMemory) -> Result<bool, Failure> {
         let uploader = &self.metrics.uploader;
         let asked_at = self.world.clock.unix_now();
-        let state = self.store.state(QUORUM_TIMEOUT).await?.map(|(state, _)| state);
+        let state = self.store.backups().state(QUORUM_TIMEOUT).await?.map(|(state, _)| state);
         let known = memory.known.as_ref().filter(|_| !memory.is_damaged);
         let Some(wanted) = state.filter(|state| known != Some(state)) else {
             uploader.num_uploads_skipped.increment();
@@ -211,10 +211,10 @@ impl Backups {
         let bucket = self.bucket()?;
         let found = bucket.look(name).await.map_err(fetch::Error::from)?;
         let size = found.and_then(|found| identity::digest(&found.labels)).map_or(0, |digest| digest.size);
-        let file = self.store.room_for(size).map(|path| TemporaryFile::new(self.world.disk.clone(), path));
+        let file = self.store.backups().room_for(size).map(|path| TemporaryFile::new(self.world.disk.clone(), path));
         fetch::fetch(&self.world, &*bucket, name, file.as_ref().map(TemporaryFile::path), &mut 0).await?;
         let Some(file) = file else { return Ok(()) };
-        self.store.check(file.path(), ()).await.map_err(|error| match error {
+        self.store.uploads().check(file.path(), ()).await.map_err(|error| match error {
             store::Error::InvalidData(why) => fetch::Error::Damaged(why).into(),
             other => other.into(),
         })

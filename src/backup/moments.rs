@@ -163,7 +163,7 @@ impl Moments {
                 () = state.closed() => return,
                 () = sleep(EVICTION_INTERVAL) => {}
             }
-            let is_short = store.is_short_of_space();
+            let is_short = store.free_space().is_short_of_space();
             self.cached().retain(|copy| copy.point != point || (copy.used.elapsed() < IDLE_TIMEOUT && !is_short));
         }
     }
@@ -197,16 +197,16 @@ struct CopySource {
 
 impl CopySource {
     async fn copy(&self, point: &Moment, state: &watch::Sender<CopyState>) -> Result<PastDatabase, Error> {
-        self.store.admit_copy().map_err(failed)?;
-        let End { line: timeline, .. } = self.store.applied_end();
+        self.store.free_space().admit_copy().map_err(failed)?;
+        let End { line: timeline, .. } = self.store.log().applied_end();
         let index = match point {
-            Moment::Time { line: None, time } => self.store.entry_at(*time).await.map_err(failed)?,
+            Moment::Time { line: None, time } => self.store.log().entry_at(*time).await.map_err(failed)?,
             Moment::Entry { line: wanted, index } if *wanted == timeline => Some(*index),
             _ => None,
         };
         // Before the archive has begun, a recovery point would be gone with the next checkpoint.
         if let Some(index) = index.filter(|_| has_begun(&timeline)) {
-            match self.store.restore_recent(&timeline, index).await {
+            match self.store.time_travel().restore_recent(&timeline, index).await {
                 Ok(Some(copy)) => return Ok(copy),
                 Ok(None) => {}
                 Err(error) => tracing::debug!("cannot restore log entry {index} without the log archive: {error}"),
@@ -217,7 +217,7 @@ impl CopySource {
         let on_progress = &mut |message: &str| drop(state.send_replace(CopyState::Preparing(message.into())));
         let restored = restore(&self.world, &self.location, &point, directory.path(), &mut 0, on_progress).await;
         let Restored { path, timeline, index, time } = restored.map_err(failed)?;
-        self.store.open_copy(directory, &path, past::Moment { line: timeline, index, time: Some(time) }).map_err(failed)
+        self.store.time_travel().open_copy(directory, &path, past::Moment { line: timeline, index, time: Some(time) }).map_err(failed)
     }
 
     /// Returns a recovery point with the same state in this cluster's own timelines; other clusters may use the same location. `index`
@@ -226,7 +226,7 @@ impl CopySource {
         let mut candidates = vec![wanted.clone()];
         // The last writes may not be in the archive yet. A time is only known there once something was written after it.
         if let Some(index) = index {
-            let Some(index) = self.store.wait_until_archived(index, ARCHIVE_TIMEOUT).await else {
+            let Some(index) = self.store.archive().wait_until_archived(index, ARCHIVE_TIMEOUT).await else {
                 return Err(failed("the log archive doesn't have the last writes yet"));
             };
             candidates.insert(0, Moment::Entry { line: timeline.into(), index });

@@ -139,7 +139,7 @@ impl<T> Publisher<T> {
 
     /// Returns the timeline that the cluster writes, if it has one.
     pub(crate) fn timeline(&self) -> Option<String> {
-        Some(self.store.applied_end().line).filter(|timeline| has_begun(timeline))
+        Some(self.store.log().applied_end().line).filter(|timeline| has_begun(timeline))
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {

@@ -61,14 +61,14 @@ impl Restore {
             let location = &self.settings.place;
             let mut asked = None;
             loop {
-                if self.store.was_written() {
+                if self.store.consistency().was_written() {
                     return Ok(());
                 }
                 if !self.store.is_leader() {
                     self.follow(&mut asked).await;
                     continue;
                 }
-                if !self.store.has_read_lease() {
+                if !self.store.leadership().has_read_lease() {
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }
@@ -82,7 +82,7 @@ impl Restore {
                 recovered.warnings.iter().for_each(|warning| tracing::warn!("auto-restore: {warning}"));
                 let origin = recovered.origin.as_ref().map(ToString::to_string);
                 self.recovered.send_replace(Some(recovered));
-                match self.store.begin_with(file, origin).await {
+                match self.store.loads().begin_with(file, origin).await {
                     Ok(()) => {
                         tracing::info!("node auto-restored successfully from {location}");
                         self.metrics.store.num_auto_restores.increment();
@@ -148,7 +148,7 @@ impl Restore {
             return Err(error);
         }
         tracing::error!("{error}; the cluster starts with an empty database, because continue_on_failure is set");
-        self.store.begin_empty();
+        self.store.consistency().begin_empty();
         Ok(())
     }
 

@@ -68,7 +68,7 @@ impl<'a> Upload<'a> {
         cluster: String,
     ) -> Result<Self, Failure> {
         let (world, name, process) =
-            (backups.world.clone(), backups.location.name(), backups.store.identity().hello().run);
+            (backups.world.clone(), backups.location.name(), backups.store.members().identity().hello().run);
         let name = memory.prefix.find(bucket, name, &cluster).await.map_err(Failure::Head)?.ok_or(Failure::Early)?;
         let now = world.clock.unix_now();
         Ok(Self {
@@ -85,7 +85,7 @@ impl<'a> Upload<'a> {
     pub(crate) async fn run(&mut self) -> Result<Option<Current>, Failure> {
         let (compared, store, settings) = (self.compare().await, &self.backups.store, &self.backups.own.settings);
         // Other members would notice a copy of this node.
-        if store.is_alone().await == Ok(true) {
+        if store.members().is_alone().await == Ok(true) {
             let interval = home::heartbeat_interval(settings.interval);
             match self.memory.prefix.wait_for_twin(self.bucket, &self.heartbeat, interval).await {
                 // Report the other failure instead of waiting silently.
@@ -109,7 +109,7 @@ impl<'a> Upload<'a> {
 
         let format = if settings.vacuum { Format::Vacuumed } else { Format::Binary };
         let options = Options { format, compress: settings.compress, noleader: false, timeout: QUORUM_TIMEOUT };
-        let Some(sealed) = store.sealed_backup(options).await? else { return Ok(None) };
+        let Some(sealed) = store.backups().sealed_backup(options).await? else { return Ok(None) };
         if let (Some(found), Some(owner)) = (&found, &owner) {
             self.prepare_replacement(found, owner, is_loaded).await?;
         }
@@ -168,7 +168,7 @@ impl<'a> Upload<'a> {
         self.has_read = found.is_some();
         // Read the state after the backup's metadata. Otherwise another leader may have written and uploaded in between, and its backup
         // would seem newer than this node's data.
-        let Some((state, origin)) = backups.store.state(QUORUM_TIMEOUT).await? else { return Ok(None) };
+        let Some((state, origin)) = backups.store.backups().state(QUORUM_TIMEOUT).await? else { return Ok(None) };
         let (name, owner) = if is_timed {
             let newest = memory.catalogue.newest_of(&state.cluster_id);
             let there = newest.and_then(|name| memory.catalogue.state(name)).cloned();

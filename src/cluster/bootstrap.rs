@@ -85,10 +85,10 @@ impl Waiting {
         if !notify.forming.is_empty() {
             return self.agree(store, notify).await;
         }
-        if self.expect == 0 || store.leader().is_some() || store.has_peers().await? {
+        if self.expect == 0 || store.leader().is_some() || store.members().has_peers().await? {
             return Ok(());
         }
-        if let Err(source) = store.resolve(&notify.raft_addr).await {
+        if let Err(source) = store.members().resolve(&notify.raft_addr).await {
             return Err(NotifyError::Resolve { address: notify.raft_addr, source });
         }
         self.add(notify).await?;
@@ -110,7 +110,7 @@ impl Waiting {
         }
         let ids: Vec<_> = nodes.keys().cloned().collect();
         tracing::info!("enough nodes are waiting: forming a cluster of {}", ids.join(", "));
-        if let Err(error) = store.bootstrap(nodes).await {
+        if let Err(error) = store.members().bootstrap(nodes).await {
             tracing::error!("could not form the cluster: {error}");
         }
         Ok(())
@@ -121,10 +121,10 @@ impl Waiting {
     async fn agree(&self, store: &Store, notify: Notify) -> Result<(), NotifyError> {
         // The cluster may be the same one, formed by another node at the same time. Then the node that asks will hear
         // of it, too.
-        if store.has_peers().await? {
+        if store.members().has_peers().await? {
             return Err(NotifyError::AlreadyMember(store.id().into()));
         }
-        let (own, Node { raft_addr, instance, .. }) = store.node();
+        let (own, Node { raft_addr, instance, .. }) = store.members().node();
         for node in &notify.forming {
             if node.id == own && node.instance != instance {
                 return Err(members::Error::InUse { id: own, address: raft_addr }.into());

@@ -81,7 +81,7 @@ impl Client {
         }
     }
 
-    /// Asks the leader at `address` for [`Store::confirmed_index`](rqlite_store::Store::confirmed_index).
+    /// Asks the leader at `address` for [`confirmed_index`](rqlite_store::consistency::Consistency::confirmed_index).
     pub async fn confirmed_index(&self, address: &str, timeout: Duration) -> Result<u64, Error> {
         match self.ask(address, Kind::Describe(Describe { as_leader: true }), timeout).await? {
             Answer::Description(description) => Ok(description.commit_index),

@@ -25,7 +25,7 @@ pub async fn watch(store: Store, client: Client) {
             logged.is_new("leader", "");
             continue;
         }
-        for member in store.members().into_iter().filter(|member| member.id != store.id()) {
+        for member in store.members().list().into_iter().filter(|member| member.id != store.id()) {
             let heard = client.peer.peers().get(&member.id).map(|hello| hello.raft_addr);
             let address = heard.filter(|heard| !heard.is_empty()).unwrap_or(member.node.raft_addr);
             let Ok(described) = client.describe(&address, DESCRIBE_TIMEOUT).await else { continue };

@@ -94,16 +94,16 @@ pub fn form<'a>(
                 }
             }
         }
-        let has_peers = store.has_peers().await?;
+        let has_peers = store.members().has_peers().await?;
         let joining = joining(store, options, has_peers);
         if has_peers {
-            if !options.voter && store.is_voter() {
+            if !options.voter && store.leadership().is_voter() {
                 tracing::warn!(
                     "-raft-non-voter has no effect: this node joined as a voter. To make it a read replica, remove the node from \
                      the cluster, empty its data directory, and let it join again"
                 );
             }
-            store.campaign_if_alone().await?;
+            store.members().campaign_if_alone().await?;
         }
         if let Some(registry) = discovery.and_then(Discovery::registry).cloned() {
             if has_peers {
@@ -121,7 +121,7 @@ pub fn form<'a>(
             return Ok(bootstrap::run(world, store, client, discovery, &joining, options.expect_timeout).await?);
         }
         if !options.join.is_empty() {
-            if store.is_alone().await? {
+            if store.members().is_alone().await? {
                 return Err(Error::OnlyNode);
             }
             let joined = tokio::select! {
@@ -148,13 +148,13 @@ pub fn form<'a>(
             tracing::warn!("`-bootstrap-expect` has no effect without `-join`, so this node doesn't wait for others");
         }
         tracing::info!("forming a new cluster, which has only this node so far");
-        Ok(store.bootstrap(BTreeMap::from([store.node()])).await?)
+        Ok(store.members().bootstrap(BTreeMap::from([store.members().node()])).await?)
     })
 }
 
 fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {
-    let (id, Node { raft_addr, http_addr, instance, .. }) = store.node();
-    let (voter, engine, run) = (options.voter, store.identity().engine().into(), store.identity().hello().run);
+    let (id, Node { raft_addr, http_addr, instance, .. }) = store.members().node();
+    let (voter, engine, run) = (options.voter, store.members().identity().engine().into(), store.members().identity().hello().run);
     let join = Join { id, raft_addr, http_addr, voter, engine, is_empty: !has_peers, instance, run };
     Joining { join, attempts: options.join_attempts, interval: options.join_interval, logged: Default::default() }
 }
@@ -163,11 +163,11 @@ fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {
 /// refuses the node. Never returns.
 async fn warn_if_not_contacted<T>(store: &Store) -> T {
     sleep(LEADER_TIMEOUT).await;
-    if store.last_contact().is_none() {
+    if store.leadership().last_contact().is_none() {
         tracing::warn!(
             "no leader has called this node for {LEADER_TIMEOUT:?}; if the nodes of -join are running, check that they can reach \
              this one at {} (-raft-adv-addr)",
-            store.node().1.raft_addr
+            store.members().node().1.raft_addr
         );
     }
     pending().await

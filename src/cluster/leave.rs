@@ -51,10 +51,10 @@ pub async fn leave(store: &Store, client: &Client, options: Options) -> Result<(
         // A leader has to let another node take over. A follower gets no more entries, so it may never learn of its removal.
         wait::for_loss_of_leadership(store, LEAVE_TIMEOUT).await;
     }
-    let is_alone = store.members().len() <= 1;
+    let is_alone = store.members().list().len() <= 1;
     if options.step_down && store.is_leader() && !is_alone {
         tracing::info!("stepping down as Leader before shutdown");
-        if let Err(error) = store.step_down(None, STEP_DOWN_TIMEOUT).await {
+        if let Err(error) = store.members().step_down(None, STEP_DOWN_TIMEOUT).await {
             tracing::warn!(
                 "no other node took over leadership: {error}; this node stops anyway, and the others elect a leader"
             );
@@ -64,13 +64,13 @@ pub async fn leave(store: &Store, client: &Client, options: Options) -> Result<(
 }
 
 async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
-    let (id, _) = store.node();
+    let (id, _) = store.members().node();
     let deadline = Instant::now() + LEAVE_TIMEOUT;
     let mut last_error = RemoveError::NoLeader;
     for attempt in 0..ATTEMPTS {
         // A leader that removes itself may be replaced before the removal is committed. It may never hear who leads
         // then, so it asks the other members, too.
-        let others = store.members().into_iter().filter(|member| member.id != id).map(|member| member.node.raft_addr);
+        let others = store.members().list().into_iter().filter(|member| member.id != id).map(|member| member.node.raft_addr);
         let others: Vec<String> = others.collect();
         wait::for_leader(store, deadline.saturating_duration_since(Instant::now())).await;
         let leader = store.leader().map(|leader| leader.node.raft_addr);

@@ -146,7 +146,7 @@ impl Registry {
             sleep(delay + delay.mul_f64((store.random() % 1000) as f64 / 1000.0)).await;
         }
         tracing::info!("forming a new cluster, which has only this node so far");
-        Ok(store.bootstrap(BTreeMap::from([store.node()])).await?)
+        Ok(store.members().bootstrap(BTreeMap::from([store.members().node()])).await?)
     }
 
     /// Lets a node that has data join again if it has no leader: it may have left its cluster when it was stopped.
@@ -175,7 +175,7 @@ impl Registry {
         loop {
             store.wait_for_leadership().await;
             if let Ok(Some(found)) = self.read().await
-                && !store.members().iter().any(|member| member.id == found.id)
+                && !store.members().list().iter().any(|member| member.id == found.id)
                 && warned_id.as_ref() != Some(&found.id)
             {
                 tracing::warn!(
@@ -233,7 +233,7 @@ impl Default for Backoff {
 
 /// Describes this node as the leader.
 fn leader(store: &Store) -> Leader {
-    let hello = store.identity().hello();
+    let hello = store.members().identity().hello();
     let scheme = if hello.https { "https" } else { "http" };
     Leader {
         id: hello.node_id,

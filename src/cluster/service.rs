@@ -88,18 +88,18 @@ impl ClusterService {
             return Ok(encode(Answer::Unauthorized(Unauthorized {})));
         }
         let answer = match kind {
-            Kind::Describe(describe) if describe.as_leader => match self.store.confirmed_index().await {
+            Kind::Describe(describe) if describe.as_leader => match self.store.consistency().confirmed_index().await {
                 Ok(commit_index) => Answer::Description(Description { commit_index, ..Description::default() }),
                 Err(error) => failed(&error),
             },
             Kind::Describe(_) => {
                 self.metrics.cluster.num_get_node_api_resp.increment();
                 Answer::Description(Description {
-                    commit_index: self.store.acknowledged_index(),
+                    commit_index: self.store.consistency().acknowledged_index(),
                     leader_raft_addr: self.leader_address(),
-                    is_member: !self.store.members().is_empty(),
-                    is_outvoted: self.store.is_outvoted(),
-                    is_empty: self.store.is_leader() && !self.store.was_written() && !self.store.awaits_backup(),
+                    is_member: !self.store.members().list().is_empty(),
+                    is_outvoted: self.store.sqlite_upgrade().is_outvoted(),
+                    is_empty: self.store.is_leader() && !self.store.consistency().was_written() && !self.store.consistency().awaits_backup(),
                 })
             }
             Kind::Join(join) => self.join(join).await,
@@ -107,11 +107,11 @@ impl ClusterService {
                 Ok(()) => Answer::Done(Done {}),
                 Err(error) => failed(&error),
             },
-            Kind::Remove(remove) => self.changed(self.store.remove(&remove.id, MEMBERSHIP_TIMEOUT).await),
+            Kind::Remove(remove) => self.changed(self.store.members().remove(&remove.id, MEMBERSHIP_TIMEOUT).await),
             Kind::Forward(_) | Kind::Write(_) => unreachable!("these requests have a body and are answered above"),
             Kind::StepDown(step_down) => {
                 let to = Some(step_down.to.as_str()).filter(|to| !to.is_empty());
-                self.changed(self.store.step_down(to, MEMBERSHIP_TIMEOUT).await)
+                self.changed(self.store.members().step_down(to, MEMBERSHIP_TIMEOUT).await)
             }
         };
         Ok(encode(answer))
@@ -121,12 +121,12 @@ impl ClusterService {
         if !self.store.is_leader() {
             return self.not_leader();
         }
-        if let Err(error) = self.store.resolve(&join.raft_addr).await {
+        if let Err(error) = self.store.members().resolve(&join.raft_addr).await {
             return failed(&format!("failed to resolve {}: {error}", join.raft_addr));
         }
         let proto::Join { id, raft_addr, http_addr, voter, engine, is_empty, instance, run } = join;
         let joiner = Joiner { id, raft_addr, http_addr, voter, engine, is_empty, instance, run };
-        let joined = self.store.join(&joiner, MEMBERSHIP_TIMEOUT).await;
+        let joined = self.store.members().join(&joiner, MEMBERSHIP_TIMEOUT).await;
         let Joiner { id, raft_addr, .. } = &joiner;
         match &joined {
             Ok(Joined::New) => tracing::info!("node {id} at {raft_addr} joined the cluster"),

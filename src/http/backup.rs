@@ -53,7 +53,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     }
     let transfer = call.transfer_permit()?;
     let (compress, noleader, timeout) = (params.compress, params.noleader, params.timeout.to_std());
-    let mut backup = call.store()?.backup(Options { format, compress, noleader, timeout }).await?;
+    let mut backup = call.store()?.backups().backup(Options { format, compress, noleader, timeout }).await?;
     if call.version == Version::HTTP_10 {
         warn_if_slow(backup.measure()).await?;
     }
@@ -92,7 +92,7 @@ async fn relay(call: &Call, response: Response) -> Result<Response, Failure> {
     }
     let transfer = call.transfer_permit()?;
     let (head, body) = response.into_parts();
-    let spooled = warn_if_slow(call.store()?.spool_backup(body.into_pieces())).await;
+    let spooled = warn_if_slow(call.store()?.backups().spool_backup(body.into_pieces())).await;
     let backup = spooled.map_err(|error| Failure::Spool(cause(error)))?;
     let size = backup.size;
     Ok(with_length(Response::from_parts(head, Body::from_stream(chunks(backup, transfer))), size))

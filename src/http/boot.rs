@@ -25,7 +25,7 @@ pub(crate) const ROUTE: Route = Route {
 
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let permit = call.transfer_permit()?;
-    let warnings = call.writer()?.boot(body.into_data_stream(), call.content_length(), permit).await?;
+    let warnings = call.writer()?.loads().boot(body.into_data_stream(), call.content_length(), permit).await?;
     call.api.metrics.store.num_boots.increment();
     if warnings.is_empty() {
         return Ok(response::empty(StatusCode::OK));

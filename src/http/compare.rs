@@ -44,7 +44,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
     let step = requested_step(&call).await?;
     let permit = call.transfer_permit()?;
     let began = Instant::now();
-    let difference = call.store()?.compare(&step, permit).await??;
+    let difference = call.store()?.undo().compare(&step, permit).await??;
     Ok(response::json(&call, &describe(&step.before, &difference, began.elapsed())))
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn requested_step(call: &Call) -> Result<Step, Failure> {
         (Some(at), None) => (time_travel::parse_point(call, at)?, None),
         (None, Some(_)) if !tables.is_empty() => return refuse("write and table exclude each other"),
         (None, Some(write)) => {
-            let end = call.store()?.applied_end();
+            let end = call.store()?.log().applied_end();
             // A write of an older timeline is TIMELINE/INDEX, like `before` in /db/log.
             let (timeline, index) = write.split_once('/').unwrap_or((&end.line, write));
             let index = match index.parse::<u64>() {

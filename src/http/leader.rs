@@ -64,7 +64,7 @@ async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
         (Bytes::new(), Stepdown::default())
     };
     let id = id.filter(|id| !id.is_empty());
-    let members = store.members();
+    let members = store.members().list();
     if let Some(id) = &id {
         let member = members.iter().find(|member| member.id == *id);
         let member = member.ok_or_else(|| Failure::Stepdown(cause("node not found in cluster")))?;
@@ -84,7 +84,7 @@ async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
         // Quirk: as in rqlite, the client doesn't learn the result, and a node that doesn't lead does nothing.
         let store = store.clone();
         spawn(async move {
-            if let Err(error) = store.step_down(id.as_deref(), timeout).await
+            if let Err(error) = store.members().step_down(id.as_deref(), timeout).await
                 && error != members::Error::NotLeader
             {
                 tracing::warn!("could not hand over leadership: {error}");
@@ -95,6 +95,6 @@ async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
     if let Some(response) = proxy::forward(call, bytes).await? {
         return Ok(response);
     }
-    store.step_down(id.as_deref(), timeout).await.map_err(|error| Failure::Stepdown(cause(error)))?;
+    store.members().step_down(id.as_deref(), timeout).await.map_err(|error| Failure::Stepdown(cause(error)))?;
     Ok(response::empty(StatusCode::OK))
 }

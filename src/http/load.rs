@@ -30,7 +30,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     }
     let permit = call.transfer_permit()?;
     let encoding = call.params.encoding.clone();
-    let loaded = call.writer()?.load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
+    let loaded = call.writer()?.loads().load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
     let executed = loaded.executed.unwrap_or_default();
     call.api.metrics.store.num_loads.increment();
     let mut render = Render::new(call.params.results);
@@ -38,7 +38,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
         render.result(result);
     }
     let trailer = Trailer {
-        error: executed.error.as_deref(),
+        error: executed.error.as_ref().map(|error| error.message.as_str()),
         warnings: &loaded.warnings,
         elapsed: call.began.elapsed(),
         ..Trailer::default()

@@ -62,15 +62,15 @@ async fn handle(call: Call) -> Result<Response, Failure> {
 /// Searches until the page is full, no entries are left, or the search times out.
 async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Failure> {
     let (store, deadline) = (call.store()?, Instant::now() + SEARCH_TIMEOUT);
-    let End { cluster_id, line: timeline, next, time } = store.applied_end();
+    let End { cluster_id, line: timeline, next, time } = store.log().applied_end();
     let mut page = Page::new(filter, sees_values, (&timeline, next), time);
     if page.timeline == timeline {
         page.end = page.end.min(next);
         while page.should_continue(deadline) {
-            let entries = store.entries_before(page.end).await?;
+            let entries = store.log().entries_before(page.end).await?;
             let Some(first) = entries.first().map(|entry| entry.index) else { break };
             for entry in entries.iter().rev() {
-                let outcome = store.outcome(entry.index);
+                let outcome = store.log().outcome(entry.index);
                 if page.matches(entry, outcome) {
                     page.add(entry, outcome);
                 }

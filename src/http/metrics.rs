@@ -100,7 +100,7 @@ fn describe(api: &Api, registry: &mut Registry) {
         ] {
             registry.register(name, help, ConstGauge::new(i64::from(value)));
         }
-        let (findings, _) = store.attested();
+        let (findings, _) = store.attester().attested();
         for (name, help, value) in [
             (
                 "nodes_different",
@@ -116,12 +116,12 @@ fn describe(api: &Api, registry: &mut Registry) {
         ] {
             registry.register(name, help, ConstGauge::new(value as i64));
         }
-        if let Ok(free) = store.free_space() {
+        if let Ok(free) = store.free_space().bytes() {
             registry.register_with_unit("disk_free", "Free disk space", Unit::Bytes, ConstGauge::new(free as i64));
         }
         let lag = Family::<[(&str, String); 1], Gauge>::default();
         let silence = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
-        for Lag { id, entries, silent } in store.lags() {
+        for Lag { id, entries, silent } in store.members().lags() {
             let node = [("node", id)];
             lag.get_or_create(&node).set(entries as i64);
             if let Some(silent) = silent {

@@ -41,10 +41,10 @@ impl Node {
         };
         let latency = latency.map(|()| began.elapsed().max(std::time::Duration::from_nanos(1)));
         // What the member said about itself when a connection to it was opened.
-        let hello = call.api.store().and_then(|store| store.peers().1.get(&member.id));
+        let hello = call.api.store().and_then(|store| store.members().peers().1.get(&member.id));
         let version =
             if is_self { RQLITE_VERSION.into() } else { hello.map(|hello| hello.version).unwrap_or_default() };
-        let api_url = call.api.store().map_or_else(String::new, |store| store.api_url(&member));
+        let api_url = call.api.store().map_or_else(String::new, |store| store.members().api_url(&member));
         Self { member, latency, api_url, version }
     }
 
@@ -105,7 +105,7 @@ pub(crate) const ROUTE: Route = Route {
 };
 
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
-    let members = call.store()?.members().into_iter().filter(|member| member.is_voter || call.params.nonvoters);
+    let members = call.store()?.members().list().into_iter().filter(|member| member.is_voter || call.params.nonvoters);
     let nodes = join_all(members.map(|member| Node::probe(&call, member))).await;
     let mut json = Json::new(call.params.results.pretty);
     json.open(b'{');

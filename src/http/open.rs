@@ -34,14 +34,14 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let (copy, warnings) = match (&call.params.backup, call.api.backups()) {
         (None, _) => {
             let encoding = call.params.encoding.clone();
-            store.open_upload(body.into_data_stream(), call.content_length(), encoding, permit).await?
+            store.time_travel().open_upload(body.into_data_stream(), call.content_length(), encoding, permit).await?
         }
         (Some(_), None) => return Err(Failure::invalid("this cluster makes no automatic backups; see -auto-backup")),
         (Some(name), Some(backups)) => {
             let found = backups.download(name).await.map_err(|error| Failure::Download(cause(error)))?;
             let backup = found.map_err(Failure::invalid)?;
             json["backup"] = backup.description.into();
-            store.open_file(backup.file, backup.time, Arc::new(permit)).await?
+            store.time_travel().open_file(backup.file, backup.time, Arc::new(permit)).await?
         }
     };
     json["at"] = copy.moment.name().into();

@@ -47,7 +47,7 @@ pub(crate) async fn forward_stream(call: &Call, leader: Member, body: Body) -> R
 
 /// Forwards a status request to the node with this id, and returns its response.
 pub(crate) async fn forward_to_node(call: &Call, node: &str) -> Result<Response, Failure> {
-    let members = call.store()?.members();
+    let members = call.store()?.members().list();
     let unknown = || Failure::NoSuchNode(node.into());
     let address = members.into_iter().find(|member| member.id == node).ok_or_else(unknown)?.node.raft_addr;
     let client = &call.open()?.cluster;
@@ -71,7 +71,7 @@ pub(crate) fn remote_leader(call: &Call) -> Result<Option<Member>, Failure> {
         None => return Err(Failure::LeaderNotFound),
     };
     if wants_redirect {
-        return Err(Failure::Redirected { location: format!("{}{}", store.api_url(&leader), call.uri) });
+        return Err(Failure::Redirected { location: format!("{}{}", store.members().api_url(&leader), call.uri) });
     }
     Ok(Some(leader))
 }
@@ -134,7 +134,7 @@ async fn try_send(
             ForwardBody::Whole(bytes) => (Body::from(bytes.clone()), Some(bytes)),
             ForwardBody::Stream(body) => (body, None),
         };
-        let moved = call.store()?.wait_for_other_leader(&address, &refused);
+        let moved = call.store()?.members().wait_for_other_leader(&address, &refused);
         match (client.forward(&address, request(call, sent), limit, moved).await, again) {
             (Ok(response), _) => return Ok(fix_headers(call, response, &address)),
             (Err(Error::Moved(to)), Some(bytes)) if !to.is_empty() => {

@@ -72,7 +72,7 @@ fn is_local(call: &Call) -> bool {
     }
     match call.params.level {
         params::ConsistencyLevel::None => true,
-        params::ConsistencyLevel::Auto => call.store().is_ok_and(|store| !store.is_voter()),
+        params::ConsistencyLevel::Auto => call.store().is_ok_and(|store| !store.leadership().is_voter()),
         params::ConsistencyLevel::Weak | params::ConsistencyLevel::Linearizable | params::ConsistencyLevel::Strong => {
             false
         }
@@ -82,7 +82,7 @@ fn is_local(call: &Call) -> bool {
 /// Whether this node's database may be older than the client allows (`freshness`).
 pub(crate) fn is_stale(call: &Call) -> bool {
     let freshness = Freshness { most: call.params.freshness.to_std(), is_strict: call.params.freshness_strict };
-    call.store().is_ok_and(|store| store.is_stale(freshness))
+    call.store().is_ok_and(|store| store.consistency().is_stale(freshness))
 }
 
 /// Receives the statements of a read: from the URL with GET, else from the body.

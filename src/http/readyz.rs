@@ -51,7 +51,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         Err(error) => return not_ready(&lines, &format!("[+]leader not contactable: {error}")),
     };
     lines.push("[+]leader ok");
-    if store.is_distrusted() {
+    if store.attester().is_distrusted() {
         let line = "[+]store not ready: the data of this node differs from that of most voters, and is being replaced";
         return not_ready(&lines, line);
     }
@@ -60,13 +60,13 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     // the database.
     let is_forwarding = store.is_waiting() && !store.is_leader();
     let is_upgrading = described.is_outvoted && !store.is_able();
-    if !(store.is_ready() || is_forwarding) || store.is_recovering() || is_upgrading {
+    if !(store.is_ready() || is_forwarding) || store.members().is_recovering() || is_upgrading {
         return not_ready(&lines, "[+]store not ready");
     }
     lines.push("[+]store ok");
     if call.params.sync {
         let limit = call.params.timeout.to_std();
-        let synced = timeout(limit, async { store.catch_up(confirmed_index(&call, store).await, limit).await });
+        let synced = timeout(limit, async { store.consistency().catch_up(confirmed_index(&call, store).await, limit).await });
         if synced.await != Ok(true) || store.is_waiting() {
             return not_ready(&lines, "[+]sync timeout");
         }
@@ -87,7 +87,7 @@ async fn confirmed_index(call: &Call, store: &Store) -> u64 {
             Some((leader, open)) => {
                 open.cluster.confirmed_index(&leader.node.raft_addr, call.params.timeout.to_std()).await.ok()
             }
-            None => store.confirmed_index().await.ok(),
+            None => store.consistency().confirmed_index().await.ok(),
         };
         match index {
             Some(index) => return index,
@@ -100,7 +100,7 @@ async fn confirmed_index(call: &Call, store: &Store) -> u64 {
 pub(crate) async fn describe(call: &Call, store: &Store) -> Result<Description, client::Error> {
     let leader = store.leader().filter(|leader| leader.id != call.api.config.node_id);
     let (Some(leader), Some(open)) = (leader, call.api.open.get()) else {
-        return Ok(Description { commit_index: store.acknowledged_index(), ..Description::default() });
+        return Ok(Description { commit_index: store.consistency().acknowledged_index(), ..Description::default() });
     };
     open.cluster.describe(&leader.node.raft_addr, call.params.timeout.to_std()).await
 }

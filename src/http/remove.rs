@@ -37,7 +37,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     if let Some(response) = proxy::forward(&call, bytes).await? {
         return Ok(response);
     }
-    call.store()?.remove(&id, call.params.timeout.to_std()).await.map_err(|error| match error {
+    call.store()?.members().remove(&id, call.params.timeout.to_std()).await.map_err(|error| match error {
         members::Error::NotLeader => Failure::LeaderNotFound,
         error => Failure::Internal(cause(error)),
     })?;

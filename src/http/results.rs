@@ -92,7 +92,7 @@ pub(crate) async fn executed(
     drop(held);
     if let Some(error) = executed.error {
         let raft_index = if call.params.raft_index { index } else { 0 };
-        let trailer = Trailer { error: Some(&error), elapsed: call.began.elapsed(), raft_index, ..Trailer::default() };
+        let trailer = Trailer { error: Some(&error.message), elapsed: call.began.elapsed(), raft_index, ..Trailer::default() };
         return response::finished(Render::new(call.params.results).finish(trailer));
     }
     let allocated = call.api.memory.reserve_allocated(executed.rows_bytes + executed.results.len() * RESULT_BYTES);

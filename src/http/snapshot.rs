@@ -25,7 +25,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let counters = &call.api.metrics.store;
     counters.num_user_snapshots.increment();
     let kept = call.params.trailing_logs.and_then(|kept| u64::try_from(kept).ok()).filter(|kept| *kept > 0);
-    let made = async { Ok::<_, Failure>(call.store()?.snapshot(kept).await?) };
+    let made = async { Ok::<_, Failure>(call.store()?.checkpointer().snapshot(kept).await?) };
     let is_made = made.await.inspect_err(|_| counters.num_user_snapshots_failed.increment())?;
     Ok(response::empty(if is_made { StatusCode::OK } else { StatusCode::NO_CONTENT }))
 }

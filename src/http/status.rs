@@ -182,7 +182,7 @@ async fn store_status(api: &Api, store: &Store) -> Value {
         "CommitTimeout": nanos(config.raft.commit_timeout),
         "SnapshotInterval": nanos(config.snapshot.interval),
         "SnapshotThreshold": config.snapshot.entries,
-        "MaxAppendEntries": store.append_entries_max(),
+        "MaxAppendEntries": store.members().append_entries_max(),
         "ShutdownOnRemove": false,
         "LogLevel": config.log.raft_level,
         // The main database file is the snapshot, so a start has nothing to restore.

@@ -12,7 +12,7 @@ use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Ro
 use super::{load, response};
 use rqlite_import::Error;
 use rqlite_import::table::Options;
-use rqlite_store::load::table::{Answer, Preview, SqlText, Target, Wish};
+use rqlite_store::upload::table::{Answer, Preview, SqlText, Target, Wish};
 
 pub(crate) const ROUTE: Route = Route {
     path: "/console/table",
@@ -33,7 +33,7 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     };
     let (permit, (held, memory)) = (call.transfer_permit()?, call.api.memory.quarter()?);
     let (body, length) = (body.into_data_stream(), call.content_length());
-    match call.store()?.read_table(body, length, options, action, memory, (permit, held)).await? {
+    match call.store()?.uploads().read_table(body, length, options, action, memory, (permit, held)).await? {
         Ok(Answer::Preview(preview)) => Ok(response::ok(response::JSON, json(preview).to_string())),
         Ok(Answer::Sql(text)) => load(call, text).await,
         // The console offers to restore such a file.
@@ -67,7 +67,7 @@ async fn load(mut call: Call, text: SqlText) -> Result<Response, Failure> {
     call.uri = Uri::from_static("/db/load");
     call.headers.insert(CONTENT_LENGTH, HeaderValue::from(text.length));
     call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/sql"));
-    let body = Body::from_stream(call.store()?.read_text(text));
+    let body = Body::from_stream(call.store()?.uploads().read_text(text));
     load::handle(call, body).await
 }
 

@@ -85,7 +85,7 @@ pub(crate) async fn database_at(call: &Call, point: Moment) -> Result<Arc<PastDa
 /// Waits until this node has applied every write up to the Unix time `time`.
 async fn catch_up(call: &Call, time: Duration) -> Result<(), Failure> {
     let store = call.store()?;
-    if store.applied_end().time.is_some_and(|last| last > time) {
+    if store.log().applied_end().time.is_some_and(|last| last > time) {
         return Ok(());
     }
     let timeout = call.params.timeout.to_std();
@@ -93,11 +93,11 @@ async fn catch_up(call: &Call, time: Duration) -> Result<(), Failure> {
     // A node that has just started knows no leader yet.
     let Some(leader) = store.leader() else { return retry("there is no leader; retry later") };
     if leader.id == call.api.config.node_id {
-        store.read_index(timeout).await?;
+        store.consistency().read_index(timeout).await?;
         return Ok(());
     }
     match readyz::describe(call, store).await {
-        Ok(leader) if store.catch_up(leader.commit_index, timeout).await => Ok(()),
+        Ok(leader) if store.consistency().catch_up(leader.commit_index, timeout).await => Ok(()),
         Ok(_) => retry("this node doesn't have the latest writes yet; retry later"),
         Err(error) => retry(&format!("cannot ask the leader whether this node has the latest writes: {error}")),
     }

@@ -53,7 +53,7 @@ pub async fn run(
             () = backups.watch() => unreachable!("backups are made forever"),
         };
         // Uploads with the old settings end as they would in a crash. The new publisher finds their remains in the store.
-        store.set_archives(next.1.history.is_some()).await;
+        store.archive().set_archives(next.1.history.is_some()).await;
         now = next;
     }
 }

@@ -203,7 +203,7 @@ mod tests {
         let write =
             |ms| StatementResult::Write { last_insert_id: 1, rows_affected: 1, elapsed: Duration::from_millis(ms) };
         let after = |index, counts, results: Vec<_>, error: Option<&str>| {
-            let executed = Executed { results, error: error.map(String::from), counts, ..Executed::default() };
+            let executed = Executed { results, error: error.map(Into::into), counts, ..Executed::default() };
             after_entry(&INITIAL_DIGEST, index, &Response::Executed(executed), "")
         };
         let usual = after(7, [1, 1], vec![write(0)], None);

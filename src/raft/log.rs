@@ -49,7 +49,7 @@ const HOLD_BYTES_MIN: usize = 4 << 10;
 
 /// Bytes of a segment file. Larger segments take more disk space on an idle node, and are removed later; smaller ones
 /// make the log create files and sync the directory more often. The disk space that is kept free ([`FREE_MIN`]), the
-/// file `reserve` (`data_dir`) and the size of the log that is kept for other nodes (`store/purge`) depend on this.
+/// file `reserve` (`data_dir`) and the size of the log that is kept for other nodes (`store/checkpoint/purge`) depend on this.
 pub const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// Entries of at least [`Options::bulk_bytes`] may let a segment grow to this many times its usual size.

@@ -21,7 +21,6 @@ use rqlite_raft::machine::transaction::LEVEL;
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::writes::Write;
 use rqlite_storage::command::{self, Author, Kind, Limits, Parameter, Statement};
-use rqlite_storage::db::SqlError;
 use rqlite_storage::db::budget::STATEMENT_STEPS;
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::outcome::UNORDERED;
@@ -166,7 +165,7 @@ impl Transactions {
         })?;
         match proposed.response {
             Response::Conflict => Err(Error::Conflict),
-            Response::Executed(Executed { error: Some(message), .. }) => Err(SqlError::of_text(message).into()),
+            Response::Executed(Executed { error: Some(error), .. }) => Err(error.into()),
             Response::Executed(_) => Ok(proposed.index),
             other => unreachable!("a transaction is committed or not, but the answer was {other:?}"),
         }

@@ -70,7 +70,7 @@ impl Client {
 pub fn ending(response: Response) -> String {
     match response {
         Response::Conflict => "conflict".into(),
-        Response::Executed(executed) => executed.error.unwrap_or_else(|| "committed".into()),
+        Response::Executed(executed) => executed.error.map_or("committed".into(), |error| error.message),
         other => panic!("{other:?}"),
     }
 }

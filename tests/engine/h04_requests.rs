@@ -78,7 +78,7 @@ fn a_transaction_left_open_is_rolled_back_and_reported() {
     let open = "transaction still open at the end of the request: rolled back";
     for sqls in [&["BEGIN", "INSERT INTO t VALUES (1)"][..], &["SAVEPOINT s", "INSERT INTO t VALUES (1)"]] {
         let executed = node.apply(request(sqls));
-        assert_eq!(executed.error.as_deref(), Some(open));
+        assert_eq!(executed.error.unwrap().message, open);
         assert_eq!(node.value("SELECT count(*) FROM t"), "0");
     }
     assert!(show(&node.apply(transaction(&["INSERT INTO t VALUES (1)"]))).ends_with("/1"));

@@ -24,10 +24,10 @@ fn same_after_restart(earlier: &[&str], entry: &[&str], in_transaction: bool) ->
     // The write counters belong to the connection and may differ (`docs/reference/http.md`), so only errors are compared.
     let errors = |executed: &Executed| {
         let error = |result: &_| match result {
-            StatementResult::Error(text) => Some(text.clone()),
+            StatementResult::Error(error) => Some(error.to_string()),
             _ => None,
         };
-        (executed.results.iter().map(error).collect::<Vec<_>>(), executed.error.clone())
+        (executed.results.iter().map(error).collect::<Vec<_>>(), executed.error.as_ref().map(ToString::to_string))
     };
     assert_eq!(errors(&answer), errors(&again));
     assert_equal(&mut warm, &mut cold);

@@ -375,7 +375,7 @@ pub fn show(executed: &Executed) -> String {
             let row = |row: &Vec<Value>| row.iter().map(show_value).collect::<Vec<_>>().join(",");
             format!("[{}]", rows.iter().map(row).collect::<Vec<_>>().join(" "))
         }
-        StatementResult::Error(text) | StatementResult::ReadError(text) => text.clone(),
+        StatementResult::Error(text) | StatementResult::ReadError(text) => text.to_string(),
     };
     let mut shown = executed.results.iter().map(result).collect::<Vec<_>>();
     shown.extend(executed.error.as_ref().map(|error| format!("!{error}")));

@@ -73,8 +73,8 @@ fn a_drill_proves_that_the_database_can_be_recovered() {
     let (output, said) = drill(&directory, &["report.json", "rqlite.prom"]);
     assert!(output.status.success(), "{said}");
     let lines: Vec<&str> = said.lines().collect();
-    assert!(lines[0].starts_with("ok      backup: a node has begun with db.gz, the state of cluster "), "{said}");
-    assert!(lines[1].starts_with("ok      history: a node has begun with the state of line "), "{said}");
+    assert!(lines[0].starts_with("ok      backup: a node has started from db.gz, the state of cluster "), "{said}");
+    assert!(lines[1].starts_with("ok      history: a node has started from the state of timeline "), "{said}");
     assert!(lines[2].starts_with("result  a recovery takes ") && lines.len() == 3, "{said}");
 
     let report: Value = serde_json::from_slice(&fs::read(directory.path().join("report.json")).unwrap()).unwrap();

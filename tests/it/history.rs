@@ -257,7 +257,7 @@ fn a_node_that_was_set_back_never_mixes_two_timelines() {
     wait_for_archive(&node);
     assert_eq!(restored_ends(&directory), [vec![1, 2], vec![1, 3, 4]]);
     let why = refused(&directory, &time);
-    assert!(why.starts_with("this moment may be about several lines; choose one, as in LINE/TIME"), "{why}");
+    assert!(why.starts_with("this recovery point may refer to several timelines; choose one, as in LINE/TIME"), "{why}");
     let status = get(&node, "/status?key=auto_backups.history").json();
     assert_eq!(restored(&directory, &format!("{}/{time}", status["line"].as_str().unwrap()), "chosen.db"), [1, 3]);
 }
@@ -410,7 +410,7 @@ fn a_boot_does_not_wait_for_the_next_upload() {
     wait_for_archive(&node);
     node.execute("INSERT INTO t VALUES(1)");
     assert_eq!(node.post("/boot", file).status, 200);
-    assert!(!node.log().contains("the history will lack"), "{}", node.log());
+    assert!(!node.log().contains("the log archive will lack"), "{}", node.log());
     assert_eq!(restored_ends(&directory), [[1]]);
 }
 
@@ -496,7 +496,7 @@ fn a_restore_goes_on_while_old_base_backups_are_removed() {
     }
     *expiring.0.lock() = (newest, 1);
     let said = refused(&directory, end);
-    assert!(said.contains("this moment has just been removed from the history"), "{said}");
+    assert!(said.contains("this recovery point has just been removed from the log archive"), "{said}");
 }
 
 #[test]
@@ -670,8 +670,8 @@ fn a_replay_needs_two_base_backups() {
     let output = rqlited(&["-history", &config_file(&directory), "-prove"]);
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{said}");
-    assert!(said.contains("has only one copy of the database, so there is nothing to compare yet"), "{said}");
-    assert!(said.contains("copies of the database: 1 ("), "{said}");
+    assert!(said.contains("has only one base backup, so there is nothing to compare yet"), "{said}");
+    assert!(said.contains("base backups: 1 ("), "{said}");
 }
 
 #[test]
@@ -699,7 +699,7 @@ fn a_log_archive_that_can_not_be_read_is_named() {
     let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one base backup") };
     std::fs::write(base, "nonsense").unwrap();
     let why = refused(&directory, end);
-    assert!(why.starts_with("there is no history that can be read\nline ") && why.contains(" is damaged: "), "{why}");
+    assert!(why.starts_with("there is no log archive that can be read\ntimeline ") && why.contains(" is damaged: "), "{why}");
 }
 
 #[test]
@@ -709,9 +709,9 @@ fn what_is_not_in_the_log_archive_is_refused() {
     let file = directory.path().join("new.db").display().to_string();
     for (at, want) in [
         ("2020-01-01", "2020-01-01 is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX\n"),
-        ("2020-01-01T00:00:00Z", "the history doesn't have this moment. It has:\nline "),
-        ("2100-01-01T00:00:00Z", "the history doesn't have this moment. It has:\nline "),
-        ("x/7", "the history doesn't have this moment. It has:\nline "),
+        ("2020-01-01T00:00:00Z", "the log archive doesn't have this recovery point. It has:\nline "),
+        ("2100-01-01T00:00:00Z", "the log archive doesn't have this recovery point. It has:\nline "),
+        ("x/7", "the log archive doesn't have this recovery point. It has:\nline "),
     ] {
         let output = rqlited(&["-restore-from", &config_file(&directory), "-at", at, &file]);
         let said = String::from_utf8(output.stderr).unwrap();

@@ -101,8 +101,8 @@ fn writes_are_found_by_text_table_and_time() {
         ("limit=0", "limit must be a number from 1 to 1000"),
         ("limit=x", "limit must be a number from 1 to 1000"),
         ("deleted=-1", "deleted must be a number of rows"),
-        ("next=x", "next must be the value that another answer has there"),
-        ("next=../5", "next must be the value that another answer has there"),
+        ("next=x", "next must be the value of next in an earlier response"),
+        ("next=../5", "next must be the value of next in an earlier response"),
     ] {
         let answer = get(&node, &format!("/db/log?{query}"));
         assert!(answer.status == 400 && answer.text().starts_with(why), "{query}: {}", answer.text());

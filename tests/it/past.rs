@@ -75,16 +75,16 @@ fn recovery_points_that_nobody_knows_are_refused() {
     let (node, ..) = mistaken(&directory);
     for (at, why) in [
         ("noon", "at: noon is neither a time"),
-        ("2999-01-01T00:00:00Z", "at: this time is still to come"),
-        ("2001-01-01T00:00:00Z", "the history doesn't have this moment. It has:\nline "),
-        ("other/7", "the history doesn't have this moment. It has:\nline "),
+        ("2999-01-01T00:00:00Z", "at: this time is in the future"),
+        ("2001-01-01T00:00:00Z", "the log archive doesn't have this recovery point. It has:\nline "),
+        ("other/7", "the log archive doesn't have this recovery point. It has:\nline "),
     ] {
         let answer = query(&node, at, COUNT);
         assert!(answer.status == 400 && answer.text().starts_with(why), "{at}: {} {}", answer.status, answer.text());
     }
     let without = Node::started(&[]);
     let answer = query(&without, &now(), "SELECT 1");
-    assert!(answer.status == 400 && answer.text().starts_with("this cluster has no history"), "{}", answer.text());
+    assert!(answer.status == 400 && answer.text().starts_with("point-in-time recovery is off"), "{}", answer.text());
 }
 
 /// Who doesn't want to wait gets the progress, and the answer later.

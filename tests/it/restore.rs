@@ -183,16 +183,16 @@ fn wishes_that_mean_nothing_are_refused() {
     let columns = format!("at={before}&table=items");
     let unknown = format!("at={before}&table=other");
     for (query, why) in [
-        ("", "either at or write must say what to take back"),
-        ("at=noon&write=3", "either at or write must say what to take back"),
+        ("", "either at or write must say what to restore"),
+        ("at=noon&write=3", "either at or write must say what to restore"),
         ("at=noon", "at: noon is neither a time"),
-        ("at=2999-01-01T00:00:00Z", "at: this time is still to come"),
-        ("at=2001-01-01T00:00:00Z", "the history doesn't have this moment"),
+        ("at=2999-01-01T00:00:00Z", "at: this time is in the future"),
+        ("at=2001-01-01T00:00:00Z", "the log archive doesn't have this recovery point"),
         ("write=last", "write must be the index of a write, as in /db/log"),
         ("write=0", "write: there is no entry 0 in the log"),
         ("write=999999", "write: there is no entry 999999 in the log"),
         ("write=3&table=orders", "write and table exclude each other"),
-        (&unknown, "there is no table other, neither now nor at this moment"),
+        (&unknown, "there is no table other, neither now nor at this recovery point"),
     ] {
         for answer in [compare(&node, query), restore(&node, query)] {
             assert!(
@@ -215,7 +215,7 @@ fn wishes_that_mean_nothing_are_refused() {
     let mut without = Node::new(other.path(), &[]);
     without.start();
     let answer = restore(&without, &format!("at={before}"));
-    assert!(answer.status == 400 && answer.text().starts_with("this cluster has no history"), "{}", answer.text());
+    assert!(answer.status == 400 && answer.text().starts_with("point-in-time recovery is off"), "{}", answer.text());
 }
 
 #[test]

@@ -218,7 +218,7 @@ fn a_log_archive_that_somebody_removes_begins_again() {
     }
     // Nothing has to be written for that.
     eventually("another line", || line(&node) != before);
-    assert!(node.log().contains("so moments of the history are lost"), "{}", node.log());
+    assert!(node.log().contains("so some recovery points are lost"), "{}", node.log());
 }
 
 #[test]

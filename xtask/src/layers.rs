@@ -32,14 +32,14 @@ const NEVER: [(&[&str], &[&str]); 3] = [
 
 /// The modules of the crates that hold several subjects. Each uses only those after it.
 const ORDERS: [(&str, &[&str]); 3] = [
-    ("base", &["metrics", "panics", "reload", "world", "trust", "sql", "escape", "secret", "go", "level", "version"]),
+    ("base", &["metrics", "panics", "reload", "world", "trust", "sql", "escape", "secret", "go", "format_version", "version"]),
     ("storage", &["db", "changes", "command"]),
     ("net", &["objects", "auth", "otlp", "tls", "web"]),
 ];
 
 /// Modules that use no other module, and no other crate of the product.
 const SELF_CONTAINED: [(&str, &[&str]); 2] =
-    [("base", &["panics", "world", "sql", "secret", "go", "level", "version"]), ("storage", &["command"])];
+    [("base", &["panics", "world", "sql", "secret", "go", "format_version", "version"]), ("storage", &["command"])];
 
 /// Returns the packages of the workspace, as cargo describes them.
 fn packages() -> Vec<Value> {

@@ -17,8 +17,8 @@ fn a_backup_is_measured_on_a_full_disk_and_stays_the_same_after_a_checkpoint() {
         let options = Options { format, compress, noleader: false, timeout: Duration::from_secs(30) };
         serve(PLENTY, move |served| async move {
             served.insert(300).await;
-            let want = all(served.store.backup(options.clone()).await.unwrap()).await.unwrap();
-            let mut backup = served.store.backup(options.clone()).await.unwrap();
+            let want = all(served.store.backups().backup(options.clone()).await.unwrap()).await.unwrap();
+            let mut backup = served.store.backups().backup(options.clone()).await.unwrap();
             served.disk.set_capacity(Some(served.disk.used()));
             backup.measure().await.unwrap();
             served.disk.set_capacity(None);
@@ -35,7 +35,7 @@ fn a_backup_is_measured_on_a_full_disk_and_stays_the_same_after_a_checkpoint() {
 fn the_backup_of_an_older_leader_is_stored_whole_or_not_at_all() {
     serve(PLENTY, |served| async move {
         let piece = || Ok(Bytes::from(vec![7; 200_000]));
-        let spool = |last| served.store.spool_backup(stream::iter([piece(), last]));
+        let spool = |last| served.store.backups().spool_backup(stream::iter([piece(), last]));
         let backup = spool(piece()).await.unwrap();
         assert_eq!(backup.size, Some(400_000));
         assert!(all(backup).await.unwrap() == [7; 400_000]);

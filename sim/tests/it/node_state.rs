@@ -252,9 +252,9 @@ fn answer(response: &Response) -> String {
     let results = executed.results.iter().map(|result| match result {
         StatementResult::Write { .. } => "done".into(),
         StatementResult::Rows { rows, .. } => format!("{rows:?}"),
-        StatementResult::Error(text) | StatementResult::ReadError(text) => text.clone(),
+        StatementResult::Error(text) | StatementResult::ReadError(text) => text.to_string(),
     });
-    format!("{:?} {:?}", results.collect::<Vec<_>>(), executed.error)
+    format!("{:?} {:?}", results.collect::<Vec<_>>(), executed.error.as_ref().map(|error| &error.message))
 }
 
 /// Plays the script, with `interruption` at the `nth` operation, and checks what each restart finds. Returns false if there was

@@ -77,7 +77,7 @@ impl Callee {
         let served = SingleStore::start(disk, SPOOL).await;
         let (port, calls) = unbounded_channel();
         let service = Arc::new(served.store.raft_service());
-        let client = served.store.peers().0.clone();
+        let client = served.store.members().peers().0.clone();
         let server = Server { client, services: [(Purpose::Raft, service as _)].into() };
         spawn(serve(Box::new(Calls(calls)), server, 100));
         Self { served, port: Arc::new(Port(port)) }
@@ -194,7 +194,7 @@ fn a_snapshot_is_unwanted_only_if_its_entries_are_durable() {
         let (mut appends, mut snapshots) = (callee.call("2").await, callee.call("2").await);
         disk.set_slowness(Duration::from_secs(1));
         let appending = spawn(async move { appends.ask(entries(2, 5)).await });
-        callee.served.wait_for("the entries", || callee.served.store.commit_index() == 5).await;
+        callee.served.wait_for("the entries", || callee.served.store.consistency().commit_index() == 5).await;
         let applied = Applied { last_applied: Some(log_id(1, 5)), ..Applied::default() };
         let snapshot = proto::InstallSnapshot {
             vote: leader(),

@@ -26,7 +26,7 @@ fn nothing_older_is_shown_than_before_the_restart() {
     process(async {
         let served = SingleStore::start(disk, SPOOL).await;
         assert!(matches!(served.query_within(&[COUNT], Duration::ZERO).await, Err(Error::NotReady)));
-        served.store.campaign_if_alone().await.unwrap();
+        served.store.members().campaign_if_alone().await.unwrap();
         served.wait_for("what was committed", || served.store.is_ready()).await;
         assert_eq!(served.read(COUNT).await.first, Some(2));
     });

@@ -62,7 +62,7 @@ impl SingleStore {
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new(DATA)).unwrap();
         let served = Self::start(disk, spool_bytes).await;
-        served.store.bootstrap(BTreeMap::from([served.store.node()])).await.unwrap();
+        served.store.members().bootstrap(BTreeMap::from([served.store.members().node()])).await.unwrap();
         served.wait_for("a leader", || served.store.is_leader()).await;
         served.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, b)").await;
         served
@@ -171,18 +171,18 @@ impl SingleStore {
 
     pub async fn try_backup(&self, format: Format) -> Result<Backup, Error> {
         let options = backup::Options { format, compress: false, noleader: false, timeout: Duration::from_secs(30) };
-        self.store.backup(options).await
+        self.store.backups().backup(options).await
     }
 
     pub async fn load(&self, file: Vec<u8>) {
         let body = futures::stream::iter([Ok::<_, ()>(Bytes::from(file))]);
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        self.store.load(body, None, permit).await.unwrap();
+        self.store.loads().load(body, None, permit).await.unwrap();
     }
 
     /// Runs a checkpoint as the node does by itself. Returns the index of the state in the main file.
     pub async fn checkpoint(&self) -> u64 {
-        checkpoint::run(&self.store, checkpoint::Purge::Window).await;
+        self.store.checkpointer().run(checkpoint::Purge::Window).await;
         self.store.status().await["raft"]["last_snapshot_index"].as_u64().unwrap()
     }
 

@@ -190,7 +190,7 @@ impl Archiver {
         }
         if at.next > progress.changed && progress.archived < progress.changed {
             // The answer to the last upload was lost, so the cluster doesn't know of it. Time-travel queries wait for that.
-            self.store.set_archived(None, at.next - 1).await?;
+            self.store.archive().set_archived(None, at.next - 1).await?;
         }
         self.upload_log(&*bucket, &mut at, progress.changed).await?;
         self.record_complete(&at, now);
@@ -295,7 +295,7 @@ impl Job for Archiver {
             return Err(Failure::Early);
         }
         let now = self.world.clock.unix_now();
-        let progress = self.store.archive_progress(QUORUM_TIMEOUT).await?;
+        let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
         if progress.changed > 0 {
             self.archive(&progress, now, memory).await?;
         }
@@ -306,9 +306,9 @@ impl Job for Archiver {
 
     /// Completes when a segment is full, or a client waits for the archive.
     async fn wanted(&self) {
-        let before = self.store.command_bytes();
-        while self.store.command_bytes() - before < PACK as u64
-            && timeout(SIZE_POLL_INTERVAL, self.store.archive_wanted()).await.is_err()
+        let before = self.store.archive().command_bytes();
+        while self.store.archive().command_bytes() - before < PACK as u64
+            && timeout(SIZE_POLL_INTERVAL, self.store.archive().archive_wanted()).await.is_err()
         {}
     }
 

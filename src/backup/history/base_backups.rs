@@ -48,7 +48,7 @@ impl Archiver {
             None => self.upload_first(bucket, progress, previous, memory).await?,
         };
         // The cluster learns the name only now, so any copy of this node's disk that continues the timeline has its base backup too.
-        self.store.set_archived(Some(name.clone()), base.index).await?;
+        self.store.archive().set_archived(Some(name.clone()), base.index).await?;
         let directory = lines::directory(&self.location, &progress.cluster_id, &name);
         tracing::info!("point-in-time recovery is possible from now on, from {directory}");
         self.world.chaos.reached("history: line begun");
@@ -72,8 +72,8 @@ impl Archiver {
         let keeps_log = !mem::replace(&mut memory.has_tried, true) && may_follow(progress);
         let archived = if keeps_log { progress.archived } else { progress.changed.max(progress.engine_since) };
         let progress = Progress { line: placeholder(&previous), archived, ..progress.clone() };
-        self.store.set_archived(Some(progress.line.clone()), archived).await?;
-        let (mut base, backup) = self.store.base(QUORUM_TIMEOUT).await?;
+        self.store.archive().set_archived(Some(progress.line.clone()), archived).await?;
+        let (mut base, backup) = self.store.archive().base(QUORUM_TIMEOUT).await?;
         base.previous = previous;
         let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()));
         let directory = lines::directory(&self.location, &progress.cluster_id, &name);
@@ -85,7 +85,7 @@ impl Archiver {
     /// Returns the name for a timeline whose first base backup ends with the entry at `index`. Each command has a random seed, so only
     /// a cluster with the same log up to there gets the same name. `None`: the entry has no command, or isn't in the log.
     async fn name_after(&self, index: u64) -> Option<String> {
-        let last = self.store.entries_before(index + 1).await.ok()?.pop().filter(|entry| entry.index == index)?;
+        let last = self.store.log().entries_before(index + 1).await.ok()?.pop().filter(|entry| entry.index == index)?;
         // The seed is near the beginning, and a large command is cut off.
         let start = last.command.as_deref()?.chunks(64).next()?;
         let digest = Sha256::new().chain_update(index.to_be_bytes()).chain_update(start).finalize();
@@ -100,7 +100,7 @@ impl Archiver {
         // If the store fails, an extra base backup does no harm.
         let all =
             lines::list(bucket, &format!("{}{}/", lines::root(&self.location), progress.cluster_id)).await.ok()?;
-        let applied = self.store.applied_end().next;
+        let applied = self.store.log().applied_end().next;
         for timeline in all {
             if let [(index, object)] = &timeline.bases[..]
                 && (progress.archived..applied).contains(index)
@@ -118,13 +118,13 @@ impl Archiver {
 
     /// Uploads another base backup. Returns false if the timeline has ended meanwhile.
     pub(super) async fn add_base(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<bool, Failure> {
-        let (mut base, backup) = self.store.base(QUORUM_TIMEOUT).await?;
+        let (mut base, backup) = self.store.archive().base(QUORUM_TIMEOUT).await?;
         if base.line != at.timeline || base.engine_since > at.base.0 {
             return Ok(false);
         }
         // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy of this disk
         // has continued the timeline, this upload fails, because the segment's name is taken.
-        let behind = self.store.set_archived(None, at.next - 1).await?;
+        let behind = self.store.archive().set_archived(None, at.next - 1).await?;
         self.upload_log(bucket, at, behind).await?;
         (base.previous, base.latest) = (at.previous.clone(), base.latest.max(mem::take(&mut at.latest)));
         self.upload_base(bucket, &at.directory.clone(), &base, backup, Purpose::Later(at)).await?;
@@ -187,7 +187,7 @@ impl Archiver {
             return Err(Error::LeaderNotFound.into());
         }
         let now = self.world.clock.unix_now();
-        let progress = self.store.archive_progress(QUORUM_TIMEOUT).await?;
+        let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
         if progress.line == at.timeline && progress.engine_since <= at.base.0 {
             self.upload_log(bucket, at, progress.changed).await?;
             self.record_complete(at, now);
@@ -210,7 +210,7 @@ impl Archiver {
 
     /// Whether the cluster has switched to another timeline since `base` was made.
     fn has_left(&self, base: &Base) -> bool {
-        self.store.applied_end().line != base.line
+        self.store.log().applied_end().line != base.line
     }
 
     /// Waits until this node leads, or follows a leader. A node that is cut off can't know which timeline its cluster has.

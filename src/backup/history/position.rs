@@ -78,7 +78,7 @@ impl Archiver {
         let mut at = self.position_after(found.name.clone(), found.directory.clone(), &base);
         let segments = found.newest_segments(bucket).await?;
         let is_ours = if segments.is_empty() {
-            self.store.has_entry(base.term, base.index).await
+            self.store.archive().has_entry(base.term, base.index).await
         } else {
             self.advance(bucket, &segments, &mut at).await?
         };
@@ -114,7 +114,7 @@ impl Archiver {
         }
         let Some(last) = last else { return Ok(false) };
         (at.next, at.time) = (last.index + 1, last.time().unwrap_or(at.time));
-        let ours = self.store.archived(last.index, last.index).await.next().await;
+        let ours = self.store.archive().archived(last.index, last.index).await.next().await;
         Ok(ours.is_some_and(|ours| ours.is_ok_and(|ours| ours == last)))
     }
 }

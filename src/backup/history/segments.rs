@@ -34,7 +34,7 @@ impl Archiver {
             (at.next, at.time, at.latest) = (last.index + 1, last.time().unwrap_or(at.time), at.latest.max(latest));
             segments += 1;
             if segments % SEGMENTS_PER_REPORT == 0 || at.next > upto {
-                self.store.set_archived(None, at.next - 1).await?;
+                self.store.archive().set_archived(None, at.next - 1).await?;
             }
         }
         Ok(())
@@ -48,7 +48,7 @@ impl Archiver {
         upto: u64,
     ) -> Result<(Archived, Duration), Failure> {
         let name = lines::segment_name(&at.directory, at.next);
-        let mut entries = self.store.archived(at.next, upto).await;
+        let mut entries = self.store.archive().archived(at.next, upto).await;
         let mut upload = self.create(bucket, &name, Labels::new(), PACK as u64).await?;
         let lane = Lane::start(&*self.world.lanes, "archive", lines::segment_encoder(at.number));
         let written = async {
@@ -58,7 +58,7 @@ impl Archiver {
             while !is_complete && let Some(entry) = entries.next().await {
                 let entry = entry?;
                 let (head, command) =
-                    (entry.head(self.store.outcome(entry.index)), entry.command.as_deref().unwrap_or_default());
+                    (entry.head(self.store.log().outcome(entry.index)), entry.command.as_deref().unwrap_or_default());
                 for piece in [&head[..]].into_iter().chain(command.chunks(CHUNK_BYTES)) {
                     buffer.extend_from_slice(piece);
                     bytes += piece.len();
@@ -101,7 +101,7 @@ impl Archiver {
 
     /// Fails if another node leads by now.
     async fn confirm_leadership(&self) -> Result<(), Failure> {
-        Ok(self.store.archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
+        Ok(self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
     }
 }
 

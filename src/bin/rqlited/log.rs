@@ -15,7 +15,8 @@ use tracing_subscriber::{Layer, Registry};
 use crate::log_writer::LogWriter;
 
 /// Maps the beginning of a module's path to that of its log target. The first row that matches counts.
-const TARGETS: [(&str, &str); 9] = [
+const TARGETS: [(&str, &str); 10] = [
+    ("rqlite_backup::archive", "rqlite::auto::history"),
     ("rqlite_backup", "rqlite::auto"),
     ("rqlite_base", "rqlite"),
     ("rqlite_cluster::cdc", "rqlite::cdc"),

@@ -119,7 +119,7 @@ impl Delivery {
 
     /// Delivers changes until this node leads no more.
     async fn lead(&self) -> io::Result<()> {
-        let Some((reader, delivered)) = self.store.changes().await else { return Ok(()) };
+        let Some((reader, delivered)) = self.store.recorded_changes().changes().await else { return Ok(()) };
         let committed = reader.committed();
         let envelopes = Envelopes::new(reader, self.settings.clone(), &self.node_id);
         let envelopes = Lane::start(&*self.world.lanes, "cdc", envelopes);
@@ -154,7 +154,7 @@ impl Delivery {
     /// Replicates the number of delivered changes, if that is due.
     async fn replicate_watermark(&self, term: &mut LeaderTerm) {
         if term.position.number > term.watermark && term.watermark_at.elapsed() >= self.settings.watermark_interval {
-            match self.store.set_delivered(term.position.number).await {
+            match self.store.recorded_changes().set_delivered(term.position.number).await {
                 Ok(()) => {
                     term.watermark = term.position.number;
                     term.watermark_at = Instant::now();
@@ -277,10 +277,10 @@ impl Delivery {
 
     /// Returns `cdc` in /status.
     pub fn status(&self) -> Value {
-        let (recorded, delivered) = self.store.recorded_and_delivered();
+        let (recorded, delivered) = self.store.recorded_changes().recorded_and_delivered();
         let progress = self.progress.lock();
         let mut status = json!({
-            "dir": self.store.changes_directory(),
+            "dir": self.store.recorded_changes().changes_directory(),
             "fifo": {"has_next": recorded > delivered, "length": recorded - delivered},
             "highwater_mark": progress.index,
             "is_leader": self.store.is_leader(),

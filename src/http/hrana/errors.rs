@@ -16,9 +16,9 @@ impl Error {
         Self { message: error.message.clone(), code: error.name() }
     }
 
-    /// An SQL error of which only the text is known.
+    /// An error of ours, with SQLite's generic code.
     pub(crate) fn text(message: impl Into<String>) -> Self {
-        Self::sql(&SqlError::of_text(message))
+        Self::sql(&SqlError::generic(message))
     }
 
     /// This node doesn't know the stream's transaction.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::messages::{Column, Description, Error, Named, Parameter as Described, Rows, Value};
 use rqlite_storage::command::{self, Parameter};
-use rqlite_storage::db::SqlError;
 use rqlite_storage::db::query::Progress;
 use rqlite_storage::db::read_memory::{Held, LARGE, Share};
 use rqlite_storage::db::readers::Reading;
@@ -48,11 +47,9 @@ pub(crate) fn size(parameter: &Parameter) -> usize {
     size_of::<Parameter>() + parameter.name.len() + value
 }
 
-/// Converts a result. `is_change` says whether the statement counts changed rows. `code` is SQLite's error code, or 0
-/// if it is unknown.
+/// Converts a result. `is_change` says whether the statement counts changed rows.
 pub(crate) fn result(
     result: StatementResult,
-    code: i32,
     is_change: bool,
     last_insert_rowid: i64,
     want_rows: WantRows,
@@ -75,10 +72,7 @@ pub(crate) fn result(
             },
             last_insert_rowid,
         }),
-        StatementResult::Error(message) | StatementResult::ReadError(message) => match code {
-            0 => Err(Error::text(message)),
-            code => Err(Error::sql(&SqlError { code, message })),
-        },
+        StatementResult::Error(error) | StatementResult::ReadError(error) => Err(Error::sql(&error)),
     }
 }
 

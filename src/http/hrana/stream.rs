@@ -47,7 +47,7 @@ impl Stream {
     pub(crate) async fn resolve_transaction(&mut self, call: &Call, work: &Work) -> Result<(), Failure> {
         if let TransactionState::InDoubt(name) = self.state {
             // Each response has a new baton, so a request without a COMMIT isn't the retry of one.
-            let fate = if self.may_commit(work) { call.store()?.fate(name).await? } else { Fate::Undone };
+            let fate = if self.may_commit(work) { call.store()?.transactions().fate(name).await? } else { Fate::Undone };
             self.state = match fate {
                 Fate::Committed => TransactionState::Committed,
                 Fate::Undone => TransactionState::Lost(Error::gone()),
@@ -189,7 +189,7 @@ impl Stream {
             return Err(Error::text("cannot start a transaction within a transaction"));
         }
         let begun = match call.store() {
-            Ok(store) => store.begin().await.map_err(Error::from),
+            Ok(store) => store.transactions().begin().await.map_err(Error::from),
             Err(failure) => Err(failure.into()),
         };
         let (state, done) = match begun {
@@ -262,8 +262,8 @@ impl Stream {
             Ok(answer) => {
                 *has_written |= answer.ran.is_write;
                 self.results.extend(answer.held);
-                let Ran { result, code, last_insert_rowid, .. } = answer.ran;
-                let done = rows::result(result, code, is_change, last_insert_rowid, want_rows);
+                let Ran { result, last_insert_rowid, .. } = answer.ran;
+                let done = rows::result(result, is_change, last_insert_rowid, want_rows);
                 if !answer.is_over {
                     return done;
                 }
@@ -280,7 +280,7 @@ impl Stream {
         let store = call.store()?;
         let described = match &self.state {
             TransactionState::Open(Open { transaction, .. }) => transaction.describe(sql).await?,
-            _ => store.begin().await?.describe(sql).await?,
+            _ => store.transactions().begin().await?.describe(sql).await?,
         };
         Ok(rows::description(described))
     }
@@ -325,8 +325,8 @@ async fn autocommit(
             read
         }
         Requested::Logged(executed, _) => match (executed.error, executed.results.into_iter().next()) {
-            (Some(error), _) => Err(Error::text(error)),
-            (None, Some(result)) => rows::result(result, 0, is_change, executed.counts[1], want_rows),
+            (Some(error), _) => Err(Error::sql(&error)),
+            (None, Some(result)) => rows::result(result, is_change, executed.counts[1], want_rows),
             (None, None) => Ok(Rows::default()),
         },
     }

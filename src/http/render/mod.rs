@@ -155,8 +155,8 @@ impl Render {
                     None => self.close(*elapsed),
                 }
             }
-            StatementResult::Error(text) => self.fail(text, false),
-            StatementResult::ReadError(text) => self.fail(text, true),
+            StatementResult::Error(error) => self.fail(&error.message, false),
+            StatementResult::ReadError(error) => self.fail(&error.message, true),
         }
     }
 

@@ -1,5 +1,5 @@
 //! Fetches log entries from other voters, if this node got a snapshot instead of them. As the leader, it may still have
-//! to archive them. The other nodes keep them until then (`store/purge`).
+//! to archive them. The other nodes keep them until then (`store/checkpoint/purge`).
 
 use std::collections::VecDeque;
 use std::io;

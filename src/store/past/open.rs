@@ -48,7 +48,7 @@ impl TimeTravel {
         let building = spawn(async move {
             let (built, _, executed) = time_travel.uploads.build(file.path(), &received).await?;
             match executed.results.into_iter().next() {
-                Some(StatementResult::Error(why)) => Err(Error::InvalidData(why)),
+                Some(StatementResult::Error(error)) => Err(Error::InvalidData(error.message)),
                 _ => time_travel.open_file(built, None, permit).await,
             }
         });

@@ -59,7 +59,7 @@ const BASE: Scenario = Scenario {
     at_most: &[],
 };
 
-/// Keeps a follower away for so long that it needs a snapshot: `store/purge` keeps the log for 30 s.
+/// Keeps a follower away for so long that it needs a snapshot: `store/checkpoint/purge` keeps the log for 30 s.
 const AWAY: Step = Wait(31_000);
 const PURGED: Step = Until("log purged past a follower");
 /// openraft keeps the log entries that it is sending, so it purges them only after sending to the follower has failed
