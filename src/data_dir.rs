@@ -344,7 +344,8 @@ fn make_names_durable(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
 /// Removes the temporary files that the last process left in `tmp/`. Files that the node didn't create stay there and
 /// in `db/`; the log names one of them.
 fn remove_temporary_files(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let (db, temporary) = (disk.list(&path.join("db"))?, disk.list(&path.join("tmp"))?);
+    let db = disk.list(&path.join("db"))?;
+    let temporary = disk.list(&path.join("tmp"))?;
     let mut foreign = db.iter().find(|name| generation_of(name).is_none()).map(|name| format!("db/{name}"));
     for name in temporary {
         if is_temporary(&name) {

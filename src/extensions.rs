@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 
-use crate::db::{SqlError, engine, extensions};
+use crate::db::{SqlError, extensions, setup};
 use crate::world::{Disk, File, Open, World};
 
 /// Why the extensions can't be loaded.
@@ -36,7 +36,8 @@ pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path
         }
         collect(disk, path, directory).map_err(|source| Error::Io { path: path.clone(), source })?;
     }
-    let (mut files, mut crc32c) = (Vec::new(), 0);
+    let mut files = Vec::new();
+    let mut crc32c = 0;
     for name in disk.list(directory).map_err(failed)? {
         let path = directory.join(&name);
         let mut file = Reader { file: disk.open(&path, Open::Read).map_err(failed)?, offset: 0 };
@@ -53,7 +54,7 @@ pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path
     if files.is_empty() {
         return Ok(());
     }
-    engine::initialize(temporary);
+    setup::initialize(temporary);
     extensions::load(&files, crc32c)?;
     tracing::info!("loaded these SQLite extensions: {}", extensions::names().join(", "));
     Ok(())
@@ -107,7 +108,8 @@ fn flat<'a>(name: &'a str, archive: &str) -> io::Result<&'a str> {
 
 fn copy(disk: &dyn Disk, from: &mut dyn Read, directory: &Path, name: &str) -> io::Result<()> {
     let file = disk.open(&directory.join(name), Open::Create)?;
-    let (mut piece, mut offset) = (vec![0; 64 << 10], 0);
+    let mut piece = vec![0; 64 << 10];
+    let mut offset = 0;
     loop {
         let length = from.read(&mut piece)?;
         if length == 0 {

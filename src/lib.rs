@@ -19,13 +19,13 @@ pub mod data_dir;
 pub mod descriptors;
 pub mod extensions;
 
-pub use rqlite_backup as auto;
+pub use rqlite_backup as backup;
 pub use rqlite_base::sql::split;
-pub use rqlite_base::{escape, go, level, metrics, panics, reload, secret, sql, trust, version};
+pub use rqlite_base::{escape, format_version, go, metrics, panics, reload, secret, sql, trust, version};
 pub use rqlite_cluster as cluster;
 pub use rqlite_cluster::{cdc, queue};
 pub use rqlite_http as http;
-pub use rqlite_import as intake;
+pub use rqlite_import as import;
 pub use rqlite_net::{auth, objects, otlp, tls, web};
 pub use rqlite_peer as peer;
 pub use rqlite_raft as raft;

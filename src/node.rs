@@ -14,15 +14,15 @@ use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::auth::{Auth, Credentials};
-use crate::auto::restore::Restore;
-use crate::auto::{self, Auto};
+use crate::backup::restore::Restore;
+use crate::backup::{self, Auto};
 use crate::cdc::{Cdc, Delivery};
 use crate::cluster;
-use crate::cluster::service::{ClusterService, TURNS};
+use crate::cluster::service::{BATCH_PERMITS, ClusterService};
 use crate::config::Config;
 use crate::data_dir::{self, DataDir};
 use crate::db::database::Paths;
-use crate::db::readers::Bounds;
+use crate::db::readers::PoolLimits;
 use crate::descriptors::Shares;
 use crate::extensions;
 use crate::http::checks::{self, Clients};
@@ -37,7 +37,7 @@ use crate::peer::{self, Purpose};
 use crate::queue::Queue;
 use crate::reload::Reloaded;
 use crate::store::{
-    self, Store, attest, backup, checkpoint, engine, leader, maintenance, members, reap, retire, settings, timing,
+    self, Store, attest, checkpoint, leader, maintenance, members, reap, retire, settings, sqlite_upgrade, timing,
 };
 use crate::tls;
 use crate::world::disk::{FREE_MIN, is_full, shortage};
@@ -88,7 +88,7 @@ pub enum Error {
     #[error("failed to get credential store: {0}")]
     Auth(String),
     #[error(transparent)]
-    Auto(#[from] auto::Error),
+    Auto(#[from] backup::Error),
     #[error("failed to create CDC Service: {0}")]
     Cdc(String),
     #[error("failed to start OTLP metrics: {0}")]
@@ -175,7 +175,8 @@ async fn run_with(
         () = stop_requested(stop.clone()) => return Ok(()),
     };
     if !config.extensions.is_empty() {
-        let (directory, temporary) = (config.data_dir.join("extensions"), Paths::new(&config.data_dir).temporary());
+        let directory = config.data_dir.join("extensions");
+        let temporary = Paths::new(&config.data_dir).temporary();
         extensions::load(&world, &config.extensions, &directory, &temporary).map_err(reported(Error::Extensions))?;
     }
     let peers = nodes.net.listen(&config.raft_addr).await;
@@ -205,8 +206,8 @@ async fn run_with(
         memory: Memory::new(memory_for_requests(memory(&world, &config))),
         transfers: Arc::new(Semaphore::new(shares.transfers)),
         discovery: cluster::form::discovery(&world, &config.cluster).map_err(reported(Error::Clustering))?,
-        moments: Default::default(),
-        obstacle: Default::default(),
+        time_travel: Default::default(),
+        not_ready_reason: Default::default(),
         open: SetOnce::new(),
     });
     let serving = spawn(serve(
@@ -220,7 +221,7 @@ async fn run_with(
     // Clients get answers from now on. Opening the store may take long or wait for other nodes, and a rolling restart shouldn't have to
     // wait for that.
     world.host.report_started();
-    spawn(hour::watch(api.clone()));
+    spawn(hour::record_samples(api.clone()));
 
     let opened = async {
         wait_for_space(&world, &config, &api).await;
@@ -232,13 +233,13 @@ async fn run_with(
             let paths = Paths::new(&config.data_dir);
             let is_short = || shortage(&*world.disk, &paths.directory(), &paths.temporary()).is_some();
             // A restart doesn't repair corruption.
-            let is_lasting = matches!(&error, Error::Store(error) if error.is_lasting());
+            let is_lasting = matches!(&error, Error::Store(error) if error.is_permanent());
             if !is_lasting && is_short() { Error::DiskFull(error.to_string()) } else { error }
         })?,
         // The node hasn't acknowledged anything yet, and the next start completes whatever this one has begun.
         () = stop_requested(stop.clone()) => {
             // The node may be applying a slow entry. The next start must not count that as a crash.
-            let _ = world.disk.remove(&Paths::new(&config.data_dir).attempt());
+            let _ = world.disk.remove(&Paths::new(&config.data_dir).applying());
             return Ok(());
         }
     };
@@ -306,8 +307,8 @@ async fn only_read(
     let text =
         format!("disk full: {} takes no more data ({shortage}), and {why}; free some space", config.data_dir.display());
     tracing::error!("{text}; the node answers only reads until then, and goes on by itself");
-    store.only_read().await;
-    api.obstacle.set(Some(text));
+    store.enter_read_only_mode().await;
+    api.not_ready_reason.set(Some(text));
     let freed = async {
         while store.free_space().disk_shortage().is_some() {
             sleep(SPACE_CHECK_INTERVAL).await;
@@ -350,7 +351,8 @@ async fn wait_for_space(world: &World, config: &Config, api: &Api) {
     let ends = world.host.env(FULL_DISK_EXITS).and_then(|ends| ends.parse::<u32>().ok()).unwrap_or(0);
     let Some(more) = ends.checked_sub(2) else { return };
     let free = || world.disk.free_space(&config.data_dir).unwrap_or(0);
-    let (wait, before) = (Duration::from_secs(1 << more.min(6)), free());
+    let wait = Duration::from_secs(1 << more.min(6));
+    let before = free();
     let text = format!(
         "disk full: {} has {} MB free; free some space, at least {} MB more",
         config.data_dir.display(),
@@ -358,12 +360,12 @@ async fn wait_for_space(world: &World, config: &Config, api: &Api) {
         FREE_MIN >> 20
     );
     tracing::error!("{text}; the node then starts by itself");
-    api.obstacle.set(Some(text));
+    api.not_ready_reason.set(Some(text));
     let began = Instant::now();
     while began.elapsed() < wait && free() < before + FREE_MIN {
         sleep(SPACE_CHECK_INTERVAL).await;
     }
-    api.obstacle.set(None);
+    api.not_ready_reason.set(None);
 }
 
 /// Returns how many bytes of memory the node may use.
@@ -400,14 +402,14 @@ async fn stop_requested(mut stop: watch::Receiver<bool>) {
 
 /// Builds the server for other nodes: it answers Raft's messages, and all other requests between nodes.
 fn server(world: &World, store: &Store, client: &cluster::Client, config: &Config, api: &Arc<Api>) -> Server {
-    let waiting = Arc::new(cluster::Waiting::new(world, &config.data_dir, config.cluster.expect, client.clone()));
+    let waiting = Arc::new(cluster::WaitingNodes::new(world, &config.data_dir, config.cluster.expect, client.clone()));
     let cluster = ClusterService {
         store: store.clone(),
         waiting,
         api: checks::for_nodes(api, ROUTES),
         auth: api.auth.clone(),
         metrics: api.metrics.clone(),
-        turns: Semaphore::new(TURNS),
+        batch_permits: Semaphore::new(BATCH_PERMITS),
     };
     let services =
         [(Purpose::Raft, Arc::new(store.raft_service()) as Arc<dyn Service>), (Purpose::Cluster, Arc::new(cluster))];
@@ -453,12 +455,13 @@ async fn open(
     tracing::info!("{start} {}", config.data_dir.display());
     let restore = auto.as_ref().and_then(|auto| auto.restore.clone());
     let awaits_backup = match &restore {
-        Some(restore) => data_dir.begin_with(world, &restore.place.to_string())?,
+        Some(restore) => data_dir.begin_with(world, &restore.location.to_string())?,
         None => false,
     };
     let memory = memory(world, config);
     let reads = store::memory::for_reads(memory);
-    let (wanted, most) = (config.readers_max.unwrap_or(usize::MAX), store::memory::readers(reads));
+    let wanted = config.readers_max.unwrap_or(usize::MAX);
+    let most = store::memory::readers(reads);
     if wanted > most && config.readers_max.is_some() {
         tracing::info!("the node has memory for {most} reads at the same time, not for {wanted}");
     }
@@ -478,7 +481,7 @@ async fn open(
         delivers_changes: cdc.is_some(),
         changes_max: cdc.as_ref().map(|cdc| cdc.settings.disk_bytes),
         memory,
-        readers: Bounds {
+        readers: PoolLimits {
             readers: readers.min(reads_max).min(Semaphore::MAX_PERMITS),
             spool_bytes: SPOOL_BYTES.max(world.disk.free_space(&config.data_dir).unwrap_or(0) / 4),
             age: READ_AGE_MAX,
@@ -500,7 +503,7 @@ async fn open(
         reap: config.reap.clone(),
         skipped_entries: config.skipped_entries.clone(),
         awaits_backup,
-        obstacle: api.obstacle.clone(),
+        startup_blocker: api.not_ready_reason.clone(),
         metrics: api.metrics.clone(),
     };
     let store = Store::open(nodes, options).await?;
@@ -514,8 +517,8 @@ async fn open(
         api.metrics.store.num_auto_restores_skipped.increment();
     }
     spawn(leader::watch(store.clone()));
-    spawn(engine::watch(store.clone()));
-    spawn(timing::call_followers(store.clone()));
+    spawn(sqlite_upgrade::watch(store.clone()));
+    spawn(timing::send_heartbeats(store.clone()));
     spawn(timing::pace_elections(store.clone()));
     spawn(members::promote::promote(store.clone()));
     spawn(settings::watch(store.clone()));
@@ -526,9 +529,10 @@ async fn open(
     spawn(checkpoint::watch(store.clone()));
     spawn(maintenance::watch(store.clone()));
     spawn(attest::watch(store.clone()));
-    spawn(backup::watch(store.clone()));
+    spawn(store::backup::watch(store.clone()));
     let client = cluster::Client::new(store.members().peers().0.clone(), credentials(config, &api.auth));
-    let (options, first) = (config.write_queue.clone(), api.started.as_nanos() as i64);
+    let options = config.write_queue.clone();
+    let first = api.started.as_nanos() as i64;
     let queue = Queue::start(store.clone(), client.clone(), options, first, api.metrics.clone());
     let cdc = cdc.map(|cdc| Arc::new(Delivery::new(world, &store, cdc, &config.node_id, &api.metrics)));
     let (running, shown) = watch::channel(None);

@@ -129,7 +129,7 @@ fn disaster_recovery() {
 
 #[test]
 fn past() {
-    check("docs/guide/past.md");
+    check("docs/guide/time-travel-and-undo.md");
 }
 
 #[test]

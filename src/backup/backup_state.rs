@@ -5,12 +5,12 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::archive::archiver::Archiver;
 use super::catalogue::Catalogue;
 use super::config::{self, DAY};
-use super::history::archiver::Archiver;
-use super::home::BackupPrefix;
+use super::prefix::BackupPrefix;
 use super::publisher::Publisher;
-use rqlite_store::backup::State;
+use rqlite_store::backup::DatabaseState;
 
 /// How often the leader checks whether a daily backup is due.
 pub(crate) const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
@@ -34,7 +34,7 @@ pub struct BackupMemory {
     pub(crate) prefix: BackupPrefix,
     pub(crate) catalogue: Catalogue,
     /// State that the newest backup holds.
-    pub(crate) known: Option<State>,
+    pub(crate) known: Option<DatabaseState>,
     /// When the newest backup was made, as Unix time, if that is known.
     pub(crate) made_at: Option<Duration>,
     /// When the store was last examined, or that was tried.
@@ -42,7 +42,7 @@ pub struct BackupMemory {
     /// Whether the daily upload volume was logged.
     pub(crate) has_logged_volume: bool,
     /// State of a backup that was found to be newer than this node's data.
-    pub ahead: Option<State>,
+    pub ahead: Option<DatabaseState>,
     /// When this node began to make backups.
     pub(crate) begun: Option<Instant>,
     /// When a backup was last read back without errors, and its name.
@@ -53,7 +53,7 @@ pub struct BackupMemory {
     pub is_damaged: bool,
     /// State that was uploaded once more. If this upload is damaged too, there is no third one: the store isn't the
     /// cause.
-    pub(crate) replaced: Option<State>,
+    pub(crate) replaced: Option<DatabaseState>,
 }
 
 /// Values for /status. Times are since 1970.
@@ -74,20 +74,20 @@ pub(crate) struct BackupStatus {
 impl Backups {
     /// Whether the backup of the state `there` is recent enough, although the database is in the newer `state`. A daily backup from the
     /// last day is: the log archive has the rest.
-    pub(crate) fn is_recent(&self, there: &State, made_at: Option<Duration>, state: &State) -> bool {
+    pub(crate) fn is_recent(&self, there: &DatabaseState, made_at: Option<Duration>, state: &DatabaseState) -> bool {
         // A backup from the future was made with a wrong clock.
         let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));
-        self.own.settings.is_daily
+        self.job.settings.is_daily
             && there.incarnation == state.incarnation
             && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
     }
 
     pub(crate) fn backup_status(&self) -> MutexGuard<'_, BackupStatus> {
-        self.own.backup_status.lock()
+        self.job.backup_status.lock()
     }
 
     /// Returns the writer of the log archive, if the settings ask for one.
-    pub fn history(&self) -> Option<&Archiver> {
-        self.own.archiver.as_ref()
+    pub fn archiver(&self) -> Option<&Archiver> {
+        self.job.archiver.as_ref()
     }
 }

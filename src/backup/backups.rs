@@ -8,13 +8,13 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::archive::archiver::{Archiver, LogArchive};
 pub use super::backup_state::Backups;
 use super::backup_state::{BackupMemory, DAILY_POLL_INTERVAL, FullBackups};
 use super::config::{self, DAY, Keep};
 use super::examine::{Enforcement, Finding, check_rules, conditions};
 use super::failure::Failure;
-use super::history::archiver::{Archiver, LogArchive};
-use super::home::{self, BackupPrefix};
+use super::prefix::{self, BackupPrefix};
 use super::publish::{Capabilities, capabilities, may_read};
 use super::publisher::{Health, Job, QUORUM_TIMEOUT};
 use super::upload::{Current, Upload};
@@ -41,7 +41,7 @@ impl Backups {
         metrics: &Arc<Metrics>,
         begins_with: &str,
     ) -> Self {
-        let location = &settings.place;
+        let location = &settings.location;
         let archive = settings.history.clone().map(LogArchive::new);
         let archiver = archive.map(|archive| Archiver::with(archive, world, store, http, location, metrics));
         let is_restore_source = location.to_string() == begins_with;
@@ -53,16 +53,16 @@ impl Backups {
     /// Makes backups and writes the log archive, forever. Dropping the future stops both.
     pub fn watch(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let interval = self.own.settings.interval;
+            let interval = self.job.settings.interval;
             tracing::info!("starting upload to {} every {}", self.location, go::Duration::from_std(interval));
             let memory = BackupMemory { begun: Some(Instant::now()), ..BackupMemory::default() };
             let archiving = async {
-                if let Some(archiver) = self.history() {
+                if let Some(archiver) = self.archiver() {
                     archiver.watch().await;
                 }
             };
-            let poll_interval = if self.own.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
-            tokio::join!(archiving, self.run(poll_interval, home::heartbeat_interval(interval), memory));
+            let poll_interval = if self.job.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
+            tokio::join!(archiving, self.run(poll_interval, prefix::heartbeat_interval(interval), memory));
         })
     }
 
@@ -82,7 +82,8 @@ impl Backups {
             return Ok(false);
         }
         self.test_store(memory).await?;
-        let (started, now) = (Instant::now(), self.world.clock.unix_now());
+        let started = Instant::now();
+        let now = self.world.clock.unix_now();
         // The test may have found out that the store wants checksums.
         let bucket = self.bucket()?;
         let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
@@ -111,8 +112,8 @@ impl Backups {
                 self.log_volume(bytes);
             }
             // A daily backup comes a little earlier than a day after the last one was read back.
-            let margin = if self.own.settings.is_daily { DAY / 4 } else { Duration::ZERO };
-            if memory.verified.as_ref().is_none_or(|(at, _)| at.elapsed() + margin >= self.own.settings.verify) {
+            let margin = if self.job.settings.is_daily { DAY / 4 } else { Duration::ZERO };
+            if memory.verified.as_ref().is_none_or(|(at, _)| at.elapsed() + margin >= self.job.settings.verify) {
                 memory.unverified = Some(name.clone());
             }
             memory.is_damaged = false;
@@ -132,7 +133,7 @@ impl Backups {
         if self.health().capabilities.is_none() {
             let found = capabilities(&*self.bucket()?, &self.location).await.ok();
             self.health().capabilities = found;
-            if let Some(archiver) = self.history() {
+            if let Some(archiver) = self.archiver() {
                 archiver.health().capabilities = found;
             }
         }
@@ -144,7 +145,7 @@ impl Backups {
         memory.examined = Some(Instant::now());
         let bucket = self.bucket()?;
         if is_first && let Some(rules) = bucket.rules().await {
-            for finding in check_rules(&rules, self.location.name(), self.own.settings.timestamp) {
+            for finding in check_rules(&rules, self.location.name(), self.job.settings.timestamp) {
                 if let Finding::Warning(text) = finding {
                     tracing::warn!("{}: {text}", self.location);
                 }
@@ -168,12 +169,13 @@ impl Backups {
 
     /// Logs how much the `interval` of the settings uploads a day, if each backup has `bytes`.
     fn log_volume(&self, bytes: u64) {
-        let settings = &self.own.settings;
+        let settings = &self.job.settings;
         if settings.is_daily {
             return;
         }
         let daily = go::bytes::friendly((bytes as f64 * DAY.div_duration_f64(settings.interval)) as u64);
-        let (size, interval) = (go::bytes::friendly(bytes), go::Duration::from_std(settings.interval));
+        let size = go::bytes::friendly(bytes);
+        let interval = go::Duration::from_std(settings.interval);
         let volume = format!("a backup of {size} every {interval} uploads up to {daily} a day");
         if settings.history.is_some() && settings.interval < DAY {
             tracing::warn!(
@@ -185,7 +187,8 @@ impl Backups {
     }
 
     async fn verify(&self, name: String, memory: &mut BackupMemory) -> Result<(), Failure> {
-        let (uploader, began) = (&self.metrics.uploader, Instant::now());
+        let uploader = &self.metrics.uploader;
+        let began = Instant::now();
         if let Err(error) = self.try_restore(&name).await {
             uploader.num_verifications_fail.increment();
             if matches!(error, Failure::Read(fetch::Error::Damaged(_))) {
@@ -209,9 +212,10 @@ impl Backups {
     /// Downloads and decompresses a backup. If the disk has room for the file, also checks it as a restore would.
     async fn try_restore(&self, name: &str) -> Result<(), Failure> {
         let bucket = self.bucket()?;
-        let found = bucket.look(name).await.map_err(fetch::Error::from)?;
+        let found = bucket.head(name).await.map_err(fetch::Error::from)?;
         let size = found.and_then(|found| identity::digest(&found.labels)).map_or(0, |digest| digest.size);
-        let file = self.store.backups().room_for(size).map(|path| TemporaryFile::new(self.world.disk.clone(), path));
+        let file =
+            self.store.backups().path_for_copy(size).map(|path| TemporaryFile::new(self.world.disk.clone(), path));
         fetch::fetch(&self.world, &*bucket, name, file.as_ref().map(TemporaryFile::path), &mut 0).await?;
         let Some(file) = file else { return Ok(()) };
         self.store.uploads().check(file.path(), ()).await.map_err(|error| match error {
@@ -223,7 +227,7 @@ impl Backups {
     /// Removes this cluster's backups that the settings don't keep, except for the newest one and the last one that was
     /// read back without errors.
     async fn clean_up(&self, memory: &mut BackupMemory) -> Result<(), Failure> {
-        let (keep, Health { newest, heartbeat, .. }) = (self.own.settings.keep, self.health().clone());
+        let (keep, Health { newest, heartbeat, .. }) = (self.job.settings.keep, self.health().clone());
         let (Some(heartbeat), Some((_, verified))) = (heartbeat.filter(|_| keep != Keep::All), &memory.verified) else {
             return Ok(());
         };
@@ -252,7 +256,7 @@ impl Job for Backups {
         let is_new = self.upload(memory).await?;
         // Without changes there are no new backups to check, so the newest one is read back again.
         let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);
-        if !is_new && last.is_some_and(|at| at.elapsed() >= self.own.settings.verify) {
+        if !is_new && last.is_some_and(|at| at.elapsed() >= self.job.settings.verify) {
             memory.unverified = self.health().newest.first().cloned();
         }
         if self.capabilities().may_read
@@ -264,7 +268,7 @@ impl Job for Backups {
     }
 
     fn retry_limit(&self) -> Duration {
-        self.own.settings.interval.max(RETRY_LIMIT_MIN)
+        self.job.settings.interval.max(RETRY_LIMIT_MIN)
     }
 
     fn forget(memory: &mut BackupMemory) {

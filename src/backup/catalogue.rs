@@ -14,7 +14,7 @@ use super::error::RestoreError;
 use super::identity;
 use super::retention::expired;
 use rqlite_net::objects::{Bucket, Error, Labels, TIME_DIGITS, has_time, split};
-use rqlite_store::backup::State;
+use rqlite_store::backup::DatabaseState;
 
 const TIME_FORMAT: &str = "%Y%m%d%H%M%S";
 
@@ -46,7 +46,7 @@ pub(crate) struct Catalogue(BTreeMap<String, Entry>);
 struct Entry {
     number: u64,
     /// Its cluster id is empty if the backup doesn't say which state it holds.
-    state: State,
+    state: DatabaseState,
 }
 
 impl Entry {
@@ -105,7 +105,7 @@ impl Catalogue {
         let new: Vec<String> = names.into_iter().filter(|name| !self.0.contains_key(name)).collect();
         // After an error, the next call resumes with the failed batch.
         for names in new.chunks(BATCH_SIZE) {
-            let found = bucket.look_at(names).await?;
+            let found = bucket.head_all(names).await?;
             for (name, found) in names.iter().zip(found) {
                 if let Some(found) = found {
                     self.add(name.clone(), &found.labels);
@@ -116,7 +116,7 @@ impl Catalogue {
     }
 
     pub(crate) fn add(&mut self, name: String, labels: &Labels) {
-        let unknown = || State { cluster_id: String::new(), incarnation: String::new(), changed: (0, 0) };
+        let unknown = || DatabaseState { cluster_id: String::new(), incarnation: String::new(), changed: (0, 0) };
         let state = identity::state(labels).unwrap_or_else(unknown);
         self.0.insert(name, Entry { number: identity::number(labels), state });
     }
@@ -170,7 +170,7 @@ impl Catalogue {
         Ok(Some(newest))
     }
 
-    pub(crate) fn state(&self, name: &str) -> Option<&State> {
+    pub(crate) fn state(&self, name: &str) -> Option<&DatabaseState> {
         Some(&self.0.get(name)?.state)
     }
 
@@ -218,7 +218,8 @@ mod tests {
     fn catalogue(backups: &[(&str, &str, u64, u64)]) -> Catalogue {
         let entry = |&(name, log, number, index): &(&str, &str, u64, u64)| {
             let (cluster, incarnation) = log.split_once(' ').unwrap_or((log, ""));
-            let state = State { cluster_id: cluster.into(), incarnation: incarnation.into(), changed: (1, index) };
+            let state =
+                DatabaseState { cluster_id: cluster.into(), incarnation: incarnation.into(), changed: (1, index) };
             (name.into(), Entry { number, state })
         };
         Catalogue(backups.iter().map(entry).collect())

@@ -7,15 +7,15 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::archive;
 use super::error::Cause;
-use super::history;
 use super::target::Target;
 use rqlite_base::go;
 use rqlite_base::go::json::{decode, decode_ignoring, duration, parse};
 use rqlite_base::reload;
 use rqlite_base::world::World;
 use rqlite_net::objects::encrypted::Keys;
-use rqlite_net::objects::{Place, gcs, s3, with_scheme};
+use rqlite_net::objects::{Location, gcs, s3, with_scheme};
 
 /// Default of `timeout`: a restore that makes no progress for this long has failed.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,7 +60,7 @@ pub enum Error {
 /// Settings of automatic backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    pub place: Place,
+    pub location: Location,
     pub interval: Duration,
     /// Whether the file has `history` and no `interval`. Then the age of the newest backup decides when the next one is due, so that
     /// restarts neither add backups nor postpone them. Not in rqlite.
@@ -76,7 +76,7 @@ pub struct Backup {
     /// Time after which a backup is read back and checked again. Not in rqlite.
     pub(crate) verify: Duration,
     /// Settings of the log archive. Not in rqlite.
-    pub history: Option<history::Settings>,
+    pub history: Option<archive::Settings>,
 }
 
 /// Which backups with a time in their names are kept. The newest one, and the last one that was read back without
@@ -91,7 +91,7 @@ pub(crate) enum Keep {
 /// Settings of an automatic restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
-    pub place: Place,
+    pub location: Location,
     /// Longest time without progress.
     pub timeout: Duration,
     /// Whether the cluster starts empty if the restore fails.
@@ -204,7 +204,7 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
     let interval = if is_daily { Some(DAY) } else { duration(&file.interval)? };
     let interval = interval.filter(|interval| !interval.is_zero()).ok_or("invalid interval")?;
     Ok(Backup {
-        place: location,
+        location,
         interval,
         is_daily,
         compress: !file.no_compress,
@@ -227,7 +227,7 @@ fn parse_restore(text: &str) -> Result<Restore, Cause> {
     let location = encrypted(location(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
     let timeout = duration(&file.timeout)?.filter(|timeout| !timeout.is_zero()).unwrap_or(RESTORE_TIMEOUT);
     Ok(Restore {
-        place: location.for_restore(timeout),
+        location: location.for_restore(timeout),
         timeout,
         continue_on_failure: file.continue_on_failure,
         latest: file.latest,
@@ -242,7 +242,7 @@ fn check_version(version: i64) -> Result<(), Cause> {
     if version > 1 { Err("invalid version".into()) } else { Ok(()) }
 }
 
-fn location(kind: &str, sub: Value) -> Result<Place, Cause> {
+fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
     let missing = |name: &str| format!("{name} is missing").into();
     let sub = if sub.is_null() { Value::Object(Map::new()) } else { sub };
     match kind {
@@ -258,14 +258,14 @@ fn location(kind: &str, sub: Value) -> Result<Place, Cause> {
             if settings.access_key_id.is_empty() != settings.secret_access_key.is_empty() {
                 return Err("access_key_id and secret_access_key must be given together".into());
             }
-            Ok(Place::S3(settings))
+            Ok(Location::S3(settings))
         }
         "gcs" => {
             let settings: gcs::Settings = decode_ignoring(sub, &SUB_FIELDS)?;
             if settings.bucket.is_empty() || settings.name.is_empty() {
                 return Err(missing(if settings.bucket.is_empty() { "bucket" } else { "name" }));
             }
-            Ok(Place::Gcs(settings))
+            Ok(Location::Gcs(settings))
         }
         "file" => {
             let Folder { dir, name } = decode_ignoring(sub, &SUB_FIELDS)?;
@@ -278,23 +278,23 @@ fn location(kind: &str, sub: Value) -> Result<Place, Cause> {
                 )
                 .into());
             }
-            Ok(Place::Folder { directory: dir.into(), name })
+            Ok(Location::Folder { directory: dir.into(), name })
         }
         _ => Err("unsupported storage type".into()),
     }
 }
 
-fn encrypted(location: Place, encrypt_to: Vec<String>, decrypt_with: PathBuf) -> Result<Place, Cause> {
+fn encrypted(location: Location, encrypt_to: Vec<String>, decrypt_with: PathBuf) -> Result<Location, Cause> {
     if decrypt_with.as_os_str().is_empty() {
         return Ok(location);
     }
     if decrypt_with.to_string_lossy().starts_with("AGE-SECRET-KEY-") {
         return Err("decrypt_with must be the path of a file with the key, not the key itself".into());
     }
-    Ok(Place::Encrypted(Box::new(location), Keys { encrypt_to, decrypt_with }))
+    Ok(Location::Encrypted(Box::new(location), Keys { encrypt_to, decrypt_with }))
 }
 
-fn archive_settings(value: Value) -> Result<Option<history::Settings>, Cause> {
+fn archive_settings(value: Value) -> Result<Option<archive::Settings>, Cause> {
     if value.is_null() {
         return Ok(None);
     }
@@ -306,7 +306,7 @@ fn archive_settings(value: Value) -> Result<Option<history::Settings>, Cause> {
         Value::String(text) => Some(period(text).ok_or_else(invalid)?),
         _ => return Err(invalid().into()),
     };
-    Ok(Some(history::Settings { every, keep }))
+    Ok(Some(archive::Settings { every, keep }))
 }
 
 /// Parses a duration that isn't zero: `30d`, or a Go duration.
@@ -337,9 +337,9 @@ mod tests {
     #[test]
     fn a_backup_file_is_parsed() {
         let settings = parse_backup(&format!(r#"{{"version":1,"type":"s3","interval":"5m",{S3}}}"#)).unwrap();
-        let Place::S3(s3) = &settings.place else { panic!("{settings:?}") };
+        let Location::S3(s3) = &settings.location else { panic!("{settings:?}") };
         assert_eq!((s3.bucket.as_str(), s3.path.as_str()), ("b", "p/db.gz"));
-        assert_eq!(settings.place.to_string(), "s3://b/p/db.gz");
+        assert_eq!(settings.location.to_string(), "s3://b/p/db.gz");
         assert_eq!(settings.interval, Duration::from_secs(300));
         assert_eq!((settings.verify, settings.keep), (VERIFY_INTERVAL, Keep::All));
         assert!(settings.compress && !settings.vacuum && !settings.timestamp && !settings.adopt);
@@ -347,13 +347,13 @@ mod tests {
         let file = r#""type":"file","SUB":{"dir":"/d","name":"n"},"interval":1000000000,"_other":[1],"vacuum":null"#;
         let settings =
             parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":"30d","no_compress":true}}"#)).unwrap();
-        assert_eq!(settings.place.to_string(), "dir:/d, file:n");
+        assert_eq!(settings.location.to_string(), "dir:/d, file:n");
         assert_eq!((settings.interval, settings.keep), (Duration::from_secs(1), Keep::For(DAY * 30)));
         assert_eq!(settings.history, None);
         let settings =
             parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":7,"history":{{"keep":"7d"}}}}"#)).unwrap();
         assert_eq!(settings.keep, Keep::Newest(7));
-        assert_eq!(settings.history, Some(history::Settings { every: ARCHIVE_INTERVAL, keep: Some(DAY * 7) }));
+        assert_eq!(settings.history, Some(archive::Settings { every: ARCHIVE_INTERVAL, keep: Some(DAY * 7) }));
     }
 
     #[test]
@@ -417,8 +417,11 @@ mod tests {
         assert_eq!((settings.timeout, settings.continue_on_failure), (RESTORE_TIMEOUT, true));
 
         let settings = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","decrypt_with":"/key",{S3}}}"#)).unwrap();
-        assert_eq!(settings.at, Target::Point(history::restore::Moment::Entry { line: "a".into(), index: 7 }));
-        assert!(matches!(&settings.place, Place::Encrypted(_, keys) if keys.decrypt_with == Path::new("/key")));
+        assert_eq!(
+            settings.at,
+            Target::Point(archive::restore::RecoveryPoint::Entry { timeline: "a".into(), index: 7 })
+        );
+        assert!(matches!(&settings.location, Location::Encrypted(_, keys) if keys.decrypt_with == Path::new("/key")));
         let of_backups = parse_restore(&format!(r#"{{"type":"s3","interval":"5m","vacuum":true,{S3}}}"#));
         assert!(of_backups.is_ok(), "one file can serve for both");
         let unknown = parse_restore(&format!(r#"{{"type":"s3","time_out":"5s",{S3}}}"#));

@@ -38,10 +38,10 @@ impl Backups {
             return Ok(Err(format!("backup must be {LATEST}, or the name of a backup in {}", self.location)));
         };
         let bucket = self.bucket()?;
-        let Some(found) = bucket.look(&name).await? else { return Ok(Err(format!("there is no backup {name}"))) };
+        let Some(found) = bucket.head(&name).await? else { return Ok(Err(format!("there is no backup {name}"))) };
         let size = identity::digest(&found.labels).map_or(0, |digest| digest.size);
         let full = || io::Error::new(io::ErrorKind::StorageFull, "insufficient disk space");
-        let path = self.store.backups().room_for(size).ok_or_else(full)?;
+        let path = self.store.backups().path_for_copy(size).ok_or_else(full)?;
         let file = TemporaryFile::new(self.world.disk.clone(), path);
         let labels = fetch::fetch(&self.world, &*bucket, &name, Some(file.path()), &mut 0).await?;
         let description = format!("{name}, {}", identity::describe(&self.location, &labels));

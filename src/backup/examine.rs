@@ -4,9 +4,9 @@
 use std::fmt;
 
 use super::publish::{TEST_ATTEMPTS, probe_name, sweep};
-use rqlite_net::objects::dialect::{Form, Kind};
+use rqlite_net::objects::dialect::{ConditionForm, WriteKind};
 use rqlite_net::objects::rules::{Action, Rule, Rules};
-use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Place, split};
+use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Location, split};
 
 /// One line of the report.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,8 +30,8 @@ impl fmt::Display for Finding {
 
 /// Whether the store enforces the condition of one kind of write.
 pub(crate) struct Enforcement {
-    kind: Kind,
-    form: Form,
+    kind: WriteKind,
+    form: ConditionForm,
     pub is_enforced: bool,
 }
 
@@ -42,19 +42,23 @@ impl Enforcement {
         let risk = "the leader compares the object just before it writes, so a deposed one could overwrite a newer backup \
                     only within that round trip";
         match self.form {
-            Form::Omitted => {
+            ConditionForm::Omitted => {
                 Finding::Note(format!("{what}: the store refuses the condition, so it isn't sent: {risk}"))
             }
             _ if !self.is_enforced => Finding::Note(format!("{what}: the store ignores the condition: {risk}")),
-            Form::Bare => Finding::Ok(format!("{what}, with the ETag of If-Match unquoted")),
-            Form::Standard => Finding::Ok(what),
+            ConditionForm::Unquoted => Finding::Ok(format!("{what}, with the ETag of If-Match unquoted")),
+            ConditionForm::Standard => Finding::Ok(what),
         }
     }
 }
 
 /// Tries each kind of conditional write on the test object, with a condition that holds and one that doesn't. Meanwhile `http` learns
 /// the store's dialect. The account must be able to read.
-pub(crate) async fn conditions(bucket: &dyn Bucket, http: &Http, location: &Place) -> Result<Vec<Enforcement>, Error> {
+pub(crate) async fn conditions(
+    bucket: &dyn Bucket,
+    http: &Http,
+    location: &Location,
+) -> Result<Vec<Enforcement>, Error> {
     let mut probe = Probe { bucket, http, name: probe_name(location), writes: 0 };
     // A crash may have interrupted the last test.
     sweep(bucket, &probe.name, std::time::Duration::ZERO).await;
@@ -87,7 +91,7 @@ impl Probe<'_> {
         self.write_version(outdated.clone(), is_multipart).await?;
         let mut found = Vec::new();
         for (replaces, unmet) in [(false, Condition::Absent), (true, outdated)] {
-            let kind = Kind { replaces, is_multipart };
+            let kind = WriteKind { replaces, is_multipart };
             let is_enforced = self.is_refused(unmet, is_multipart).await?;
             found.push(Enforcement { kind, form: self.http.dialect().form(kind), is_enforced });
         }
@@ -97,8 +101,8 @@ impl Probe<'_> {
     /// Writes with a condition that holds. Returns the condition that the object is still this version.
     async fn write_version(&mut self, condition: Condition, is_multipart: bool) -> Result<Option<Condition>, Error> {
         let Some(labels) = self.write(condition, is_multipart).await? else { return Ok(None) };
-        match self.bucket.look(&self.name).await? {
-            Some(found) if found.labels == labels => Ok(Some(Condition::Still(found.version))),
+        match self.bucket.head(&self.name).await? {
+            Some(found) if found.labels == labels => Ok(Some(Condition::Matches(found.version))),
             _ => Err(Error::Failed("the store doesn't return the metadata that was just written".into())),
         }
     }
@@ -157,7 +161,7 @@ pub(crate) fn check_rules(Rules { is_versioned, lifecycle }: &Rules, name: &str,
             Action::Expire => {
                 "deletes objects by their age, also those that a recovery still needs; exclude the backups from it, and use keep"
             }
-            Action::Freeze => {
+            Action::MoveToColdStorage => {
                 "moves objects to a storage class from which a recovery can't read them; exclude the backups from it"
             }
             Action::ExpireNoncurrent => continue,
@@ -189,7 +193,7 @@ mod tests {
     fn only_settings_that_harm_these_backups_are_warned_of() {
         for (prefix, action, is_timed, is_versioned, want) in [
             ("", Action::Expire, false, false, 1),
-            ("a/", Action::Freeze, false, false, 1),
+            ("a/", Action::MoveToColdStorage, false, false, 1),
             ("a/db.history/c/", Action::Expire, false, false, 1),
             ("a/20", Action::Expire, true, false, 1),
             ("a/20", Action::Expire, false, false, 0),

@@ -81,7 +81,8 @@ pub(crate) async fn fetch(
     let (found, mut content) = bucket.read(name).await.map_err(unread)?;
     let digest = identity::digest(&found.labels);
     let size_max = digest.as_ref().map_or(u64::MAX, |digest| digest.size);
-    let (disk, path) = (world.disk.clone(), target.map(Path::to_path_buf));
+    let disk = world.disk.clone();
+    let path = target.map(Path::to_path_buf);
     let lane = Lane::start(&*world.lanes, "fetch", None::<Unpacker>);
     let opened = lane.call(move |unpacker| {
         *unpacker = Some(Unpacker::Unknown(Vec::new(), Output::open(disk, path, size_max)?));
@@ -135,7 +136,8 @@ impl Unpacker {
         if is_encrypted(head) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, NO_KEY));
         }
-        let (head, output) = (std::mem::take(head), std::mem::take(output));
+        let head = std::mem::take(head);
+        let output = std::mem::take(output);
         *self = if head.starts_with(GZIP_MAGIC) {
             Self::Gzip(Box::new(MultiGzDecoder::new(output)))
         } else {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use chrono::DateTime;
 
 use rqlite_base::go::time::rfc3339;
-use rqlite_net::objects::{Labels, Place};
+use rqlite_net::objects::{Labels, Location};
 use rqlite_storage::db::backup::BackupDigest;
-use rqlite_store::backup::State;
+use rqlite_store::backup::DatabaseState;
 
 pub(crate) const CLUSTER: &str = "rqlite-cluster";
 const INCARNATION: &str = "rqlite-incarnation";
@@ -24,7 +24,7 @@ const NUMBER: &str = "rqlite-number";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     /// A backup of this cluster, in this state.
-    Ours(State),
+    Ours(DatabaseState),
     /// The backup that the cluster's database was loaded from.
     Origin,
     /// A backup made by rqlite, which doesn't record the cluster.
@@ -58,7 +58,13 @@ impl fmt::Display for Origin {
 }
 
 /// Returns the labels for a backup that goes to `location`.
-pub(crate) fn labels(location: &Place, state: &State, digest: &BackupDigest, number: u64, now: Duration) -> Labels {
+pub(crate) fn labels(
+    location: &Location,
+    state: &DatabaseState,
+    digest: &BackupDigest,
+    number: u64,
+    now: Duration,
+) -> Labels {
     let (term, index) = state.changed;
     let labels = [
         (location.index_label(), index.to_string()),
@@ -76,11 +82,11 @@ pub(crate) fn labels(location: &Place, state: &State, digest: &BackupDigest, num
 }
 
 /// Returns the state that an object holds according to its labels, or `None` if they don't say.
-pub(crate) fn state(labels: &Labels) -> Option<State> {
+pub(crate) fn state(labels: &Labels) -> Option<DatabaseState> {
     let (term, index) = labels.get(CHANGED)?.split_once('-')?;
     // The id may become a part of an object's name, so it must not contain a slash.
     let cluster_id = labels.get(CLUSTER).filter(|id| id.bytes().all(|byte| byte.is_ascii_alphanumeric()))?;
-    Some(State {
+    Some(DatabaseState {
         cluster_id: cluster_id.clone(),
         incarnation: labels.get(INCARNATION).cloned().unwrap_or_default(),
         changed: (term.parse().ok()?, index.parse().ok()?),
@@ -104,10 +110,10 @@ pub(crate) fn digest(labels: &Labels) -> Option<BackupDigest> {
 }
 
 /// Describes a backup for operators.
-pub(crate) fn describe(location: &Place, labels: &Labels) -> String {
+pub(crate) fn describe(location: &Location, labels: &Labels) -> String {
     let time = labels.get(TIME).map_or_else(String::new, |time| format!(", of {time}"));
     match (state(labels), labels.get(location.index_label())) {
-        (Some(State { cluster_id, changed: (_, index), .. }), _) => {
+        (Some(DatabaseState { cluster_id, changed: (_, index), .. }), _) => {
             format!("the state of cluster {cluster_id} after log entry {index}{time}")
         }
         (None, Some(index)) => format!("the state of a cluster of rqlite after log entry {index}"),
@@ -117,7 +123,7 @@ pub(crate) fn describe(location: &Place, labels: &Labels) -> String {
 
 /// Returns where an object with these labels comes from, as the cluster `cluster_id` sees it. `origin` is the text of
 /// its [`Origin`], or empty.
-pub(crate) fn owner(location: &Place, labels: &Labels, cluster_id: &str, origin: &str) -> Owner {
+pub(crate) fn owner(location: &Location, labels: &Labels, cluster_id: &str, origin: &str) -> Owner {
     let origin = Origin::parse(origin).sha256;
     let is_origin = !origin.is_empty() && labels.get(SHA256) == Some(&origin);
     match state(labels) {
@@ -136,8 +142,8 @@ mod tests {
 
     #[test]
     fn labels_identify_the_owner() {
-        let location = Place::Folder { directory: PathBuf::from("/d"), name: "n".into() };
-        let state = State { cluster_id: "c".into(), incarnation: String::new(), changed: (2, 17) };
+        let location = Location::Folder { directory: PathBuf::from("/d"), name: "n".into() };
+        let state = DatabaseState { cluster_id: "c".into(), incarnation: String::new(), changed: (2, 17) };
         let digest = BackupDigest { sha256: "ab".into(), size: 4096 };
         let labels = labels(&location, &state, &digest, 3, Duration::from_secs(1_795_384_487));
         assert_eq!(labels.get("id").map(String::as_str), Some("17"));

@@ -8,8 +8,9 @@
 //!
 //! One [`publisher`] runs the full backups, and another one the log archive. [`publish`] writes every object. The labels of a backup
 //! say which state of which cluster it holds ([`identity`]). So an unchanged database isn't uploaded again, and no cluster overwrites
-//! another one's backups. [`home`] chooses their prefix.
+//! another one's backups. [`prefix`] chooses their prefix.
 
+pub mod archive;
 mod backup_state;
 pub mod backups;
 pub mod config;
@@ -17,17 +18,16 @@ mod download;
 mod error;
 mod failure;
 mod fetch;
-pub mod history;
 mod identity;
-pub mod moments;
 pub mod probe;
 pub mod recovery;
 pub mod restore;
 mod target;
+pub mod time_travel;
 
 mod catalogue;
 mod examine;
-mod home;
+mod prefix;
 mod publish;
 mod publisher;
 mod retention;
@@ -74,10 +74,10 @@ impl Auto {
         let restore = restore.map(|path| config::restore(world, path)).transpose().map_err(Error::Restore)?;
         let http = Http::new(world).map_err(Error::Client)?;
         if let Some(backup) = &backup {
-            backup.place.prepare(&http).map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
+            backup.location.prepare(&http).map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
         }
         if let Some(restore) = &restore {
-            restore.place.open(&http).map_err(config::invalid(config::RESTORE_FILE)).map_err(Error::Restore)?;
+            restore.location.open(&http).map_err(config::invalid(config::RESTORE_FILE)).map_err(Error::Restore)?;
         }
         Ok(Some(Self { http, backup, restore, recovered: watch::Sender::new(None) }))
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 
+use super::archive::restore::OnProgress;
 use super::config;
 use super::examine::{check_rules, conditions};
-use super::history::restore::OnProgress;
 use super::publish::probe_name;
 use rqlite_base::world::World;
 use rqlite_base::world::net::BoxFuture;
-use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Place, put};
+use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Location, put};
 
 /// Content of the test object.
 const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will work, and removes it\n";
@@ -62,7 +62,7 @@ pub fn run<'a>(world: &'a World, path: &'a Path, on_progress: OnProgress<'a>) ->
 
 async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Result<(), ProbeError> {
     let settings = config::backup(world, path)?;
-    let location = &settings.place;
+    let location = &settings.location;
     on_progress(&format!("ok      {} is valid: {location}", path.display()));
     let http = Http::new(world)?;
     location.prepare(&http)?;
@@ -96,8 +96,8 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
     if report(on_progress, "list", list(&*bucket, &probe).await, NO_LIST)? && settings.history.is_some() {
         report(on_progress, "list after a name", list_after(&*bucket, location.name()).await, NO_LIST)?;
     }
-    if matches!(location.unencrypted(), Place::S3(_)) {
-        let swept = bucket.sweep(&probe, Duration::ZERO).await;
+    if matches!(location.unencrypted(), Location::S3(_)) {
+        let swept = bucket.remove_unfinished(&probe, Duration::ZERO).await;
         report(on_progress, "list unfinished uploads", swept.map_err(optional), NO_SWEEP)?;
     }
     // A proxy in front of the store may limit the size of a request.
@@ -141,7 +141,7 @@ fn optional(error: Error) -> Error {
 }
 
 async fn read(bucket: &dyn Bucket, name: &str, labels: &Labels) -> Result<(), Error> {
-    if bucket.look(name).await?.is_none_or(|found| found.labels != *labels) {
+    if bucket.head(name).await?.is_none_or(|found| found.labels != *labels) {
         return Err(Error::Failed("the store doesn't keep the metadata of objects".into()));
     }
     let read: Vec<_> = bucket.read(name).await?.1.try_collect().await?;
@@ -175,7 +175,7 @@ async fn list_after(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
         for name in &names {
             put(bucket, name, &Labels::new(), Condition::None, CONTENT.into()).await?;
         }
-        bucket.below(&directory, &names[0]).try_next().await
+        bucket.list_under(&directory, &names[0]).try_next().await
     };
     let first = listing.await;
     for name in &names {
@@ -195,7 +195,7 @@ async fn list(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
 
 async fn remove(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
     bucket.remove(name).await?;
-    match bucket.look(name).await {
+    match bucket.head(name).await {
         // The account may not read, so it can't know more.
         Ok(None) | Err(Error::Forbidden(_)) => Ok(()),
         Ok(Some(_)) => Err(Error::Failed("the object is still there".into())),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 
-use rqlite_net::objects::{Bucket, Condition, Error, Found, Labels, Place, Upload, put};
+use rqlite_net::objects::{Bucket, Condition, Error, Labels, Location, ObjectInfo, Upload, put};
 
 /// A capability counts as missing only if this many tests say so. All nodes use the same test object, and each removes it afterwards.
 /// If that happens during another node's test, the store lets the object be created again, and refuses its metadata to an account that
@@ -41,7 +41,7 @@ pub(crate) struct PendingObject<'a> {
     name: String,
     labels: Labels,
     /// The object that it replaces.
-    before: Option<Found>,
+    before: Option<ObjectInfo>,
     capabilities: Capabilities,
     upload: Box<dyn Upload>,
     /// Bytes that were sent so far.
@@ -55,7 +55,7 @@ impl<'a> PendingObject<'a> {
         bucket: &'a dyn Bucket,
         name: &str,
         labels: Labels,
-        before: Option<Found>,
+        before: Option<ObjectInfo>,
         capabilities: Capabilities,
         size: u64,
     ) -> Result<Self, Error> {
@@ -109,13 +109,13 @@ pub(crate) async fn publish<E: From<Error>>(
     bucket: &dyn Bucket,
     name: &str,
     labels: Labels,
-    before: Option<Found>,
+    before: Option<ObjectInfo>,
     capabilities: Capabilities,
     size: u64,
     content: impl Stream<Item = Result<Bytes, E>>,
 ) -> Result<u64, E> {
-    let (mut upload, mut content) =
-        (PendingObject::begin(bucket, name, labels, before, capabilities, size).await?, pin!(content));
+    let mut upload = PendingObject::begin(bucket, name, labels, before, capabilities, size).await?;
+    let mut content = pin!(content);
     let writing = async {
         while let Some(bytes) = content.try_next().await? {
             upload.push(bytes).await?;
@@ -130,13 +130,13 @@ pub(crate) async fn publish<E: From<Error>>(
 async fn compare(
     bucket: &dyn Bucket,
     name: &str,
-    before: Option<&Found>,
+    before: Option<&ObjectInfo>,
     Capabilities { is_conditional, may_read }: Capabilities,
 ) -> Result<(), Error> {
     if !may_read {
         return Ok(());
     }
-    let there = match bucket.look(name).await {
+    let there = match bucket.head(name).await {
         Err(Error::Forbidden(_)) if is_conditional => return Ok(()),
         there => there?,
     };
@@ -146,24 +146,24 @@ async fn compare(
 
 /// Whether the object in the store has these labels. An object without labels can't be recognised.
 async fn is_there(bucket: &dyn Bucket, name: &str, labels: &Labels) -> bool {
-    !labels.is_empty() && bucket.look(name).await.is_ok_and(|there| there.is_some_and(|there| there.labels == *labels))
+    !labels.is_empty() && bucket.head(name).await.is_ok_and(|there| there.is_some_and(|there| there.labels == *labels))
 }
 
-/// Removes the unfinished uploads to `name` that crashes have left; see [`Bucket::sweep`].
+/// Removes the unfinished uploads to `name` that crashes have left; see [`Bucket::remove_unfinished`].
 pub(crate) async fn sweep(bucket: &dyn Bucket, name: &str, now: Duration) {
     // Some accounts may not list unfinished uploads, which is no reason to fail.
-    if let Err(error) = bucket.sweep(name, now).await {
+    if let Err(error) = bucket.remove_unfinished(name, now).await {
         tracing::debug!("unfinished uploads to {name} stay: {error}");
     }
 }
 
 /// Returns the name of the test object.
-pub(crate) fn probe_name(location: &Place) -> String {
+pub(crate) fn probe_name(location: &Location) -> String {
     format!("{}.probe", location.name())
 }
 
 /// Tests what the store and the account can do with an object beside the backups.
-pub(crate) async fn capabilities(bucket: &dyn Bucket, location: &Place) -> Result<Capabilities, Error> {
+pub(crate) async fn capabilities(bucket: &dyn Bucket, location: &Location) -> Result<Capabilities, Error> {
     let probe = probe_name(location);
     let testing = async {
         let mut found = Capabilities { is_conditional: false, may_read: false };
@@ -198,7 +198,7 @@ async fn test(bucket: &dyn Bucket, probe: &str) -> Result<Capabilities, Error> {
 /// Whether the account may read an object that exists. One refusal may have another reason.
 pub(crate) async fn may_read(bucket: &dyn Bucket, name: &str) -> bool {
     for _ in 0..5 {
-        if !matches!(bucket.look(name).await, Err(Error::Forbidden(_))) {
+        if !matches!(bucket.head(name).await, Err(Error::Forbidden(_))) {
             return true;
         }
     }

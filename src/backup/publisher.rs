@@ -14,16 +14,16 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::archive::placeholder::has_begun;
 use super::failure::Failure;
-use super::history::placeholder::has_begun;
-use super::home::Heartbeat;
+use super::prefix::Heartbeat;
 use super::publish::Capabilities;
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
-use rqlite_net::objects::dialect::{Form, Kind};
+use rqlite_net::objects::dialect::{ConditionForm, WriteKind};
 use rqlite_net::objects::retry::RetryPolicy;
-use rqlite_net::objects::{Bucket, Error, Http, Place};
+use rqlite_net::objects::{Bucket, Error, Http, Location};
 use rqlite_store::Store;
 
 /// Pause before a failed round is tried again. It doubles after each failure, up to [`BACKOFF_MAX`].
@@ -79,9 +79,9 @@ pub struct Publisher<T> {
     pub(crate) world: World,
     pub(crate) store: Store,
     pub(crate) http: Http,
-    pub(crate) location: Place,
+    pub(crate) location: Location,
     pub(crate) metrics: Arc<Metrics>,
-    pub own: T,
+    pub job: T,
     health: Arc<Mutex<Health>>,
     /// Signals that the store has changed behind this node's back.
     store_changed: Notify,
@@ -118,7 +118,7 @@ impl<T> Publisher<T> {
         world: &World,
         store: &Store,
         http: &Http,
-        location: &Place,
+        location: &Location,
         metrics: &Arc<Metrics>,
     ) -> Self {
         Self {
@@ -127,7 +127,7 @@ impl<T> Publisher<T> {
             http: http.clone(),
             location: location.clone(),
             metrics: metrics.clone(),
-            own,
+            job: own,
             health: Arc::default(),
             store_changed: Notify::new(),
         }
@@ -139,14 +139,14 @@ impl<T> Publisher<T> {
 
     /// Returns the timeline that the cluster writes, if it has one.
     pub(crate) fn timeline(&self) -> Option<String> {
-        Some(self.store.log().applied_end().line).filter(|timeline| has_begun(timeline))
+        Some(self.store.log().applied_end().timeline).filter(|timeline| has_begun(timeline))
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {
         // Some accounts may write only the backup itself, so the test of their capabilities fails.
         let mut capabilities = self.health().capabilities.unwrap_or(Capabilities::USUAL);
         capabilities.is_conditional &=
-            self.http.dialect().form(Kind { replaces: false, is_multipart: false }) != Form::Omitted;
+            self.http.dialect().form(WriteKind { replaces: false, is_multipart: false }) != ConditionForm::Omitted;
         capabilities
     }
 
@@ -172,7 +172,8 @@ where
     }
 
     async fn publish(&self, interval: Duration, mut memory: <Self as Job>::Memory) {
-        let (mut next, mut backoff) = (Instant::now(), BACKOFF_MIN);
+        let mut next = Instant::now();
+        let mut backoff = BACKOFF_MIN;
         let mut due = next;
         let mut wait_if_empty = FIRST_ROUND_WAIT_MAX;
         loop {
@@ -194,7 +195,8 @@ where
                 _ = self.health().begun.get_or_insert(now);
                 outcome = self.round(&mut memory).await;
             }
-            let (now, mut is_refused) = (Instant::now(), false);
+            let now = Instant::now();
+            let mut is_refused = false;
             due = next;
             let is_leader = self.store.is_leader();
             match outcome {
@@ -331,7 +333,7 @@ async fn check_newest(
 ) -> Result<(Option<String>, bool), Error> {
     let mut gone = None;
     for name in newest {
-        let found = bucket.look(name).await;
+        let found = bucket.head(name).await;
         // An account that may not read can't know.
         if !matches!(found, Err(Error::Forbidden(_))) && found?.is_none() {
             gone = Some(name.clone());
@@ -355,9 +357,9 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::home::BackupPrefix;
+    use crate::prefix::BackupPrefix;
     use rqlite_net::objects::folder::Folder;
-    use rqlite_net::objects::{Condition, Content, Found, Labels, Listing, Upload, put};
+    use rqlite_net::objects::{Condition, Content, Labels, Listing, ObjectInfo, Upload, put};
     use rqlite_os as os;
 
     /// A store that somebody empties right before the object `name` is looked for.
@@ -369,15 +371,15 @@ mod tests {
 
     #[async_trait]
     impl Bucket for Emptied {
-        async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
+        async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
             if name == self.name {
                 fs::remove_dir_all(&self.path).unwrap();
                 fs::create_dir(&self.path).unwrap();
             }
-            self.folder.look(name).await
+            self.folder.head(name).await
         }
 
-        async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
+        async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
             self.folder.read(name).await
         }
 
@@ -395,22 +397,23 @@ mod tests {
             self.folder.names(prefix).await
         }
 
-        fn below(&self, directory: &str, after: &str) -> Listing {
-            self.folder.below(directory, after)
+        fn list_under(&self, directory: &str, after: &str) -> Listing {
+            self.folder.list_under(directory, after)
         }
 
         async fn remove(&self, name: &str) -> Result<(), Error> {
             self.folder.remove(name).await
         }
 
-        async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error> {
-            self.folder.sweep(name, now).await
+        async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
+            self.folder.remove_unfinished(name, now).await
         }
     }
 
     #[tokio::test]
     async fn a_cluster_keeps_its_prefix_although_the_store_is_emptied() {
-        let (directory, world) = (tempfile::tempdir().unwrap(), os::world());
+        let directory = tempfile::tempdir().unwrap();
+        let world = os::world();
         let path = directory.path().join("store");
         fs::create_dir(&path).unwrap();
         let bucket = Emptied { name: "db.copy", folder: Folder::open(&world, &path), path };

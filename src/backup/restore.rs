@@ -58,7 +58,7 @@ impl Restore {
     /// and the settings forbid this node to continueout the backup.
     pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let location = &self.settings.place;
+            let location = &self.settings.location;
             let mut asked = None;
             loop {
                 if self.store.consistency().was_written() {
@@ -82,7 +82,7 @@ impl Restore {
                 recovered.warnings.iter().for_each(|warning| tracing::warn!("auto-restore: {warning}"));
                 let origin = recovered.origin.as_ref().map(ToString::to_string);
                 self.recovered.send_replace(Some(recovered));
-                match self.store.loads().begin_with(file, origin).await {
+                match self.store.loads().load_initial(file, origin).await {
                     Ok(()) => {
                         tracing::info!("node auto-restored successfully from {location}");
                         self.metrics.store.num_auto_restores.increment();
@@ -175,8 +175,10 @@ impl Restore {
     /// Downloads and decompresses the backup. Retries until no attempt has got further than the earlier ones for the settings'
     /// `timeout`.
     async fn download(&self, settings: &config::Restore) -> Result<(TemporaryFile, Recovered), RestoreError> {
-        let (started, mut backoff) = (Instant::now(), BACKOFF_MIN);
-        let (mut advanced, mut furthest) = (started, 0);
+        let started = Instant::now();
+        let mut backoff = BACKOFF_MIN;
+        let mut advanced = started;
+        let mut furthest = 0;
         loop {
             let file = TemporaryFile::new(self.world.disk.clone(), self.store.temporary("backup"));
             let mut bytes = 0;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 
+use super::archive::timelines::{Indexed, Segments, Timeline};
 use super::config::Keep;
-use super::history::lines::{Indexed, Segments, Timeline};
-use rqlite_net::objects::{Bucket, Error, Listed};
+use rqlite_net::objects::{Bucket, Error, ListedObject};
 
 /// Adds up the time that has passed between objects.
 struct Elapsed {
@@ -46,14 +46,15 @@ pub(crate) fn expired(times: &[Duration], keep: Keep) -> Vec<bool> {
 impl Timeline {
     /// Removes what isn't needed to restore any recovery point of the last `keep`.
     pub(crate) async fn clean_up(&mut self, bucket: &dyn Bucket, keep: Duration) -> Result<(), Error> {
-        let Some(kept) = first_kept(&self.bases, self.packs(bucket, 0), keep).await? else { return Ok(()) };
+        let Some(kept) = first_kept(&self.bases, self.segments(bucket, 0), keep).await? else { return Ok(()) };
         let bases = self.bases.extract_if(.., |(index, _)| *index < kept);
         let proofs = self.proofs.extract_if(.., |(index, _)| *index < kept);
         for (_, object) in bases.chain(proofs) {
             bucket.remove(&object.name).await?;
         }
         // A segment ends where the next one begins.
-        let (mut segments, mut before) = (self.packs(bucket, 0), None::<Listed>);
+        let mut segments = self.segments(bucket, 0);
+        let mut before = None::<ListedObject>;
         while let Some((first, segment)) = segments.try_next().await?
             && first <= kept + 1
         {
@@ -75,8 +76,11 @@ pub(crate) async fn first_kept(
     mut segments: Segments,
     keep: Duration,
 ) -> Result<Option<u64>, Error> {
-    let (step_max, mut bases) = (keep / 8, bases.iter().peekable());
-    let (mut elapsed, mut newest, mut ends) = (Elapsed::new(step_max), Duration::ZERO, Vec::new());
+    let step_max = keep / 8;
+    let mut bases = bases.iter().peekable();
+    let mut elapsed = Elapsed::new(step_max);
+    let mut newest = Duration::ZERO;
+    let mut ends = Vec::new();
     while let Some((first, segment)) = segments.try_next().await? {
         let until = (elapsed.until(segment.written), segment.written);
         newest = newest.max(segment.written);
@@ -138,7 +142,7 @@ mod tests {
     /// Returns the first base backup that is kept for a week, if a segment with ten entries was written in each of `hours`, and a base
     /// backup every day.
     fn kept_of(hours: impl Iterator<Item = u64>) -> Option<u64> {
-        let object = |hour| Listed { name: String::new(), size: 1, written: Duration::from_secs(hour * HOUR) };
+        let object = |hour| ListedObject { name: String::new(), size: 1, written: Duration::from_secs(hour * HOUR) };
         let segments: Vec<Indexed> = hours.enumerate().map(|(at, hour)| (at as u64 * 10 + 1, object(hour))).collect();
         let bases: Vec<Indexed> =
             segments.iter().step_by(24).map(|(first, segment)| (first - 1, segment.clone())).collect();

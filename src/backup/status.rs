@@ -21,7 +21,7 @@ impl Backups {
             "last_upload_duration": go::Duration::from_std(took).to_string(),
             "last_upload_time": rfc3339(uploaded_at),
             "upload_destination": self.location.to_string(),
-            "upload_interval": go::Duration::from_std(self.own.settings.interval).to_string(),
+            "upload_interval": go::Duration::from_std(self.job.settings.interval).to_string(),
             "last_upload_age": age(uploaded_at),
             "last_verified_age": age(verified_at),
             "last_verification_duration": go::Duration::from_std(verification_took).to_string(),
@@ -38,7 +38,7 @@ impl Backups {
         if !name.is_empty() {
             status["name"] = json!(name);
         }
-        if let Some(archiver) = self.history() {
+        if let Some(archiver) = self.archiver() {
             status["history"] = archiver.status();
         }
         status

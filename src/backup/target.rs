@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::history::recovery_point::Moment;
+use super::archive::recovery_point::RecoveryPoint;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -10,7 +10,7 @@ pub enum Target {
     Latest,
     /// The newest state that this source has.
     Only(RecoverySource),
-    Point(Moment),
+    Point(RecoveryPoint),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,13 +13,13 @@ use futures::{Stream, stream};
 use super::backup_state::{BackupMemory, Backups};
 use super::catalogue::with_time;
 use super::failure::Failure;
-use super::home::{self, Heartbeat};
 use super::identity::{self, Owner};
+use super::prefix::{self, Heartbeat};
 use super::publish::{Capabilities, publish, sweep};
 use super::publisher::QUORUM_TIMEOUT;
-use rqlite_net::objects::{Bucket, Error, Found, Labels};
+use rqlite_net::objects::{Bucket, Error, Labels, ObjectInfo};
 use rqlite_storage::db::backup::Format;
-use rqlite_store::backup::{Backup, Options, Sealed, State};
+use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
 
 /// Label of a copy: the version of the object that was copied.
 const COPY_OF: &str = "rqlite-copy-of";
@@ -27,7 +27,7 @@ const COPY_OF: &str = "rqlite-copy-of";
 /// A backup that holds the current state, or one that is recent enough.
 pub(crate) struct Current {
     pub name: String,
-    pub state: State,
+    pub state: DatabaseState,
     /// When it was made, as Unix time, if that is known.
     pub(crate) made_at: Option<Duration>,
     /// Compressed size of the upload. `None` if the backup was there already.
@@ -49,14 +49,14 @@ pub(crate) struct Upload<'a> {
 
 /// The state of the cluster, and the newest backup in the store.
 struct Comparison {
-    state: State,
+    state: DatabaseState,
     /// Whether the cluster's database was loaded from a file.
     is_loaded: bool,
     name: String,
     /// `None` if there is no backup.
     owner: Option<Owner>,
     /// The object that is going to be replaced, if there is one.
-    found: Option<Found>,
+    found: Option<ObjectInfo>,
 }
 
 impl<'a> Upload<'a> {
@@ -67,8 +67,9 @@ impl<'a> Upload<'a> {
         memory: &'a mut BackupMemory,
         cluster: String,
     ) -> Result<Self, Failure> {
-        let (world, name, process) =
-            (backups.world.clone(), backups.location.name(), backups.store.members().identity().hello().run);
+        let world = backups.world.clone();
+        let name = backups.location.name();
+        let process = backups.store.members().identity().hello().run;
         let name = memory.prefix.find(bucket, name, &cluster).await.map_err(Failure::Head)?.ok_or(Failure::Early)?;
         let now = world.clock.unix_now();
         Ok(Self {
@@ -83,10 +84,12 @@ impl<'a> Upload<'a> {
 
     /// Makes the backup, unless the newest one holds the same state. Returns `None` if nothing was ever written to the database.
     pub(crate) async fn run(&mut self) -> Result<Option<Current>, Failure> {
-        let (compared, store, settings) = (self.compare().await, &self.backups.store, &self.backups.own.settings);
+        let compared = self.compare().await;
+        let store = &self.backups.store;
+        let settings = &self.backups.job.settings;
         // Other members would notice a copy of this node.
         if store.members().is_alone().await == Ok(true) {
-            let interval = home::heartbeat_interval(settings.interval);
+            let interval = prefix::heartbeat_interval(settings.interval);
             match self.memory.prefix.wait_for_twin(self.bucket, &self.heartbeat, interval).await {
                 // Report the other failure instead of waiting silently.
                 Err(Failure::Early) if compared.is_err() => {}
@@ -118,13 +121,14 @@ impl<'a> Upload<'a> {
         // An account that may not list objects doesn't know the numbers of other backups. Within one cluster, the log index exceeds
         // them.
         let number = self.memory.catalogue.next_number().max(replaced + 1).max(sealed.state.changed.1);
-        let labels = identity::labels(&settings.place, &sealed.state, &sealed.seal, number, self.now);
+        let labels = identity::labels(&settings.location, &sealed.state, &sealed.seal, number, self.now);
         let name = &self.heartbeat.name;
         let name = if settings.timestamp { with_time(name, self.now) } else { name.clone() };
-        let Sealed { state, seal, backup } = sealed;
+        let SealedBackup { state, seal, backup } = sealed;
         // Only the leader uploads, so unfinished uploads of other nodes are abandoned.
         sweep(self.bucket, &self.heartbeat.name, self.now).await;
-        let (capabilities, content) = (self.backups.capabilities(), content(backup));
+        let capabilities = self.backups.capabilities();
+        let content = content(backup);
         let bytes = publish(self.bucket, &name, labels.clone(), found, capabilities, seal.size, content).await?;
         if settings.timestamp {
             self.memory.catalogue.add(name.clone(), &labels);
@@ -134,10 +138,10 @@ impl<'a> Upload<'a> {
 
     /// Returns when the backup `name` was made, if backups are daily. Otherwise that doesn't matter.
     async fn made_at(&mut self, name: &str) -> Result<Option<Duration>, Failure> {
-        if !self.backups.own.settings.is_daily {
+        if !self.backups.job.settings.is_daily {
             return Ok(None);
         }
-        let found = home::head_if_allowed(self.bucket, name).await.map_err(Failure::Head)?;
+        let found = prefix::head_if_allowed(self.bucket, name).await.map_err(Failure::Head)?;
         Ok(found.and_then(|found| identity::time(&found.labels)))
     }
 
@@ -151,12 +155,15 @@ impl<'a> Upload<'a> {
     /// Returns the state of the database, and the newest backup if there is one. Returns `None` if nothing was ever
     /// written to the database, so there is nothing to back up.
     async fn compare(&mut self) -> Result<Option<Comparison>, Failure> {
-        let (backups, name, memory) = (self.backups, &self.heartbeat.name, &mut *self.memory);
-        let (location, is_timed) = (&backups.location, backups.own.settings.timestamp);
+        let backups = self.backups;
+        let name = &self.heartbeat.name;
+        let memory = &mut *self.memory;
+        let location = &backups.location;
+        let is_timed = backups.job.settings.timestamp;
         let found = if is_timed {
             memory.catalogue.refresh(self.bucket, name, self.now).await.map(|()| None)
         } else {
-            self.bucket.look(name).await
+            self.bucket.head(name).await
         };
         let Capabilities { is_conditional, may_read } = backups.capabilities();
         let found = match found {
@@ -174,7 +181,7 @@ impl<'a> Upload<'a> {
             let there = newest.and_then(|name| memory.catalogue.state(name)).cloned();
             (newest.unwrap_or_default().into(), there.map(Owner::Ours))
         } else {
-            let owner = |found: &Found| identity::owner(location, &found.labels, &state.cluster_id, &origin);
+            let owner = |found: &ObjectInfo| identity::owner(location, &found.labels, &state.cluster_id, &origin);
             (name.clone(), found.as_ref().map(owner))
         };
         // This node never replaces a backup that was once newer than its data: its log has diverged since then.
@@ -188,7 +195,7 @@ impl<'a> Upload<'a> {
 
     /// Fails if the old backup must not be replaced. Otherwise copies it, unless this cluster made it: the other cluster may only be
     /// down, and have no other backup.
-    async fn prepare_replacement(&self, found: &Found, owner: &Owner, is_loaded: bool) -> Result<(), Failure> {
+    async fn prepare_replacement(&self, found: &ObjectInfo, owner: &Owner, is_loaded: bool) -> Result<(), Failure> {
         let location = &self.backups.location;
         let cluster = || identity::state(&found.labels).map_or("before".into(), |state| state.cluster_id);
         match owner {
@@ -203,12 +210,12 @@ impl<'a> Upload<'a> {
                 }
                 copied => copied,
             },
-            _ if self.backups.own.is_restore_source && !is_loaded => Err(Failure::Refused(format!(
+            _ if self.backups.job.is_restore_source && !is_loaded => Err(Failure::Refused(format!(
                 "this node was to start from the backup in {location}, but did not: that backup is not replaced; load it, \
                  or choose another name"
             ))),
             Owner::Rqlite => self.keep_copy(found, "rqlite").await,
-            Owner::Foreign if self.backups.own.settings.adopt => self.keep_copy(found, &cluster()).await,
+            Owner::Foreign if self.backups.job.settings.adopt => self.keep_copy(found, &cluster()).await,
             Owner::Foreign => Err(Failure::Refused(format!(
                 "{location} is not a backup of this cluster: choose another name, or set \"adopt\": true to have it \
                  copied and replaced"
@@ -217,12 +224,12 @@ impl<'a> Upload<'a> {
     }
 
     /// Copies the old backup to a name of its own before it is replaced. Only the newest copy of each cluster is kept.
-    async fn keep_copy(&self, found: &Found, owner: &str) -> Result<(), Failure> {
+    async fn keep_copy(&self, found: &ObjectInfo, owner: &str) -> Result<(), Failure> {
         let name = &self.heartbeat.name;
         let copy = format!("{name}.{owner}");
         let mut labels = found.labels.clone();
         labels.insert(COPY_OF.into(), found.version.trim_matches('"').into());
-        let there = match self.bucket.look(&copy).await {
+        let there = match self.bucket.head(&copy).await {
             // S3 also answers this if there is no such object and the account may not list objects. The write has a condition.
             Err(Error::Forbidden(_)) if self.backups.capabilities().is_conditional => None,
             there => there?,
@@ -261,7 +268,7 @@ fn content(backup: Backup) -> impl Stream<Item = Result<Bytes, Failure>> + Send 
 }
 
 /// Whether the state `there` has a change that `other` lacks, in the same log. Terms and indexes never decrease in a log.
-fn is_ahead(there: &State, other: &State) -> bool {
+fn is_ahead(there: &DatabaseState, other: &DatabaseState) -> bool {
     let is_same_log = there.cluster_id == other.cluster_id && there.incarnation == other.incarnation;
     is_same_log && (there.changed.0 > other.changed.0 || there.changed.1 > other.changed.1)
 }
@@ -285,7 +292,7 @@ mod tests {
     /// A node that runs from an old disk has a higher term after some restarts.
     #[test]
     fn a_restart_brings_no_lost_change_back() {
-        let state = |changed| State { cluster_id: "c".into(), incarnation: String::new(), changed };
+        let state = |changed| DatabaseState { cluster_id: "c".into(), incarnation: String::new(), changed };
         for (there, ours, is_newer) in [((3, 9), (3, 9), false), ((3, 9), (5, 7), true), ((3, 9), (5, 12), false)] {
             assert_eq!(is_ahead(&state(there), &state(ours)), is_newer, "{there:?} {ours:?}");
         }

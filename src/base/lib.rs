@@ -1,8 +1,8 @@
 //! The traits for everything outside a node ([`world`]), and small pieces that all crates share.
 
 pub mod escape;
+pub mod format_version;
 pub mod go;
-pub mod level;
 pub mod metrics;
 pub mod panics;
 pub mod reload;

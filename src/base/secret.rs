@@ -63,7 +63,8 @@ pub fn hide_passwords(text: &str) -> Cow<'_, str> {
     if !text.contains('@') || !text.contains("://") {
         return text.into();
     }
-    let (mut safe, mut rest) = (String::with_capacity(text.len()), text);
+    let mut safe = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once("://") {
         let end =
             after.find(|letter: char| letter.is_whitespace() || "\"'<>`\\".contains(letter)).unwrap_or(after.len());

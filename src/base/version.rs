@@ -21,7 +21,8 @@ pub const COMMIT: &str = match option_env!("RQLITE_COMMIT") {
 /// Returns the line that `rqlited -version` prints, without a line break. Tools match the words of rqlite, so the release
 /// comes behind them.
 pub fn line() -> String {
-    let (os, arch) = (os(), arch());
+    let os = os();
+    let arch = arch();
     let sqlite = rusqlite::version();
     format!(
         "rqlited {RQLITE_VERSION} {os} {arch} rust{RUST} sqlite{sqlite} (commit {COMMIT}, compiler rustc) \

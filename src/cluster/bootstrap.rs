@@ -38,7 +38,7 @@ pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The waiting nodes that this node has heard from.
-pub struct Waiting {
+pub struct WaitingNodes {
     /// Number of nodes required to form a cluster; 0 means never.
     expect: usize,
     nodes: Mutex<BTreeMap<String, Node>>,
@@ -71,7 +71,7 @@ pub(crate) enum NotifyError {
     PromiseFile(#[source] io::Error),
 }
 
-impl Waiting {
+impl WaitingNodes {
     /// Creates an empty list. `expect` is the number of nodes required to form a cluster, and `client` calls them. What this
     /// node promises to them is noted in `data_dir`.
     pub fn new(world: &World, data_dir: &Path, expect: usize, client: Client) -> Self {
@@ -170,7 +170,7 @@ impl Waiting {
         let Notify { id, raft_addr, http_addr, instance, .. } = notify;
         let known = self.nodes.lock().get(&id).cloned();
         if let Some(known) = known.filter(|known| known.instance != instance)
-            && let Some(hello) = self.client.peer.ask(&known.raft_addr).await
+            && let Some(hello) = self.client.peer.probe(&known.raft_addr).await
             && (hello.node_id == id && hello.instance == known.instance)
         {
             let error = members::Error::InUse { id, address: known.raft_addr };

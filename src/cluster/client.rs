@@ -70,7 +70,7 @@ impl Client {
 
     /// Returns how many connections were opened because a reused one no longer worked.
     pub fn forced(&self) -> u64 {
-        self.peer.forced()
+        self.peer.reconnects()
     }
 
     /// Asks the node at `address` about itself and its cluster.

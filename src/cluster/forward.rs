@@ -33,7 +33,7 @@ use super::proto::request::Kind;
 use super::proto::{self, Forward, Forwarded, Header};
 use rqlite_base::world::net::BoxFuture;
 use rqlite_net::auth::Credentials;
-use rqlite_peer::client::SILENCE;
+use rqlite_peer::client::KEEP_ALIVE_TIMEOUT;
 use rqlite_peer::connection::{KEEP_ALIVE_INTERVAL, Received};
 use rqlite_peer::{self as peer, Connection};
 use rqlite_storage::command::{BODY_MAX, Execute};
@@ -66,7 +66,7 @@ const HEADERS: [&str; 9] = [
 
 /// Timeouts of a forwarded request.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct Timeouts {
     /// How long connecting may take.
     pub connecting: Duration,
     /// How long the other node may work on the request after it was sent. `None`: as long as it sends keep-alives.
@@ -90,7 +90,7 @@ impl Client {
         &self,
         address: &str,
         request: Request,
-        limit: Patience,
+        limit: Timeouts,
         moved: impl Future<Output = String>,
     ) -> Result<Response, Error> {
         let (head, body) = request.into_parts();
@@ -110,7 +110,7 @@ impl Client {
         send(&mut connection, body).await?;
 
         let answer = async {
-            match connection.answer(SILENCE).await? {
+            match connection.answer(KEEP_ALIVE_TIMEOUT).await? {
                 Received::Message(bytes) => Ok(bytes),
                 Received::Chunk(_) | Received::End(_) => Err(peer::Error::Protocol("the body came before its head")),
             }
@@ -162,7 +162,7 @@ impl Client {
         let sent = timeout(limit, sending).await.unwrap_or(Err(peer::Error::Timeout));
         let crc32c = sent.map_err(Error::NotSent)?;
         connection.end(crc32c).await?;
-        let answer = match connection.answer(SILENCE).await? {
+        let answer = match connection.answer(KEEP_ALIVE_TIMEOUT).await? {
             Received::Message(bytes) => proto::Answer::decode(bytes).ok().and_then(|answer| answer.kind),
             Received::Chunk(_) | Received::End(_) => None,
         };
@@ -191,12 +191,13 @@ impl Client {
 
     /// Returns the body that comes on `connection`. After the end of the body, the connection returns to the pool.
     fn body(&self, address: &str, connection: Connection) -> Body {
-        let (peer, address) = (self.peer.clone(), address.to_string());
+        let peer = self.peer.clone();
+        let address = address.to_string();
         Body::from_stream(stream::unfold(Some((connection, 0)), move |state| {
             let (peer, address) = (peer.clone(), address.clone());
             async move {
                 let (mut connection, crc32c) = state?;
-                match connection.answer(SILENCE).await {
+                match connection.answer(KEEP_ALIVE_TIMEOUT).await {
                     Ok(Received::Chunk(bytes)) => {
                         let crc32c = crc32c::crc32c_append(crc32c, &bytes);
                         Some((Ok(bytes), Some((connection, crc32c))))
@@ -254,14 +255,14 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
         // The API may be slow to read the body, for example because of a slow disk. The other node may have sent the
         // last chunk already, and be waiting for keep-alives.
         while timeout_at(last_keep_alive + KEEP_ALIVE_INTERVAL, taking.as_mut()).await.is_err() {
-            connection.try_working();
+            connection.try_send_keep_alive();
             last_keep_alive = Instant::now();
         }
     }
     drop(sender);
     let answered = match answered {
         Some(answered) => answered,
-        None => connection.while_working(answering).await?,
+        None => connection.with_keep_alives(answering).await?,
     };
     match answered {
         Ok(response) => {
@@ -286,11 +287,12 @@ pub(super) async fn serve_write(
 ) -> Result<(), peer::Error> {
     // A batch that isn't allowed is discarded, so it needs no permit.
     let _permit = if is_allowed {
-        Some(connection.while_working(permits.acquire()).await?.expect("the semaphore is never closed"))
+        Some(connection.with_keep_alives(permits.acquire()).await?.expect("the semaphore is never closed"))
     } else {
         None
     };
-    let (mut bytes, mut crc32c) = (BytesMut::new(), 0);
+    let mut bytes = BytesMut::new();
+    let mut crc32c = 0;
     let receiving = async {
         loop {
             match connection.next_part().await? {
@@ -317,7 +319,7 @@ pub(super) async fn serve_write(
     let is_valid = |execute: &Execute| sum == crc32c && execute.statements.iter().all(|statement| statement.is_ok());
     let execute = execute.filter(is_valid);
     let execute = execute.ok_or(peer::Error::Protocol("the batch is damaged"))?;
-    let written = connection.while_working(store.execute(execute, None)).await?;
+    let written = connection.with_keep_alives(store.execute(execute, None)).await?;
     let answer = match written {
         Ok(_) => Answer::Done(proto::Done {}),
         Err(store::Error::LeaderNotFound) => {
@@ -362,7 +364,7 @@ async fn next<S: Stream + Unpin>(connection: &mut Connection, body: &mut S) -> R
     }
     // Earlier pieces may still be in the buffer. The other node must not wait for them until the next piece comes.
     timeout(IDLE_TIMEOUT, connection.flush()).await.map_err(|_| peer::Error::Timeout)??;
-    connection.while_working(body.next()).await
+    connection.with_keep_alives(body.next()).await
 }
 
 fn request(forward: Forward, body: Body) -> Option<Request> {

@@ -70,7 +70,8 @@ async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
     for attempt in 0..ATTEMPTS {
         // A leader that removes itself may be replaced before the removal is committed. It may never hear who leads
         // then, so it asks the other members, too.
-        let others = store.members().list().into_iter().filter(|member| member.id != id).map(|member| member.node.raft_addr);
+        let others =
+            store.members().list().into_iter().filter(|member| member.id != id).map(|member| member.node.raft_addr);
         let others: Vec<String> = others.collect();
         wait::for_leader(store, deadline.saturating_duration_since(Instant::now())).await;
         let leader = store.leader().map(|leader| leader.node.raft_addr);

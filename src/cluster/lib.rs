@@ -27,5 +27,5 @@ pub mod proto {
     include!(concat!(env!("OUT_DIR"), "/rqlite.cluster.rs"));
 }
 
-pub use bootstrap::Waiting;
+pub use bootstrap::WaitingNodes;
 pub use client::Client;

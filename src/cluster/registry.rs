@@ -113,8 +113,10 @@ impl Registry {
     /// Makes a new node part of a cluster: that of the leader which the key names, or a new one. Tries until it
     /// succeeds.
     pub(crate) async fn register(&self, store: &Store, client: &Client, joining: &Joining) -> Result<(), Error> {
-        let (ours, mut backoff) = (leader(store), Backoff::default());
-        let (mut lost_race, mut logged_wait) = (false, false);
+        let ours = leader(store);
+        let mut backoff = Backoff::default();
+        let mut lost_race = false;
+        let mut logged_wait = false;
         loop {
             let result = match self.read().await {
                 // This node has created the key, but ended before it formed the cluster. Only its own data directory has
@@ -151,7 +153,9 @@ impl Registry {
 
     /// Lets a node that has data join again if it has no leader: it may have left its cluster when it was stopped.
     pub(crate) async fn join_again(&self, store: &Store, client: &Client, joining: &Joining) {
-        let (ours, mut backoff, mut delay) = (leader(store), Backoff::default(), POLL_INTERVAL);
+        let ours = leader(store);
+        let mut backoff = Backoff::default();
+        let mut delay = POLL_INTERVAL;
         loop {
             sleep(delay).await;
             if store.leader().is_some() {

@@ -8,7 +8,7 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::bootstrap::Waiting;
+use super::bootstrap::WaitingNodes;
 use super::forward::{self, encode};
 use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
@@ -16,8 +16,8 @@ use super::proto::{self, Description, Done, Failed, NotLeader, Unauthorized};
 use rqlite_base::metrics::{self, Counter, Metrics};
 use rqlite_base::world::net::BoxFuture;
 use rqlite_net::auth::{Auth, Permission};
-use rqlite_peer::server::{IDLE, Service};
-use rqlite_peer::weight::structure;
+use rqlite_peer::server::{IDLE_TIMEOUT, Service};
+use rqlite_peer::weight::structure_bytes;
 use rqlite_peer::{Connection, Error};
 use rqlite_storage::command::Author;
 use rqlite_store::Store;
@@ -30,13 +30,13 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Serves the connections for [`rqlite_peer::Purpose::Cluster`].
 pub struct ClusterService {
     pub store: Store,
-    pub waiting: Arc<Waiting>,
+    pub waiting: Arc<WaitingNodes>,
     /// The API of this node, which answers forwarded requests.
     pub api: forward::Api,
     pub auth: Auth,
     pub metrics: Arc<Metrics>,
     /// Limits how many batches of queued writes from other nodes are in memory at once.
-    pub turns: Semaphore,
+    pub batch_permits: Semaphore,
 }
 
 /// Maximum size of a request in bytes, without the path and the query string of a forwarded request.
@@ -45,16 +45,16 @@ const STRUCTURE_MAX: usize = 64 << 10;
 /// Path to these in a request, as field numbers of `cluster.proto`: `forward`, `path_and_query`.
 const FORWARDED_PATH: [u32; 2] = [7, 2];
 
-/// Number of permits in [`ClusterService::turns`].
-pub const TURNS: usize = 2;
+/// Number of permits in [`ClusterService::batch_permits`].
+pub const BATCH_PERMITS: usize = 2;
 
 impl Service for ClusterService {
     fn serve(self: Arc<Self>, mut connection: Connection) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
             loop {
-                let next = timeout(IDLE, connection.next_request()).await.map_err(|_| Error::Timeout)?;
+                let next = timeout(IDLE_TIMEOUT, connection.next_request()).await.map_err(|_| Error::Timeout)?;
                 let Some(message) = next? else { return Ok(()) };
-                if structure(&message, &FORWARDED_PATH) > STRUCTURE_MAX {
+                if structure_bytes(&message, &FORWARDED_PATH) > STRUCTURE_MAX {
                     return Err(Error::Protocol("the request has too many fields"));
                 }
                 let request = proto::Request::decode(message);
@@ -67,14 +67,15 @@ impl Service for ClusterService {
                     continue;
                 }
                 if let Some(Kind::Write(write)) = request.kind {
-                    let (given, needed) = (request.credentials.as_ref(), &[Permission::Execute]);
+                    let given = request.credentials.as_ref();
+                    let needed = &[Permission::Execute];
                     let is_allowed = self.auth.check(given, needed).await.is_ok();
                     let store =
                         self.store.on_behalf_of(Author::new(self.auth.user(given, needed), write.client.parse().ok()));
-                    forward::serve_write(&mut connection, &store, &self.turns, is_allowed).await?;
+                    forward::serve_write(&mut connection, &store, &self.batch_permits, is_allowed).await?;
                     continue;
                 }
-                let answer = connection.while_working(self.answer(request)).await?;
+                let answer = connection.with_keep_alives(self.answer(request)).await?;
                 connection.reply(answer).await?;
             }
         })
@@ -99,7 +100,9 @@ impl ClusterService {
                     leader_raft_addr: self.leader_address(),
                     is_member: !self.store.members().list().is_empty(),
                     is_outvoted: self.store.sqlite_upgrade().is_outvoted(),
-                    is_empty: self.store.is_leader() && !self.store.consistency().was_written() && !self.store.consistency().awaits_backup(),
+                    is_empty: self.store.is_leader()
+                        && !self.store.consistency().was_written()
+                        && !self.store.consistency().awaits_backup(),
                 })
             }
             Kind::Join(join) => self.join(join).await,
@@ -125,7 +128,7 @@ impl ClusterService {
             return failed(&format!("failed to resolve {}: {error}", join.raft_addr));
         }
         let proto::Join { id, raft_addr, http_addr, voter, engine, is_empty, instance, run } = join;
-        let joiner = Joiner { id, raft_addr, http_addr, voter, engine, is_empty, instance, run };
+        let joiner = Joiner { id, raft_addr, http_addr, voter, fingerprint: engine, is_empty, instance, run };
         let joined = self.store.members().join(&joiner, MEMBERSHIP_TIMEOUT).await;
         let Joiner { id, raft_addr, .. } = &joiner;
         match &joined {

@@ -15,7 +15,8 @@ pub(crate) async fn for_leader(store: &Store, limit: Duration) -> bool {
     let has_leader = || store.leader().is_some();
     let waiting = async {
         while !has_leader() {
-            let limit = if store.leadership().last_contact().is_some() { MEMBERSHIP_POLL_INTERVAL } else { Duration::MAX };
+            let limit =
+                if store.leadership().last_contact().is_some() { MEMBERSHIP_POLL_INTERVAL } else { Duration::MAX };
             let _ = timeout(limit, role_change_unless(store, has_leader)).await;
         }
     };

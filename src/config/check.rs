@@ -43,7 +43,8 @@ pub(crate) fn certificates(args: &Arguments) -> Result<(), Error> {
 }
 
 pub(crate) fn addresses(args: &Arguments) -> Result<Addresses, Error> {
-    let (http_addr, raft_addr) = (args.text("http-addr"), args.text("raft-addr"));
+    let http_addr = args.text("http-addr");
+    let raft_addr = args.text("raft-addr");
     refuse(http_addr == raft_addr, "HTTP and Raft addresses must differ")?;
     let http_adv = non_empty(args.text("http-adv-addr")).unwrap_or(http_addr);
     let raft_adv = non_empty(args.text("raft-adv-addr")).unwrap_or(raft_addr);
@@ -107,7 +108,8 @@ pub(crate) fn clustering(args: &Arguments, addresses: &Addresses) -> Result<(), 
 pub(crate) fn telemetry(args: &Arguments) -> Result<(), Error> {
     both_or_neither(args, "otlp-cert", "otlp-key")?;
 
-    let (endpoint, insecure) = (args.text("otlp-endpoint"), args.flag("otlp-insecure"));
+    let endpoint = args.text("otlp-endpoint");
+    let insecure = args.flag("otlp-insecure");
     let uses_tls = args.flag("otlp-no-verify") || args.has("otlp-ca-cert") || args.has("otlp-cert");
     if endpoint.is_empty() {
         return refuse(insecure || uses_tls, "OTLP options require -otlp-endpoint");
@@ -145,7 +147,8 @@ pub(crate) fn memory(args: &Arguments) -> Result<Option<u64>, Error> {
 
 /// Checks the `-log` flags, and returns the log level.
 pub(crate) fn log_level(args: &Arguments) -> Result<tracing::Level, Error> {
-    let (level, format) = (args.text("log-level"), args.text("log-format"));
+    let level = args.text("log-level");
+    let format = args.text("log-format");
     refuse(!matches!(format, "text" | "json"), format!("-log-format {format} is unknown; use text or json"))?;
     match level {
         "error" | "warn" | "info" | "debug" => Ok(level.parse().expect("these are levels of the log")),

@@ -186,7 +186,8 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
     }
 
     if args.has("history") {
-        let (config, prove) = (absolute(cwd, args.text("history")), args.flag("prove"));
+        let config = absolute(cwd, args.text("history"));
+        let prove = args.flag("prove");
         return Outcome::ShowHistory { config, prove, extensions: extensions(&args, cwd) };
     }
 
@@ -197,7 +198,8 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
         if !args.has("at") {
             return exit(1, "fatal: -restore-from needs -at; -history lists the recovery points\n");
         }
-        let (config, at) = (absolute(cwd, args.text("restore-from")), args.text("at").into());
+        let config = absolute(cwd, args.text("restore-from"));
+        let at = args.text("at").into();
         return Outcome::Restore { config, at, file: absolute(cwd, file), extensions: extensions(&args, cwd) };
     }
 
@@ -210,7 +212,8 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
             );
         }
         let reports = files.iter().map(|file| absolute(cwd, file)).collect();
-        let (config, extensions) = (absolute(cwd, args.text("drill")), extensions(&args, cwd));
+        let config = absolute(cwd, args.text("drill"));
+        let extensions = extensions(&args, cwd);
         return Outcome::Drill { config, reports, extensions };
     }
 

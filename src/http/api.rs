@@ -125,7 +125,7 @@ impl Call {
             Ok(()) => Ok(true),
             Err(Denied::Unauthorized) => Ok(false),
             Err(Denied::Busy) => Err(Failure::TooBusy),
-            Err(Denied::Slowly(wait)) => {
+            Err(Denied::Throttled(wait)) => {
                 sleep(wait).await;
                 Ok(false)
             }

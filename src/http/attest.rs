@@ -32,6 +32,9 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         return Ok(response);
     }
     let store = call.store()?;
-    store.attester().attest(if call.params.has_timeout { call.params.timeout.to_std() } else { DEFAULT_TIMEOUT }).await?;
+    store
+        .attester()
+        .attest(if call.params.has_timeout { call.params.timeout.to_std() } else { DEFAULT_TIMEOUT })
+        .await?;
     Ok(response::ok(response::JSON, format!("{}\n", store.attester().attestation_status())))
 }

@@ -52,7 +52,9 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         return relay(&call, response).await;
     }
     let transfer = call.transfer_permit()?;
-    let (compress, noleader, timeout) = (params.compress, params.noleader, params.timeout.to_std());
+    let compress = params.compress;
+    let noleader = params.noleader;
+    let timeout = params.timeout.to_std();
     let mut backup = call.store()?.backups().backup(Options { format, compress, noleader, timeout }).await?;
     if call.version == Version::HTTP_10 {
         warn_if_slow(backup.measure()).await?;

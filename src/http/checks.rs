@@ -150,7 +150,8 @@ async fn check(
     let Some(route) = routes.iter().find(|route| (route.matches)(&path, &params)) else {
         return Ok(response::empty(StatusCode::NOT_FOUND));
     };
-    let (endpoint, options) = (route.endpoint, params.results);
+    let endpoint = route.endpoint;
+    let options = params.results;
     if client.is_none() {
         proxy::count_received(&api.metrics, endpoint);
         params.level = params.level.forwarded();
@@ -161,7 +162,7 @@ async fn check(
             Denied::Busy => Failure::TooBusy,
             Denied::Unauthorized if client.is_none() => Failure::Unauthorized,
             Denied::Unauthorized => return Ok(refuse(route, StatusCode::UNAUTHORIZED)),
-            Denied::Slowly(wait) => {
+            Denied::Throttled(wait) => {
                 // Password guessing on many connections must not lock out other clients.
                 match client {
                     Some(client) => client.idle.during(sleep(wait)).await,
@@ -178,11 +179,12 @@ async fn check(
     if let Some(counter) = route.counter {
         counter(&api.metrics).increment();
     }
-    if endpoint.needs_store() && api.obstacle.get().is_none() {
+    if endpoint.needs_store() && api.not_ready_reason.get().is_none() {
         let _ = timeout(START_TIMEOUT, api.open.wait()).await;
     }
     trace::begin(api, request.headers_mut());
-    let (id, method) = (trace::id(request.headers()).map(String::from), request.method().clone());
+    let id = trace::id(request.headers()).map(String::from);
+    let method = request.method().clone();
     let call = Call {
         api: api.clone(),
         route,

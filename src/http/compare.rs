@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::error::cause;
 use super::{params, response, time_travel};
-use rqlite_backup::history::restore::Moment;
+use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_base::go::time::rfc3339;
 use rqlite_storage::db::difference::{self, Change, Counts, Difference, Sample, TableDifference};
 use rqlite_storage::db::value;
-use rqlite_store::past::PastDatabase;
-use rqlite_store::past::step::Step;
+use rqlite_store::time_travel::DatabaseCopy;
+use rqlite_store::time_travel::undo::UndoStep;
 
 /// All parameters of `/db/compare` and `/db/restore`.
 pub(crate) const PARAMETERS: &str = "at write table pretty timeout redirect";
@@ -49,7 +49,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
 }
 
 /// Restores the databases that the client names by `at` or `write`. Only the leader may call this.
-pub(crate) async fn requested_step(call: &Call) -> Result<Step, Failure> {
+pub(crate) async fn requested_step(call: &Call) -> Result<UndoStep, Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
     // Without `table`, everything is restored. So a parameter that is misspelt or empty must not be ignored.
     if let Some(why) = call.uri.query().and_then(|query| params::check_strictly(query, PARAMETERS)) {
@@ -62,20 +62,20 @@ pub(crate) async fn requested_step(call: &Call) -> Result<Step, Failure> {
         (None, Some(write)) => {
             let end = call.store()?.log().applied_end();
             // A write of an older timeline is TIMELINE/INDEX, like `before` in /db/log.
-            let (timeline, index) = write.split_once('/').unwrap_or((&end.line, write));
+            let (timeline, index) = write.split_once('/').unwrap_or((&end.timeline, write));
             let index = match index.parse::<u64>() {
-                Ok(index) if index > 0 && (timeline != end.line || index < end.next) => index,
+                Ok(index) if index > 0 && (timeline != end.timeline || index < end.next) => index,
                 Ok(_) => return refuse(&format!("write: there is no entry {index} in the log")),
                 Err(_) => return refuse("write must be the index of a write, as in /db/log"),
             };
-            let entry = |index| Moment::Entry { line: timeline.into(), index };
+            let entry = |index| RecoveryPoint::Entry { timeline: timeline.into(), index };
             (entry(index - 1), Some(entry(index)))
         }
         _ => return refuse("either at or write must say what to restore"),
     };
     let after = OptionFuture::from(after.map(|after| time_travel::database_at(call, after)));
     let (before, after) = join(time_travel::database_at(call, before), after).await;
-    Ok(Step { before: before?, after: after.transpose()?, tables })
+    Ok(UndoStep { before: before?, after: after.transpose()?, tables })
 }
 
 impl From<difference::Error> for Failure {
@@ -91,8 +91,8 @@ pub(crate) fn counts(name: &str, Counts { added, removed, changed, kept }: &Coun
     json!({"name": name, "added": added, "removed": removed, "changed": changed, "kept": kept})
 }
 
-fn describe(before: &PastDatabase, difference: &Difference, took: Duration) -> Value {
-    let point = &before.moment;
+fn describe(before: &DatabaseCopy, difference: &Difference, took: Duration) -> Value {
+    let point = &before.point;
     let schema = difference.schema.iter();
     json!({
         "at": point.name(),

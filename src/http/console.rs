@@ -64,7 +64,8 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
 /// Lists the `/db/` endpoints that the client may not use, each with the missing permissions. The page can't find out
 /// by trying: after a 401, the browser would ask for another password.
 async fn missing_permissions(call: &Call) -> Result<Response, Failure> {
-    let (mut granted, mut missing) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut granted = BTreeMap::new();
+    let mut missing = BTreeMap::<_, Vec<_>>::new();
     for route in call.routes.iter().filter(|route| route.path.starts_with("/db/")) {
         for permission in route.permissions {
             let is_granted = match granted.get(permission) {

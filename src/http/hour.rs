@@ -20,7 +20,7 @@ const COLUMNS: [&str; 8] =
     ["time", "reads", "read_seconds", "writes", "write_seconds", "log_syncs", "log_sync_seconds", "db_size"];
 
 /// Takes samples as long as the node runs.
-pub async fn watch(api: Arc<Api>) {
+pub async fn record_samples(api: Arc<Api>) {
     let mut ticks = interval(SAMPLE_INTERVAL);
     loop {
         ticks.tick().await;

@@ -30,7 +30,8 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     }
     let permit = call.transfer_permit()?;
     let encoding = call.params.encoding.clone();
-    let loaded = call.writer()?.loads().load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
+    let loaded =
+        call.writer()?.loads().load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
     let executed = loaded.executed.unwrap_or_default();
     call.api.metrics.store.num_loads.increment();
     let mut render = Render::new(call.params.results);

@@ -21,10 +21,10 @@ use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Re
 use super::error::cause;
 use super::response;
 use page::{Filter, Page};
-use rqlite_backup::history::archiver::{Archiver, has_begun};
-use rqlite_backup::history::writes::Past;
-use rqlite_store::history::Archived;
-use rqlite_store::writes::End;
+use rqlite_backup::archive::archiver::{Archiver, has_begun};
+use rqlite_backup::archive::writes::ArchiveCursor;
+use rqlite_store::archive::Archived;
+use rqlite_store::writes::AppliedEnd;
 
 /// How long a request searches. It then returns what it has found, with a cursor for the next page.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,8 +61,9 @@ async fn handle(call: Call) -> Result<Response, Failure> {
 
 /// Searches until the page is full, no entries are left, or the search times out.
 async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Failure> {
-    let (store, deadline) = (call.store()?, Instant::now() + SEARCH_TIMEOUT);
-    let End { cluster_id, line: timeline, next, time } = store.log().applied_end();
+    let store = call.store()?;
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
+    let AppliedEnd { cluster_id, timeline, next, time } = store.log().applied_end();
     let mut page = Page::new(filter, sees_values, (&timeline, next), time);
     if page.timeline == timeline {
         page.end = page.end.min(next);
@@ -80,7 +81,7 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
     }
     let backups = call.api.backups();
     let has_archive = has_begun(&page.timeline);
-    if let Some(archiver) = backups.as_ref().and_then(|backups| backups.history()).filter(|_| has_archive) {
+    if let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()).filter(|_| has_archive) {
         match find_in_archive(archiver, &cluster_id, &mut page, deadline).await {
             Ok(()) => {}
             // The request for the next page starts here, and gets the error.
@@ -100,14 +101,17 @@ async fn find_in_archive(
     if !page.should_continue(deadline) {
         return Ok(());
     }
-    let archive = Past::open(archiver, cluster_id, &page.timeline, page.end, page.filter.until).await;
+    let archive = ArchiveCursor::open(archiver, cluster_id, &page.timeline, page.end, page.filter.until).await;
     let mut archive = archive.map_err(|error| Failure::Archive(cause(error)))?;
     while page.should_continue(deadline)
         && let Some(mut segment) = archive.older().await.map_err(|error| Failure::Archive(cause(error)))?
     {
-        page.timeline = archive.line().into();
+        page.timeline = archive.timeline().into();
         // The newest writes come last.
-        let (mut found, mut bytes, mut is_truncated, mut time) = (VecDeque::new(), 0, false, None);
+        let mut found = VecDeque::new();
+        let mut bytes = 0;
+        let mut is_truncated = false;
+        let mut time = None;
         while let Some(entry) = segment.next().await.map_err(|error| Failure::Archive(cause(error)))? {
             time = time.or_else(|| entry.time());
             if !page.matches(&entry, segment.outcome()) {

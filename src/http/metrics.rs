@@ -47,7 +47,8 @@ pub(crate) const ROUTE: Route = Route {
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let mut registry = Registry::with_prefix("rqlite");
     describe(&call.api, &mut registry);
-    let (mut body, content_type) = (String::new(), content_type(&call.headers));
+    let mut body = String::new();
+    let content_type = content_type(&call.headers);
     let written = match content_type {
         prometheus_text::CONTENT_TYPE => prometheus_text::encode(&mut body, &registry),
         _ => text::encode(&mut body, &registry),
@@ -137,12 +138,12 @@ fn describe(api: &Api, registry: &mut Registry) {
     {
         let help = "Upper bound on how long the database has had writes that no automatic backup contains";
         registry.register_with_unit("backup_age", help, Unit::Seconds, ConstGauge::new(age.as_secs_f64()));
-        let interval = ConstGauge::new(backups.own.settings.interval.as_secs_f64());
+        let interval = ConstGauge::new(backups.job.settings.interval.as_secs_f64());
         registry.register_with_unit("backup_interval", "Time between two automatic backups", Unit::Seconds, interval);
     }
 
     let backups = api.backups();
-    if let Some(archiver) = backups.as_ref().and_then(|backups| backups.history())
+    if let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver())
         && let Some(age) = archiver.age()
     {
         let mut register = |name, help, time: Duration| {

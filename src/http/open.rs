@@ -30,7 +30,9 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     if let Some(leader) = proxy::remote_leader(&call)? {
         return proxy::forward_stream(&call, leader, body).await;
     }
-    let (store, permit, mut json) = (call.store()?, call.transfer_permit()?, json!({}));
+    let store = call.store()?;
+    let permit = call.transfer_permit()?;
+    let mut json = json!({});
     let (copy, warnings) = match (&call.params.backup, call.api.backups()) {
         (None, _) => {
             let encoding = call.params.encoding.clone();
@@ -44,10 +46,10 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
             store.time_travel().open_file(backup.file, backup.time, Arc::new(permit)).await?
         }
     };
-    json["at"] = copy.moment.name().into();
+    json["at"] = copy.point.name().into();
     if !warnings.is_empty() {
         json["warnings"] = warnings.into();
     }
-    call.api.moments.hold(store, copy)?;
+    call.api.time_travel.hold(store, copy)?;
     Ok(response::json(&call, &json))
 }

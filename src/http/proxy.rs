@@ -17,7 +17,7 @@ use rqlite_base::metrics::{Counter, Metrics};
 use rqlite_cluster as cluster;
 use rqlite_cluster::body::Request;
 use rqlite_cluster::client::Error;
-use rqlite_cluster::forward::{ClientAddress, Patience};
+use rqlite_cluster::forward::{ClientAddress, Timeouts};
 use rqlite_store::members::Member;
 
 /// Maximum number of nodes that a request is sent to, one after the other, as long as each names another leader.
@@ -52,7 +52,7 @@ pub(crate) async fn forward_to_node(call: &Call, node: &str) -> Result<Response,
     let address = members.into_iter().find(|member| member.id == node).ok_or_else(unknown)?.node.raft_addr;
     let client = &call.open()?.cluster;
     let timeout = call.params.timeout.to_std();
-    let limit = Patience { connecting: timeout, working: Some(timeout) };
+    let limit = Timeouts { connecting: timeout, working: Some(timeout) };
     let response = client.forward(&address, request(call, Body::default()), limit, std::future::pending()).await;
     Ok(fix_headers(call, response.map_err(|error| Failure::Transport(cause(error)))?, &address))
 }
@@ -127,7 +127,7 @@ async fn try_send(
     };
     let timeout = call.params.timeout.to_std();
     // Unless the client sets `timeout`, the request may take as long as it would on the leader.
-    let limit = Patience { connecting: timeout, working: call.params.has_timeout.then_some(timeout) };
+    let limit = Timeouts { connecting: timeout, working: call.params.has_timeout.then_some(timeout) };
     let mut refused = String::new();
     for _ in 0..ATTEMPTS_MAX {
         let (sent, again) = match body {

@@ -11,7 +11,7 @@ use super::slow::SlowLog;
 use super::{execute, params, proxy, receive, results};
 use rqlite_storage::command::{Statement, Statements};
 use rqlite_store::freshness::Freshness;
-use rqlite_store::query::{Level, Query, Reads};
+use rqlite_store::query::{ConsistencyLevel, Query, Reads};
 
 /// Timeout of a linearizable read in /db/request, and in /db/query if the client's timeout is zero.
 pub(crate) const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ pub(crate) async fn read(
 
 /// Whether this node may answer from its own database, even if it doesn't lead.
 fn is_local(call: &Call) -> bool {
-    if call.store().is_ok_and(|store| store.is_waiting()) {
+    if call.store().is_ok_and(|store| store.awaits_database()) {
         return false;
     }
     match call.params.level {
@@ -81,7 +81,7 @@ fn is_local(call: &Call) -> bool {
 
 /// Whether this node's database may be older than the client allows (`freshness`).
 pub(crate) fn is_stale(call: &Call) -> bool {
-    let freshness = Freshness { most: call.params.freshness.to_std(), is_strict: call.params.freshness_strict };
+    let freshness = Freshness { max_age: call.params.freshness.to_std(), is_strict: call.params.freshness_strict };
     call.store().is_ok_and(|store| store.consistency().is_stale(freshness))
 }
 
@@ -103,11 +103,11 @@ pub(crate) fn query(call: &Call, statements: Statements, linearizable_timeout: D
     Query {
         statements,
         level: match call.params.level {
-            params::ConsistencyLevel::None => Level::None,
-            params::ConsistencyLevel::Weak => Level::Weak,
-            params::ConsistencyLevel::Linearizable => Level::Linearizable,
-            params::ConsistencyLevel::Strong => Level::Strong,
-            params::ConsistencyLevel::Auto => Level::Auto,
+            params::ConsistencyLevel::None => ConsistencyLevel::None,
+            params::ConsistencyLevel::Weak => ConsistencyLevel::Weak,
+            params::ConsistencyLevel::Linearizable => ConsistencyLevel::Linearizable,
+            params::ConsistencyLevel::Strong => ConsistencyLevel::Strong,
+            params::ConsistencyLevel::Auto => ConsistencyLevel::Auto,
         },
         transaction,
         db_timeout: call.params.db_timeout.positive(),

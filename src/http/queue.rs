@@ -57,7 +57,8 @@ async fn push(call: &Call, body: Body) -> Result<i64, Failure> {
     let queue = &call.open()?.queue;
     store.check_foreign_keys(&statements, queue.options.transaction)?;
     let (waiter, written) = params.wait.then(oneshot::channel).unzip();
-    let (credentials, author) = (call.credentials.clone(), call.author(call.route.permissions));
+    let credentials = call.credentials.clone();
+    let author = call.author(call.route.permissions);
     let request = Request { statements, credentials, author, waiter, held };
     let sequence_number = queue.push(request, limit).await.ok_or(Failure::TooBusy)?;
     if let Some(written) = written {

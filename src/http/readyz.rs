@@ -40,10 +40,10 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         return Ok(response::ok(response::TEXT, lines[0]));
     }
     let Some(store) = call.api.store().filter(|store| store.leader().is_some()) else {
-        let reason = call.api.obstacle.get().map(|why| format!("\n[+]store not open: {why}"));
+        let reason = call.api.not_ready_reason.get().map(|why| format!("\n[+]store not open: {why}"));
         return not_ready(&lines, &format!("[+]leader does not exist{}", reason.unwrap_or_default()));
     };
-    if let Some(why) = call.api.obstacle.get() {
+    if let Some(why) = call.api.not_ready_reason.get() {
         return not_ready(&lines, &format!("[+]store not ready: {why}"));
     }
     let described = match describe(&call, store).await {
@@ -58,16 +58,17 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader. While the
     // cluster switches fingerprints, no node can serve them, and a rolling upgrade has to wait: only the old nodes have
     // the database.
-    let is_forwarding = store.is_waiting() && !store.is_leader();
-    let is_upgrading = described.is_outvoted && !store.is_able();
+    let is_forwarding = store.awaits_database() && !store.is_leader();
+    let is_upgrading = described.is_outvoted && !store.applies_all_entries();
     if !(store.is_ready() || is_forwarding) || store.members().is_recovering() || is_upgrading {
         return not_ready(&lines, "[+]store not ready");
     }
     lines.push("[+]store ok");
     if call.params.sync {
         let limit = call.params.timeout.to_std();
-        let synced = timeout(limit, async { store.consistency().catch_up(confirmed_index(&call, store).await, limit).await });
-        if synced.await != Ok(true) || store.is_waiting() {
+        let synced =
+            timeout(limit, async { store.consistency().catch_up(confirmed_index(&call, store).await, limit).await });
+        if synced.await != Ok(true) || store.awaits_database() {
             return not_ready(&lines, "[+]sync timeout");
         }
         lines.push("[+]sync ok");

@@ -29,8 +29,8 @@ pub(crate) const ROUTE: Route = Route {
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let Received { statements, bytes, held } = receive::json(&call, body).await?;
     // At these levels, this node answers even if it doesn't lead, provided that all statements are reads.
-    let may_read_here =
-        matches!(call.params.level, ConsistencyLevel::None | ConsistencyLevel::Auto) && !call.store()?.is_waiting();
+    let may_read_here = matches!(call.params.level, ConsistencyLevel::None | ConsistencyLevel::Auto)
+        && !call.store()?.awaits_database();
     if !may_read_here && let Some(response) = proxy::forward(&call, bytes.clone()).await? {
         return Ok(response);
     }

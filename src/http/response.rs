@@ -137,7 +137,13 @@ impl Failure {
             E::Conflict | E::TransactionLost(_) | E::TransactionsNotReady => Failure::Transaction(cause),
             E::ClientGone
             | E::Changed
-            | E::Io { .. } | E::Database { .. } | E::LoadRefused(_) | E::Replay(_) | E::EntryPurged(_) | E::OtherExtensions { .. } | E::AttestationNotReady(_)
+            | E::Io { .. }
+            | E::Database { .. }
+            | E::LoadRefused(_)
+            | E::Replay(_)
+            | E::EntryPurged(_)
+            | E::OtherExtensions { .. }
+            | E::AttestationNotReady(_)
             | E::Raft(_)
             | E::Log(_)
             | E::Start(_)

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
 use super::compare::{PARAMETERS, counts, requested_step};
 use super::{response, time_travel};
-use rqlite_backup::history::archiver::has_begun;
+use rqlite_backup::archive::archiver::has_begun;
 
 /// Larger restores are loaded as SQL text, not as one log entry.
 const ENTRY_BYTES_MAX: usize = 4 << 20;
@@ -37,24 +37,25 @@ async fn handle(call: Call) -> Result<Response, Failure> {
         return Ok(response);
     }
     let step = requested_step(&call).await?;
-    let (store, permit) = (call.writer()?, call.transfer_permit()?);
+    let store = call.writer()?;
+    let permit = call.transfer_permit()?;
     // Without a log archive, undoing the restore needs a copy of the current database.
-    let has_archive = time_travel::has_log_archive(&call) && has_begun(&store.log().applied_end().line);
+    let has_archive = time_travel::has_log_archive(&call) && has_begun(&store.log().applied_end().timeline);
     let mut undo_from_copy = None;
     if !has_archive {
         let present = store.time_travel().open_present().await?;
-        undo_from_copy = Some(format!("/db/restore?at={}{}", present.moment.name(), table_parameters(&step.tables)));
-        call.api.moments.hold(&store, present)?;
+        undo_from_copy = Some(format!("/db/restore?at={}{}", present.point.name(), table_parameters(&step.tables)));
+        call.api.time_travel.hold(&store, present)?;
     }
     let (index, tables, undo) = if step.after.is_none() && step.tables.is_empty() {
         // The numbers are only for information, so nothing may depend on them.
         let difference = store.undo().compare(&step, ()).await?.unwrap_or_default();
         let index = store.undo().replace_with(step.before.clone(), permit).await?;
         let tables = difference.tables.into_iter().map(|table| (table.name, table.counts)).collect();
-        (Some(index), tables, format!("/db/restore?at={}/{}", store.log().applied_end().line, index - 1))
+        (Some(index), tables, format!("/db/restore?at={}/{}", store.log().applied_end().timeline, index - 1))
     } else {
         let held = call.api.memory.reserve(MEMORY_FACTOR * ENTRY_BYTES_MAX)?;
-        let restored = store.undo().take_back(&step, ENTRY_BYTES_MAX, (permit, held)).await??;
+        let restored = store.undo().apply(&step, ENTRY_BYTES_MAX, (permit, held)).await??;
         (restored.index, restored.tables, format!("/db/restore?write={}", restored.index.unwrap_or_default()))
     };
     let tables: Vec<Value> = tables.iter().map(|(name, counted)| counts(name, counted)).collect();

@@ -55,7 +55,8 @@ pub(crate) async fn read(
     held: Reservation,
     slow: Option<SlowLog>,
 ) -> Result<Response, Failure> {
-    let (index, grounds) = (reads.index(), reads.grounds);
+    let index = reads.index();
+    let grounds = reads.basis;
     let render = Render::with_slow_log(call.params.results, slow).with_memory(reads.reading.memory.clone());
     let first = ResultSource::Reading(reads.reading, held).next(render).await;
     if first.render.refusal() == Some(Refusal::Busy) {
@@ -92,7 +93,8 @@ pub(crate) async fn executed(
     drop(held);
     if let Some(error) = executed.error {
         let raft_index = if call.params.raft_index { index } else { 0 };
-        let trailer = Trailer { error: Some(&error.message), elapsed: call.began.elapsed(), raft_index, ..Trailer::default() };
+        let trailer =
+            Trailer { error: Some(&error.message), elapsed: call.began.elapsed(), raft_index, ..Trailer::default() };
         return response::finished(Render::new(call.params.results).finish(trailer));
     }
     let allocated = call.api.memory.reserve_allocated(executed.rows_bytes + executed.results.len() * RESULT_BYTES);
@@ -116,7 +118,8 @@ fn remaining_chunks(
     api: Arc<Api>,
 ) -> impl Stream<Item = io::Result<bytes::Bytes>> {
     stream::unfold(Some(first), move |state| {
-        let (end, api) = (trailer(), api.clone());
+        let end = trailer();
+        let api = api.clone();
         async move {
             let mut pending = state?;
             if pending.is_over() {

@@ -85,8 +85,10 @@ pub fn serve(
                 () = &mut stop => break,
                 connection = all.admit() => connection,
             };
-            let (stream, set_task) = (connection.watch(stream), connection.set_task());
-            let (clients, address) = (clients.clone(), address.ip().to_canonical());
+            let stream = connection.watch(stream);
+            let set_task = connection.set_task();
+            let clients = clients.clone();
+            let address = address.ip().to_canonical();
             let answer = move |request, idle| clients.clone().answer(request, Client { address, idle });
             set_task(
                 spawn(serve_connection(stream, connection, server.clone(), answer, stopping.subscribe()))

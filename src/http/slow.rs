@@ -9,7 +9,7 @@ use rqlite_base::world::spawn;
 use rqlite_storage::command::{Statement, Statements};
 use rqlite_storage::db::value::{Columns, RowSink, ValueRef};
 use rqlite_store::Store;
-use rqlite_store::query::{Level, Query};
+use rqlite_store::query::{ConsistencyLevel, Query};
 
 /// Maximum length of a logged statement, in characters.
 const TEXT_MAX: usize = 1000;
@@ -62,7 +62,9 @@ impl SlowLog {
             parameters: statement.parameters.to_vec(),
         };
         let text: String = statement.sql.chars().take(TEXT_MAX).collect();
-        let (store, request_id, took) = (self.store.clone(), self.request_id.clone(), go::Duration::from_std(elapsed));
+        let store = self.store.clone();
+        let request_id = self.request_id.clone();
+        let took = go::Duration::from_std(elapsed);
         spawn(async move {
             let plan = plan(&store, explain).await.unwrap_or_else(|| "unknown".into());
             tracing::warn!("slow statement ({took}, request {request_id}): {text}; its plan: {plan}");
@@ -74,7 +76,7 @@ impl SlowLog {
 async fn plan(store: &Store, explain: Statement) -> Option<String> {
     let query = Query {
         statements: vec![explain].into(),
-        level: Level::None,
+        level: ConsistencyLevel::None,
         transaction: false,
         db_timeout: None,
         linearizable_timeout: Duration::ZERO,

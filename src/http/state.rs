@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, SetOnce, watch};
 use super::hrana::streams::Streams;
 use super::memory::{Memory, Reservation};
 use rqlite_backup::backups::Backups;
-use rqlite_backup::moments::Moments;
+use rqlite_backup::time_travel::TimeTravelCache;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_cluster as cluster;
@@ -20,7 +20,7 @@ use rqlite_cluster::discovery::Discovery;
 use rqlite_cluster::queue::Queue;
 use rqlite_config::Config;
 use rqlite_net::auth::Auth;
-use rqlite_store::{Obstacle, Store};
+use rqlite_store::{StartupBlocker, Store};
 
 /// State that all endpoints share.
 pub struct Api {
@@ -44,11 +44,11 @@ pub struct Api {
     /// Unix time at which the last backup started.
     pub last_backup: Mutex<Option<Duration>>,
     /// Restored copies of the database, for time-travel queries.
-    pub moments: Arc<Moments>,
+    pub time_travel: Arc<TimeTravelCache>,
     /// Node discovery, if it is configured.
     pub discovery: Option<Discovery>,
     /// Why the store can't be opened, or isn't ready.
-    pub obstacle: Obstacle,
+    pub not_ready_reason: StartupBlocker,
     /// Set once the store is open. HTTP requests are answered before that, too.
     pub open: SetOnce<Open>,
 }

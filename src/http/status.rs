@@ -17,7 +17,7 @@ use rqlite_base::version;
 use rqlite_base::world::host::Interface;
 use rqlite_cluster::discovery::Discovery;
 use rqlite_net::tls;
-use rqlite_peer::client::IDLE_MAX;
+use rqlite_peer::client::IDLE_CONNECTIONS_MAX;
 use rqlite_storage::db::extensions;
 use rqlite_store::Store;
 
@@ -194,7 +194,7 @@ async fn store_status(api: &Api, store: &Store) -> Value {
 /// Returns the number of idle connections to each node. Connections in use aren't counted.
 fn pools(idle: &BTreeMap<String, usize>) -> Map<String, Value> {
     let pool = |(address, idle): (&String, &usize)| {
-        (address.clone(), json!({"idle": idle, "max_open_connections": IDLE_MAX, "open_connections": idle}))
+        (address.clone(), json!({"idle": idle, "max_open_connections": IDLE_CONNECTIONS_MAX, "open_connections": idle}))
     };
     idle.iter().map(pool).collect()
 }

@@ -12,7 +12,7 @@ use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Ro
 use super::{load, response};
 use rqlite_import::Error;
 use rqlite_import::table::Options;
-use rqlite_store::upload::table::{Answer, Preview, SqlText, Target, Wish};
+use rqlite_store::upload::table::{Preview, SqlText, TableRequest, TableResult, Target};
 
 pub(crate) const ROUTE: Route = Route {
     path: "/console/table",
@@ -28,14 +28,15 @@ pub(crate) const ROUTE: Route = Route {
 pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     let options = options(call.params.options.as_deref().unwrap_or_default()).map_err(Failure::invalid)?;
     let action = match call.params.table.clone() {
-        Some(table) => Wish::Import(Target { table, texts: texts(call.params.texts.as_deref()) }),
-        None => Wish::Preview,
+        Some(table) => TableRequest::Import(Target { table, texts: texts(call.params.texts.as_deref()) }),
+        None => TableRequest::Preview,
     };
     let (permit, (held, memory)) = (call.transfer_permit()?, call.api.memory.quarter()?);
-    let (body, length) = (body.into_data_stream(), call.content_length());
+    let body = body.into_data_stream();
+    let length = call.content_length();
     match call.store()?.uploads().read_table(body, length, options, action, memory, (permit, held)).await? {
-        Ok(Answer::Preview(preview)) => Ok(response::ok(response::JSON, json(preview).to_string())),
-        Ok(Answer::Sql(text)) => load(call, text).await,
+        Ok(TableResult::Preview(preview)) => Ok(response::ok(response::JSON, json(preview).to_string())),
+        Ok(TableResult::Sql(text)) => load(call, text).await,
         // The console offers to restore such a file.
         Err(error @ Error::NoTable(_)) => Ok(response::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, &error.to_string())),
         Err(error) => Err(Failure::invalid(error)),

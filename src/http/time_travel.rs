@@ -9,9 +9,9 @@ use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Ro
 use super::error::cause;
 use super::receive::Received;
 use super::{proxy, query, readyz, results};
-use rqlite_backup::history::restore::Moment;
-use rqlite_backup::moments::Error;
-use rqlite_store::past::{FILE, PastDatabase};
+use rqlite_backup::archive::restore::RecoveryPoint;
+use rqlite_backup::time_travel::Error;
+use rqlite_store::time_travel::{DatabaseCopy, FILE};
 
 pub(crate) const ROUTE: Route = Route {
     path: "/db/query/past",
@@ -38,12 +38,12 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
     results::read(&call, reads, held, None).await
 }
 
-fn is_file(point: &Moment) -> bool {
-    matches!(point, Moment::Entry { line, .. } if line == FILE)
+fn is_file(point: &RecoveryPoint) -> bool {
+    matches!(point, RecoveryPoint::Entry { timeline: line, .. } if line == FILE)
 }
 
 pub(crate) fn has_log_archive(call: &Call) -> bool {
-    call.api.backups().is_some_and(|backups| backups.history().is_some())
+    call.api.backups().is_some_and(|backups| backups.archiver().is_some())
 }
 
 /// Like [`proxy::forward`], but without a timeout. The leader itself responds with its progress after the client's
@@ -55,9 +55,9 @@ pub(crate) async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response
 }
 
 /// Parses the recovery point in the parameter `at`.
-pub(crate) fn parse_point(call: &Call, at: &str) -> Result<Moment, Failure> {
+pub(crate) fn parse_point(call: &Call, at: &str) -> Result<RecoveryPoint, Failure> {
     match at.parse() {
-        Ok(Moment::Time { time, .. }) if time > call.api.world.clock.unix_now() => {
+        Ok(RecoveryPoint::Time { time, .. }) if time > call.api.world.clock.unix_now() => {
             Err(Failure::invalid("at: this time is in the future"))
         }
         Ok(point) => Ok(point),
@@ -68,18 +68,18 @@ pub(crate) fn parse_point(call: &Call, at: &str) -> Result<Moment, Failure> {
 /// Returns the database as it was at `point`.
 ///
 /// Errors: [`Failure::RetryLater`] while it is being restored.
-pub(crate) async fn database_at(call: &Call, point: Moment) -> Result<Arc<PastDatabase>, Failure> {
+pub(crate) async fn database_at(call: &Call, point: RecoveryPoint) -> Result<Arc<DatabaseCopy>, Failure> {
     if is_file(&point) {
-        return Ok(call.api.moments.held(&point)?);
+        return Ok(call.api.time_travel.held(&point)?);
     }
     let backups = call.api.backups();
-    let Some(archiver) = backups.as_ref().and_then(|backups| backups.history()) else {
+    let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()) else {
         return Err(Failure::invalid("point-in-time recovery is off; set `history` in the file of -auto-backup"));
     };
-    if let Moment::Time { time, .. } = &point {
+    if let RecoveryPoint::Time { time, .. } = &point {
         catch_up(call, *time).await?;
     }
-    Ok(call.api.moments.get(archiver, point, call.params.timeout.to_std()).await?)
+    Ok(call.api.time_travel.get(archiver, point, call.params.timeout.to_std()).await?)
 }
 
 /// Waits until this node has applied every write up to the Unix time `time`.

@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use super::foreign_keys::{self, PragmaCheck};
 use super::origin::Origin;
 use super::own_dump::{self, TextEncoding};
-use super::{Error, signs};
+use super::{Error, stray_characters};
 use rqlite_base::sql::{Class, Splitter, Token, classify, tokens};
 
 /// Number of bytes that are read at once. For a longer statement, the chunks grow with its length.
@@ -56,11 +56,11 @@ const SHELL_SETTINGS: &[&str] = &[".bail", ".changes", ".dbconfig", ".echo", ".h
 
 /// What a pass over an SQL text has found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Content {
+pub struct TextSummary {
     /// Number of statements that SQLite has to run.
     pub statements: u64,
     /// Number of statements that are left out.
-    pub left_out: u64,
+    pub skipped: u64,
     /// Whether there are zero bytes between words, where SQLite would stop reading.
     pub has_zeros: bool,
     /// Whether lines end with a bare carriage return, so that SQLite would take the text after a comment for a part of it.
@@ -73,10 +73,10 @@ pub struct Content {
     pub depends_on_encoding: bool,
 }
 
-impl Content {
+impl TextSummary {
     /// Whether SQLite can run the text as it is.
     pub fn is_clean(&self) -> bool {
-        self.left_out == 0 && !self.has_zeros && !self.has_only_returns && !self.has_late_pragma
+        self.skipped == 0 && !self.has_zeros && !self.has_only_returns && !self.has_late_pragma
     }
 }
 
@@ -99,12 +99,12 @@ impl Default for Options {
 }
 
 /// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it.
-pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>) -> Result<Content, Error> {
+pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>) -> Result<TextSummary, Error> {
     let mut splitter = Splitter::default();
     let mut lines = 0;
     let mut cleaner = Cleaner {
         out,
-        content: Content::default(),
+        content: TextSummary::default(),
         lines: 0,
         origin: None,
         foreign_keys_check: PragmaCheck::new(options.has_foreign_keys),
@@ -147,8 +147,8 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         ));
     }
     let has_late_pragma = cleaner.foreign_keys_check.must_begin_with_pragma()?;
-    let content = Content { has_only_returns, has_late_pragma, ..cleaner.content };
-    if content == Content::default() {
+    let content = TextSummary { has_only_returns, has_late_pragma, ..cleaner.content };
+    if content == TextSummary::default() {
         return Err(Error::unusable("the SQL text has no statement"));
     }
     Ok(content)
@@ -157,7 +157,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
 /// Filters statements, and counts them.
 struct Cleaner<'a> {
     out: Option<&'a mut dyn Write>,
-    content: Content,
+    content: TextSummary,
     /// Number of line breaks before the current statement.
     lines: usize,
     /// The database that the text's first comment names.
@@ -170,7 +170,8 @@ struct Cleaner<'a> {
 impl Cleaner<'_> {
     fn add(&mut self, statement: &[u8]) -> Result<(), Error> {
         let text = String::from_utf8_lossy(statement);
-        signs::check(&text).map_err(|error| Error::unusable(format!("line {}: {error}", self.line(&text))))?;
+        stray_characters::check(&text)
+            .map_err(|error| Error::unusable(format!("line {}: {error}", self.line(&text))))?;
         if memchr::memchr(0, statement).is_none() {
             return self.add_without_zeros(statement);
         }
@@ -192,30 +193,30 @@ impl Cleaner<'_> {
             }
             let line = self.line(&text);
             let mut is_skipped = false;
-            match judge(&text, self.origin) {
-                Verdict::Nothing => {}
-                Verdict::Run if self.has_late_pragma && foreign_keys::switched_to(&text).is_some() => is_skipped = true,
-                Verdict::Run => {
+            match action_for(&text, self.origin) {
+                Action::Nothing => {}
+                Action::Run if self.has_late_pragma && foreign_keys::switched_to(&text).is_some() => is_skipped = true,
+                Action::Run => {
                     self.foreign_keys_check.add(line, &text);
                     self.content.statements += 1;
                     self.content.depends_on_encoding |= own_dump::depends_on_encoding(statement);
                 }
-                Verdict::LeaveOut => {
+                Action::Skip => {
                     self.content.text_encoding = self.content.text_encoding.or(TextEncoding::set_by(&text));
-                    self.content.left_out += 1;
+                    self.content.skipped += 1;
                     is_skipped = true;
                 }
-                Verdict::LeaveOutLines(count) => {
-                    self.content.left_out += 1;
+                Action::SkipLines(count) => {
+                    self.content.skipped += 1;
                     self.lines += count;
                     let end = memchr::memchr_iter(b'\n', statement).nth(count - 1).expect("these lines are there");
                     statement = &statement[end + 1..];
                     continue;
                 }
-                Verdict::Foreign(origin) => {
+                Action::Foreign(origin) => {
                     return Err(Error::Foreign(format!("line {line}: {}", origin.message())));
                 }
-                Verdict::Command(command) => {
+                Action::Command(command) => {
                     return Err(Error::unusable(format!(
                         "line {line}: {command} is a command of a shell; .read runs texts with commands"
                     )));
@@ -241,14 +242,14 @@ fn start(text: &str) -> usize {
 
 /// What to do with a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Action {
     /// There is only white space, comments and a semicolon.
     Nothing,
     Run,
     /// It has no effect on a cluster.
-    LeaveOut,
+    Skip,
     /// These lines at the beginning are settings of the `sqlite3` shell.
-    LeaveOutLines(usize),
+    SkipLines(usize),
     /// Another database understands it, but not SQLite.
     Foreign(Origin),
     /// A command of a shell.
@@ -256,30 +257,30 @@ pub enum Verdict {
 }
 
 /// Decides what to do with a statement. `origin` is the database that the text has named, if any.
-pub fn judge(statement: &str, origin: Option<Origin>) -> Verdict {
+pub fn action_for(statement: &str, origin: Option<Origin>) -> Action {
     match classify(statement) {
-        Class::Empty => Verdict::Nothing,
-        Class::Pragma(pragma) if SKIPPED_PRAGMAS.contains(&pragma.name.as_str()) => Verdict::LeaveOut,
+        Class::Empty => Action::Nothing,
+        Class::Pragma(pragma) if SKIPPED_PRAGMAS.contains(&pragma.name.as_str()) => Action::Skip,
         // A transaction can't contain it, and texts are loaded in one.
-        Class::Vacuum => Verdict::LeaveOut,
+        Class::Vacuum => Action::Skip,
         Class::Other if statement[start(statement)..].starts_with('.') => shell_command_action(statement),
         _ => match Origin::of(statement) {
-            Some(guess) => Verdict::Foreign(origin.unwrap_or(guess)),
-            None => Verdict::Run,
+            Some(guess) => Action::Foreign(origin.unwrap_or(guess)),
+            None => Action::Run,
         },
     }
 }
 
 /// Decides what to do with a text that begins with a command of the `sqlite3` shell. A command takes the rest of its line.
-fn shell_command_action(statement: &str) -> Verdict {
+fn shell_command_action(statement: &str) -> Action {
     let start = start(statement);
     let command = statement[start..].split_whitespace().next().unwrap_or_default();
     if !SHELL_SETTINGS.contains(&command) {
-        return Verdict::Command(command.into());
+        return Action::Command(command.into());
     }
     match statement[start..].find('\n') {
-        Some(length) => Verdict::LeaveOutLines(statement[..=start + length].matches('\n').count()),
-        None => Verdict::LeaveOut,
+        Some(length) => Action::SkipLines(statement[..=start + length].matches('\n').count()),
+        None => Action::Skip,
     }
 }
 
@@ -335,7 +336,7 @@ mod tests {
     fn check(text: &str, want: &str) {
         let options = Options { has_foreign_keys: true, ..Options::default() };
         let cleaned = clean(text.as_bytes(), options, None).and_then(|content| {
-            let Content { has_only_returns, has_late_pragma, .. } = content;
+            let TextSummary { has_only_returns, has_late_pragma, .. } = content;
             let mut out = Vec::new();
             clean(text.as_bytes(), Options { has_only_returns, has_late_pragma, ..options }, Some(&mut out))?;
             Ok(String::from_utf8(out).unwrap())

@@ -25,53 +25,57 @@ const BOM: &[u8] = b"\xef\xbb\xbf";
 const PG_DUMP: &[u8] = b"PGDMP";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct DetectedEncoding {
     pub encoding: &'static Encoding,
     /// Whether the text begins with a byte-order mark.
-    pub is_marked: bool,
+    pub has_bom: bool,
     /// If the encoding is a guess: the first line with a character that isn't UTF-8.
     pub guessed_from: Option<u64>,
 }
 
-impl Found {
+impl DetectedEncoding {
     /// Returns the encoding with this name, such as `windows-1252` or `latin1`.
-    pub fn named(name: &str) -> Result<Found, Error> {
+    pub fn named(name: &str) -> Result<DetectedEncoding, Error> {
         let encoding = Encoding::for_label(name.as_bytes()).ok_or_else(|| {
             Error::unusable(format!(
                 "unknown encoding '{name}'; examples are utf-8, utf-16le, windows-1252 and shift_jis"
             ))
         })?;
-        Ok(Found { encoding, is_marked: false, guessed_from: None })
+        Ok(DetectedEncoding { encoding, has_bom: false, guessed_from: None })
     }
 }
 
 /// Detects a byte-order mark or UTF-16. `None`: the text has to be read to its end.
-pub fn unicode(start: &[u8]) -> Option<Found> {
+pub fn unicode(start: &[u8]) -> Option<DetectedEncoding> {
     let is_marked = start.starts_with(BOM);
     let encoding = utf16(start).ok()?.or(is_marked.then_some(UTF_8))?;
-    Some(Found { encoding, is_marked, guessed_from: None })
+    Some(DetectedEncoding { encoding, has_bom: is_marked, guessed_from: None })
 }
 
 /// Reads a text to its end to find out its encoding.
-pub fn detect(mut text: impl Read) -> Result<Found, Error> {
+pub fn detect(mut text: impl Read) -> Result<DetectedEncoding, Error> {
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     let mut non_ascii = NonAscii::default();
-    let (mut chunk, mut kept, mut is_start, mut is_marked) = (vec![0; CHUNK_BYTES], 0, true, false);
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut kept = 0;
+    let mut is_start = true;
+    let mut is_marked = false;
     let mut is_own_dump = false;
     loop {
         let length = read_full(&mut text, &mut chunk[kept..]).map_err(Error::Read)?;
-        let (bytes, is_end) = (&chunk[..kept + length], length < CHUNK_BYTES - kept);
+        let bytes = &chunk[..kept + length];
+        let is_end = length < CHUNK_BYTES - kept;
         if std::mem::take(&mut is_start) {
             if bytes.starts_with(PG_DUMP) {
                 return Err(Error::Foreign(Origin::PostgreSql.message().replacen("SQL", "a dump", 1)));
             }
             if own_dump::names_encoding(bytes) {
-                return Ok(Found { encoding: UTF_8, is_marked, guessed_from: None });
+                return Ok(DetectedEncoding { encoding: UTF_8, has_bom: is_marked, guessed_from: None });
             }
             is_own_dump = own_dump::is_written_by_a_node(bytes);
             is_marked = bytes.starts_with(BOM);
             if let Some(encoding) = utf16(bytes)? {
-                return Ok(Found { encoding, is_marked, guessed_from: None });
+                return Ok(DetectedEncoding { encoding, has_bom: is_marked, guessed_from: None });
             }
         }
         detector.feed(&bytes[kept..], is_end);
@@ -87,7 +91,7 @@ pub fn detect(mut text: impl Read) -> Result<Found, Error> {
     let is_mixed = non_ascii.valid > non_ascii.other;
     let is_binary = non_ascii.control > 4 + non_ascii.other / 16;
     let Some(line) = non_ascii.first_other.filter(|_| !(is_own_dump && (is_mixed || is_binary))) else {
-        return Ok(Found { encoding: UTF_8, is_marked, guessed_from: None });
+        return Ok(DetectedEncoding { encoding: UTF_8, has_bom: is_marked, guessed_from: None });
     };
     if is_mixed {
         return Err(Error::unusable(format!(
@@ -98,7 +102,7 @@ pub fn detect(mut text: impl Read) -> Result<Found, Error> {
         return Err(Error::unusable("the file isn't text, and its format isn't known"));
     }
     let encoding = detector.guess(None, Utf8Detection::Deny);
-    Ok(Found { encoding, is_marked, guessed_from: Some(line) })
+    Ok(DetectedEncoding { encoding, has_bom: is_marked, guessed_from: Some(line) })
 }
 
 /// Detects UTF-16 by its byte-order mark, or by the zero bytes that it has beside each Latin character.
@@ -112,7 +116,8 @@ fn utf16(start: &[u8]) -> Result<Option<&'static Encoding>, Error> {
     }
     let start = &start[..start.len().min(4096) & !1];
     let zeros = |odd: usize| start.iter().skip(odd).step_by(2).filter(|byte| **byte == 0).count();
-    let (is_long, most) = (start.len() >= 8, start.len() / 4);
+    let is_long = start.len() >= 8;
+    let most = start.len() / 4;
     Ok(match (zeros(0), zeros(1)) {
         (0, low) if is_long && low > most => Some(UTF_16LE),
         (high, 0) if is_long && high > most => Some(UTF_16BE),
@@ -137,7 +142,8 @@ impl NonAscii {
     fn count(&mut self, bytes: &[u8], is_end: bool) -> Range<usize> {
         let mut at = 0;
         for run in bytes.utf8_chunks() {
-            let (valid, invalid) = (run.valid(), run.invalid());
+            let valid = run.valid();
+            let invalid = run.invalid();
             at += valid.len() + invalid.len();
             let is_control = |byte: &u8| matches!(byte, 0..8 | 14..=25 | 28..32);
             self.control += valid.bytes().filter(is_control).count() as u64;
@@ -193,7 +199,7 @@ pub struct Utf8<R> {
 }
 
 impl<R: Read> Utf8<R> {
-    pub fn new(text: R, found: Found) -> Utf8<R> {
+    pub fn new(text: R, found: DetectedEncoding) -> Utf8<R> {
         let encoding = found.encoding;
         let decoder = (encoding != UTF_8).then(|| encoding.new_decoder_with_bom_removal());
         let decoded = vec![0; if decoder.is_some() { CHUNK_BYTES } else { 0 }];
@@ -301,7 +307,7 @@ mod tests {
         let text = "ä".repeat(CHUNK_BYTES) + "x" + &"ä".repeat(CHUNK_BYTES);
         assert_eq!(detect(text.as_bytes()).unwrap().encoding, UTF_8);
         let raw = units(&text, u16::to_le_bytes);
-        let found = Found::named("utf-16le").unwrap();
+        let found = DetectedEncoding::named("utf-16le").unwrap();
         assert_eq!(read(&raw, found).unwrap(), text);
         // Some readers ask for single bytes.
         let (mut reader, mut byte, mut bytes) = (Utf8::new(raw.as_slice(), found), [0], Vec::new());
@@ -321,16 +327,16 @@ mod tests {
         assert!(why.starts_with("this is a dump of PostgreSQL; the program db-to-sqlite"), "{why}");
         let why = detect(b"\x7fELF\x02\x01\x01\0\0\0\0\xf8\xff\0\0\0".as_slice()).unwrap_err().to_string();
         assert_eq!(why, "the file isn't text, and its format isn't known");
-        let odd = read(&[b'a', 0, 0x00, 0xd8], Found::named("utf-16le").unwrap()).unwrap_err();
+        let odd = read(&[b'a', 0, 0x00, 0xd8], DetectedEncoding::named("utf-16le").unwrap()).unwrap_err();
         assert_eq!(odd.to_string(), "the text has bytes that aren't UTF-16LE");
-        assert!(Found::named("ebcdic").is_err());
+        assert!(DetectedEncoding::named("ebcdic").is_err());
         // A text that is declared as UTF-8 passes unchanged.
         let mut text = Vec::new();
-        Utf8::new(b"a\xff".as_slice(), Found::named("utf-8").unwrap()).read_to_end(&mut text).unwrap();
+        Utf8::new(b"a\xff".as_slice(), DetectedEncoding::named("utf-8").unwrap()).read_to_end(&mut text).unwrap();
         assert_eq!(text, b"a\xff");
     }
 
-    fn read(bytes: &[u8], found: Found) -> io::Result<String> {
+    fn read(bytes: &[u8], found: DetectedEncoding) -> io::Result<String> {
         let mut text = String::new();
         Utf8::new(bytes, found).read_to_string(&mut text)?;
         Ok(text)

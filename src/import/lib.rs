@@ -11,13 +11,13 @@
 //!
 //! Nothing here opens a file by its name. The caller does, because the server reaches its disk through `World`.
 
+pub mod compression;
 pub mod dump;
 pub mod encoding;
 pub mod foreign_keys;
 pub mod origin;
 pub mod own_dump;
-pub mod packing;
-pub mod signs;
+pub mod stray_characters;
 pub mod table;
 pub mod words;
 

@@ -12,7 +12,8 @@ pub fn first(text: &str) -> (String, &str) {
 /// Returns the word in quotes at the start of `text`, and what follows it.
 pub fn in_quotes(text: &str) -> Option<(String, &str)> {
     let quote = text.chars().next().filter(|first| matches!(first, '"' | '\''))?;
-    let (mut name, mut rest) = (String::new(), &text[1..]);
+    let mut name = String::new();
+    let mut rest = &text[1..];
     loop {
         let (part, after) = rest.split_once(quote)?;
         name += part;

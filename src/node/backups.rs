@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::auto::Cause;
-use crate::auto::backups::Backups;
-use crate::auto::config::{self, Backup};
+use crate::backup::Cause;
+use crate::backup::backups::Backups;
+use crate::backup::config::{self, Backup};
 use crate::metrics::Metrics;
 use crate::objects::Http;
 use crate::reload::Reloaded;
@@ -19,7 +19,8 @@ pub type Settings = (Http, Backup);
 
 /// Reloads the configuration file at `path` whenever it changes. `now` is its current content.
 pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
-    let (inside, file) = (world.clone(), path.to_path_buf());
+    let inside = world.clone();
+    let file = path.to_path_buf();
     let parse = move |contents: &[Vec<u8>]| parse(&inside, &file, &contents[0]).map_err(|error| error.to_string());
     let settings = Reloaded::parsed(&*world.disk, vec![path.into()], now, parse);
     spawn(settings.clone().watch(world.clone()));
@@ -29,7 +30,7 @@ pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
 fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> {
     let backup = config::backup_in(world, path, content)?;
     let http = Http::new(world)?;
-    backup.place.prepare(&http)?;
+    backup.location.prepare(&http)?;
     Ok((http, backup))
 }
 

@@ -28,9 +28,9 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::auto::recovery::{self, Recovered, RecoverySource, Target};
-use crate::auto::restore::DOWNLOAD_FAILED;
-use crate::auto::{Auto, Cause, config};
+use crate::backup::recovery::{self, Recovered, RecoverySource, Target};
+use crate::backup::restore::DOWNLOAD_FAILED;
+use crate::backup::{Auto, Cause, config};
 use crate::config::{Outcome, parse};
 use crate::db::check::{CheckError, check};
 use crate::db::database::Paths;
@@ -92,7 +92,7 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
         on_check(&check);
         checks.push(check);
     }
-    Report { place: drill.settings.place.to_string(), at, recovery: real.map(|(_, recovery)| recovery), checks }
+    Report { place: drill.settings.location.to_string(), at, recovery: real.map(|(_, recovery)| recovery), checks }
 }
 
 struct Drill<'a> {
@@ -168,7 +168,8 @@ async fn inspect(world: &World, directory: &Path) -> Result<u64, Cause> {
     let names = world.disk.list(&paths.directory())?;
     let generations = names.iter().filter_map(|name| name.strip_suffix(".sqlite")?.parse().ok());
     let file = paths.main(generations.max().ok_or("the node has left no database")?);
-    let (lane, disk) = (Lane::start(&*world.lanes, "check", ()), world.disk.clone());
+    let lane = Lane::start(&*world.lanes, "check", ());
+    let disk = world.disk.clone();
     let size = disk.stat(&file)?.size;
     match lane.call(move |()| check(&*disk, &file)).await {
         Ok(_) => Ok(size),

@@ -208,7 +208,8 @@ impl Pool {
                 && let Some(serial_queue) = state.ready.pop_front()
             {
                 state.runs += 1;
-                let (run, began) = (state.runs, Instant::now());
+                let run = state.runs;
+                let began = Instant::now();
                 state.counted.push((run, began));
                 drop(state);
                 run_all(&serial_queue, || false);
@@ -221,7 +222,8 @@ impl Pool {
 
     /// Replaces threads that are busy for long, until there were no runs for [`IDLE_TIMEOUT`].
     fn watch(self: &Arc<Self>) {
-        let (mut runs, mut since) = (0, Instant::now());
+        let mut runs = 0;
+        let mut since = Instant::now();
         loop {
             thread::sleep(LONG_RUN);
             let mut state = self.state();

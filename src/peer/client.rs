@@ -21,10 +21,10 @@ const REUSE_AGE_MAX: Duration = Duration::from_secs(25);
 /// Maximum number of idle connections to one node.
 ///
 /// Source: `docs/reference/server.md`.
-pub const IDLE_MAX: usize = 64;
+pub const IDLE_CONNECTIONS_MAX: usize = 64;
 
 /// Longest wait for a frame from the cluster service, which sends keep-alives while it works on a request.
-pub const SILENCE: Duration = Duration::from_secs(5);
+pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection that was used this recently is reused without a ping. The other node could just as well fail right
 /// after it has answered one.
@@ -52,7 +52,7 @@ struct Shared {
     dial_timeout: Duration,
     idle: Mutex<BTreeMap<String, Vec<(Instant, Connection)>>>,
     /// Number of connections that were opened because a reused one no longer worked.
-    forced: AtomicU64,
+    reconnects: AtomicU64,
 }
 
 /// The address of another process that has the same node id.
@@ -61,7 +61,8 @@ pub(super) struct InUseAt(pub String);
 impl Client {
     /// Creates a client that introduces this node as `identity`, and records the nodes that it reaches in `peers`.
     pub fn new(net: Arc<dyn Net>, identity: Arc<Identity>, peers: Arc<Peers>, dial_timeout: Duration) -> Self {
-        let shared = Shared { net, identity, peers, dial_timeout, idle: Mutex::default(), forced: AtomicU64::new(0) };
+        let shared =
+            Shared { net, identity, peers, dial_timeout, idle: Mutex::default(), reconnects: AtomicU64::new(0) };
         Self { shared: Arc::new(shared) }
     }
 
@@ -79,7 +80,7 @@ impl Client {
         let deadline = Instant::now() + timeout;
         let mut connection = self.acquire(address, timeout).await?;
         let left = deadline.saturating_duration_since(Instant::now());
-        let answered = connection.call(message, left, SILENCE).await;
+        let answered = connection.call(message, left, KEEP_ALIVE_TIMEOUT).await;
         // An answer that reports an error is complete, too.
         if matches!(answered, Ok(_) | Err(Error::Remote(_))) {
             self.release(address, connection);
@@ -100,14 +101,14 @@ impl Client {
     pub fn release(&self, address: &str, connection: Connection) {
         let mut idle = self.shared.idle.lock();
         let idle = idle.entry(address.to_string()).or_default();
-        if idle.len() < IDLE_MAX {
+        if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push((Instant::now(), connection));
         }
     }
 
     /// Returns how many connections were opened because a reused one no longer worked.
-    pub fn forced(&self) -> u64 {
-        self.shared.forced.load(Ordering::Relaxed)
+    pub fn reconnects(&self) -> u64 {
+        self.shared.reconnects.load(Ordering::Relaxed)
     }
 
     /// Returns the number of idle connections by address.
@@ -128,7 +129,7 @@ impl Client {
 
     /// Returns the hello of the node at `address`, or `None` if none answers in time. This node sends an empty hello, so
     /// that the other node doesn't check it in turn.
-    pub async fn ask(&self, address: &str) -> Option<Hello> {
+    pub async fn probe(&self, address: &str) -> Option<Hello> {
         let asked = async {
             let mut stream = self.shared.net.connect(address).await.ok()?;
             stream.write_all(&[Purpose::Cluster as u8]).await.ok()?;
@@ -149,7 +150,7 @@ impl Client {
         let ours = self.shared.identity.hello();
         let is_duplicate =
             |theirs: Hello| theirs.node_id == id && theirs.run != run && identity::check(&ours, &theirs).is_ok();
-        self.ask(address).await.is_some_and(is_duplicate)
+        self.probe(address).await.is_some_and(is_duplicate)
     }
 
     /// Records the node at the other end of a connection. If its node id was last used at another address, and the node
@@ -235,7 +236,7 @@ impl Client {
         }
         // The others have been idle for even longer.
         self.shared.idle.lock().remove(address);
-        self.shared.forced.fetch_add(1, Ordering::Relaxed);
+        self.shared.reconnects.fetch_add(1, Ordering::Relaxed);
         None
     }
 }

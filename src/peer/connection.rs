@@ -196,12 +196,12 @@ impl Connection {
 
     /// Sends a keep-alive to a side that may be sending and not reading. If the buffers are full, the keep-alive is
     /// dropped: the other side already has enough of them to read.
-    pub fn try_working(&mut self) {
+    pub fn try_send_keep_alive(&mut self) {
         let _ = self.send_keep_alive().now_or_never();
     }
 
     /// Sends keep-alives while `work` runs. Fails if the other side is gone.
-    pub async fn while_working<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub async fn with_keep_alives<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
         let mut work = pin!(work);
         loop {
             match timeout(KEEP_ALIVE_INTERVAL, work.as_mut()).await {

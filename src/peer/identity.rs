@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::proto::Hello;
-use rqlite_base::level::{self, LEVEL};
+use rqlite_base::format_version::{self, LATEST};
 
 /// The cluster that this node's data belongs to. It is part of the replicated state, and changes with it.
 #[derive(Debug, Default)]
@@ -28,22 +28,22 @@ pub struct ClusterInfo {
     pub incarnation: String,
     /// The log entries that an operator has chosen to skip (`-skip-entry`).
     pub skipped: Vec<u64>,
-    /// The cluster's format version ([`rqlite_base::level`]).
-    pub level: u32,
+    /// The cluster's format version ([`rqlite_base::format_version`]).
+    pub format_version: u32,
 }
 
 impl Cluster {
     /// Notes that the data now belongs to `info`. The format version never falls.
     pub fn set(&self, info: ClusterInfo) {
         let mut current = self.0.lock();
-        let level = current.level.max(info.level);
-        *current = ClusterInfo { level, ..info };
+        let level = current.format_version.max(info.format_version);
+        *current = ClusterInfo { format_version: level, ..info };
     }
 
     /// From now on, talks only to nodes that know this format version. If this node doesn't, the others refuse it.
-    pub fn raise_level(&self, level: u32) {
+    pub fn raise_format_version(&self, level: u32) {
         let mut current = self.0.lock();
-        current.level = current.level.max(level.min(LEVEL));
+        current.format_version = current.format_version.max(level.min(LATEST));
     }
 
     fn get(&self) -> ClusterInfo {
@@ -65,7 +65,7 @@ impl Identity {
     }
 
     /// Returns the fingerprint of this node's SQLite and its options.
-    pub fn engine(&self) -> &str {
+    pub fn fingerprint(&self) -> &str {
         &self.node.engine
     }
 
@@ -76,8 +76,9 @@ impl Identity {
 
     /// Returns what this node says about itself now.
     pub fn hello(&self) -> Hello {
-        let ClusterInfo { cluster_id, incarnation, skipped, level } = self.cluster.get();
-        let (cluster_level, cluster_release) = (level::named(level), level::release(level).into());
+        let ClusterInfo { cluster_id, incarnation, skipped, format_version: level } = self.cluster.get();
+        let cluster_level = format_version::named(level);
+        let cluster_release = format_version::release(level).into();
         Hello { cluster_id, incarnation, skipped, cluster_level, cluster_release, ..self.node.clone() }
     }
 }
@@ -199,7 +200,7 @@ pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
 /// Fails if `node` is too old for the cluster that `member` belongs to.
 fn check_format_version(member: &Hello, node: &Hello) -> Result<(), String> {
     // A probe has no node id.
-    if node.node_id.is_empty() || member.cluster_level <= level::named(node.level) {
+    if node.node_id.is_empty() || member.cluster_level <= format_version::named(node.level) {
         return Ok(());
     }
     Err(format!(
@@ -270,8 +271,8 @@ mod tests {
     #[test]
     fn a_node_claims_no_format_version_that_it_does_not_know() {
         let cluster = Arc::<Cluster>::default();
-        cluster.raise_level(LEVEL + 1);
-        assert_eq!(Identity::new(hello("a", ""), cluster).hello().cluster_level, LEVEL);
+        cluster.raise_format_version(LATEST + 1);
+        assert_eq!(Identity::new(hello("a", ""), cluster).hello().cluster_level, LATEST);
     }
 
     #[test]

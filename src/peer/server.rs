@@ -22,7 +22,7 @@ use rqlite_base::world::{Listener, Stream, spawn};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The service closes a connection on which no request comes for this long.
-pub const IDLE: Duration = Duration::from_secs(30);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a new connection waits while there are too many others for its purpose. Then it is closed.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -96,8 +96,9 @@ pub fn serve(mut listener: Box<dyn Listener>, server: Server, connections_max: u
                         tracing::debug!(%from, "closing a connection from another node: there are too many");
                         continue;
                     };
-                    let (server, permits, pending) =
-                        (server.clone(), permits.clone(), PendingHandshake(handshakes.clone(), number));
+                    let server = server.clone();
+                    let permits = permits.clone();
+                    let pending = PendingHandshake(handshakes.clone(), number);
                     handshakes.start(number, async move {
                         let _slot = slot;
                         if let Err(error) = serve_connection(stream, &server, &permits, pending).await {

@@ -160,7 +160,7 @@ fn a_call_is_answered_and_its_connection_used_again() {
         assert!(matches!(fixture.call(b"error").await, Err(Error::Remote(text)) if text == "it failed"));
         assert_eq!(fixture.client.idle(), BTreeMap::from([(ADDRESS.to_string(), 1)]));
         assert_eq!(fixture.client.peers().get("n2").unwrap().http_addr, "n2:4001");
-        assert_eq!(fixture.client.forced(), 0);
+        assert_eq!(fixture.client.reconnects(), 0);
     });
 }
 
@@ -174,7 +174,7 @@ fn a_stale_connection_is_replaced() {
             tokio::time::sleep(unused).await;
             assert_eq!(fixture.call(b"two").await.unwrap(), "two");
             assert_eq!(fixture.echo.0.load(Ordering::Relaxed), 2);
-            assert_eq!(fixture.client.forced(), 1);
+            assert_eq!(fixture.client.reconnects(), 1);
         }
     });
 }

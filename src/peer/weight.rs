@@ -7,7 +7,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 
 /// Returns the size of `message` in bytes, without the content of its large fields. `path` leads to these fields: it
 /// has the numbers of the fields around them, from the outside in, and then their own number.
-pub fn structure(message: &[u8], path: &[u32]) -> usize {
+pub fn structure_bytes(message: &[u8], path: &[u32]) -> usize {
     message.len() - content(message, path)
 }
 
@@ -42,11 +42,11 @@ mod tests {
         let frame = |kind| Frame { id: 7, kind: Some(kind) }.encode_to_vec();
         let inner = Hello { node_id: "n".repeat(1000), raft_addr: "a".into(), ..Hello::default() }.encode_to_vec();
         let message = frame(Kind::Message(inner.into()));
-        assert_eq!(structure(&message, &[2, 1]), message.len() - 1000);
-        assert_eq!(structure(&message, &[2]), 5);
-        assert_eq!(structure(&message, &[3, 1]), message.len());
+        assert_eq!(structure_bytes(&message, &[2, 1]), message.len() - 1000);
+        assert_eq!(structure_bytes(&message, &[2]), 5);
+        assert_eq!(structure_bytes(&message, &[3, 1]), message.len());
         // A field whose end is missing counts.
-        assert_eq!(structure(&message[..900], &[2]), 900);
-        assert_eq!(structure(b"", &[2]), 0);
+        assert_eq!(structure_bytes(&message[..900], &[2]), 900);
+        assert_eq!(structure_bytes(b"", &[2]), 0);
     }
 }

@@ -5,7 +5,7 @@ use prost::Message;
 use super::attestation::Digest;
 use super::convert;
 use super::types::{LogId, StoredMembership, proto};
-use rqlite_base::level;
+use rqlite_base::format_version;
 use rqlite_peer::identity::ClusterInfo;
 
 /// The replicated state outside the database, as of `last_applied`.
@@ -17,11 +17,11 @@ pub struct Applied {
     pub foreign_keys: bool,
     /// Whether foreign keys are enforced after a load.
     pub foreign_keys_default: bool,
-    /// Fingerprint ([`rqlite_storage::db::fingerprint::engine`]) of the SQLite that the cluster has agreed on.
-    pub engine: String,
+    /// Fingerprint ([`rqlite_storage::db::fingerprint::fingerprint`]) of the SQLite that the cluster has agreed on.
+    pub fingerprint: String,
     /// Index of the entry that required another SQLite, where the archive's timeline ends. If there were several since the last
     /// archived entry, this is the first of them.
-    pub engine_since: u64,
+    pub fingerprint_since: u64,
     pub cluster_id: String,
     /// Names the cluster's current incarnation. A boot and a recovery each begin a new one.
     pub incarnation: String,
@@ -29,7 +29,7 @@ pub struct Applied {
     pub last_change: Option<LogId>,
     /// The log up to here is discarded: a boot has replaced the database without the log. These entries don't lead to
     /// the database's content, so they must not be sent to any node (docs/design/hazards.md#h12).
-    pub void: Option<LogId>,
+    pub discarded_by_boot: Option<LogId>,
     /// Membership entries in the log up to here are discarded: a recovery (`raft/peers.json`) has set the members on
     /// this node instead.
     pub recovered: Option<LogId>,
@@ -49,11 +49,11 @@ pub struct Applied {
     /// When the last command was proposed, in milliseconds since 1970.
     pub time_ms: u64,
     /// The archive's timeline that continues from this database; empty if there is none.
-    pub line: String,
+    pub timeline: String,
     /// Index of the last entry that the archive has.
     pub archived: u64,
-    /// The cluster's format version ([`rqlite_base::level`]).
-    pub level: u32,
+    /// The cluster's format version ([`rqlite_base::format_version`]).
+    pub format_version: u32,
     /// How much memory each voter has for the large values of a statement, in bytes; 0 if that isn't known yet.
     pub statement_bytes: u64,
     /// Digest of everything that was computed up to here ([`super::attestation`]); `None` before format version 3.
@@ -68,8 +68,8 @@ impl Applied {
 
     /// Returns the part of the state that is sent in the handshake.
     pub(crate) fn cluster_info(&self) -> ClusterInfo {
-        let Self { cluster_id, incarnation, skipped, level, .. } = self.clone();
-        ClusterInfo { cluster_id, incarnation, skipped, level }
+        let Self { cluster_id, incarnation, skipped, format_version: level, .. } = self.clone();
+        ClusterInfo { cluster_id, incarnation, skipped, format_version: level }
     }
 
     /// Decodes the state from `db.state`. No bytes mean that nothing was applied yet.
@@ -85,12 +85,12 @@ impl From<&Applied> for proto::Applied {
             membership: Some((&applied.membership).into()),
             foreign_keys: applied.foreign_keys,
             foreign_keys_default: applied.foreign_keys_default,
-            engine: applied.engine.clone(),
-            engine_since: applied.engine_since,
+            engine: applied.fingerprint.clone(),
+            engine_since: applied.fingerprint_since,
             cluster_id: applied.cluster_id.clone(),
             incarnation: applied.incarnation.clone(),
             last_change: applied.last_change.as_ref().map(Into::into),
-            void: applied.void.as_ref().map(Into::into),
+            void: applied.discarded_by_boot.as_ref().map(Into::into),
             recovered: applied.recovered.as_ref().map(Into::into),
             recovering: applied.recovering.clone(),
             skipped: applied.skipped.clone(),
@@ -99,10 +99,10 @@ impl From<&Applied> for proto::Applied {
             changes: applied.changes,
             delivered: applied.delivered,
             time_ms: applied.time_ms,
-            line: applied.line.clone(),
+            line: applied.timeline.clone(),
             archived: applied.archived,
-            level: applied.level,
-            release: level::release(applied.level).into(),
+            level: applied.format_version,
+            release: format_version::release(applied.format_version).into(),
             statement_bytes: applied.statement_bytes,
             digest: applied.digest.map_or_else(Default::default, |digest| digest.to_vec().into()),
         }
@@ -113,18 +113,18 @@ impl TryFrom<proto::Applied> for Applied {
     type Error = convert::Error;
 
     fn try_from(message: proto::Applied) -> Result<Self, convert::Error> {
-        level::check(message.level, &message.release)?;
+        format_version::check(message.level, &message.release)?;
         Ok(Self {
             last_applied: message.last_applied.as_ref().map(Into::into),
             membership: message.membership.unwrap_or_default().try_into()?,
             foreign_keys: message.foreign_keys,
             foreign_keys_default: message.foreign_keys_default,
-            engine: message.engine,
-            engine_since: message.engine_since,
+            fingerprint: message.engine,
+            fingerprint_since: message.engine_since,
             cluster_id: message.cluster_id,
             incarnation: message.incarnation,
             last_change: message.last_change.as_ref().map(Into::into),
-            void: message.void.as_ref().map(Into::into),
+            discarded_by_boot: message.void.as_ref().map(Into::into),
             recovered: message.recovered.as_ref().map(Into::into),
             recovering: message.recovering,
             skipped: message.skipped,
@@ -133,9 +133,9 @@ impl TryFrom<proto::Applied> for Applied {
             changes: message.changes,
             delivered: message.delivered,
             time_ms: message.time_ms,
-            line: message.line,
+            timeline: message.line,
             archived: message.archived,
-            level: level::named(message.level),
+            format_version: format_version::named(message.level),
             statement_bytes: message.statement_bytes,
             digest: message.digest.as_ref().try_into().ok(),
         })
@@ -155,12 +155,12 @@ mod tests {
             membership: StoredMembership::new(Some(log_id(1, 1)), Default::default()),
             foreign_keys: true,
             foreign_keys_default: true,
-            engine: "engine".into(),
-            engine_since: 2,
+            fingerprint: "engine".into(),
+            fingerprint_since: 2,
             cluster_id: "cluster".into(),
             incarnation: "incarnation".into(),
             last_change: Some(log_id(2, 8)),
-            void: Some(log_id(1, 3)),
+            discarded_by_boot: Some(log_id(1, 3)),
             recovered: Some(log_id(1, 5)),
             recovering: "file".into(),
             skipped: vec![4, 7],
@@ -169,9 +169,9 @@ mod tests {
             changes: 12,
             delivered: 11,
             time_ms: 13,
-            line: "line".into(),
+            timeline: "line".into(),
             archived: 6,
-            level: 2,
+            format_version: 2,
             statement_bytes: 14,
             digest: Some([15; 32]),
         };

@@ -124,7 +124,8 @@ impl Decoder {
             return Ok(None);
         }
         let id = head.log_id.as_ref().ok_or(Damaged::NoIndex)?;
-        let (term, index) = (id.term, id.index);
+        let term = id.term;
+        let index = id.index;
         let command = self.buffer.split_to(length).freeze();
         let command = head.command_bytes.map(|_| command);
         self.outcome = match head.rows_changed {

@@ -22,7 +22,7 @@ pub use proto::Findings;
 pub type Digest = [u8; 32];
 
 /// The first format version that has digests.
-pub const LEVEL: u32 = 3;
+pub const FORMAT_VERSION_MIN: u32 = 3;
 
 /// The digest before the first entry that is covered.
 pub(crate) const INITIAL_DIGEST: Digest = [0; 32];
@@ -32,7 +32,7 @@ const RECENT_MAX: usize = 1024;
 
 /// The digest after the entry at `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct IndexedDigest {
     pub index: u64,
     pub digest: Digest,
 }
@@ -43,15 +43,15 @@ pub struct Attestation(Arc<Mutex<Digests>>);
 
 #[derive(Default)]
 struct Digests {
-    recent: VecDeque<Mark>,
+    recent: VecDeque<IndexedDigest>,
     /// The digest that the leader asks for.
-    wanted: Option<Mark>,
+    wanted: Option<IndexedDigest>,
     findings: Findings,
 }
 
 impl Attestation {
     /// Notes digests of this node, in the order of their entries.
-    pub(crate) fn record(&self, marks: &[Mark]) {
+    pub(crate) fn record(&self, marks: &[IndexedDigest]) {
         let mut state = self.state();
         let index = state.findings.wanted;
         state.wanted = marks.iter().find(|mark| mark.index == index).copied().or(state.wanted);
@@ -68,12 +68,12 @@ impl Attestation {
     }
 
     /// The latest digest.
-    pub fn last(&self) -> Option<Mark> {
+    pub fn last(&self) -> Option<IndexedDigest> {
         self.state().recent.back().copied()
     }
 
     /// The digest that the leader asks for, if this node has it.
-    pub fn wanted(&self) -> Option<Mark> {
+    pub fn wanted(&self) -> Option<IndexedDigest> {
         let state = self.state();
         state.wanted.filter(|mark| mark.index == state.findings.wanted)
     }
@@ -145,20 +145,20 @@ pub(crate) fn with_page(before: &Digest, page: &[u8]) -> Digest {
     Sha256::new_with_prefix(before).chain_update(page).finalize().into()
 }
 
-impl From<Mark> for proto::Mark {
-    fn from(mark: Mark) -> Self {
+impl From<IndexedDigest> for proto::Mark {
+    fn from(mark: IndexedDigest) -> Self {
         Self { index: mark.index, digest: mark.digest.to_vec().into() }
     }
 }
 
 /// Shows the digest as hexadecimal digits.
-impl fmt::Display for Mark {
+impl fmt::Display for IndexedDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.digest.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl Mark {
+impl IndexedDigest {
     /// Converts another node's message; `None` if its digest has the wrong length.
     pub(crate) fn read(message: &proto::Mark) -> Option<Self> {
         Some(Self { index: message.index, digest: message.digest.as_ref().try_into().ok()? })
@@ -173,8 +173,8 @@ mod tests {
     use rqlite_storage::db::execute::Executed;
     use rqlite_storage::db::vacuum::Vacuumed;
 
-    fn mark(index: u64) -> Mark {
-        Mark { index, digest: [index as u8; 32] }
+    fn mark(index: u64) -> IndexedDigest {
+        IndexedDigest { index, digest: [index as u8; 32] }
     }
 
     #[test]

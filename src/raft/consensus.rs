@@ -1,4 +1,4 @@
-//! Raft, as `store` uses it. [`Raft`] proposes entries, changes the members and purges the log; [`State`] tells what it
+//! Raft, as `store` uses it. [`Raft`] proposes entries, changes the members and purges the log; [`RaftState`] tells what it
 //! knows. Only `src/raft` sees openraft, the library behind them.
 
 use std::collections::BTreeMap;
@@ -26,8 +26,8 @@ use super::contact::Contact;
 use super::log::Log;
 use super::machine::{Machine, Response};
 use super::network::Network;
-use super::snapshot::{SendError, Source};
-use super::state::{Role, State};
+use super::snapshot::{SendError, SnapshotSender};
+use super::state::{RaftState, Role};
 use super::state_machine::{OnFatal, StateMachine};
 use super::types::{CommittedLeaderId, Membership, Node, NodeId, Payload, StoredMembership, TypeConfig};
 use rqlite_base::world::{Lane, World};
@@ -65,7 +65,7 @@ pub enum Error {
 }
 
 /// What Raft needs to start.
-pub struct Start<'a> {
+pub struct StartOptions<'a> {
     pub world: &'a World,
     pub node_id: &'a str,
     /// A follower that hears from no leader for this long asks for votes.
@@ -102,19 +102,19 @@ pub struct Proposed {
     pub response: Response,
 }
 
-/// Watches this node's role, its term and the members. Unlike [`State`], it doesn't change with each entry.
-pub struct Changes(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+/// Watches this node's role, its term and the members. Unlike [`RaftState`], it doesn't change with each entry.
+pub struct RoleWatcher(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl Raft {
     /// Applies the entries that were committed before this start, then starts Raft.
-    pub fn start(start: Start<'_>) -> BoxFuture<'_, Result<Self, Error>> {
+    pub fn start(start: StartOptions<'_>) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
-            let Start { world, node_id, heartbeat_timeout, lease_timeout, client, compresses, .. } = start;
-            let Start { mut log, machine, on_fatal, .. } = start;
+            let StartOptions { world, node_id, heartbeat_timeout, lease_timeout, client, compresses, .. } = start;
+            let StartOptions { mut log, machine, on_fatal, .. } = start;
             // The process before this one has ended, so it can't have promised anything later than now.
             let abstention = Abstention::begin(lease_timeout);
             // If the node stopped right after a boot, the log that the boot discarded may still be on the disk.
-            if let Some(void) = machine.applied().void {
+            if let Some(void) = machine.applied().discarded_by_boot {
                 log.purge(void).await?;
             }
             let attestation = machine.attestation().clone();
@@ -129,7 +129,7 @@ impl Raft {
             };
             state_machine.replay().await?;
             let outgoing = Default::default();
-            let source = Source { world: world.clone(), machine: machine.clone(), outgoing, compresses };
+            let source = SnapshotSender { world: world.clone(), machine: machine.clone(), outgoing, compresses };
             let network = Network::new(client, source, attestation, lease_timeout);
             let config = Config { enable_elect: false, ..config(heartbeat_timeout, lease_timeout) };
             let config = Arc::new(config.validate()?);
@@ -137,7 +137,8 @@ impl Raft {
             let is_new = log.read_vote().await?.is_none();
             let core = openraft::Raft::new(node_id.into(), config, network.clone(), log.clone(), state_machine.clone())
                 .await?;
-            let (state, contact) = (core.metrics(), Contact::default());
+            let state = core.metrics();
+            let contact = Contact::default();
             let raft = Self { core, state, log, machine, state_machine, network, contact, abstention, checkpoint_due };
             // Nobody else can be elected without the only voter.
             let votes_alone = raft.membership().await?.membership().voter_ids().eq([node_id.into()]);
@@ -146,8 +147,8 @@ impl Raft {
     }
 
     /// Returns Raft's current state.
-    pub fn state(&self) -> State<'_> {
-        State(self.state.borrow_watched())
+    pub fn state(&self) -> RaftState<'_> {
+        RaftState(self.state.borrow_watched())
     }
 
     /// Whether this node leads, with or without a quorum.
@@ -156,7 +157,7 @@ impl Raft {
     }
 
     /// Returns the members as the last membership entry in the log names them. This asks Raft's core, because the
-    /// [`State`] is empty until the core runs.
+    /// [`RaftState`] is empty until the core runs.
     pub async fn membership(&self) -> Result<StoredMembership, Error> {
         Ok(self.core.with_raft_state(|state| (**state.membership_state.effective()).clone()).await?)
     }
@@ -221,13 +222,13 @@ impl Raft {
     }
 
     /// Returns a watcher of this node's role, its term and the members.
-    pub fn changes(&self) -> Changes {
-        Changes(self.core.server_metrics())
+    pub fn watch_role(&self) -> RoleWatcher {
+        RoleWatcher(self.core.server_metrics())
     }
 
     /// Waits until Raft has stopped, and returns the reason.
     pub async fn stopped(&self) -> String {
-        let mut changes = self.changes();
+        let mut changes = self.watch_role();
         while changes.next().await {}
         match &self.state.borrow_watched().running_state {
             Err(stopped) => format!("raft stopped: {stopped}"),
@@ -269,7 +270,7 @@ impl Raft {
 
     /// Asks the voter `to` to take over leadership, and returns the term that this ends. From now on this node accepts no
     /// writes in that term, even if `to` doesn't answer. The other voters then elect a leader after the heartbeat timeout.
-    pub async fn hand_over(&self, to: NodeId) -> Result<u64, Error> {
+    pub async fn transfer_leadership(&self, to: NodeId) -> Result<u64, Error> {
         self.core.trigger().transfer_leader(to).await?;
         // Raft's core answers this after it has begun to hand over.
         Ok(self.core.with_raft_state(|state| state.vote_ref().leader_id.term).await?)
@@ -359,7 +360,7 @@ impl Raft {
     }
 }
 
-impl Changes {
+impl RoleWatcher {
     /// Returns the term in which this node leads.
     pub fn led_term(&self) -> Option<u64> {
         let state = self.0.borrow_watched();

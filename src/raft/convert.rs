@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::errors::MembershipError;
-use rqlite_base::level::TooNew;
+use rqlite_base::format_version::TooNew;
 
 use super::types::{CommittedLeaderId, LogId, Membership, Node, NodeId, StoredMembership, Vote, proto};
 

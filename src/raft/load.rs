@@ -77,7 +77,8 @@ impl Load {
                 (TemporaryFile::new(disk.clone(), path), staging)
             }
         };
-        let (size, content) = (begin.size, begin.content());
+        let size = begin.size;
+        let content = begin.content();
         Self { id, spool, size, content, received: 0, crc32c: 0, file, staging }
     }
 

@@ -277,7 +277,8 @@ impl Log {
     /// Returns the end of the first step of a purge up to `upto`. Writes wait while files are removed, so a large purge
     /// runs in steps.
     pub fn purge_step(&self, upto: u64) -> u64 {
-        let (memory, mut bytes) = (self.shared.memory(), 0);
+        let memory = self.shared.memory();
+        let mut bytes = 0;
         let next = memory.segments.iter().find(|segment| {
             let is_enough = bytes >= PURGE_BYTES;
             bytes += segment.bytes;

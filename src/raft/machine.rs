@@ -27,7 +27,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::applied::Applied;
-use super::attestation::{Attestation, Mark};
+use super::attestation::{Attestation, IndexedDigest};
 use super::convert;
 use super::load::{Load, Spool, StageError};
 use super::observed::Observed;
@@ -45,8 +45,8 @@ use rqlite_storage::db::capture::Capture;
 use rqlite_storage::db::checkpoint::{Background, Outcome};
 use rqlite_storage::db::database::{Database, Fault, OpenError, Paths};
 use rqlite_storage::db::fingerprint;
-use rqlite_storage::db::lease::{Lease, Leases};
-use rqlite_storage::db::readers::Current;
+use rqlite_storage::db::pin::{FilePin, Pins};
+use rqlite_storage::db::readers::CurrentDatabase;
 use rqlite_storage::db::value::StatementResult;
 pub use steps::{Progress, Step};
 
@@ -58,7 +58,7 @@ pub enum Checkpoint {
     /// Reads of an older state block it.
     Busy,
     /// The main file is pinned.
-    Leased,
+    Pinned,
     /// Another checkpoint is running.
     Running,
     /// A load is in progress, and no checkpoint may pass its first entry (docs/design/hazards.md#h13).
@@ -67,7 +67,7 @@ pub enum Checkpoint {
 
 /// Whether the disk has space for the next entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum DiskSpace {
     Enough,
     /// A checkpoint should come soon.
     CheckpointDue,
@@ -85,8 +85,8 @@ const CHANGES_MAX: u64 = 1 << 30;
 const CHECKPOINT_WAL_BYTES: u64 = 64 << 20;
 
 /// A pin on the main file, which holds the state at `index`.
-pub struct Leased {
-    pub lease: Arc<Lease>,
+pub struct Pinned {
+    pub pin: Arc<FilePin>,
     /// `None` if nothing was applied yet.
     pub index: Option<u64>,
 }
@@ -107,7 +107,7 @@ pub struct Machine {
     database: Database,
     applied: Applied,
     /// `applied` as of the last checkpoint.
-    clean: Applied,
+    last_checkpoint: Applied,
     load: Option<Load>,
     /// Records changes of rows, if the replicated state says so.
     capture: Option<Capture>,
@@ -115,14 +115,14 @@ pub struct Machine {
     changes_max: u64,
     /// Files that this node received from clients, and whose load or boot hasn't begun.
     spools: Vec<Spool>,
-    current: Arc<Current>,
+    current: Arc<CurrentDatabase>,
     cluster: Arc<Cluster>,
     observed: Arc<Mutex<Observed>>,
     attestation: Attestation,
     outcomes: Arc<Mutex<Outcomes>>,
     metrics: Arc<Metrics>,
     /// Fingerprint of this process's SQLite and its options.
-    engine: String,
+    fingerprint: String,
     /// Fingerprint of the SQLite for which the entries were written, if the replicated state doesn't say it.
     written_for: String,
     /// Name of this node's data directory.
@@ -161,7 +161,7 @@ impl Machine {
             .writer()
             .set_foreign_keys(applied.foreign_keys)
             .map_err(|fault| OpenError::Fault { path: paths.main(database.generation()), fault })?;
-        let current = Arc::new(Current::new(database.generation()));
+        let current = Arc::new(CurrentDatabase::new(database.generation()));
         current.set_foreign_keys(applied.foreign_keys);
         let cluster = Arc::new(Cluster::default());
         cluster.set(applied.cluster_info());
@@ -174,7 +174,7 @@ impl Machine {
             world: world.clone(),
             paths: paths.clone(),
             database,
-            clean: applied.clone(),
+            last_checkpoint: applied.clone(),
             applied,
             load: None,
             capture: None,
@@ -186,7 +186,7 @@ impl Machine {
             attestation: Attestation::default(),
             outcomes: Arc::default(),
             metrics,
-            engine: world.chaos.engine(fingerprint::engine()),
+            fingerprint: world.chaos.engine(fingerprint::sqlite_fingerprint()),
             written_for: String::new(),
             instance: String::new(),
             passed_over: None,
@@ -212,10 +212,12 @@ impl Machine {
 
     /// Shows the simulation the state after the entry at `index`.
     fn show_to_simulation(&mut self, index: u64, origin: Origin) {
-        let (chaos, applied, open_load) = (self.world.chaos.clone(), &self.applied, self.open_load());
+        let chaos = self.world.chaos.clone();
+        let applied = &self.applied;
+        let open_load = self.open_load();
         let state = || applied.encode();
         let connection = self.database.writer().connection();
-        connection.look(|connection| chaos.applied(&Look { index, origin, connection, state: &state, open_load }));
+        connection.inspect(|connection| chaos.applied(&Look { index, origin, connection, state: &state, open_load }));
     }
 
     /// The replicated state as of the last applied entry.
@@ -224,35 +226,38 @@ impl Machine {
     }
 
     /// The replicated state as of the last checkpoint.
-    pub fn clean(&self) -> &Applied {
-        &self.clean
+    pub fn last_checkpoint(&self) -> &Applied {
+        &self.last_checkpoint
     }
 
     /// Replaces the replicated state outside the database. Nothing may have been applied since the last checkpoint.
     pub fn replace_applied(&mut self, applied: Applied) -> Result<(), Fault> {
-        assert_eq!(self.applied, self.clean, "the replicated state is replaced only before anything is applied");
         assert_eq!(
-            applied.last_applied, self.clean.last_applied,
+            self.applied, self.last_checkpoint,
+            "the replicated state is replaced only before anything is applied"
+        );
+        assert_eq!(
+            applied.last_applied, self.last_checkpoint.last_applied,
             "db.state would name another entry than the main file"
         );
         self.database.replace_applied(&applied.encode())?;
         self.cluster.set(applied.cluster_info());
-        (self.clean, self.applied) = (applied.clone(), applied);
+        (self.last_checkpoint, self.applied) = (applied.clone(), applied);
         Ok(())
     }
 
     /// Sets the name of the node's data directory, by which an entry may choose this node.
-    pub fn introduce(&mut self, instance: &str) {
+    pub fn set_instance(&mut self, instance: &str) {
         self.instance = instance.into();
     }
 
     /// Sets the fingerprint of the SQLite that the entries were written for. It counts while the state names none.
-    pub fn expect_entries_of(&mut self, fingerprint: &str) {
+    pub fn set_log_fingerprint(&mut self, fingerprint: &str) {
         self.written_for = fingerprint.into();
     }
 
     /// From now on, notes in `attempt` which entries are being applied.
-    pub fn note_attempts(&mut self, attempt: Attempt) {
+    pub fn track_attempts(&mut self, attempt: Attempt) {
         self.attempt = Some(attempt);
     }
 
@@ -304,14 +309,14 @@ impl Machine {
     }
 
     /// Resumes reads after a fault, unless the database contains half an entry.
-    pub fn read_on(&mut self) {
-        if !self.database.writer().is_half() {
-            self.current.set_whole();
+    pub fn resume_reads(&mut self) {
+        if !self.database.writer().is_partly_applied() {
+            self.current.clear_faulty();
         }
     }
 
     /// The database file and the settings that readers use.
-    pub fn current(&self) -> &Arc<Current> {
+    pub fn current(&self) -> &Arc<CurrentDatabase> {
         &self.current
     }
 
@@ -338,13 +343,13 @@ impl Machine {
     /// Resets the digests after the database was opened or replaced.
     fn restart_attestation(&self) {
         self.attestation.restart();
-        let mark = self.last_index().zip(self.applied.digest).map(|(index, digest)| Mark { index, digest });
+        let mark = self.last_index().zip(self.applied.digest).map(|(index, digest)| IndexedDigest { index, digest });
         self.attestation.record(mark.as_slice());
     }
 
     /// The pins on the main file.
-    pub fn leases(&self) -> &Leases {
-        self.database.leases()
+    pub fn pins(&self) -> &Pins {
+        self.database.pins()
     }
 
     /// Id of the load in progress.
@@ -382,9 +387,9 @@ impl Machine {
     }
 
     /// Makes a checkpoint if the next entries might need more disk space than is free.
-    pub fn make_room(&mut self) -> Result<Room, Fault> {
+    pub fn ensure_disk_space(&mut self) -> Result<DiskSpace, Fault> {
         if self.wal_bytes < SPACE_CHECK_WAL_BYTES {
-            return Ok(Room::Enough);
+            return Ok(DiskSpace::Enough);
         }
         // If the free space isn't known, entries are applied until a write fails.
         let free = self.world.disk.free_space(&self.paths.directory()).unwrap_or(u64::MAX);
@@ -393,9 +398,9 @@ impl Machine {
         let need = self.growth_bytes.saturating_add(self.wal_bytes);
         // During a load no checkpoint is possible, and the next entries may be those that complete it.
         if free < need && self.load.is_none() && !matches!(self.checkpoint()?, Checkpoint::Clean(_)) {
-            return Ok(Room::None);
+            return Ok(DiskSpace::None);
         }
-        Ok(if self.wal_bytes < CHECKPOINT_WAL_BYTES { Room::Enough } else { Room::CheckpointDue })
+        Ok(if self.wal_bytes < CHECKPOINT_WAL_BYTES { DiskSpace::Enough } else { DiskSpace::CheckpointDue })
     }
 
     /// Begins a background checkpoint, which pauses the writer for the first time; see [`Database::begin_background`].
@@ -424,13 +429,13 @@ impl Machine {
 
     /// Makes a checkpoint and pins the main file. Both are one job of the lane: otherwise another checkpoint could
     /// come in between, and the returned index would be wrong (docs/design/hazards.md#h21).
-    pub fn lease(&mut self) -> Result<Result<Leased, Checkpoint>, Fault> {
+    pub fn pin(&mut self) -> Result<Result<Pinned, Checkpoint>, Fault> {
         self.unless_faulted(|machine| match machine.checkpoint()? {
-            Checkpoint::Clean(index) => Ok(Ok(Leased { lease: machine.database.lease()?, index })),
+            Checkpoint::Clean(index) => Ok(Ok(Pinned { pin: machine.database.pin()?, index })),
             // The main file is already pinned. If nothing was written since, the file holds the current state and can
             // be pinned again.
-            Checkpoint::Leased if machine.wal_frames()? == 0 => {
-                Ok(Ok(Leased { lease: machine.database.lease()?, index: machine.last_index() }))
+            Checkpoint::Pinned if machine.wal_frames()? == 0 => {
+                Ok(Ok(Pinned { pin: machine.database.pin()?, index: machine.last_index() }))
             }
             other => Ok(Err(other)),
         })
@@ -438,13 +443,13 @@ impl Machine {
 
     /// Pins the state of the last checkpoint, to send it to another node; `None` while the next checkpoint is being
     /// made. This is possible during a load too: the state is the one before the load.
-    pub fn lease_clean(&mut self) -> Result<Option<(Arc<Lease>, Applied)>, Fault> {
+    pub fn pin_last_checkpoint(&mut self) -> Result<Option<(Arc<FilePin>, Applied)>, Fault> {
         self.unless_faulted(|machine| {
             if !machine.database.is_clean() {
                 return Ok(None);
             }
             machine.assert_checkpoint_is_stored();
-            Ok(Some((machine.database.lease()?, machine.clean.clone())))
+            Ok(Some((machine.database.pin()?, machine.last_checkpoint.clone())))
         })
     }
 
@@ -539,12 +544,13 @@ impl Machine {
         observed.foreign_keys = self.applied.foreign_keys;
         observed.foreign_keys_default = self.applied.foreign_keys_default;
         observed.cluster_id.clone_from(&self.applied.cluster_id);
-        observed.engine.clone_from(&self.applied.engine);
+        observed.fingerprint.clone_from(&self.applied.fingerprint);
         let over = self.passed_over.as_ref();
-        observed.required.clone_from(over.map_or(&self.applied.engine, |over| &over.required));
-        observed.chosen = over.map_or(String::new(), |over| over.chosen.clone());
-        (observed.level, observed.statement_bytes) = (self.applied.level, self.applied.statement_bytes);
-        observed.line.clone_from(&self.applied.line);
+        observed.required_fingerprint.clone_from(over.map_or(&self.applied.fingerprint, |over| &over.required));
+        observed.chosen_instance = over.map_or(String::new(), |over| over.chosen.clone());
+        (observed.format_version, observed.statement_bytes) =
+            (self.applied.format_version, self.applied.statement_bytes);
+        observed.timeline.clone_from(&self.applied.timeline);
         observed.archived = self.applied.archived;
         let Applied { captures, changes, delivered, .. } = self.applied;
         (observed.captures, observed.changes, observed.delivered) = (captures, changes, delivered);
@@ -578,12 +584,12 @@ impl Machine {
         match outcome {
             Outcome::Clean => {
                 self.wal_bytes = 0;
-                self.clean = self.applied.clone();
+                self.last_checkpoint = self.applied.clone();
                 self.assert_checkpoint_is_stored();
                 Checkpoint::Clean(self.last_index())
             }
             Outcome::Busy => Checkpoint::Busy,
-            Outcome::Leased => Checkpoint::Leased,
+            Outcome::Pinned => Checkpoint::Pinned,
             Outcome::Running => Checkpoint::Running,
         }
     }
@@ -605,7 +611,8 @@ impl Machine {
     fn set_capture(&mut self) -> Result<(), Fault> {
         let fault = Fault::io("cannot open the recorded changes");
         if self.applied.captures && self.capture.is_none() {
-            let (disk, directory) = (&self.world.disk, self.paths.changes());
+            let disk = &self.world.disk;
+            let directory = self.paths.changes();
             let mut queue = Queue::open(disk, directory, self.applied.changes, self.changes_max).map_err(fault)?;
             queue.remove_delivered(self.applied.delivered).map_err(fault)?;
             self.capture = Some(Capture::new(queue));
@@ -621,7 +628,7 @@ impl Machine {
     pub fn trim_changes(&mut self) -> Result<(), Fault> {
         self.unless_faulted(|machine| {
             let Some(capture) = &machine.capture else { return Ok(()) };
-            let removed = capture.queue(|queue| queue.make_room());
+            let removed = capture.queue(|queue| queue.evict_oldest());
             machine.report_removed(removed.map_err(Fault::io("cannot remove recorded changes"))?);
             Ok(())
         })
@@ -652,16 +659,16 @@ impl Machine {
 
     /// Returns the fingerprint of the SQLite that the next entries were written for; empty if it isn't known.
     fn log_fingerprint(&self) -> &str {
-        if self.applied.engine.is_empty() { &self.written_for } else { &self.applied.engine }
+        if self.applied.fingerprint.is_empty() { &self.written_for } else { &self.applied.fingerprint }
     }
 
     /// Makes the prepared file at `staged` the database, and `applied` the replicated state that belongs to it.
     fn replace(&mut self, staged: &Path, applied: Applied) -> Result<(), Fault> {
         self.sync_changes()?;
-        self.database.raise_level(applied.level)?;
+        self.database.raise_format_version(applied.format_version)?;
         self.database.adopt(staged, &applied.encode())?;
         self.applied = applied;
-        self.clean = self.applied.clone();
+        self.last_checkpoint = self.applied.clone();
         self.assert_checkpoint_is_stored();
         self.wal_bytes = 0;
         self.cluster.set(self.applied.cluster_info());
@@ -671,7 +678,7 @@ impl Machine {
         self.current.set_generation(self.database.generation());
         self.observe(None);
         if self.passed_over.as_ref().is_some_and(|over| over.is_distrusted) {
-            self.database.set_aside()?;
+            self.database.quarantine_replaced()?;
         }
         self.database.remove_replaced()
     }

@@ -24,9 +24,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::attestation::{Attestation, Mark};
+use super::attestation::{Attestation, IndexedDigest};
 use super::rpc::{Answer, Request, check_term, vote_in, vote_of};
-use super::snapshot::{SendError, SnapshotData, Source};
+use super::snapshot::{SendError, SnapshotData, SnapshotSender};
 use super::target::{Target, open};
 use super::types::{LogId, Node, NodeId, TypeConfig, Vote, proto};
 use rqlite_base::world::spawn;
@@ -41,10 +41,10 @@ type RpcError = RPCError<TypeConfig>;
 #[derive(Clone)]
 pub struct Network {
     pub(super) client: peer::Client,
-    pub source: Source,
+    pub snapshots: SnapshotSender,
     /// Timeout of an append without entries.
     append_timeout: Duration,
-    pub promises: Acknowledgements,
+    pub acknowledgements: Acknowledgements,
     pub(crate) addresses: Addresses,
     pub reports: Reports,
     /// The digests of this node. Each append carries the findings.
@@ -59,15 +59,15 @@ impl Network {
     /// Creates the connections of a node that sends its snapshots from `source`.
     pub(crate) fn new(
         client: peer::Client,
-        source: Source,
+        source: SnapshotSender,
         attestation: Attestation,
         append_timeout: Duration,
     ) -> Self {
         Self {
             client,
-            source,
+            snapshots: source,
             append_timeout,
-            promises: Default::default(),
+            acknowledgements: Default::default(),
             addresses: Default::default(),
             reports: Default::default(),
             attestation,
@@ -80,7 +80,7 @@ impl Network {
     /// Sends the last checkpoint to a node that had to pass over entries.
     pub(crate) async fn share_database(&self, id: NodeId, node: &Node, vote: Vote) -> Result<(), SendError> {
         let target = Target { id, instance: node.instance.clone() };
-        self.source.send(&self.client, &target, &node.raft_addr, vote, None, true).await.map(drop)
+        self.snapshots.send(&self.client, &target, &node.raft_addr, vote, None, true).await.map(drop)
     }
 }
 
@@ -122,11 +122,11 @@ pub struct Reports(Arc<Mutex<BTreeMap<NodeId, (Instant, Report)>>>);
 #[derive(Clone, Copy)]
 pub struct Report {
     /// Bytes that the node can still write; 0 if it doesn't know.
-    pub room: u64,
+    pub free_bytes: u64,
     /// Whether the node has passed over entries, and waits for the database of another node.
     pub is_waiting: bool,
     /// The digest that this node has asked for.
-    pub digest: Option<Mark>,
+    pub digest: Option<IndexedDigest>,
 }
 
 /// How long a node's report is used.
@@ -318,7 +318,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let (vote, previous) = (request.vote.clone(), request.prev_log_id);
+        let vote = request.vote.clone();
+        let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let findings = Some(self.network.attestation.findings());
         let message = proto::AppendEntries { findings, ..request.into() };
@@ -332,18 +333,18 @@ impl RaftNetworkV2<TypeConfig> for Link {
             self.call(request, timeout).await?
         };
         let Answer::Append(answer) = answer else { return Err(unexpected()) };
-        let digest = answer.digest.as_ref().and_then(Mark::read);
-        let report = Report { room: answer.room, is_waiting: answer.is_waiting, digest };
+        let digest = answer.digest.as_ref().and_then(IndexedDigest::read);
+        let report = Report { free_bytes: answer.room, is_waiting: answer.is_waiting, digest };
         self.network.reports.record(&self.target.id, report);
         let answer = AppendEntriesResponse::from(answer);
-        let acknowledgements = &self.network.promises;
+        let acknowledgements = &self.network.acknowledgements;
         match answer {
             AppendEntriesResponse::Success => acknowledgements.record(&self.target, &vote, last),
             AppendEntriesResponse::Conflict if acknowledgements.has_lost_entries(&self.target, &vote, previous) => {
                 let text = "it has lost entries that it had acknowledged; remove it, then let it join with an empty data \
                             directory";
                 self.network.client.peers().refused(self.target.id.as_str(), text);
-                self.network.source.world.chaos.reached("members: kept out");
+                self.network.snapshots.world.chaos.reached("members: kept out");
                 return Err(RPCError::Unreachable(Unreachable::from_string(text)));
             }
             _ => {}
@@ -386,7 +387,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let Network { client, source, .. } = &self.network;
+        let Network { client, snapshots: source, .. } = &self.network;
         let address = self.address();
         let sending = source.send(client, &self.target, &address, vote, snapshot.meta.last_log_id, false);
         tokio::select! {

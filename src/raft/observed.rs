@@ -26,13 +26,13 @@ pub struct Observed {
     pub foreign_keys_default: bool,
     pub cluster_id: String,
     /// Fingerprint of the SQLite that the cluster has agreed on.
-    pub engine: String,
+    pub fingerprint: String,
     /// The fingerprint that the log requires as of the last entry that this node has passed over.
-    pub required: String,
+    pub required_fingerprint: String,
     /// Name of the data directory whose node applies what nobody else can; empty if there was none.
-    pub chosen: String,
+    pub chosen_instance: String,
     /// The cluster's format version.
-    pub level: u32,
+    pub format_version: u32,
     /// See [`Applied::statement_bytes`](super::applied::Applied::statement_bytes).
     pub statement_bytes: u64,
     /// Whether this node has passed over entries, and waits for the database of another node.
@@ -44,6 +44,6 @@ pub struct Observed {
     pub changes: u64,
     pub delivered: u64,
     /// The archive's timeline that continues from this database, and its last entry.
-    pub line: String,
+    pub timeline: String,
     pub archived: u64,
 }

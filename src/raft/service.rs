@@ -21,8 +21,8 @@ use super::state_machine::OnFatal;
 use super::types::{TypeConfig, proto};
 use rqlite_base::world::net::BoxFuture;
 use rqlite_peer::identity::is_new;
-use rqlite_peer::server::{IDLE, Service};
-use rqlite_peer::weight::structure;
+use rqlite_peer::server::{IDLE_TIMEOUT, Service};
+use rqlite_peer::weight::structure_bytes;
 use rqlite_peer::{Connection, Error, Hello};
 
 /// If this node applies nothing for this long while a load waits for it, it answers that it can't stage the load yet:
@@ -44,7 +44,7 @@ pub struct RaftService {
     pub raft: Raft,
     pub receiver: Receiver,
     /// Returns the number of bytes that this node can still write.
-    pub room: Arc<dyn Fn() -> u64 + Send + Sync>,
+    pub free_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
     pub observed: Arc<Mutex<Observed>>,
     /// Called with the reason if this node can't go on.
     pub on_fatal: OnFatal,
@@ -59,7 +59,7 @@ impl Service for RaftService {
             // that.
             let mut is_adopted = connection.peer.incarnation.is_empty() && connection.peer.skipped.is_empty();
             loop {
-                let next = timeout(IDLE, connection.next_request()).await.map_err(|_| Error::Timeout)?;
+                let next = timeout(IDLE_TIMEOUT, connection.next_request()).await.map_err(|_| Error::Timeout)?;
                 let Some(message) = next? else { return Ok(()) };
                 // Taken when the request arrives, not when it is answered: with a slow disk, this node's state would
                 // otherwise look fresher than it is.
@@ -69,7 +69,7 @@ impl Service for RaftService {
                         let answer = self.receiver.receive(&mut connection, request).await?;
                         // If this node doesn't want the snapshot, because it has the same entries, the leader takes them for
                         // durable here.
-                        let synced = connection.while_working(self.raft.log.sync()).await?;
+                        let synced = connection.with_keep_alives(self.raft.log.sync()).await?;
                         synced.map_err(text).and(answer)
                     }
                     Ok(Request::Stage(request)) => self.stage(&mut connection, &request).await?,
@@ -178,7 +178,7 @@ impl RaftService {
                 }
                 let commit_index = request.leader_commit.map_or(0, |id| id.index);
                 let mut answer = proto::AppendAnswer::from(self.append(request).await?);
-                answer.room = (self.room)();
+                answer.room = (self.free_bytes)();
                 answer.is_waiting = self.observed.lock().is_waiting;
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
                     // An older version doesn't say.
@@ -226,7 +226,7 @@ impl RaftService {
     }
 
     fn decode(&self, message: Bytes) -> Result<Request, String> {
-        if structure(&message, &COMMANDS) > STRUCTURE_MAX {
+        if structure_bytes(&message, &COMMANDS) > STRUCTURE_MAX {
             return Err("the request has too many fields".into());
         }
         let request = proto::Request::decode(message).map_err(text)?;
@@ -243,7 +243,8 @@ impl RaftService {
         connection: &mut Connection,
         request: &proto::StageLoad,
     ) -> Result<Result<Bytes, String>, Error> {
-        let (load_id, index) = (request.load_id, Some(request.index));
+        let load_id = request.load_id;
+        let index = Some(request.index);
         let staging = async {
             let applied = || self.raft.state().applied();
             let mut before = applied();
@@ -262,7 +263,7 @@ impl RaftService {
         };
         // If this node hasn't applied the chunks yet, the answer is an error and not a refusal, so the load can still
         // be committed.
-        let staged = connection.while_working(staging).await?;
+        let staged = connection.with_keep_alives(staging).await?;
         let refusal = staged.map(|staged| staged.err().map_or_else(String::new, text));
         Ok(refusal.map(|refusal| Answer::Stage(proto::StageAnswer { refusal }).into_bytes()))
     }

@@ -37,7 +37,7 @@ use rqlite_base::world::{Lane, World};
 use rqlite_peer::{self as peer, Connection};
 use rqlite_storage::changes::Position;
 use rqlite_storage::db::database::Fault;
-use rqlite_storage::db::lease::Lease;
+use rqlite_storage::db::pin::FilePin;
 use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Bytes of a chunk.
@@ -84,7 +84,7 @@ pub enum SendError {
 
 /// Sends this node's snapshots. Cloning is cheap.
 #[derive(Clone)]
-pub struct Source {
+pub struct SnapshotSender {
     pub(crate) world: World,
     pub(crate) machine: Lane<Machine>,
     pub outgoing: Outgoing,
@@ -122,7 +122,7 @@ impl Drop for Hold {
     }
 }
 
-impl Source {
+impl SnapshotSender {
     /// Sends the last checkpoint to `target`, and waits until it is installed there. `known` is where openraft believes
     /// the checkpoint to be; it may be newer by now. `is_shared`: the target had to pass over entries.
     pub(crate) async fn send(
@@ -138,7 +138,8 @@ impl Source {
         let (pin, applied) = self.pin().await?;
         assert!(known <= applied.last_applied, "the snapshot is older than the checkpoint that Raft knows of");
         let index = applied.last_applied.ok_or(SendError::NoCheckpoint)?.index;
-        let (end, delivered) = (applied.changes, applied.delivered);
+        let end = applied.changes;
+        let delivered = applied.delivered;
         let mut connection = open(client, target, address, IDLE_TIMEOUT).await?;
         let size = pin.size;
         let request = proto::InstallSnapshot {
@@ -188,9 +189,9 @@ impl Source {
     }
 
     /// Pins the last checkpoint. If the next one is just being made, this waits for it.
-    async fn pin(&self) -> Result<(Arc<Lease>, Applied), SendError> {
+    async fn pin(&self) -> Result<(Arc<FilePin>, Applied), SendError> {
         loop {
-            match self.machine.call(|machine| machine.lease_clean()).await? {
+            match self.machine.call(|machine| machine.pin_last_checkpoint()).await? {
                 Some(pinned) => return Ok(pinned),
                 None => tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await,
             }

@@ -32,7 +32,7 @@ impl Role {
 
 /// Raft's current state. It is borrowed and never copied, because each request looks at it. Until it is dropped, Raft
 /// can't publish a new one, so nobody may borrow a second one meanwhile: both could wait for each other.
-pub struct State<'a>(pub(super) RwLockReadGuard<'a, RaftMetrics<TypeConfig>>);
+pub struct RaftState<'a>(pub(super) RwLockReadGuard<'a, RaftMetrics<TypeConfig>>);
 
 /// Another member, as its leader sees it.
 pub struct Follower<'a> {
@@ -45,7 +45,7 @@ pub struct Follower<'a> {
     pub matched: Option<u64>,
 }
 
-impl State<'_> {
+impl RaftState<'_> {
     /// Returns the role of this node. A leader stays one without a quorum, too.
     pub fn role(&self) -> Role {
         match self.0.state {

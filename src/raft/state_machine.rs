@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::applied::Applied;
 use super::log::{Log, weight};
-use super::machine::{Machine, Room};
+use super::machine::{DiskSpace, Machine};
 use super::snapshot::{SnapshotData, Staged};
 use super::types::{LogId, StoredMembership, TypeConfig};
 use rqlite_base::world::Lane;
@@ -134,7 +134,7 @@ impl StateMachine {
                 let batch = batch.map_err(|error| self.failed(Fault(format!("cannot read the log: {error}"))))?;
                 let applied = self.machine.call(move |machine| {
                     machine.apply_missing(&batch)?;
-                    machine.make_room()
+                    machine.ensure_disk_space()
                 });
                 self.wait_for_space(applied.await.map_err(|fault| self.failed(fault))?).await?;
                 next = batches.next().await;
@@ -181,23 +181,24 @@ impl StateMachine {
 
     /// Waits until the disk has space for more entries. If readers or backups block the checkpoint,
     /// `store::checkpoint` deals with them.
-    async fn wait_for_space(&self, mut space: Room) -> io::Result<()> {
+    async fn wait_for_space(&self, mut space: DiskSpace) -> io::Result<()> {
         loop {
-            if space != Room::Enough {
+            if space != DiskSpace::Enough {
                 self.checkpoint_due.notify_one();
             }
-            if space != Room::None {
+            if space != DiskSpace::None {
                 return Ok(());
             }
             self.log.release();
             sleep(SPACE_POLL_INTERVAL).await;
-            space = self.machine.call(Machine::make_room).await.map_err(|fault| self.failed(fault))?;
+            space = self.machine.call(Machine::ensure_disk_space).await.map_err(|fault| self.failed(fault))?;
         }
     }
 
     /// Describes the last checkpoint for openraft, which may then purge the log up to there.
     async fn last_checkpoint(&self) -> Snapshot {
-        let Applied { last_applied, membership, .. } = self.machine.call(|machine| machine.clean().clone()).await;
+        let Applied { last_applied, membership, .. } =
+            self.machine.call(|machine| machine.last_checkpoint().clone()).await;
         self.log.allow_purge(last_applied);
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: last_applied, last_membership: membership };
         Snapshot { meta, snapshot: SnapshotData::Own }
@@ -223,11 +224,13 @@ type Entries = Vec<EntryResponder<TypeConfig>>;
 
 /// Applies entries in order. The answers of a short batch are sent together, since each one wakes a task. Returns the
 /// entries for which the disk has no space.
-fn apply(machine: &mut Machine, batch: Entries) -> Result<(Entries, Room), Fault> {
+fn apply(machine: &mut Machine, batch: Entries) -> Result<(Entries, DiskSpace), Fault> {
     let (mut entries, responders): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|(entry, responder)| ((entry, responder.is_some()), responder)).unzip();
-    let (mut done, mut responders, mut space) = (0, responders.into_iter(), Room::Enough);
-    while done < entries.len() && space != Room::None {
+    let mut done = 0;
+    let mut responders = responders.into_iter();
+    let mut space = DiskSpace::Enough;
+    while done < entries.len() && space != DiskSpace::None {
         let responses = machine.apply_some(&entries[done..])?;
         done += responses.len();
         for (response, responder) in responses.into_iter().zip(responders.by_ref()) {
@@ -235,7 +238,7 @@ fn apply(machine: &mut Machine, batch: Entries) -> Result<(Entries, Room), Fault
                 responder.send(response);
             }
         }
-        space = machine.make_room()?;
+        space = machine.ensure_disk_space()?;
     }
     let rest = entries.drain(done..).map(|(entry, _)| entry).zip(responders).collect();
     Ok((rest, space))

@@ -37,7 +37,9 @@ impl watch::Watch for Watch {
     type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(first: T) -> (Sender<T>, Receiver<T>) {
-        let (version, senders, receivers) = (0.into(), 1.into(), 0.into());
+        let version = 0.into();
+        let senders = 1.into();
+        let receivers = 0.into();
         let shared = Arc::new(Shared { value: first.into(), version, senders, receivers, changed: Notify::new() });
         (Sender(shared.clone()), Receiver::new(&shared, 0))
     }

@@ -22,7 +22,7 @@ use super::target_file::{TargetFile, is_standard_output};
 use rqlite_base::sql::literal;
 use rqlite_os as os;
 use rqlite_storage::db::check::{self, CheckError};
-use rqlite_storage::db::engine;
+use rqlite_storage::db::setup;
 
 pub(crate) async fn backup(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let argument = argument.unwrap_or("");
@@ -57,7 +57,7 @@ async fn verify(file: &TargetFile) -> Result<(), Error> {
     // SQLite leaves this file behind. It is also removed if the check is interrupted.
     let _wal = TempPath::try_from_path(format!("{}-wal", path.display()))?;
     let check = move || {
-        engine::initialize(&std::env::temp_dir());
+        setup::initialize(&std::env::temp_dir());
         check::check(&*os::world().disk, &path)
     };
     match tokio::task::spawn_blocking(check).await.map_err(io::Error::other)? {
@@ -91,7 +91,8 @@ pub(crate) async fn dump(session: &mut Session, argument: Option<&str>) -> Resul
 
 /// Prints a dump to where results go, as sqlite3 does.
 async fn show_dump(session: &mut Session) -> Result<(), Error> {
-    let (mut file, mut lines) = (tempfile::tempfile()?, 0);
+    let mut file = tempfile::tempfile()?;
+    let mut lines = 0;
     let write = |chunk: &[u8]| {
         lines += chunk.iter().filter(|byte| **byte == b'\n').count();
         Ok(file.write_all(chunk)?)

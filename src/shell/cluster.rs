@@ -80,7 +80,8 @@ pub(crate) async fn reap(session: &mut Session, _argument: Option<&str>) -> Resu
     let body = session.client.fetch(Request::post("reap")).await?.map_err(responded)?;
     let tree = parse(&body)?;
     let count = |key: &str| tree.get(key).and_then(Tree::text).unwrap_or("0");
-    let (snapshots, wals) = (count("snapshots_reaped"), count("wals_checkpointed"));
+    let snapshots = count("snapshots_reaped");
+    let wals = count("wals_checkpointed");
     session.print(&format!("snapshots reaped: {snapshots}, WALs checkpointed: {wals}\n"))
 }
 

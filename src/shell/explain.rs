@@ -1,6 +1,6 @@
 //! Adds hints to the messages of the database.
 
-use rqlite_import::dump::{self, Verdict};
+use rqlite_import::dump::{self, Action};
 
 /// The node's error for some pragmas.
 pub(crate) const DISALLOWED: &str = "disallowed pragma";
@@ -8,7 +8,7 @@ pub(crate) const DISALLOWED: &str = "disallowed pragma";
 /// Adds a hint to an error message, based on the statements that caused it.
 pub(crate) fn explained(mut text: String, statements: &[String]) -> String {
     if text == DISALLOWED {
-        let is_refused = |statement: &&String| dump::judge(statement, None) == Verdict::LeaveOut;
+        let is_refused = |statement: &&String| dump::action_for(statement, None) == Action::Skip;
         let name = |pragma: &String| format!(": {}", pragma.trim_end_matches([';', '\n']));
         text += &statements.iter().find(is_refused).map_or(String::new(), name);
         text += " (a cluster decides this itself)";

@@ -142,7 +142,8 @@ impl Stream {
             None => return Err(Error::Unexpected("no baton".into())),
         };
         let mut results = Results::new(blob_array);
-        let (mut failure, mut at) = (None, 0);
+        let mut failure = None;
+        let mut at = 0;
         while let Some(line) = lines.next().await? {
             let entry: Entry = serde_json::from_slice(line)?;
             at = entry.step.unwrap_or(at);

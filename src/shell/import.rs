@@ -64,7 +64,8 @@ pub(crate) async fn import(session: &mut Session, argument: Option<&str>) -> Res
          FROM pragma_table_info({})",
         literal(&target)
     );
-    let (settings, mut texts_of) = (session.settings.clone(), Names::default());
+    let settings = session.settings.clone();
+    let mut texts_of = Names::default();
     query(session, &settings, &texts).await?.parse(&mut texts_of)?;
     table.keep_texts(&texts_of.0);
 
@@ -141,7 +142,8 @@ enum Payload {
 impl Payload {
     /// Makes statements of the whole table in the file at `path`.
     fn new(mut table: Table<File>, target: &str, path: &Path) -> Result<Payload, Error> {
-        let (mut body, mut lines) = (vec![b'['], vec![1]);
+        let mut body = vec![b'['];
+        let mut lines = vec![1];
         add(&mut body, &[table.definition(target).into()]);
         let names = table.names();
         let read = table.rows(&mut |line, values| {

@@ -21,7 +21,8 @@ const OPTIONS: [&str; 5] = ["from", "until", "table", "changed", "deleted"];
 /// Shows the latest writes that match the options and the text. The newest one comes last, right above the prompt.
 pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let filters = parameters(argument.unwrap_or_default())?;
-    let (mut writes, mut next) = (Vec::new(), Some(String::new()));
+    let mut writes = Vec::new();
+    let mut next = Some(String::new());
     // The node searches for a few seconds per request, and then returns a cursor.
     while let Some(from) = next.filter(|_| writes.len() < WRITES) {
         let request = Request::get(format!("db/log?limit={}{filters}{from}", WRITES - writes.len()));

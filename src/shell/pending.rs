@@ -77,7 +77,8 @@ impl Transaction {
     }
 
     pub(crate) fn take(&mut self) -> Result<Vec<BufferedStatement>, Error> {
-        let (buffered, bytes) = (std::mem::take(&mut self.buffered), std::mem::take(&mut self.bytes));
+        let buffered = std::mem::take(&mut self.buffered);
+        let bytes = std::mem::take(&mut self.bytes);
         if bytes > LENGTH_MAX { Err(Error::TooLong("transaction")) } else { Ok(buffered) }
     }
 

@@ -41,7 +41,9 @@ impl<'a> Writer<'a> {
     /// `measure` has seen the same results.
     pub(crate) fn new(out: &'a mut dyn Write, screen: Option<usize>, measure: Measure<'a>) -> Writer<'a> {
         let Measure { settings, results: measured, .. } = measure;
-        let (widths, columns, rows) = (Some(Vec::new()), Vec::new(), 0);
+        let widths = Some(Vec::new());
+        let columns = Vec::new();
+        let rows = 0;
         Writer { out, settings, screen, measured, widths, columns, rows, statements: &[], results: 0 }
     }
 

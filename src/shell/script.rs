@@ -10,8 +10,8 @@ use super::pending::{Stage, Transaction};
 use super::runnable::Runnable;
 use super::source::Position;
 use rqlite_base::sql::{Class, Pragma, Splitter, classify};
-use rqlite_import::dump::{self, Verdict};
-use rqlite_import::signs;
+use rqlite_import::dump::{self, Action};
+use rqlite_import::stray_characters;
 
 #[derive(Default)]
 pub(crate) struct Script {
@@ -72,7 +72,7 @@ impl Script {
     }
 
     fn take(&mut self, mut statement: String) -> Result<Option<Runnable>, Error> {
-        signs::check(&statement)?;
+        stray_characters::check(&statement)?;
         if statement.contains('\0') {
             statement = statement.replace('\0', " ").trim().to_string();
         }
@@ -131,10 +131,10 @@ pub(crate) fn is_read(statement: &str) -> bool {
 /// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a file.
 /// Fails if only another database understands it.
 pub(crate) fn affects_cluster(statement: &str) -> Result<bool, Error> {
-    match dump::judge(statement, None) {
+    match dump::action_for(statement, None) {
         // Without a value, a pragma is a query.
-        Verdict::LeaveOut => Ok(!matches!(classify(statement), Class::Pragma(Pragma { value: Some(_), .. }))),
-        Verdict::Foreign(origin) => Err(Error::Usage(origin.message().into())),
+        Action::Skip => Ok(!matches!(classify(statement), Class::Pragma(Pragma { value: Some(_), .. }))),
+        Action::Foreign(origin) => Err(Error::Usage(origin.message().into())),
         _ => Ok(true),
     }
 }

@@ -11,10 +11,10 @@ use rusqlite::{Connection, OpenFlags};
 use tempfile::NamedTempFile;
 
 use super::error::{Cause, Error};
+use rqlite_import::compression::{self, CompressionFormat};
 use rqlite_import::dump::{self, Options};
-use rqlite_import::encoding::{self, Found, Utf8};
-use rqlite_import::packing::{self, Packing};
-use rqlite_storage::db::engine;
+use rqlite_import::encoding::{self, DetectedEncoding, Utf8};
+use rqlite_storage::db::setup;
 
 /// The first bytes of a database file.
 const MAGIC: &[u8; 13] = b"SQLite format";
@@ -47,14 +47,14 @@ pub(crate) fn open(path: &Path) -> Result<File, Error> {
     }
     for _ in 0..LAYERS_MAX {
         let head = head(&mut file, path)?;
-        let Some(packing) = Packing::of(&head) else { break };
+        let Some(packing) = CompressionFormat::of(&head) else { break };
         // A workbook is a zip archive too.
-        if packing == Packing::Zip && packing::is_document(&mut file) {
+        if packing == CompressionFormat::Zip && compression::is_document(&mut file) {
             break;
         }
         file.rewind().map_err(Error::file("read", path))?;
         let mut unpacked = temporary()?;
-        packing::unpack(&mut file, packing, &mut unpacked).map_err(Error::file_content(path))?;
+        compression::unpack(&mut file, packing, &mut unpacked).map_err(Error::file_content(path))?;
         file = unpacked;
     }
     file.rewind().map_err(Error::file("read", path))?;
@@ -79,12 +79,13 @@ pub(crate) fn open_sql(path: &Path, encoding: Option<&str>) -> Result<BufReader<
         return Err(Error::Usage(format!("{} is a database; .restore loads it", path.display())));
     }
     let found = match encoding {
-        Some(name) => Found::named(name),
+        Some(name) => DetectedEncoding::named(name),
         None => encoding::detect(&mut file),
     };
     let found = found.map_err(Error::file_content(path))?;
     if let Some(line) = found.guessed_from {
-        let (name, encoding) = (path.display(), found.encoding.name().to_lowercase());
+        let name = path.display();
+        let encoding = found.encoding.name().to_lowercase();
         return Err(Error::Usage(format!(
             "{name}: line {line} isn't UTF-8, and nothing was run; if the text is in {encoding}, use --encoding {encoding}"
         )));
@@ -133,7 +134,7 @@ pub(crate) fn pending_changes(path: &Path) -> Option<String> {
 fn copy(path: &Path) -> Result<File, Cause> {
     // SQLite follows symbolic links, but looks for its other files beside the real one.
     let path = path.canonicalize()?;
-    engine::initialize(&std::env::temp_dir());
+    setup::initialize(&std::env::temp_dir());
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let from = Connection::open_with_flags_and_vfs(&path, flags, VFS)?;
     from.busy_timeout(LOCK_TIMEOUT)?;

@@ -140,7 +140,8 @@ fn refuse_last_insert_rowid(statement: &str) -> Result<(), Error> {
 /// Notes that a script switches off foreign keys. Dumps begin with that, and expect it to end with their session. Here
 /// it holds for the whole cluster, so [`end_source`] switches them on again.
 async fn note_foreign_keys(session: &mut Session) -> Result<(), Error> {
-    let (settings, mut state) = (session.settings.clone(), Names::default());
+    let settings = session.settings.clone();
+    let mut state = Names::default();
     query(session, &settings, "PRAGMA foreign_keys").await?.parse(&mut state)?;
     if let Some(source) = session.sources.last_mut() {
         source.had_foreign_keys |= state.0 == ["1"];

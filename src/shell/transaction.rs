@@ -80,7 +80,8 @@ enum TooLarge {
 async fn run_buffered(session: &mut Session, too_large: TooLarge) -> Result<(), Error> {
     let (statements, positions) = take_buffered(session)?;
     let blob_array = shows_bytes(&session.settings);
-    let (mut at, mut results) = (0, Vec::new());
+    let mut at = 0;
+    let mut results = Vec::new();
     while at < statements.len() {
         let batch = &statements[at..at + batch_length(&statements[at..], session.settings.timer)];
         let sent: Vec<Statement> = batch.iter().map(|statement| statement.as_str().into()).collect();

@@ -12,16 +12,16 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::level::FormatVersion;
+use super::format_version::FormatVersion;
 use super::members::{Member, Members};
 use super::proposer::Proposer;
 use super::role::Leadership;
 use super::{Error, Store};
+use rqlite_base::format_version;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::level;
 use rqlite_base::world::World;
 use rqlite_raft::Raft;
-use rqlite_raft::attestation::{Attestation, Digest, Findings, LEVEL, Mark};
+use rqlite_raft::attestation::{Attestation, Digest, FORMAT_VERSION_MIN, Findings, IndexedDigest};
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
 use rqlite_raft::observed::Observed;
@@ -102,7 +102,7 @@ impl Attester {
     }
 
     /// Returns what is known about whether the nodes have the same data, and this node's latest digest.
-    pub fn attested(&self) -> (Findings, Option<Mark>) {
+    pub fn attested(&self) -> (Findings, Option<IndexedDigest>) {
         (self.attestation().findings(), self.attestation().last())
     }
 
@@ -130,8 +130,8 @@ impl Attester {
     /// Adds the content of the whole database to the digests. Returns the index of the last entry for that.
     async fn inspect(&self) -> Result<u64, Error> {
         // An older version would stop at such an entry.
-        if !self.format_version.is_at_least(LEVEL).await? {
-            return Err(Error::AttestationNotReady(level::release(LEVEL)));
+        if !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
+            return Err(Error::AttestationNotReady(format_version::release(FORMAT_VERSION_MIN)));
         }
         let (mut next, mut last) = (Some(1), 0);
         while let Some(first) = next {
@@ -156,7 +156,7 @@ impl Attester {
     }
 
     /// The digests of all members after the entry of `ours`, which is this node's.
-    fn answers(&self, ours: Mark) -> Vec<NodeDigest> {
+    fn answers(&self, ours: IndexedDigest) -> Vec<NodeDigest> {
         let others = self.members.others();
         let other = |Member { id, is_voter, .. }| {
             let report = self.raft.network.reports.of(&id);
@@ -239,7 +239,7 @@ impl Attester {
                 self.leadership.wait_for_leadership().await;
                 continue;
             }
-            let fingerprint = self.observed.lock().engine.clone();
+            let fingerprint = self.observed.lock().fingerprint.clone();
             let (since, known) = began.get_or_insert_with(|| (Instant::now(), fingerprint.clone()));
             let age = match self.attestation().findings().inspected_ms {
                 // A cluster that has just started has other work first.

@@ -21,10 +21,10 @@ use super::temporaries::Temporaries;
 use super::{Error, Store};
 use rqlite_base::world::{Lane, World};
 use rqlite_raft::applied::Applied;
-use rqlite_raft::machine::{Checkpoint, Leased, Machine};
+use rqlite_raft::machine::{Checkpoint, Machine, Pinned};
 use rqlite_storage::db::backup::{BackupDigest, Format, Piece, Producer, Spool};
 use rqlite_storage::db::database::Paths;
-use rqlite_storage::db::lease::{Lease, Leases, RunningBackup};
+use rqlite_storage::db::pin::{FilePin, Pins, RunningBackup};
 use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::temporary::is_temporary;
 
@@ -42,11 +42,12 @@ pub async fn watch(store: Store) {
     let Backups { world, paths, machine, .. } = &**store.backups();
     loop {
         tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
-        let pins = machine.call(|machine| machine.leases().clone()).await;
+        let pins = machine.call(|machine| machine.pins().clone()).await;
         if !pins.is_empty() {
-            let (disk, directory) = (world.disk.clone(), paths.temporary());
+            let disk = world.disk.clone();
+            let directory = paths.temporary();
             let lane = Lane::background(&*world.lanes, "spool", ());
-            lane.call(move |_| pins.make_room(&disk, &directory)).await;
+            lane.call(move |_| pins.free_disk_space(&disk, &directory)).await;
         }
     }
 }
@@ -65,7 +66,7 @@ pub struct Options {
 
 /// Identifies a state of a cluster's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct State {
+pub struct DatabaseState {
     pub cluster_id: String,
     pub incarnation: String,
     /// Term and index of the last entry that changed the database.
@@ -73,8 +74,8 @@ pub struct State {
 }
 
 /// A backup whose checksum and size are known before its first byte is sent.
-pub struct Sealed {
-    pub state: State,
+pub struct SealedBackup {
+    pub state: DatabaseState,
     pub seal: BackupDigest,
     pub backup: Backup,
 }
@@ -101,7 +102,7 @@ pub struct Backups {
     pub(crate) paths: Paths,
     pub(crate) machine: Lane<Machine>,
     pub(crate) readers: Readers,
-    pub(crate) pins: Leases,
+    pub(crate) pins: Pins,
     pub(crate) fatal: Fatal,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) temporaries: Arc<Temporaries>,
@@ -132,7 +133,7 @@ impl Backups {
             self.consistency.read_index(options.timeout).await?;
             Some(self.leadership.term())
         };
-        let (Leased { lease: pin, index }, applied, running) = self.pin_main_file(deadline).await?;
+        let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
         let producer = self.producer(pin, options.format).await?;
         let backup = Backup::new(self, producer, options.compress, running);
         Ok((Backup { index: index.unwrap_or(0), term, ..backup }, applied))
@@ -140,27 +141,28 @@ impl Backups {
 
     /// Starts a backup of the leader's database whose checksum and size are known before it is sent. Returns `None` if
     /// nothing was ever written.
-    pub async fn sealed_backup(&self, options: Options) -> Result<Option<Sealed>, Error> {
+    pub async fn sealed_backup(&self, options: Options) -> Result<Option<SealedBackup>, Error> {
         let deadline = Instant::now() + options.timeout;
         self.consistency.read_index(options.timeout).await?;
         let term = Some(self.leadership.term());
-        let (Leased { lease: pin, index }, applied, running) = self.pin_main_file(deadline).await?;
+        let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
         let Some(state) = state(&applied) else { return Ok(None) };
         let producer = self.producer(pin, options.format).await?;
         let backup = Backup::new(self, producer, options.compress, running);
-        let seal = backup.lane.call(Producer::seal).await.map_err(Error::io("backup"))?;
-        Ok(Some(Sealed { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
+        let seal = backup.lane.call(Producer::digest).await.map_err(Error::io("backup"))?;
+        Ok(Some(SealedBackup { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
     }
 
     /// Receives a backup of another node into a temporary file, so that its size is known before it is passed on.
     pub async fn spool_backup(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
         let running = self.pins.begin_backup();
-        let (disk, path) = (self.world.disk.clone(), self.temporaries.path("backup"));
+        let disk = self.world.disk.clone();
+        let path = self.temporaries.path("backup");
         let lane = Lane::background(&*self.world.lanes, "backup", ());
         let mut spool = lane.call(move |()| Spool::create(&disk, path)).await?;
         let mut pieces = std::pin::pin!(pieces);
         while let Some(piece) = pieces.try_next().await? {
-            running.may_go_on()?;
+            running.check_not_stopping()?;
             spool = lane.call(move |()| spool.append(&piece).map(|()| spool)).await?;
         }
         Ok(Backup::new(self, spool.into(), false, running))
@@ -168,7 +170,7 @@ impl Backups {
 
     /// Returns the state of the leader's database, and the SHA-256 of the file that was loaded last. Returns `None` if
     /// nothing was ever written.
-    pub async fn state(&self, timeout: Duration) -> Result<Option<(State, String)>, Error> {
+    pub async fn state(&self, timeout: Duration) -> Result<Option<(DatabaseState, String)>, Error> {
         self.consistency.read_index(timeout).await?;
         let applied = self.machine.call(|machine| machine.applied().clone()).await;
         Ok(state(&applied).map(|state| (state, applied.loaded_sha256)))
@@ -181,7 +183,7 @@ impl Backups {
         let lane = Lane::start(&*self.world.lanes, "spool", ());
         // Nobody waits for this, because a long statement may still run on the writer's lane.
         self.machine.submit(move |machine| {
-            let pins = machine.leases().clone();
+            let pins = machine.pins().clone();
             lane.submit(move |()| pins.end_all());
         });
         let began = Instant::now();
@@ -203,19 +205,20 @@ impl Backups {
                 }
             }
             if !is_clean {
-                let _ = disk.remove(&paths.attempt());
+                let _ = disk.remove(&paths.applying());
             }
         };
         Lane::start(&*self.world.lanes, "spool", ()).call(remove).await;
     }
 
     /// Returns a path for a copy of `size` bytes, if the disk has room for it.
-    pub fn room_for(&self, size: u64) -> Option<PathBuf> {
+    pub fn path_for_copy(&self, size: u64) -> Option<PathBuf> {
         self.free_space.ensure_free(size.saturating_mul(2)).is_ok().then(|| self.temporaries.path("backup"))
     }
 
-    async fn producer(&self, pin: Arc<Lease>, format: Format) -> Result<Producer, Error> {
-        let (disk, copy) = (self.world.disk.clone(), self.temporaries.path("backup"));
+    async fn producer(&self, pin: Arc<FilePin>, format: Format) -> Result<Producer, Error> {
+        let disk = self.world.disk.clone();
+        let copy = self.temporaries.path("backup");
         let opener = Lane::background(&*self.world.lanes, "backup", ());
         opener.call(move |_| Producer::start(pin, &format, &disk, copy)).await.map_err(Error::io("backup"))
     }
@@ -224,13 +227,14 @@ impl Backups {
     ///
     /// If a quorum has confirmed before that this node leads, the file has everything that was acknowledged until then. So the
     /// backup stays valid if another node leads later, and goes on.
-    pub(crate) async fn pin_main_file(&self, deadline: Instant) -> Result<(Leased, Applied, RunningBackup), Error> {
+    pub(crate) async fn pin_main_file(&self, deadline: Instant) -> Result<(Pinned, Applied, RunningBackup), Error> {
         let running = self.pins.begin_backup();
-        let (mut readers, mut checkpoints) = (BlockingReaders::default(), 0);
+        let mut readers = BlockingReaders::default();
+        let mut checkpoints = 0;
         loop {
-            running.may_go_on().map_err(|error| Error::Stopped(error.to_string()))?;
+            running.check_not_stopping().map_err(|error| Error::Stopped(error.to_string()))?;
             let pinned =
-                self.machine.call(move |machine| (machine.lease_soon(checkpoints), machine.applied().clone())).await;
+                self.machine.call(move |machine| (machine.pin_if_quick(checkpoints), machine.applied().clone())).await;
             let refused = match pinned.0.map_err(|fault| self.fatal.stop(fault))? {
                 Some(Ok(pin)) => return Ok((pin, pinned.1, running)),
                 Some(Err(refused)) => refused,
@@ -247,7 +251,7 @@ impl Backups {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            if refused == Checkpoint::Leased {
+            if refused == Checkpoint::Pinned {
                 self.checkpointer.spool_pins().await;
                 continue;
             }
@@ -266,10 +270,10 @@ impl Backups {
 }
 
 /// Returns `None` if nothing was ever written, or if the cluster has no id yet.
-pub(crate) fn state(applied: &Applied) -> Option<State> {
+pub(crate) fn state(applied: &Applied) -> Option<DatabaseState> {
     let changed = applied.last_change.as_ref().filter(|_| !applied.cluster_id.is_empty())?;
     let changed = (changed.leader_id.term, changed.index);
-    Some(State { cluster_id: applied.cluster_id.clone(), incarnation: applied.incarnation.clone(), changed })
+    Some(DatabaseState { cluster_id: applied.cluster_id.clone(), incarnation: applied.incarnation.clone(), changed })
 }
 
 fn gzip(world: &World) -> Gzip {
@@ -321,7 +325,7 @@ impl Backup {
         if self.is_done {
             return Ok(None);
         }
-        self.running.may_go_on()?;
+        self.running.check_not_stopping()?;
         let Piece { bytes, is_last } = match &mut self.gzip {
             None => self.lane.call(Producer::next_piece).await?,
             Some(gzip) => {

@@ -22,11 +22,11 @@ use super::free_space::FreeSpace;
 use super::{Error, Store};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Lane, World, spawn};
-use rqlite_raft::machine::{Checkpoint, Progress, Room, Step};
+use rqlite_raft::machine::{Checkpoint, DiskSpace, Progress, Step};
 use rqlite_raft::observed::Observed;
 use rqlite_raft::{self as raft, Raft};
 use rqlite_storage::db::database::{Fault, Paths};
-use rqlite_storage::db::readers::{Closed, Readers};
+use rqlite_storage::db::readers::{ClosedGate, Readers};
 
 /// SQLite's default page size. It converts frames of the WAL to bytes.
 const PAGE_SIZE: u64 = 4096;
@@ -108,7 +108,7 @@ pub(crate) enum BlockingReaders {
     /// The readers have had time to end by themselves.
     Waited,
     /// Nobody reads, and no read can begin until this is dropped.
-    Gone { _gate: Closed },
+    Gone { _gate: ClosedGate },
 }
 
 impl BlockingReaders {
@@ -168,7 +168,7 @@ impl Checkpointer {
                     return self.purge_log(index, purge).await;
                 }
                 Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen) => return,
-                Ok(Checkpoint::Leased) => self.spool_pins().await,
+                Ok(Checkpoint::Pinned) => self.spool_pins().await,
                 Ok(Checkpoint::Busy) if readers.drain(&self.readers).await => {}
                 Ok(Checkpoint::Busy) => break,
                 Ok(Checkpoint::Running) => tokio::time::sleep(RETRY_INTERVAL).await,
@@ -208,7 +208,7 @@ impl Checkpointer {
             .machine
             .call(|machine| {
                 let index = |applied: &rqlite_raft::applied::Applied| applied.last_applied.map_or(0, |id| id.index);
-                Ok((machine.wal_frames()?, index(machine.applied()), index(machine.clean())))
+                Ok((machine.wal_frames()?, index(machine.applied()), index(machine.last_checkpoint())))
             })
             .await?;
         let wal_is_due = options.wal_bytes > 0 && frames * PAGE_SIZE >= options.wal_bytes;
@@ -218,7 +218,7 @@ impl Checkpointer {
     /// Whether a periodic checkpoint had better wait until backups have read the main file. It would have to copy the rest of the
     /// file first, and for a large database that takes more time and space than a WAL that grows for a while.
     async fn waits_for_pins(&self) -> Result<bool, Fault> {
-        let pins = self.raft.machine.call(|machine| machine.leases().clone()).await;
+        let pins = self.raft.machine.call(|machine| machine.pins().clone()).await;
         if !pins.any_reads_main_file() {
             return Ok(false);
         }
@@ -228,13 +228,14 @@ impl Checkpointer {
             return Ok(false);
         }
         // Without enough disk space, entries aren't applied before the checkpoint.
-        Ok(self.raft.machine.call(|machine| machine.make_room()).await? != Room::None)
+        Ok(self.raft.machine.call(|machine| machine.ensure_disk_space()).await? != DiskSpace::None)
     }
 
     /// Copies what backups have not read yet, so that no pin reads the main file any more.
     pub(crate) async fn spool_pins(&self) {
-        let pins = self.raft.machine.call(|machine| machine.leases().clone()).await;
-        let (disk, directory) = (self.world.disk.clone(), self.paths.temporary());
+        let pins = self.raft.machine.call(|machine| machine.pins().clone()).await;
+        let disk = self.world.disk.clone();
+        let directory = self.paths.temporary();
         let lane = Lane::start(&*self.world.lanes, "spool", ());
         lane.call(move |_| pins.spool(&disk, &directory)).await;
     }
@@ -291,7 +292,7 @@ impl Checkpointer {
             }
             // Somebody may read an older state. The next checkpoint begins the WAL again if nobody does.
             let _gate = self.readers.close(GATE_MAX).await;
-            self.raft.machine.call(|machine| machine.begin_wal_again()).await?;
+            self.raft.machine.call(|machine| machine.restart_wal()).await?;
         }
         Ok(())
     }
@@ -347,8 +348,9 @@ impl Checkpointer {
     /// Makes the checkpoint that a client asks for with `/snapshot`, and purges the log. `kept` is the number of entries to keep; `None`
     /// keeps as many as after other checkpoints. Returns false if there was nothing new.
     pub async fn snapshot(self: &Arc<Self>, kept: Option<u64>) -> Result<bool, Error> {
-        let states =
-            || self.raft.machine.call(|machine| (machine.applied().last_applied, machine.clean().last_applied));
+        let states = || {
+            self.raft.machine.call(|machine| (machine.applied().last_applied, machine.last_checkpoint().last_applied))
+        };
         let (wanted, clean) = states().await;
         if clean == wanted {
             return Ok(false);

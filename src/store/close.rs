@@ -61,13 +61,13 @@ impl Store {
 
     /// Stops Raft, because this node can't write. The node still answers reads of its own data, and of the cluster's data if
     /// there are no other voters.
-    pub async fn only_read(&self) {
+    pub async fn enter_read_only_mode(&self) {
         self.parts.free_space.mark_full();
         // Mostly Raft has stopped already, because of the same error.
         let _ = self.parts.raft.shutdown().await;
-        self.parts.machine.call(|machine| machine.read_on()).await;
+        self.parts.machine.call(|machine| machine.resume_reads()).await;
         self.parts.world.chaos.reached("disks: full, and reads go on");
         // The entry that was being applied isn't the reason, so the next start needn't name it.
-        let _ = self.parts.world.disk.remove(&self.parts.paths.attempt());
+        let _ = self.parts.world.disk.remove(&self.parts.paths.applying());
     }
 }

@@ -24,7 +24,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Level {
+pub enum ConsistencyLevel {
     /// This node's own state, however old it is.
     None,
     /// The leader's state. The leader relies on its lease and asks nobody.
@@ -40,7 +40,7 @@ pub enum Level {
 
 /// Why a node may answer a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Grounds {
+pub enum ReadBasis {
     /// The client asked for this node's own state.
     Own,
     /// The node leads in this term, and its read lease was valid when the read began.
@@ -168,7 +168,11 @@ impl Consistency {
     }
 
     /// Waits until this node may answer at `level`, and returns why it may.
-    pub(crate) async fn wait_until_readable(&self, level: Level, timeout: Duration) -> Result<Grounds, Error> {
+    pub(crate) async fn wait_until_readable(
+        &self,
+        level: ConsistencyLevel,
+        timeout: Duration,
+    ) -> Result<ReadBasis, Error> {
         if !self.is_ready() {
             // After a start this takes only a moment, as soon as the cluster has a leader.
             let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
@@ -177,23 +181,23 @@ impl Consistency {
             return Err(Error::NotReady);
         }
         match level {
-            Level::None => Ok(Grounds::Own),
+            ConsistencyLevel::None => Ok(ReadBasis::Own),
             // Raft has stopped, so it can confirm nothing. A valid lease then means that this node is the only voter.
             _ if self.free_space.is_full() => {
-                self.leadership.read_lease_term().map(Grounds::Lease).ok_or(Error::LeaderNotFound)
+                self.leadership.read_lease_term().map(ReadBasis::Lease).ok_or(Error::LeaderNotFound)
             }
-            Level::Auto if !self.leadership.is_voter() => Ok(Grounds::Own),
-            Level::Weak | Level::Auto => match self.leadership.read_lease_term() {
-                Some(term) => Ok(Grounds::Lease(term)),
+            ConsistencyLevel::Auto if !self.leadership.is_voter() => Ok(ReadBasis::Own),
+            ConsistencyLevel::Weak | ConsistencyLevel::Auto => match self.leadership.read_lease_term() {
+                Some(term) => Ok(ReadBasis::Lease(term)),
                 // A leader that was just elected, or that is handing over leadership, has no valid read lease. It asks
                 // the others.
-                None => self.read_index(timeout).await.map(|()| Grounds::Quorum),
+                None => self.read_index(timeout).await.map(|()| ReadBasis::Quorum),
             },
-            Level::Linearizable => self.read_index(timeout).await.map(|()| Grounds::Quorum),
-            Level::Strong => {
+            ConsistencyLevel::Linearizable => self.read_index(timeout).await.map(|()| ReadBasis::Quorum),
+            ConsistencyLevel::Strong => {
                 let index = self.barrier().await?;
                 self.strong_read_term.store(self.raft.state().term(), Ordering::Relaxed);
-                Ok(Grounds::Entry(index))
+                Ok(ReadBasis::Entry(index))
             }
         }
     }
@@ -201,8 +205,8 @@ impl Consistency {
     /// Checks that the rows read so far may be sent. The process may have stood still between checking its lease and
     /// reading. If the lease has run out meanwhile, a quorum has to confirm that this node still leads in the same
     /// term.
-    pub(crate) async fn confirm_lease(&self, basis: Grounds) -> Result<(), Error> {
-        let Grounds::Lease(term) = basis else { return Ok(()) };
+    pub(crate) async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
+        let ReadBasis::Lease(term) = basis else { return Ok(()) };
         if self.leadership.read_lease_term() == Some(term) {
             return Ok(());
         }

@@ -141,7 +141,7 @@ impl Error {
     }
 
     /// Whether opening the store fails for a reason that more disk space doesn't change.
-    pub fn is_lasting(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         match self {
             Self::Incomplete { .. } | Self::InUse { .. } | Self::Recovery(_) | Self::Start(StartError::Applied(_)) => {
                 true

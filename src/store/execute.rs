@@ -10,8 +10,8 @@ use regex_lite::Regex;
 
 use self::vacuum::Vacuums;
 use super::consistency::Consistency;
+use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
-use super::level::FormatVersion;
 use super::proposer::Proposer;
 use super::{Error, Store};
 use rqlite_base::metrics::Metrics;

@@ -140,7 +140,8 @@ impl FreeSpace {
         let measure = || -> std::io::Result<Measurement> {
             let (wal, all) = self.files()?;
             // A checkpoint empties the WAL, and the main file grows by the new pages in it.
-            let (main, free) = (all - wal, self.bytes()?);
+            let main = all - wal;
+            let free = self.bytes()?;
             Ok(Measurement {
                 free: (free + wal).saturating_sub(database.saturating_sub(main)),
                 used: database.max(main),
@@ -171,7 +172,7 @@ impl FreeSpace {
     }
 
     /// Fails if the disk has no room for a copy of the database, and for the work to make it.
-    pub fn admit_copy(&self) -> Result<(), Error> {
+    pub fn ensure_space_for_copy(&self) -> Result<(), Error> {
         self.ensure_free(2 * self.used().unwrap_or(0))
     }
 

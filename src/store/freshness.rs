@@ -9,7 +9,7 @@ use super::consistency::Consistency;
 /// How old the state may be for a client: its parameters `freshness` and `freshness_strict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
-    pub most: Duration,
+    pub max_age: Duration,
     pub is_strict: bool,
 }
 
@@ -29,11 +29,11 @@ pub(crate) struct Age {
 impl Age {
     /// Whether the state is older than the client allows.
     pub(crate) fn is_stale(&self, freshness: Freshness) -> bool {
-        if self.silent.is_none_or(|silent| silent > freshness.most) {
+        if self.silent.is_none_or(|silent| silent > freshness.max_age) {
             return true;
         }
         match (freshness.is_strict && self.is_behind, self.proposed_at, self.applied_at) {
-            (true, Some(proposed), Some(applied)) => applied.saturating_sub(proposed) > freshness.most,
+            (true, Some(proposed), Some(applied)) => applied.saturating_sub(proposed) > freshness.max_age,
             _ => false,
         }
     }
@@ -43,7 +43,7 @@ impl Consistency {
     /// Whether this node's own state is older than the client allows. With a valid read lease it never is. A leader
     /// that hands over leadership has none, because another node may lead already and have accepted writes.
     pub fn is_stale(&self, freshness: Freshness) -> bool {
-        if freshness.most.is_zero() || self.leadership.has_read_lease() {
+        if freshness.max_age.is_zero() || self.leadership.has_read_lease() {
             return false;
         }
         let is_behind = {
@@ -51,7 +51,8 @@ impl Consistency {
             state.applied() < state.cluster_committed()
         };
         let observed = self.observed.lock().clone();
-        let (proposed_at, applied_at) = (observed.proposed_at, observed.applied_at);
+        let proposed_at = observed.proposed_at;
+        let applied_at = observed.applied_at;
         Age { silent: self.leadership.last_contact(), is_behind, proposed_at, applied_at }.is_stale(freshness)
     }
 }
@@ -79,7 +80,7 @@ mod tests {
 
         #[track_caller]
         fn check(age: Age, most_ms: u64, is_strict: bool, want: bool) {
-            let freshness = Freshness { most: Duration::from_millis(most_ms), is_strict };
+            let freshness = Freshness { max_age: Duration::from_millis(most_ms), is_strict };
             assert_eq!(age.is_stale(freshness), want, "{age:?} {freshness:?}");
         }
     }

@@ -27,7 +27,8 @@ pub async fn watch(store: Store) {
 
 /// Tells the simulation in which terms this node leads. Unlike [`lead`], this never waits, so it misses no term.
 async fn report_terms(parts: &Parts) {
-    let (mut changes, mut reported) = (parts.raft.changes(), None);
+    let mut changes = parts.raft.watch_role();
+    let mut reported = None;
     loop {
         let led = changes.led_term();
         if let Some(term) = led.filter(|_| led != reported) {
@@ -41,7 +42,7 @@ async fn report_terms(parts: &Parts) {
 }
 
 async fn lead(parts: &Parts) {
-    let mut changes = parts.raft.changes();
+    let mut changes = parts.raft.watch_role();
     let mut prepared = None;
     loop {
         let led = changes.led_term();
@@ -93,12 +94,12 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     if applied.cluster_id.is_empty() {
         settings.cluster_id = Some(draw_id(&parts.world));
     }
-    if applied.engine.is_empty() {
-        let fingerprint = parts.members.identity().engine().to_string();
+    if applied.fingerprint.is_empty() {
+        let fingerprint = parts.members.identity().fingerprint().to_string();
         tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
         settings.engine = Some(fingerprint);
     }
-    if !applied.line.is_empty() && !parts.options.archives.load(Ordering::Relaxed) {
+    if !applied.timeline.is_empty() && !parts.options.archives.load(Ordering::Relaxed) {
         tracing::warn!(
             "the log archive ends here: the configuration file of -auto-backup on this node doesn't ask for one"
         );

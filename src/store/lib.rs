@@ -10,22 +10,20 @@
 //! recovery ► raft/peers.json ─► replace the members, before Raft starts
 //! ```
 
+pub mod archive;
 pub mod attest;
 pub mod backup;
 pub mod changes;
 pub mod checkpoint;
 pub mod consistency;
-pub mod engine;
 pub mod execute;
 pub mod free_space;
 pub mod freshness;
-pub mod history;
 pub mod leader;
 pub mod load;
 pub mod maintenance;
 pub mod members;
 pub mod memory;
-pub mod past;
 pub mod query;
 pub mod reap;
 pub mod recovery;
@@ -34,7 +32,9 @@ pub mod request;
 pub mod retire;
 pub mod role;
 pub mod settings;
+pub mod sqlite_upgrade;
 pub mod status;
+pub mod time_travel;
 pub mod timing;
 pub mod transaction;
 pub mod upload;
@@ -44,7 +44,7 @@ mod close;
 mod error;
 mod fatal;
 mod foreign_keys;
-mod level;
+mod format_version;
 mod open;
 mod parts;
 mod proposer;
@@ -65,7 +65,7 @@ use rqlite_base::world::World;
 use rqlite_raft::service::RaftService;
 use rqlite_raft::snapshot::receiver::Receiver;
 use rqlite_storage::command::Author;
-use rqlite_storage::db::readers::Bounds;
+use rqlite_storage::db::readers::PoolLimits;
 use timing::Timing;
 
 pub use error::{Cause, Error};
@@ -82,13 +82,13 @@ pub struct Options {
     pub foreign_keys: bool,
     /// Whether this node delivers changes of rows when it leads (`-cdc-config`).
     pub delivers_changes: bool,
-    /// Whether this node writes the archive when it leads. See [`history::Archive::set_archives`].
+    /// Whether this node writes the archive when it leads. See [`archive::Archive::set_archives`].
     pub archives: Arc<AtomicBool>,
     /// Limit on the disk space for changes that are not delivered yet. `None`: the default.
     pub changes_max: Option<u64>,
     /// Bytes of memory that the node may use.
     pub memory: u64,
-    pub readers: Bounds,
+    pub readers: PoolLimits,
     pub checkpoint: checkpoint::Options,
     pub maintenance: maintenance::Options,
     pub timing: Timing,
@@ -102,15 +102,15 @@ pub struct Options {
     /// The cluster starts from a backup (`-auto-restore`). Until that is loaded, its leader answers no reads and
     /// accepts no writes.
     pub awaits_backup: bool,
-    pub obstacle: Obstacle,
+    pub startup_blocker: StartupBlocker,
     pub metrics: Arc<Metrics>,
 }
 
 /// Why the store can't be opened at the moment; /readyz shows it. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct Obstacle(Arc<Mutex<Option<String>>>);
+pub struct StartupBlocker(Arc<Mutex<Option<String>>>);
 
-impl Obstacle {
+impl StartupBlocker {
     /// Returns the current reason, if there is one.
     pub fn get(&self) -> Option<String> {
         self.0.lock().clone()
@@ -167,12 +167,12 @@ impl Store {
     }
 
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has passed over nothing.
-    pub fn is_able(&self) -> bool {
-        self.parts.proposer.is_able()
+    pub fn applies_all_entries(&self) -> bool {
+        self.parts.proposer.applies_all_entries()
     }
 
     /// Whether this node has passed over entries, and waits for the database of another node.
-    pub fn is_waiting(&self) -> bool {
+    pub fn awaits_database(&self) -> bool {
         self.parts.observed.lock().is_waiting
     }
 
@@ -188,7 +188,14 @@ impl Store {
         let room = Arc::new(move || free_space.writable_bytes());
         let on_fatal = self.parts.fatal.callback();
         let observed = self.parts.observed.clone();
-        RaftService { raft: self.parts.raft.clone(), receiver, room, observed, on_fatal, refusal: Default::default() }
+        RaftService {
+            raft: self.parts.raft.clone(),
+            receiver,
+            free_bytes: room,
+            observed,
+            on_fatal,
+            refusal: Default::default(),
+        }
     }
 
     /// Returns a random number.

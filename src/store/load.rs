@@ -19,9 +19,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Error;
+use super::archive::Archive;
 use super::checkpoint::{Checkpointer, Purge};
 use super::fatal::Fatal;
-use super::history::Archive;
 use super::members::Members;
 use super::proposer::Proposer;
 use super::role::Leadership;
@@ -149,7 +149,7 @@ impl Loads {
     /// of the SHA-256 of the file.
     ///
     /// Errors: [`Error::Changed`] if something was written.
-    pub async fn begin_with(self, file: TemporaryFile, origin: Option<String>) -> Result<(), Error> {
+    pub async fn load_initial(self, file: TemporaryFile, origin: Option<String>) -> Result<(), Error> {
         let mut received = self.uploads.measure(file.path()).await?;
         self.uploads.check_received(file.path(), &mut received, ()).await?;
         received.sha256 = origin.unwrap_or(received.sha256);
@@ -194,7 +194,8 @@ impl Loads {
         received: Received,
         unchanged_since: Option<u64>,
     ) -> Result<(Option<Executed>, u64), Error> {
-        let (size, content) = (received.length, received.content);
+        let size = received.length;
+        let content = received.content;
         let id = self.world.entropy.next_u64();
         let path = file.path().to_path_buf();
         self.raft.machine.call(move |machine| machine.add_spool(Spool { id, file })).await;
@@ -256,7 +257,8 @@ impl Loads {
         let failed = Error::io("reading the file to load");
         let lane = Lane::start(&*self.world.lanes, "send", None::<Box<dyn File>>);
         lane.call(move |file| disk.open(&path, Open::Read).map(|opened| *file = Some(opened))).await.map_err(failed)?;
-        let (mut offset, mut window) = (0, WINDOW);
+        let mut offset = 0;
+        let mut window = WINDOW;
         while offset < size {
             let began = Instant::now();
             let chunks = lane
@@ -317,7 +319,8 @@ impl Loads {
 
 /// Reads `count` chunks of a file, or fewer at its end.
 fn read_chunks(file: &dyn File, load_id: u64, bytes: Range<u64>, count: usize) -> io::Result<Vec<LoadChunk>> {
-    let (mut offset, mut chunks) = (bytes.start, Vec::new());
+    let mut offset = bytes.start;
+    let mut chunks = Vec::new();
     while offset < bytes.end && chunks.len() < count {
         let mut data = vec![0; CHUNK_SIZE.min((bytes.end - offset) as usize)];
         if file.read_at(&mut data, offset)? < data.len() {

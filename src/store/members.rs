@@ -53,7 +53,7 @@ pub enum Error {
     NotVoter,
     /// The node would compute other results from the same log (`docs/design/hazards.md#h16`).
     #[error("the node's SQLite is not the cluster's ({theirs}, not {ours}): use the same version of rqlited")]
-    OtherEngine { ours: String, theirs: String },
+    OtherFingerprint { ours: String, theirs: String },
     #[error("this cluster needs version {0} of rqlited or later")]
     TooOld(&'static str),
     /// Another running process uses the node id, at this address.
@@ -126,7 +126,8 @@ impl Members {
 
     /// Returns the other members if this node leads.
     pub fn lags(&self) -> Vec<Lag> {
-        let (state, last) = (self.raft.state(), self.raft.log.last().map_or(0, |last| last.index));
+        let state = self.raft.state();
+        let last = self.raft.log.last().map_or(0, |last| last.index);
         let lag = |follower: Follower<'_>| Lag {
             id: follower.id.to_string(),
             entries: last.saturating_sub(follower.matched.unwrap_or(0)),

@@ -9,19 +9,19 @@ use super::fatal::Fatal;
 use super::members::hand_over::votes_alone;
 use super::parts::{Opened, Parts};
 use super::{Error, Options, Store, draw_id, memory, recovery, suspect};
-use rqlite_base::level;
+use rqlite_base::format_version;
 use rqlite_base::version::RQLITE_VERSION;
 use rqlite_base::world::{Lane, World};
 use rqlite_peer::{self as peer, Hello, Identity};
 use rqlite_raft::Raft;
-use rqlite_raft::consensus::Start;
+use rqlite_raft::consensus::StartOptions;
 use rqlite_raft::log::{self, Log};
 use rqlite_raft::machine::{Attempt, Machine};
 use rqlite_raft::state_machine::OnFatal;
 use rqlite_raft::types::Membership;
 use rqlite_storage::db::database::Paths;
 use rqlite_storage::db::readers::Readers;
-use rqlite_storage::db::{engine, fingerprint};
+use rqlite_storage::db::{fingerprint, setup};
 
 impl Store {
     /// Opens the log and the database in the data directory, and starts Raft. The caller has locked the directory and
@@ -29,7 +29,7 @@ impl Store {
     pub fn open(world: &World, options: Options) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
             let paths = Paths::new(&options.data_dir);
-            engine::initialize(&paths.temporary());
+            setup::initialize(&paths.temporary());
             let fatal = Fatal::default();
             let on_fatal = fatal.callback();
             // Reading the whole log and the database blocks, so it runs on a lane.
@@ -38,13 +38,15 @@ impl Store {
             let client = client(world, &options, &data.1);
             let (log, machine) = recover(&lane, world, &options, &client, data).await?;
             if let Some(suspect) = machine.suspect() {
-                suspect::report(&log, suspect, options.memory, &options.obstacle).await;
+                suspect::report(&log, suspect, options.memory, &options.startup_blocker).await;
             }
 
             let readers = Readers::new(world, &paths, machine.current().clone(), options.readers);
-            let (observed, last, pins) = (machine.observed().clone(), log.last(), machine.leases().clone());
+            let observed = machine.observed().clone();
+            let last = log.last();
+            let pins = machine.pins().clone();
             let outcomes = machine.outcomes().clone();
-            let start = Start {
+            let start = StartOptions {
                 world,
                 node_id: &options.node_id,
                 heartbeat_timeout: options.timing.heartbeat_timeout,
@@ -70,9 +72,12 @@ impl Store {
 
 /// Reads the log and the database.
 async fn read(lane: &Lane<()>, world: &World, options: &Options, on_fatal: OnFatal) -> Result<(Log, Machine), Error> {
-    let (world, paths, directory) = (world.clone(), Paths::new(&options.data_dir), options.data_dir.join("raft"));
+    let world = world.clone();
+    let paths = Paths::new(&options.data_dir);
+    let directory = options.data_dir.join("raft");
     let (skipped, metrics) = (options.skipped_entries.clone(), options.metrics.clone());
-    let (changes_max, instance) = (options.changes_max, options.node.instance.clone());
+    let changes_max = options.changes_max;
+    let instance = options.node.instance.clone();
     let reading = lane.call(move |()| {
         let settings = log::Options { sync: metrics.times.log_sync.clone(), ..Default::default() };
         let log = Log::open(&world, &directory, settings, move |why| on_fatal(why))?;
@@ -81,14 +86,14 @@ async fn read(lane: &Lane<()>, world: &World, options: &Options, on_fatal: OnFat
         if let Some(most) = changes_max {
             machine.limit_changes(most);
         }
-        machine.introduce(&instance);
+        machine.set_instance(&instance);
         machine.skip(&skipped).map_err(|fault| Error::Stopped(fault.to_string()))?;
-        match Attempt::open(&*world.disk, &paths.attempt()) {
-            Ok(attempt) => machine.note_attempts(attempt),
+        match Attempt::open(&*world.disk, &paths.applying()) {
+            Ok(attempt) => machine.track_attempts(attempt),
             Err(error) => tracing::warn!(
                 "cannot open {}: {error}; the node runs, but if a log entry makes it crash, the next start can't name \
                  that entry",
-                paths.attempt().display()
+                paths.applying().display()
             ),
         }
         log.discard_memberships(machine.applied().recovered);
@@ -114,11 +119,11 @@ fn client(world: &World, options: &Options, machine: &Machine) -> peer::Client {
         http_addr: options.node.http_addr.clone(),
         https: options.https,
         version: RQLITE_VERSION.into(),
-        sqlite_version: engine::sqlite_version().into(),
-        engine: world.chaos.engine(fingerprint::engine()),
+        sqlite_version: setup::sqlite_version().into(),
+        engine: world.chaos.engine(fingerprint::sqlite_fingerprint()),
         instance: options.node.instance.clone(),
         cdc: options.delivers_changes,
-        level: world.chaos.level(level::LEVEL),
+        level: world.chaos.level(format_version::LATEST),
         foreign_keys: Some(options.foreign_keys),
         lease_ms: Some(options.timing.leader_lease_timeout.as_millis() as u64),
         statement_bytes: Some(memory::for_statement(options.memory)),

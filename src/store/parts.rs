@@ -6,25 +6,25 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 
+use super::archive::Archive;
 use super::attest::Attester;
 use super::backup::Backups;
 use super::changes::RecordedChanges;
 use super::checkpoint::Checkpointer;
 use super::consistency::Consistency;
-use super::engine::SqliteUpgrade;
 use super::execute::Executor;
 use super::fatal::Fatal;
+use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
-use super::history::Archive;
-use super::level::FormatVersion;
 use super::load::Loads;
 use super::members::Members;
-use super::past::TimeTravel;
-use super::past::step::Undo;
 use super::proposer::Proposer;
 use super::role::{Leadership, ReadLease};
 use super::settings::ClusterSettings;
+use super::sqlite_upgrade::SqliteUpgrade;
 use super::temporaries::Temporaries;
+use super::time_travel::TimeTravel;
+use super::time_travel::undo::Undo;
 use super::transaction::Transactions;
 use super::upload::Uploads;
 use super::writes::AppliedLog;
@@ -37,7 +37,7 @@ use rqlite_raft::observed::Observed;
 use rqlite_raft::outcomes::Outcomes;
 use rqlite_raft::types::LogId;
 use rqlite_storage::db::database::Paths;
-use rqlite_storage::db::lease::Leases;
+use rqlite_storage::db::pin::Pins;
 use rqlite_storage::db::readers::Readers;
 
 /// What [`Store::open`] has read and started.
@@ -45,7 +45,7 @@ pub(crate) struct Opened {
     pub raft: Raft,
     pub client: rqlite_peer::Client,
     pub readers: Readers,
-    pub pins: Leases,
+    pub pins: Pins,
     pub observed: Arc<Mutex<Observed>>,
     pub outcomes: Arc<Mutex<Outcomes>>,
     pub fatal: Fatal,

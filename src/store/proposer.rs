@@ -98,7 +98,7 @@ impl Proposer {
         let began = Instant::now();
         loop {
             let captures = self.observed.lock().captures;
-            if self.is_able() && (captures || !self.options.delivers_changes) {
+            if self.applies_all_entries() && (captures || !self.options.delivers_changes) {
                 return true;
             }
             if began.elapsed() > PREPARE_TIMEOUT || !self.leadership.is_leader() {
@@ -109,9 +109,9 @@ impl Proposer {
     }
 
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has passed over nothing.
-    pub(crate) fn is_able(&self) -> bool {
+    pub(crate) fn applies_all_entries(&self) -> bool {
         let observed = self.observed.lock();
-        observed.engine == self.members.identity().engine() && !observed.is_waiting
+        observed.fingerprint == self.members.identity().fingerprint() && !observed.is_waiting
     }
 
     /// Waits until the log has room for another write. It always has, unless the disk is far behind.
@@ -151,7 +151,7 @@ impl Proposer {
     /// Returns how much disk space an entry may take.
     pub(crate) fn allowance(&self) -> Result<Allowance, Error> {
         let voters = self.members.list().into_iter().filter(|member| member.is_voter);
-        let others = voters.filter_map(|voter| self.raft.network.reports.of(&voter.id)).map(|report| report.room);
+        let others = voters.filter_map(|voter| self.raft.network.reports.of(&voter.id)).map(|report| report.free_bytes);
         self.free_space.allowance(others.filter(|bytes| *bytes > 0))
     }
 

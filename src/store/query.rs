@@ -10,13 +10,13 @@ use rqlite_storage::command::Statements;
 use rqlite_storage::db::query::QueryOptions;
 use rqlite_storage::db::readers::Reading;
 
-pub use super::consistency::{Grounds, Level};
+pub use super::consistency::{ConsistencyLevel, ReadBasis};
 
 /// A request that only reads.
 #[derive(Clone, Debug)]
 pub struct Query {
     pub statements: Statements,
-    pub level: Level,
+    pub level: ConsistencyLevel,
     /// Whether all statements see the same state.
     pub transaction: bool,
     pub db_timeout: Option<Duration>,
@@ -27,15 +27,15 @@ pub struct Query {
 pub struct Reads {
     /// Source of the rows.
     pub reading: Reading,
-    pub grounds: Grounds,
+    pub basis: ReadBasis,
 }
 
 impl Reads {
     /// Returns the index of the entry that was written for the read, if there is one.
     pub fn index(&self) -> Option<u64> {
-        match self.grounds {
-            Grounds::Entry(index) => Some(index),
-            Grounds::Own | Grounds::Lease(_) | Grounds::Quorum => None,
+        match self.basis {
+            ReadBasis::Entry(index) => Some(index),
+            ReadBasis::Own | ReadBasis::Lease(_) | ReadBasis::Quorum => None,
         }
     }
 }
@@ -49,11 +49,11 @@ impl Store {
         let metrics = self.parts.metrics.clone();
         let options = QueryOptions { transaction: query.transaction, deadline, metrics, ..QueryOptions::default() };
         let reading = self.parts.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
-        Ok(Reads { reading, grounds })
+        Ok(Reads { reading, basis: grounds })
     }
 
     /// Checks that the rows read so far may be sent: the read lease may have expired since the read began.
-    pub fn confirm_lease(&self, basis: Grounds) -> impl Future<Output = Result<(), Error>> {
+    pub fn confirm_lease(&self, basis: ReadBasis) -> impl Future<Output = Result<(), Error>> {
         self.parts.consistency.confirm_lease(basis)
     }
 }

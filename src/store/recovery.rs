@@ -106,7 +106,7 @@ pub(crate) async fn check_cluster_is_down(
     let ours = client.identity().hello();
     let others: Vec<_> = members.nodes().filter(|(id, _)| id.as_str() != ours.node_id).collect();
     let asked = others.iter().map(|&(id, node)| async {
-        let theirs = client.ask(&node.raft_addr).await?;
+        let theirs = client.probe(&node.raft_addr).await?;
         (theirs.node_id == id.as_str() && is_of_cluster(&ours, &theirs)).then(|| id.clone())
     });
     let running: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
@@ -144,7 +144,7 @@ async fn has_data(client: &peer::Client, id: &NodeId, address: &str) -> Option<(
     let began = Instant::now();
     let ours = client.identity().hello();
     loop {
-        if let Some(theirs) = client.ask(address).await {
+        if let Some(theirs) = client.probe(address).await {
             let is_same = ours.cluster_id.is_empty() || theirs.cluster_id == ours.cluster_id;
             let has_data = theirs.node_id == id.as_str() && !theirs.cluster_id.is_empty() && is_same;
             return has_data.then(|| (id.to_string(), address.to_string()));
@@ -220,7 +220,8 @@ fn recovered(applied: &Applied, peers: &[Peer], last: Option<LogId>, id: &str, n
         known => known.map_or_else(String::new, |node| node.http_addr.clone()),
     };
     let nodes = peers.iter().map(|peer| {
-        let (raft_addr, http_addr) = (peer.address.clone(), http_addr(peer));
+        let raft_addr = peer.address.clone();
+        let http_addr = http_addr(peer);
         // The data directories of the other members are left open. Only those at the last checkpoint are known here,
         // and one of them may have been replaced since, but the first leader needs the votes of all members. It notes
         // their directories once they have answered.
@@ -256,7 +257,8 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Peer>, InvalidFile> {
     let value = serde_json::from_slice(bytes).map_err(|error| InvalidFile::Json(error.into()))?;
     let peers: Vec<Peer> = decode(value).map_err(|error| InvalidFile::Json(error.into()))?;
     let invalid = |why| Err(InvalidFile::Members(why));
-    let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     for peer in &peers {
         if peer.id.is_empty() {
             return invalid(format!("empty ID in configuration: {}", configuration(&peers)));

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::Error;
-use super::history::{Archived, Base};
+use super::archive::{Archived, BaseBackup};
 use rqlite_base::world::{Chaos, Lane, Look, World};
 use rqlite_raft::applied::Applied;
-use rqlite_raft::machine::{Checkpoint, Machine, Response, Room};
+use rqlite_raft::machine::{Checkpoint, DiskSpace, Machine, Response};
 use rqlite_raft::types::Entry;
 use rqlite_storage::db::authorizer::Role;
 use rqlite_storage::db::connection::Connection;
@@ -58,14 +58,14 @@ pub struct Replay {
 
 impl Replay {
     /// Begins with the database at `file`, which `base` describes. `directory` is empty, and on the same disk.
-    pub async fn begin(world: &World, directory: &Path, file: PathBuf, base: &Base) -> Result<Self, Error> {
-        difference(world, base)?;
+    pub async fn begin(world: &World, directory: &Path, file: PathBuf, base: &BaseBackup) -> Result<Self, Error> {
+        fingerprint_warning(world, base)?;
         let paths = Paths::new(directory);
         let lane = Lane::start(&*world.lanes, "replay", None);
         // Without an agreement on a certain SQLite, any may apply the entries.
-        let applied = Applied { engine: String::new(), ..base.applied.clone() };
+        let applied = Applied { fingerprint: String::new(), ..base.applied.clone() };
         let world = World { chaos: Arc::new(ReplayChaos(world.chaos.clone())), ..world.clone() };
-        let (of_lane, written_for) = (paths.clone(), base.engine.clone());
+        let (of_lane, written_for) = (paths.clone(), base.fingerprint.clone());
         let begun = lane.call(move |machine: &mut Option<Machine>| {
             let disk = &world.disk;
             for directory in [of_lane.directory(), of_lane.temporary()] {
@@ -73,7 +73,7 @@ impl Replay {
             }
             check::prepare(&**disk, &file).map_err(Error::Sql)?;
             let mut opened = Machine::open(&world, &of_lane, Default::default())?;
-            opened.expect_entries_of(&written_for);
+            opened.set_log_fingerprint(&written_for);
             opened.install(&file, None, applied).map_err(Error::Replay)?;
             *machine = Some(opened);
             Ok::<_, Error>(())
@@ -101,7 +101,7 @@ impl Replay {
                     return Err(Fault("the log archive belongs to another SQLite from here on".into()));
                 }
                 done += responses.len();
-                if machine.make_room()? != Room::Enough {
+                if machine.ensure_disk_space()? != DiskSpace::Enough {
                     machine.checkpoint()?;
                 }
             }
@@ -133,26 +133,28 @@ pub(crate) fn extensions(fingerprint: &str) -> Option<&str> {
 
 /// Returns what the operator has to know if this program has another SQLite than the one that the entries after `base` belong
 /// to. Fails if the entries may need extensions that this program doesn't have.
-pub fn difference(world: &World, base: &Base) -> Result<Option<String>, Error> {
-    let ours = world.chaos.engine(fingerprint::engine());
-    if base.engine == ours {
+pub fn fingerprint_warning(world: &World, base: &BaseBackup) -> Result<Option<String>, Error> {
+    let ours = world.chaos.engine(fingerprint::sqlite_fingerprint());
+    if base.fingerprint == ours {
         return Ok(None);
     }
-    if extensions(&base.engine) != extensions(&ours) {
-        return Err(Error::OtherExtensions { ours, theirs: base.engine.clone() });
+    if extensions(&base.fingerprint) != extensions(&ours) {
+        return Err(Error::OtherExtensions { ours, theirs: base.fingerprint.clone() });
     }
     Ok(Some(format!(
         "this log archive was written by rqlited {} with another SQLite ({}); the SQLite of this rqlited ({ours}) applies it again, so \
          computed numbers may differ in their last digits",
-        base.version, base.engine
+        base.version, base.fingerprint
     )))
 }
 
 /// Whether two databases have the same content. Nobody else uses the files.
 pub async fn are_equal(world: &World, files: [PathBuf; 2]) -> Result<bool, Error> {
-    let (lane, disk) = (Lane::start(&*world.lanes, "compare", ()), world.disk.clone());
+    let lane = Lane::start(&*world.lanes, "compare", ());
+    let disk = world.disk.clone();
     let compared = lane.call(move |()| {
-        let [one, other] = files.map(|file| Connection::open(&file, disk.sqlite_vfs(), Role::Internal)?.look(digest));
+        let [one, other] =
+            files.map(|file| Connection::open(&file, disk.sqlite_vfs(), Role::Internal)?.inspect(digest));
         Ok::<_, SqlError>(one? == other?)
     });
     Ok(compared.await?)

@@ -2,7 +2,7 @@
 //! the log.
 
 use super::execute::check_pragmas;
-use super::query::{Level, Query, Reads};
+use super::query::{ConsistencyLevel, Query, Reads};
 use super::{Error, Store};
 use rqlite_storage::command::{Execute, Kind, Statements};
 use rqlite_storage::db::execute::Executed;
@@ -39,7 +39,7 @@ impl Store {
     pub async fn request(&self, query: Query, reads_only: bool) -> Result<Requested, Error> {
         if reads_only {
             // Quirk: as in rqlite, `auto` reads this node's own state here, even if the node doesn't lead.
-            let level = if query.level == Level::Auto { Level::None } else { query.level };
+            let level = if query.level == ConsistencyLevel::Auto { ConsistencyLevel::None } else { query.level };
             return Ok(Requested::Reads(self.query(Query { level, ..query }).await?));
         }
         let request = Execute { statements: query.statements, transaction: query.transaction };

@@ -13,8 +13,9 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Waits until this node is removed, then stops Raft.
 pub async fn watch(store: Store) {
     let Parts { raft, is_retired, .. } = &*store.parts;
-    let mut changes = raft.changes();
-    let (mut was_member, mut removes_itself) = (false, false);
+    let mut changes = raft.watch_role();
+    let mut was_member = false;
+    let mut removes_itself = false;
     loop {
         let ([is_member, is_surely_member], leads) = (changes.is_member(), changes.led_term().is_some());
         // A leader first has to commit its own removal, and then another node takes over. If that happens before, the entry may

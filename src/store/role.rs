@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Error;
 use super::free_space::FreeSpace;
 use rqlite_raft::Raft;
-use rqlite_raft::state::{Role, State};
+use rqlite_raft::state::{RaftState, Role};
 use rqlite_raft::types::NodeId;
 
 /// How often a wait checks whether a leader has its quorum, or is heard from. Raft publishes that only with the state that
@@ -106,7 +106,7 @@ impl Leadership {
 
     /// Waits until [`Leadership::is_leader`] is true. On a follower, only an election or a change of members wakes the task.
     pub async fn wait_for_leadership(&self) {
-        let mut changes = self.raft.changes();
+        let mut changes = self.raft.watch_role();
         while !self.is_leader() {
             if changes.led_term().is_some() {
                 sleep(POLL_INTERVAL).await;
@@ -124,7 +124,7 @@ impl Leadership {
             let state = self.raft.state();
             (role, state.term(), self.leader_id(&state).cloned())
         };
-        let mut changes = self.raft.changes();
+        let mut changes = self.raft.watch_role();
         let before = current();
         loop {
             let is_running = match timeout(self.leader_valid_for(), changes.next()).await {
@@ -165,14 +165,15 @@ impl Leadership {
     pub(crate) fn read_lease_term(&self) -> Option<u64> {
         // The term and the role must come from the same state.
         let state = self.raft.state();
-        let (term, leads) = (state.term(), self.leads(&state));
+        let term = state.term();
+        let leads = self.leads(&state);
         // A leader that was removed hands over by itself, and nobody suspends its lease.
         let leads = leads && state.is_voter(&self.options.node_id);
         (leads && self.lease.is_valid(term)).then_some(term)
     }
 
     /// Returns the id of the leader; see [`crate::members::Members::leader`].
-    pub(crate) fn leader_id<'a>(&self, state: &'a State<'_>) -> Option<&'a NodeId> {
+    pub(crate) fn leader_id<'a>(&self, state: &'a RaftState<'_>) -> Option<&'a NodeId> {
         let leader = state.leader()?;
         let is_there = if leader.as_str() == self.options.node_id {
             self.leads(state)
@@ -195,21 +196,21 @@ impl Leadership {
 
     /// Whether this node leads with a quorum. The only voter of a cluster also leads while its disk is full and its Raft has
     /// stopped: nobody else can have written anything.
-    fn leads(&self, state: &State<'_>) -> bool {
+    fn leads(&self, state: &RaftState<'_>) -> bool {
         let has_stopped = self.free_space.is_full() && state.is_voter(&self.options.node_id);
         (state.role() == Role::Leader || has_stopped) && self.has_quorum(state)
     }
 
-    fn has_quorum(&self, state: &State<'_>) -> bool {
+    fn has_quorum(&self, state: &RaftState<'_>) -> bool {
         self.votes_alone(state) || state.quorum_answered().is_some_and(|ago| ago < self.lease_timeout(state))
     }
 
-    fn votes_alone(&self, state: &State<'_>) -> bool {
+    fn votes_alone(&self, state: &RaftState<'_>) -> bool {
         state.voters().all(|voter| voter.as_str() == self.options.node_id)
     }
 
     /// Returns the shortest lease of all voters, because that voter may elect another leader soonest.
-    fn lease_timeout(&self, state: &State<'_>) -> Duration {
+    fn lease_timeout(&self, state: &RaftState<'_>) -> Duration {
         self.raft.network.leases.shortest(state.voters(), self.options.timing.leader_lease_timeout)
     }
 
@@ -222,7 +223,8 @@ impl Leadership {
         grace_period: Duration,
         work: impl Future<Output = T>,
     ) -> Result<T, Error> {
-        let (mut work, mut known) = (std::pin::pin!(work), Instant::now());
+        let mut work = std::pin::pin!(work);
+        let mut known = Instant::now();
         loop {
             match tokio::time::timeout(self.options.timing.leader_lease_timeout / 4, work.as_mut()).await {
                 Ok(done) => return Ok(done),

@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 use tokio::time::sleep;
 
-use super::level::FormatVersion;
+use super::format_version::FormatVersion;
 use super::members::Members;
 use super::proposer::Proposer;
 use super::role::Leadership;
 use super::{Error, Store, memory};
-use rqlite_base::{go, level};
+use rqlite_base::{format_version, go};
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::{Kind, Settings};
 
@@ -137,7 +137,7 @@ impl ClusterSettings {
         if let Some(level) = level {
             tracing::info!(
                 "all members support format version {level} now: the cluster accepts no version of rqlited before {} any more",
-                level::release(level)
+                format_version::release(level)
             );
         }
         match foreign_keys_default {

@@ -43,7 +43,8 @@ impl<T: Clone + Send + Sync + 'static> SharedAnswer<T> {
             match next.as_ref().and_then(WeakShared::upgrade) {
                 Some(round) => round,
                 None => {
-                    let (rounds, work) = (self.0.clone(), work());
+                    let rounds = self.0.clone();
+                    let work = work();
                     let round = async move {
                         let _running = rounds.running.lock().await;
                         // Callers that come from now on wait for the next round.

@@ -18,7 +18,7 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{Disk, Lane};
 use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
-use rqlite_storage::db::{engine, extensions, fingerprint};
+use rqlite_storage::db::{extensions, fingerprint, setup};
 
 /// Quirk: tools compare these values with rqlite's, so they are the same as there. In fact our connections never wait
 /// for a lock, and never checkpoint by themselves.
@@ -79,7 +79,7 @@ impl Parts {
             "snapshot_cas": {"owner": null},
             "snapshot_store": self.snapshots(),
             "raft": self.raft_status(&members),
-            "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.engine).await,
+            "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.fingerprint).await,
             "checkpoints": {
                 "done": self.metrics.db.checkpoints.get(),
                 "last_pause_us": self.checkpointer.last_pause_us.load(Ordering::Relaxed),
@@ -88,7 +88,8 @@ impl Parts {
     }
 
     fn raft_status(&self, members: &[Member]) -> Value {
-        let (role, log) = (self.leadership.role(), &self.raft.log);
+        let role = self.leadership.role();
+        let log = &self.raft.log;
         let stats = log.stats();
         let last_contact = match (role, self.leadership.last_contact()) {
             (Role::Leader, _) => json!(0),
@@ -98,8 +99,9 @@ impl Parts {
         let leader_commit_index = if role == Role::Leader { 0 } else { self.raft.contact.commit_index() };
         let is_voter = |id: &str| members.iter().any(|member| member.is_voter && member.id == id);
         let state = self.raft.state();
-        let (committed, applied, checkpoint) =
-            (index(state.local_committed()), index(state.applied()), state.checkpoint());
+        let committed = index(state.local_committed());
+        let applied = index(state.applied());
+        let checkpoint = state.checkpoint();
         json!({
             "state": role.as_str(),
             "term": state.term(),
@@ -150,7 +152,8 @@ impl Parts {
 
     async fn sqlite_status(&self, foreign_keys: bool, engine: &str) -> Value {
         let generation = self.readers.generation();
-        let (main, wal) = (self.paths.main(generation), self.paths.wal(generation));
+        let main = self.paths.main(generation);
+        let wal = self.paths.wal(generation);
         let disk = &*self.world.disk;
         let modified = [&main, &wal].map(|path| disk.stat(path).map_or(0, |stat| stat.mtime_ns));
         let modified = modified.into_iter().max().and_then(|ns| u64::try_from(ns).ok());
@@ -159,7 +162,7 @@ impl Parts {
         let db_size = pool.db_size();
         let vfs = disk.sqlite_vfs();
         json!({
-            "version": engine::sqlite_version(),
+            "version": setup::sqlite_version(),
             "path": main.display().to_string(),
             "ro_dsn": format!("file:{}?mode=ro&vfs={vfs}", main.display()),
             "rw_dsn": format!("file:{}?mode=rwc&vfs={vfs}", main.display()),
@@ -177,7 +180,7 @@ impl Parts {
             // No transaction is open between two requests.
             "transaction": {"ro": false, "rw": false},
             "conn_pool_stats": {
-                "ro": connections(pool.most, pool.in_use, pool.idle),
+                "ro": connections(pool.max_readers, pool.in_use, pool.idle),
                 "rw": connections(1, 0, 1),
             },
         })
@@ -196,7 +199,8 @@ impl Parts {
                 Err(_) => 0,
             }
         }
-        let (disk, directory) = (self.world.disk.clone(), directory.to_path_buf());
+        let disk = self.world.disk.clone();
+        let directory = directory.to_path_buf();
         Lane::start(&*self.world.lanes, "status", ()).call(move |_| below(&*disk, &directory)).await
     }
 }

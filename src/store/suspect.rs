@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use tokio::time::sleep;
 
-use super::Obstacle;
+use super::StartupBlocker;
 use rqlite_raft::log::Log;
 use rqlite_raft::machine::Suspect;
 use rqlite_raft::types::{Entry, EntryPayload};
@@ -25,7 +25,7 @@ const SQL_SHOWN: usize = 100;
 
 /// Logs the suspected entries, and waits if at least two processes have ended there. Meanwhile `blocker` holds the
 /// reason.
-pub(crate) async fn report(log: &Log, suspect: Suspect, memory: u64, blocker: &Obstacle) {
+pub(crate) async fn report(log: &Log, suspect: Suspect, memory: u64, blocker: &StartupBlocker) {
     let (first, last) = suspect.entries();
     let times = match suspect.ends {
         1 => "the previous process ended".to_string(),

@@ -36,9 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers about
 /// a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
-pub async fn call_followers(store: Store) {
+pub async fn send_heartbeats(store: Store) {
     let Parts { options, raft, .. } = &*store.parts;
-    let mut changes = raft.changes();
+    let mut changes = raft.watch_role();
     loop {
         // A leader without a quorum needs the heartbeats most, so this goes by Raft's role.
         while changes.led_term().is_none() {
@@ -62,7 +62,8 @@ pub async fn pace_elections(store: Store) {
     loop {
         raft.network.candidacy.notified().await;
         let candidacy = async {
-            let (began, election) = (Instant::now(), options.timing.election_timeout);
+            let began = Instant::now();
+            let election = options.timing.election_timeout;
             let longest = election + election.mul_f64(store.random() as f64 / u64::MAX as f64 / 4.0);
             let has_leader = || leadership.last_contact().is_some_and(|age| age < began.elapsed());
             while began.elapsed() < longest && !has_leader() {

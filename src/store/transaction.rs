@@ -7,17 +7,17 @@ use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
-use super::consistency::{Consistency, Level};
+use super::consistency::{Consistency, ConsistencyLevel};
 use super::execute::check_pragma;
+use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
-use super::level::FormatVersion;
 use super::proposer::Proposer;
 use super::role::Leadership;
 use super::writes::{AppliedLog, Outcome};
 use super::{Error, foreign_keys};
 use rqlite_base::world::World;
 use rqlite_raft::machine::Response;
-use rqlite_raft::machine::transaction::LEVEL;
+use rqlite_raft::machine::transaction::FORMAT_VERSION_MIN;
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::writes::Write;
 use rqlite_storage::command::{self, Author, Kind, Limits, Parameter, Statement};
@@ -25,7 +25,7 @@ use rqlite_storage::db::budget::STATEMENT_STEPS;
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::outcome::UNORDERED;
 use rqlite_storage::db::readers::Readers;
-use rqlite_storage::db::session::{Answer, Description, Lost, Session, Start};
+use rqlite_storage::db::session::{AbortReason, Description, Session, SessionOptions, StepResponse};
 
 /// How long a new transaction may wait until this node may answer.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ pub struct Transaction {
 
 /// Identifies a transaction. Its client may send a COMMIT again that another leader has carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Name {
+pub struct TransactionId {
     /// Identifies its log entry.
     mark: u64,
     /// The entry can't have a lower index.
@@ -53,15 +53,15 @@ pub struct Name {
 
 /// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum TransactionOutcome {
     Committed,
     /// Nothing of it has happened, and nothing ever will.
-    Undone,
+    Aborted,
     Unknown,
 }
 
-impl Name {
-    /// The inverse of [`Name::to_text`].
+impl TransactionId {
+    /// The inverse of [`TransactionId::to_text`].
     pub fn of_text(text: &str) -> Option<Self> {
         let (mark, from) = text.split_at_checked(16)?;
         Some(Self { mark: u64::from_str_radix(mark, 16).ok()?, from: u64::from_str_radix(from, 16).ok()? })
@@ -95,10 +95,10 @@ impl Transactions {
     ///
     /// Errors: [`Error::TransactionsNotReady`]; those of [`Store::query`].
     pub async fn begin(self: &Arc<Self>) -> Result<Transaction, Error> {
-        if !self.format_version.is_at_least(LEVEL).await? {
+        if !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
             return Err(Error::TransactionsNotReady);
         }
-        let basis = self.consistency.wait_until_readable(Level::Weak, READ_TIMEOUT).await?;
+        let basis = self.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
         let term = self.leadership.term();
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
@@ -108,33 +108,33 @@ impl Transactions {
             statement_bytes: self.proposer.statement_bytes(),
             ..Limits::default()
         };
-        let session = self.readers.begin(Start { time_ms, seed, limits }, || self.last_change()).await?;
+        let session = self.readers.begin(SessionOptions { time_ms, seed, limits }, || self.last_change()).await?;
         self.consistency.confirm_lease(basis).await?;
         Ok(Transaction { transactions: self.clone(), session, mark: mark(&seed), term })
     }
 
     /// Finds out what has become of a transaction that isn't open on this node. Only the leader can do this.
-    pub async fn fate(&self, name: Name) -> Result<Fate, Error> {
+    pub async fn outcome(&self, name: TransactionId) -> Result<TransactionOutcome, Error> {
         // After this, everything that was proposed before is applied here, or never will be. A linearizable read wouldn't wait for an
         // entry of this very leader whose client was told that its outcome is unknown.
-        self.consistency.wait_until_readable(Level::Strong, READ_TIMEOUT).await?;
+        self.consistency.wait_until_readable(ConsistencyLevel::Strong, READ_TIMEOUT).await?;
         let mut end = self.log.applied_end().next;
         while end > name.from {
             let entries = self.log.entries_before(end).await?;
-            let Some(first) = entries.first() else { return Ok(Fate::Unknown) };
+            let Some(first) = entries.first() else { return Ok(TransactionOutcome::Unknown) };
             end = first.index;
             let seed = |command| Write::of(command).and_then(|write| write.seed());
             let is_it = |command| seed(command).is_some_and(|seed| mark(seed) == name.mark);
             if let Some(found) = entries.iter().find(|entry| entry.command.as_deref().is_some_and(is_it)) {
                 return Ok(match self.log.outcome(found.index) {
-                    Outcome::Rows { .. } => Fate::Committed,
-                    Outcome::Failed => Fate::Undone,
-                    Outcome::Unknown => Fate::Unknown,
+                    Outcome::Rows { .. } => TransactionOutcome::Committed,
+                    Outcome::Failed => TransactionOutcome::Aborted,
+                    Outcome::Unknown => TransactionOutcome::Unknown,
                 });
             }
         }
         // On a full disk no barrier was written, and the next start may apply more of the log.
-        Ok(if self.free_space.is_full() { Fate::Unknown } else { Fate::Undone })
+        Ok(if self.free_space.is_full() { TransactionOutcome::Unknown } else { TransactionOutcome::Aborted })
     }
 
     /// Returns the index of the last entry that has changed the database, as far as its changes can be read.
@@ -174,12 +174,12 @@ impl Transactions {
 
 impl Transaction {
     /// Names the transaction before its next statement.
-    pub fn name(&self) -> Name {
-        Name { mark: self.mark, from: self.transactions.log.applied_end().next }
+    pub fn name(&self) -> TransactionId {
+        TransactionId { mark: self.mark, from: self.transactions.log.applied_end().next }
     }
 
     /// Runs a statement. After an error, the transaction is over, and nothing of it has happened.
-    pub async fn run(&self, sql: String, parameters: Vec<Parameter>) -> Result<Answer, Error> {
+    pub async fn run(&self, sql: String, parameters: Vec<Parameter>) -> Result<StepResponse, Error> {
         check_pragma(&sql)?;
         let statement = Statement { sql, parameters: Vec::new() };
         foreign_keys::check(&self.transactions.observed, &[statement.clone()].into(), true)?;
@@ -195,36 +195,36 @@ impl Transaction {
     /// Commits the transaction. Returns the index of its entry; `None` if it has only read.
     ///
     /// Errors: [`Error::Conflict`], and those of [`Store::execute`].
-    pub async fn commit(self: Box<Self>, author: Author) -> Result<Option<u64>, Failed> {
+    pub async fn commit(self: Box<Self>, author: Author) -> Result<Option<u64>, CommitError> {
         match self.session.finish(|| self.transactions.last_change()).await.map_err(Error::from)? {
-            Err(error) => Err(Failed { error: error.into(), open: Some(self) }),
+            Err(error) => Err(CommitError { error: error.into(), open: Some(self) }),
             Ok(None) => Ok(None),
             Ok(Some(transaction)) => {
-                self.transactions.commit(&author, transaction, self.term).await.map(Some).map_err(Failed::from)
+                self.transactions.commit(&author, transaction, self.term).await.map(Some).map_err(CommitError::from)
             }
         }
     }
 }
 
 /// Why a transaction wasn't committed.
-pub struct Failed {
+pub struct CommitError {
     pub error: Error,
     /// The transaction, if it is still open: it violates a foreign key, which its client may mend.
     pub open: Option<Box<Transaction>>,
 }
 
-impl From<Error> for Failed {
+impl From<Error> for CommitError {
     fn from(error: Error) -> Self {
         Self { error, open: None }
     }
 }
 
-impl From<Lost> for Error {
-    fn from(lost: Lost) -> Self {
+impl From<AbortReason> for Error {
+    fn from(lost: AbortReason) -> Self {
         match lost {
-            Lost::Conflict => Self::Conflict,
-            Lost::Busy => Self::TooBusy,
-            Lost::Because(why) => Self::TransactionLost(why),
+            AbortReason::Conflict => Self::Conflict,
+            AbortReason::Busy => Self::TooBusy,
+            AbortReason::Other(why) => Self::TransactionLost(why),
         }
     }
 }

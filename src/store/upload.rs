@@ -159,7 +159,8 @@ impl Uploads {
         let time_ms = self.world.clock.unix_now().as_millis() as u64;
         let foreign_keys = self.machine.call(|machine| machine.applied().foreign_keys).await;
         let context = Context { foreign_keys, time_ms, seed, limits };
-        let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
+        let disk = self.world.disk.clone();
+        let path = path.to_path_buf();
         let lane = Lane::background(&*self.world.lanes, "build", ());
         let built = lane.call(move |_| {
             if text_encoding != TextEncoding::Utf8 {
@@ -178,7 +179,8 @@ impl Uploads {
 impl UploadWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(bytes, self.length)?;
-        let (written, length) = (self.length / WRITTEN_BYTES, self.length + bytes.len() as u64);
+        let written = self.length / WRITTEN_BYTES;
+        let length = self.length + bytes.len() as u64;
         if length / WRITTEN_BYTES > written {
             // Otherwise the disk would have to write the whole file at once when it is synced.
             self.file.begin_write(written * WRITTEN_BYTES, (length / WRITTEN_BYTES - written) * WRITTEN_BYTES);
@@ -198,7 +200,10 @@ impl UploadWriter {
 /// Returns the length and the checksums of a file.
 pub(crate) fn measure(disk: &dyn Disk, path: &Path) -> io::Result<Received> {
     let file = disk.open(path, Open::Read)?;
-    let (length, mut crc32c, mut sha256, mut offset) = (file.len()?, 0, Sha256::new(), 0);
+    let length = file.len()?;
+    let mut crc32c = 0;
+    let mut sha256 = Sha256::new();
+    let mut offset = 0;
     let mut piece = vec![0; CHUNK_SIZE];
     while offset < length {
         let count = file.read_at(&mut piece, offset)?;

@@ -15,14 +15,14 @@ use rqlite_raft::outcomes::Outcomes;
 pub use rqlite_raft::outcomes::Outcome;
 
 /// Bytes of the log that are read at once. A command that is larger than this is cut off.
-pub const PIECE: usize = 1 << 20;
+pub const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The end of what this node has applied.
 #[derive(Clone, Debug, Default)]
-pub struct End {
+pub struct AppliedEnd {
     pub cluster_id: String,
     /// The timeline that the database continues; empty if there is none.
-    pub line: String,
+    pub timeline: String,
     /// The index after the last entry with a command, and when that was proposed, as time since 1970.
     pub next: u64,
     pub time: Option<Duration>,
@@ -38,16 +38,21 @@ pub struct AppliedLog {
 
 impl AppliedLog {
     /// Returns the end of what this node has applied. Never waits for the writer.
-    pub fn applied_end(&self) -> End {
+    pub fn applied_end(&self) -> AppliedEnd {
         let observed = self.observed.lock();
         let next = observed.last_command.map_or(0, |id| id.index + 1);
-        End { cluster_id: observed.cluster_id.clone(), line: observed.line.clone(), next, time: observed.proposed_at }
+        AppliedEnd {
+            cluster_id: observed.cluster_id.clone(),
+            timeline: observed.timeline.clone(),
+            next,
+            time: observed.proposed_at,
+        }
     }
 
-    /// Returns the last entries before the one at `end` as the archive has them, in the order of the log, up to [`PIECE`] bytes.
+    /// Returns the last entries before the one at `end` as the archive has them, in the order of the log, up to [`READ_BYTES_MAX`] bytes.
     /// An empty list means that the log begins there. The caller makes sure that they are applied.
     pub async fn entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
-        let mut entries = self.raft.log.before(end, PIECE).await.map_err(Error::io("reading the log"))?;
+        let mut entries = self.raft.log.before(end, READ_BYTES_MAX).await.map_err(Error::io("reading the log"))?;
         let skipped = self.members.identity().hello().skipped;
         for entry in entries.iter_mut().filter(|entry| skipped.contains(&entry.index)) {
             entry.command = None;

@@ -3,10 +3,10 @@
 use rqlite::command::{Command, Kind, Limits, Step, Transaction};
 use rqlite::db::entry;
 use rqlite::db::execute::Executed;
-use rqlite::db::execute::step::Ran;
+use rqlite::db::execute::step::StepResult;
+use rqlite::db::overlay::Overlay;
 use rqlite::db::read_memory::{self, ReadMemory};
 use rqlite::db::value::StatementResult;
-use rqlite::db::view::View;
 use rqlite::raft::machine::Response;
 
 use crate::node::{Node, TIME_MS, show};
@@ -14,17 +14,17 @@ use crate::node::{Node, TIME_MS, show};
 const SEED: [u8; 16] = [3; 16];
 
 pub struct Client {
-    pub overlay: View,
+    pub overlay: Overlay,
     steps: Vec<Step>,
     unchanged_since: u64,
     foreign_keys: bool,
 }
 
 /// Opens an overlay of what a node has applied.
-pub fn overlay(node: &mut Node) -> View {
+pub fn overlay(node: &mut Node) -> Overlay {
     let memory = ReadMemory::new(read_memory::Limits::NONE, &node.world().host).share();
     let (path, foreign_keys) = (node.main_path(), node.machine().applied().foreign_keys);
-    View::open(&path, node.world().disk.sqlite_vfs(), foreign_keys, &memory).unwrap()
+    Overlay::open(&path, node.world().disk.sqlite_vfs(), foreign_keys, &memory).unwrap()
 }
 
 impl Client {
@@ -34,7 +34,7 @@ impl Client {
         Self { overlay: overlay(node), steps: Vec::new(), unchanged_since, foreign_keys }
     }
 
-    pub fn step(&mut self, sql: &str) -> Ran {
+    pub fn step(&mut self, sql: &str) -> StepResult {
         let number = self.steps.len();
         let ran = entry::scope(TIME_MS, &SEED, || self.overlay.run(number, sql, &[], &Limits::default())).unwrap();
         let is_read = !ran.is_write && sql.starts_with("SELECT");

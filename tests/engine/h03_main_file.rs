@@ -129,7 +129,7 @@ fn a_write_by_another_program_is_noticed_and_nothing_is_touched() {
         page1(&node.main_path());
         let want = "its first page is not what the last checkpoint left";
         assert!(node.machine().checkpoint().unwrap_err().0.contains(want), "checkpoint");
-        assert!(node.machine().lease().is_err_and(|fault| fault.0.contains(want)), "lease");
+        assert!(node.machine().pin().is_err_and(|fault| fault.0.contains(want)), "lease");
     }
 }
 

@@ -60,9 +60,9 @@ fn a_checkpoint_does_not_shift_the_draws() {
     let path = checkpointed.main_path();
     let reader = Connection::open(&path, checkpointed.world().disk.sqlite_vfs(), Role::Internal).unwrap();
     // This reader has the newest state. So everything can be copied, but the WAL can't be truncated.
-    reader.look(|reader| reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap());
+    reader.inspect(|reader| reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap());
     checkpointed.checkpoint();
-    reader.look(|reader| reader.execute_batch("COMMIT").unwrap());
+    reader.inspect(|reader| reader.execute_batch("COMMIT").unwrap());
     drop(reader);
     draw(&mut checkpointed);
     assert_equal(&mut plain, &mut checkpointed);
@@ -87,7 +87,9 @@ fn readers_do_not_disturb_the_draws() {
         move || {
             let reader = Connection::open(&path, &vfs, Role::Reader).unwrap();
             while !stop.load(Ordering::Relaxed) {
-                reader.look(|reader| reader.query_row("SELECT hex(randomblob(99)), random()", [], |_| Ok(())).unwrap());
+                reader.inspect(|reader| {
+                    reader.query_row("SELECT hex(randomblob(99)), random()", [], |_| Ok(())).unwrap()
+                });
             }
         }
     });

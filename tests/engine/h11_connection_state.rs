@@ -152,7 +152,7 @@ const ACTING_PRAGMAS: &[&str] =
     &["incremental_vacuum", "integrity_check", "optimize", "quick_check", "shrink_memory", "wal_checkpoint"];
 
 fn pragmas(node: &mut Node) -> Vec<String> {
-    node.look(|connection| {
+    node.inspect(|connection| {
         let mut statement = connection.prepare("PRAGMA pragma_list").unwrap();
         let mut names: Vec<String> = statement.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect();
         names.sort();
@@ -165,7 +165,7 @@ fn settings(node: &mut Node) -> Vec<String> {
     let names =
         pragmas(node).into_iter().filter(|name| !ACTING_PRAGMAS.contains(&name.as_str()) && name != "data_version");
     let value = |name: String| {
-        node.look(|connection| {
+        node.inspect(|connection| {
             let mut statement = connection.prepare(&format!("PRAGMA {name}")).unwrap();
             let mut rows = statement.query([]).unwrap();
             let value = rows.next().unwrap().map(|row| row.get::<_, rusqlite::types::Value>(0).unwrap());

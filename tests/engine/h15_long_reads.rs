@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rqlite::db::query::{Progress, QueryOptions};
 use rqlite::db::read_memory::Limits;
-use rqlite::db::readers::{Bounds, Readers, Reading};
+use rqlite::db::readers::{PoolLimits, Readers, Reading};
 use rqlite::db::value::{Columns, RowSink, ValueRef};
 use rqlite::raft::machine::Checkpoint;
 use rqlite::world::runtime;
@@ -40,7 +40,7 @@ async fn open(readers: &Readers, sql: &str) -> Reading {
 
 fn readers(node: &mut Node, age: Duration) -> Readers {
     let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
-    let bounds = Bounds { readers: 10, spool_bytes: 1 << 20, age, memory: Limits::NONE };
+    let bounds = PoolLimits { readers: 10, spool_bytes: 1 << 20, age, memory: Limits::NONE };
     Readers::new(&world, &paths, current, bounds)
 }
 

@@ -11,10 +11,10 @@ use rqlite::command::{
 use rqlite::db::authorizer::Role;
 use rqlite::db::connection::Connection;
 use rqlite::db::database::{Fault, Paths};
-use rqlite::db::engine;
 use rqlite::db::execute::Executed;
+use rqlite::db::setup;
 use rqlite::db::value::{StatementResult, Value};
-use rqlite::level::LEVEL;
+use rqlite::format_version::LATEST;
 use rqlite::raft::attestation::Digest;
 use rqlite::raft::convert::log_id;
 use rqlite::raft::machine::{Checkpoint, Machine, Response, StartError};
@@ -53,7 +53,7 @@ pub fn initialize() {
     ONCE.call_once(|| {
         let temporary = std::env::temp_dir().join("rqlite-engine-tests");
         std::fs::create_dir_all(&temporary).unwrap();
-        engine::initialize(&temporary);
+        setup::initialize(&temporary);
     });
 }
 
@@ -145,7 +145,7 @@ impl Node {
 
     /// Lets the node keep a digest of its results from now on (`docs/design/attestation.md`).
     pub fn begin_digest(&mut self) {
-        let settings = Settings { level: Some(LEVEL), ..Settings::default() };
+        let settings = Settings { level: Some(LATEST), ..Settings::default() };
         self.apply(Command { kind: Some(Kind::Settings(settings)), ..Command::default() });
     }
 
@@ -222,15 +222,15 @@ impl Node {
     }
 
     /// Opens a connection beside the writer that may read everything, and passes it to `look`.
-    pub fn look<R>(&mut self, look: impl FnOnce(&rusqlite::Connection) -> R) -> R {
+    pub fn inspect<R>(&mut self, look: impl FnOnce(&rusqlite::Connection) -> R) -> R {
         let path = self.main_path();
         let connection = Connection::open(&path, self.world.disk.sqlite_vfs(), Role::Internal).unwrap();
-        connection.look(look)
+        connection.inspect(look)
     }
 
     /// Returns the only value of a query.
     pub fn value(&mut self, sql: &str) -> String {
-        self.look(|connection| {
+        self.inspect(|connection| {
             let value = connection.query_row(sql, [], |row| row.get::<_, rusqlite::types::Value>(0)).unwrap();
             match value {
                 rusqlite::types::Value::Integer(integer) => integer.to_string(),
@@ -242,7 +242,7 @@ impl Node {
 
     /// The schema and all rows with their rowids, shadow tables included.
     pub fn content(&mut self) -> String {
-        self.look(content)
+        self.inspect(content)
     }
 
     /// The main file after a checkpoint, without its change counters.

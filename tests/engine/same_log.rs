@@ -147,7 +147,7 @@ impl Side {
         if reader && self.reader.take().is_none() {
             let path = self.node.main_path();
             let reader = Connection::open(&path, self.node.world().disk.sqlite_vfs(), Role::Reader).unwrap();
-            reader.look(|reader| reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema").unwrap());
+            reader.inspect(|reader| reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema").unwrap());
             self.reader = Some(reader);
         }
     }

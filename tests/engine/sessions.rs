@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rqlite::command::{Kind, Limits, Transaction};
 use rqlite::db::read_memory;
-use rqlite::db::readers::{Bounds, Readers};
-use rqlite::db::session::{Lost, Session, Start};
+use rqlite::db::readers::{PoolLimits, Readers};
+use rqlite::db::session::{AbortReason, Session, SessionOptions};
 use rqlite::db::value::StatementResult;
 use rqlite::world::runtime;
 
@@ -23,14 +23,18 @@ fn run(work: impl AsyncFnOnce(&mut Node, Readers)) {
     ["CREATE TABLE t(v)", "INSERT INTO t VALUES (1)", "CREATE TABLE u(v)"].iter().for_each(|sql| drop(node.run(sql)));
     let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
     let memory = read_memory::Limits::NONE;
-    let readers =
-        Readers::new(&world, &paths, current, Bounds { readers: 8, spool_bytes: 1 << 20, age: Duration::MAX, memory });
+    let readers = Readers::new(
+        &world,
+        &paths,
+        current,
+        PoolLimits { readers: 8, spool_bytes: 1 << 20, age: Duration::MAX, memory },
+    );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(runtime::scope(1, work(&mut node, readers)));
 }
 
-fn start() -> Start {
-    Start { time_ms: TIME_MS, seed: [3; 16], limits: Limits::default() }
+fn start() -> SessionOptions {
+    SessionOptions { time_ms: TIME_MS, seed: [3; 16], limits: Limits::default() }
 }
 
 fn last_change(node: &mut Node) -> u64 {
@@ -41,7 +45,7 @@ async fn step(session: &Session, sql: &str, last_change: u64) -> StatementResult
     session.run(sql.into(), Vec::new(), || last_change).await.unwrap().ran.result
 }
 
-async fn finish(session: &Session, last_change: u64) -> Result<Transaction, Lost> {
+async fn finish(session: &Session, last_change: u64) -> Result<Transaction, AbortReason> {
     Ok(session.finish(|| last_change).await?.unwrap().expect("it has written"))
 }
 
@@ -71,7 +75,7 @@ fn long_reads_run_again_before_the_commit() {
         step(&session, LONG, first).await;
         step(&session, "UPDATE u SET v = 3", first).await;
         node.run("INSERT INTO t VALUES (2)");
-        assert_eq!(finish(&session, last_change(node)).await, Err(Lost::Conflict));
+        assert_eq!(finish(&session, last_change(node)).await, Err(AbortReason::Conflict));
     });
 }
 

@@ -178,12 +178,12 @@ proptest::proptest! {
             for _ in 0..=random.below(5) {
                 let sql = random.statement();
                 let controls = ["BEGIN", "COMMIT", "ROLLBACK"].contains(&sql.as_str());
-                if controls || client.overlay.is_over() || client.overlay.has_deferred_violations() {
+                if controls || client.overlay.is_rolled_back() || client.overlay.has_deferred_violations() {
                     break;
                 }
                 client.run(&sql);
             }
-            if client.overlay.is_over() {
+            if client.overlay.is_rolled_back() {
                 continue;
             }
             let meanwhile = (random.below(3) == 0).then(|| request(&[&random.statement()]));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bucket::server::{ACCESS_KEY, S3, SECRET_KEY};
-use bucket::{Fate, Object, Trouble};
+use bucket::{Faults, Object, Outcome};
 use flate2::read::GzDecoder;
 use harness::cluster::{self, Cluster, wait_until_formed};
 use harness::node::{Node, try_get, write_config};
@@ -207,10 +207,10 @@ fn s13_backups_with_their_time_are_kept_as_long_as_wanted() {
 #[derive(Default)]
 struct Unseen(Mutex<Option<String>>);
 
-impl Trouble for Unseen {
-    fn fate(&self, what: &'static str, key: &str) -> Fate {
+impl Faults for Unseen {
+    fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let unseen = self.0.lock().take_if(|unseen| what == "HeadObject" && unseen == key);
-        if unseen.is_some() { Fate::Refused(400) } else { Fate::Done }
+        if unseen.is_some() { Outcome::Refused(400) } else { Outcome::Done }
     }
 }
 
@@ -265,10 +265,10 @@ fn s13_a_clock_that_jumps_by_months_removes_few_backups() {
 #[derive(Default)]
 struct Down(AtomicBool);
 
-impl Trouble for Down {
-    fn fate(&self, what: &'static str, _key: &str) -> Fate {
+impl Faults for Down {
+    fn fate(&self, what: &'static str, _key: &str) -> Outcome {
         let is_down = self.0.load(Ordering::Relaxed) && what != "HeadObject";
-        if is_down { Fate::Refused(403) } else { Fate::Done }
+        if is_down { Outcome::Refused(403) } else { Outcome::Done }
     }
 
     fn supports_conditions(&self) -> bool {
@@ -381,9 +381,9 @@ fn a_configuration_that_is_wrong_ends_the_start() {
 #[derive(Default)]
 struct NoParts(AtomicBool);
 
-impl Trouble for NoParts {
-    fn fate(&self, what: &'static str, _key: &str) -> Fate {
-        if self.0.load(Ordering::Relaxed) && what == "UploadPart" { Fate::Refused(503) } else { Fate::Done }
+impl Faults for NoParts {
+    fn fate(&self, what: &'static str, _key: &str) -> Outcome {
+        if self.0.load(Ordering::Relaxed) && what == "UploadPart" { Outcome::Refused(503) } else { Outcome::Done }
     }
 }
 
@@ -422,10 +422,10 @@ fn s44_a_large_backup_that_breaks_off_leaves_the_one_before() {
 #[derive(Default)]
 struct Cut(AtomicU32);
 
-impl Trouble for Cut {
-    fn fate(&self, what: &'static str, _key: &str) -> Fate {
+impl Faults for Cut {
+    fn fate(&self, what: &'static str, _key: &str) -> Outcome {
         let take = || self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-        if what == "GetObject" && take().is_ok() { Fate::CutShort } else { Fate::Done }
+        if what == "GetObject" && take().is_ok() { Outcome::CutShort } else { Outcome::Done }
     }
 }
 

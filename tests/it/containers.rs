@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use harness::programs::{self, program};
-use harness::wait::PATIENCE;
+use harness::wait::WAIT_TIMEOUT;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -183,7 +183,7 @@ fn is_root() -> bool {
 fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_so() {
-        assert!(started.elapsed() < PATIENCE, "waited too long for {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "waited too long for {what}");
         thread::sleep(Duration::from_millis(50));
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 
 use bucket::server::S3;
-use bucket::{Fate, Trouble};
+use bucket::{Faults, Outcome};
 use chrono::DateTime;
 use harness::cluster::Cluster;
 use harness::node::{Node, get, try_post, write_config};
@@ -22,8 +22,8 @@ use rqlite::world::os;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::archive::wait_for_archive;
 use crate::auto_backups::wait_until_backed_up;
-use crate::history::wait_for_archive;
 
 const BUCKET: &str = "backups";
 const NAME: &str = "db.gz";
@@ -31,17 +31,17 @@ const NAME: &str = "db.gz";
 /// Gives each read of an object the fate of the first rule whose text is in its key, and notes the keys.
 #[derive(Default)]
 struct Reads {
-    rules: Mutex<Vec<(String, Fate)>>,
+    rules: Mutex<Vec<(String, Outcome)>>,
     keys: Mutex<BTreeSet<String>>,
 }
 
-impl Trouble for Reads {
-    fn fate(&self, what: &'static str, key: &str) -> Fate {
+impl Faults for Reads {
+    fn fate(&self, what: &'static str, key: &str) -> Outcome {
         if what != "GetObject" {
-            return Fate::Done;
+            return Outcome::Done;
         }
         self.keys.lock().insert(key.into());
-        self.rules.lock().iter().find(|(part, _)| key.contains(part)).map_or(Fate::Done, |(_, fate)| *fate)
+        self.rules.lock().iter().find(|(part, _)| key.contains(part)).map_or(Outcome::Done, |(_, fate)| *fate)
     }
 }
 
@@ -126,7 +126,7 @@ impl Site {
 
     /// From now on only the objects whose keys contain one of these texts are in cold storage.
     fn freeze(&self, parts: &[&str]) {
-        *self.reads.rules.lock() = parts.iter().map(|part| (part.to_string(), Fate::Refused(403))).collect();
+        *self.reads.rules.lock() = parts.iter().map(|part| (part.to_string(), Outcome::Refused(403))).collect();
     }
 }
 
@@ -341,7 +341,7 @@ fn segments_are_downloaded_side_by_side() {
     site.production(&[2, 3, 4, 5]).kill();
     let segments = site.keys("/log/");
     site.reads.keys.lock().clear();
-    site.reads.rules.lock().push((segments[0].clone(), Fate::Never));
+    site.reads.rules.lock().push((segments[0].clone(), Outcome::Never));
     let mut node = site.node(&["-auto-restore"], json!({}));
     node.spawn();
     eventually("all segments are asked for", || segments.iter().all(|key| site.reads.keys.lock().contains(key)));

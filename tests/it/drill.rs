@@ -10,8 +10,8 @@ use harness::programs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::archive::{config_file, wait_for_archive};
 use crate::auto_backups::wait_until_backed_up;
-use crate::history::{config_file, wait_for_archive};
 
 /// A store with a backup and a log archive of a node that is lost.
 fn store() -> TempDir {

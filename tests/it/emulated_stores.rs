@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use harness::cluster::Cluster;
 use harness::node::{Node, free_address, write_config};
 use harness::programs;
-use harness::wait::{PATIENCE, eventually};
+use harness::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
+use crate::archive;
 use crate::auto_backups::{NAME, counter, own_name, status, wait_until_backed_up};
-use crate::history;
 
 /// A running object store.
 struct Store {
@@ -33,7 +33,7 @@ impl Store {
         let store = Store { process, address };
         let started = Instant::now();
         while ureq::get(format!("http://{}/", store.address)).call().is_err() {
-            assert!(started.elapsed() < PATIENCE, "{program} doesn't answer");
+            assert!(started.elapsed() < WAIT_TIMEOUT, "{program} doesn't answer");
             thread::sleep(Duration::from_millis(20));
         }
         store
@@ -134,8 +134,8 @@ fn live_with(kind: &str, sub: impl Fn(&str) -> Value) {
     for n in 2..4 {
         other.start();
         other.execute(&format!("INSERT INTO t VALUES({n})"));
-        history::wait_for_archive(&other);
+        archive::wait_for_archive(&other);
         other.kill();
     }
-    assert_eq!(history::restored_ends(&directory), [[1, 2, 3]]);
+    assert_eq!(archive::restored_ends(&directory), [[1, 2, 3]]);
 }

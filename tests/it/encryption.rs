@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bucket::server::S3;
-use bucket::{Fate, Trouble};
+use bucket::{Faults, Outcome};
 use flate2::read::MultiGzDecoder;
 use harness::node::{Node, write_config};
 use harness::programs;
@@ -110,10 +110,10 @@ fn last_recovery_point(config: &str) -> String {
 #[derive(Default)]
 struct Unreplaced(AtomicBool);
 
-impl Trouble for Unreplaced {
-    fn fate(&self, what: &'static str, key: &str) -> Fate {
+impl Faults for Unreplaced {
+    fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let is_refused = self.0.load(Ordering::Relaxed) && what == "PutObject" && key == "db.gz";
-        if is_refused { Fate::Refused(503) } else { Fate::Done }
+        if is_refused { Outcome::Refused(503) } else { Outcome::Done }
     }
 }
 

@@ -6,8 +6,8 @@ use harness::node::{Node, get};
 use harness::wait::eventually;
 use serde_json::{Value, json};
 
+use crate::archive::{start, wait_for_archive};
 use crate::chinook::shell;
-use crate::history::{start, wait_for_archive};
 
 /// What a node lists for a query string.
 #[track_caller]
@@ -187,7 +187,7 @@ fn pages_lead_from_the_log_into_the_archive() {
     // Each write names the recovery point before it, which can be restored.
     let deleted = log(&node, "text=VALUES(7)");
     let point = deleted["writes"][0]["before"].as_str().unwrap();
-    assert_eq!(crate::history::restored(&directory, point, "before.db"), (0..7).collect::<Vec<_>>());
+    assert_eq!(crate::archive::restored(&directory, point, "before.db"), (0..7).collect::<Vec<_>>());
 
     // A time is found without reading what came later.
     let time = deleted["writes"][0]["time"].as_str().unwrap();

@@ -13,9 +13,9 @@ use harness::wait::eventually;
 use serde_json::json;
 use tempfile::TempDir;
 
+use crate::archive::wait_for_archive;
 use crate::cdc::Endpoint;
 use crate::database_content::Content;
-use crate::history::wait_for_archive;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/old-data");
 

@@ -10,8 +10,8 @@ use harness::node::{Answer, Node, get};
 use harness::wait::eventually;
 use serde_json::{Value, json};
 
+use crate::archive::{start, wait_for_archive};
 use crate::chinook::shell;
-use crate::history::{start, wait_for_archive};
 
 const ORDERS: &str = "SELECT id FROM orders ORDER BY id";
 

@@ -12,8 +12,8 @@ use harness::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
+use crate::archive::wait_for_archive;
 use crate::auto_backups::{NAME, counter, status, wait_until_backed_up};
-use crate::history::wait_for_archive;
 use crate::store_differences::tested;
 
 const CEPH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ceph");

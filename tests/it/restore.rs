@@ -8,7 +8,7 @@ use harness::node::{Answer, Node, get};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::history::{config_file, configure, now, start, wait_for_archive};
+use crate::archive::{config_file, configure, now, start, wait_for_archive};
 
 /// Compares or restores, and returns the answer.
 #[track_caller]

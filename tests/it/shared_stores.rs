@@ -9,17 +9,17 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use bucket::server::S3;
-use bucket::{Fate, Trouble};
+use bucket::{Faults, Outcome};
 use harness::node::{Node, get, write_config};
 use harness::programs;
 use harness::wait::eventually;
 use serde_json::json;
 use tempfile::tempdir;
 
+use crate::archive::wait_for_archive;
 use crate::auto_backups::{
     NAME, counter, node, own_name, remove_heartbeats, started_from, status, wait_for_backup, wait_until_backed_up,
 };
-use crate::history::wait_for_archive;
 
 #[test]
 fn a_copy_of_a_cluster_that_lives_gets_a_backup_prefix_of_its_own() {
@@ -86,10 +86,10 @@ fn unfinished_uploads_of_other_programs_stay() {
 /// An account that may write objects, but neither read nor list them.
 struct WriteOnly;
 
-impl Trouble for WriteOnly {
-    fn fate(&self, what: &'static str, _key: &str) -> Fate {
+impl Faults for WriteOnly {
+    fn fate(&self, what: &'static str, _key: &str) -> Outcome {
         let is_read = ["HeadObject", "GetObject", "ListObjectsV2", "ListMultipartUploads"].contains(&what);
-        if is_read { Fate::Refused(403) } else { Fate::Done }
+        if is_read { Outcome::Refused(403) } else { Outcome::Done }
     }
 }
 
@@ -118,12 +118,12 @@ fn an_account_that_may_only_write_makes_backups() {
 /// An account that may not list objects. S3 doesn't tell it which objects are missing.
 struct NoList;
 
-impl Trouble for NoList {
-    fn fate(&self, what: &'static str, key: &str) -> Fate {
+impl Faults for NoList {
+    fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let is_list = ["ListObjectsV2", "ListMultipartUploads"].contains(&what);
         // There is only one cluster, so it has no place beside that of another one.
         let is_missing = what == "HeadObject" && key.ends_with(".owner/sign") && key != format!("{NAME}.owner/sign");
-        if is_list || is_missing { Fate::Refused(403) } else { Fate::Done }
+        if is_list || is_missing { Outcome::Refused(403) } else { Outcome::Done }
     }
 }
 
@@ -142,7 +142,7 @@ fn an_account_that_may_not_list_makes_backups_after_a_restart() {
 /// A bucket whose objects are locked for some time.
 struct Locked;
 
-impl Trouble for Locked {
+impl Faults for Locked {
     fn wants_checksums(&self) -> bool {
         true
     }

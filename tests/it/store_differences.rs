@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bucket::server::S3;
-use bucket::{Fate, Trouble};
+use bucket::{Faults, Outcome};
 use harness::node::write_config;
 use harness::programs;
 use parking_lot::Mutex;
@@ -27,9 +27,9 @@ struct Quirky {
     taken: Mutex<BTreeMap<&'static str, String>>,
 }
 
-impl Trouble for Quirky {
-    fn fate(&self, _what: &'static str, key: &str) -> Fate {
-        if !self.may_probe && key.ends_with(".probe") { Fate::Refused(403) } else { Fate::Done }
+impl Faults for Quirky {
+    fn fate(&self, _what: &'static str, key: &str) -> Outcome {
+        if !self.may_probe && key.ends_with(".probe") { Outcome::Refused(403) } else { Outcome::Done }
     }
 
     fn refuses_condition(&self, what: &'static str, condition: &str) -> Option<u16> {
@@ -131,7 +131,7 @@ fn backups_go_on_if_a_store_begins_to_refuse_what_it_took() {
 
 struct Careless;
 
-impl Trouble for Careless {
+impl Faults for Careless {
     fn supports_conditions(&self) -> bool {
         false
     }
@@ -151,17 +151,17 @@ fn the_test_tells_whether_conditions_are_enforced() {
 #[derive(Default)]
 struct Throttled(Mutex<BTreeMap<String, Instant>>);
 
-impl Trouble for Throttled {
-    fn fate(&self, what: &'static str, key: &str) -> Fate {
+impl Faults for Throttled {
+    fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let mut written = self.0.lock();
         if what != "PutObject" {
-            return Fate::Done;
+            return Outcome::Done;
         }
         if written.get(key).is_some_and(|at| at.elapsed() < Duration::from_secs(1)) {
-            return Fate::Refused(429);
+            return Outcome::Refused(429);
         }
         written.insert(key.into(), Instant::now());
-        Fate::Done
+        Outcome::Done
     }
 }
 

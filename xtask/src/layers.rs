@@ -32,7 +32,22 @@ const NEVER: [(&[&str], &[&str]); 3] = [
 
 /// The modules of the crates that hold several subjects. Each uses only those after it.
 const ORDERS: [(&str, &[&str]); 3] = [
-    ("base", &["metrics", "panics", "reload", "world", "trust", "sql", "escape", "secret", "go", "format_version", "version"]),
+    (
+        "base",
+        &[
+            "metrics",
+            "panics",
+            "reload",
+            "world",
+            "trust",
+            "sql",
+            "escape",
+            "secret",
+            "go",
+            "format_version",
+            "version",
+        ],
+    ),
     ("storage", &["db", "changes", "command"]),
     ("net", &["objects", "auth", "otlp", "tls", "web"]),
 ];

@@ -5,10 +5,9 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use rqlite::auto::config;
-use rqlite::auto::history::lines;
-use rqlite::auto::history::ranges::{self, Range, ranges};
-use rqlite::auto::history::restore::{self, Moment};
+use rqlite::backup::archive::ranges::{self, Range, ranges};
+use rqlite::backup::archive::restore::{self, RecoveryPoint};
+use rqlite::backup::config;
 use rqlite::world::{Look, Open, World};
 
 use super::object_store::CONFIG;
@@ -74,7 +73,7 @@ pub async fn check(
             Ok((found, Some(archived))) => break (found, archived - EPOCH),
             _ if tries.next().is_some() => tokio::time::sleep(Duration::from_millis(100)).await,
             _ => {
-                let all = found.map(|(found, _)| found.iter().map(Range::moments).collect::<Vec<_>>());
+                let all = found.map(|(found, _)| found.iter().map(Range::describe).collect::<Vec<_>>());
                 let violation = format!("archive: the change at {changed} isn't archived; there is {all:?}");
                 return shared.history().record_violation(violation);
             }
@@ -90,7 +89,7 @@ pub async fn check(
     let mut points = Vec::new();
     for range in found.iter().rev().take(3) {
         for index in [range.last.0, random.between(range.first.0, range.last.0 + 1)] {
-            points.push((index..=index, Moment::Entry { line: range.line.name.clone(), index }));
+            points.push((index..=index, RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index }));
         }
     }
     for part in 0..TIMES {
@@ -98,7 +97,7 @@ pub async fn check(
     }
     for (number, (wanted, point)) in points.into_iter().enumerate() {
         let range = found.iter().find(|range| range.has(&point)).expect("the point comes from a range");
-        let world = &worlds[usize::from(fingerprints::is_upgraded(&range.base.engine))];
+        let world = &worlds[usize::from(fingerprints::is_upgraded(&range.base.fingerprint))];
         let directory = format!("/moment-{number}");
         match check_point(world, &wanted, &point, Path::new(&directory), shared).await {
             Err(why)
@@ -116,7 +115,7 @@ pub async fn check(
     }
     for range in &found {
         for index in [range.first.0 - 1, range.last.0 + 1] {
-            let point = Moment::Entry { line: range.line.name.clone(), index };
+            let point = RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index };
             let restored = check_point(world, &(index..=index), &point, Path::new("/no-moment"), shared).await;
             // The leader may have archived another entry meanwhile.
             let is_there =
@@ -127,7 +126,7 @@ pub async fn check(
         }
     }
     for world in worlds {
-        if found.iter().any(|range| range.line.bases.len() > 1) {
+        if found.iter().any(|range| range.timeline.bases.len() > 1) {
             match prove(world, shared).await {
                 Ok(()) => shared.history().reached.note("history: proved"),
                 Err(why) => shared.history().record_violation(format!("archive: {why}")),
@@ -138,7 +137,7 @@ pub async fn check(
 
 /// Whether retention has just removed this recovery point. [`retention`](crate::checks::invariants::retention) checks
 /// what may be removed.
-async fn has_expired(world: &World, point: &Moment) -> bool {
+async fn has_expired(world: &World, point: &RecoveryPoint) -> bool {
     let history = config::backup(world, Path::new(CONFIG)).ok().and_then(|backup| backup.history);
     history.is_some_and(|history| history.keep.is_some())
         && find(world, Index::MAX).await.is_ok_and(|(found, _)| !found.iter().any(|range| range.has(point)))
@@ -147,8 +146,8 @@ async fn has_expired(world: &World, point: &Moment) -> bool {
 /// Notes which entries around a change of SQLite can't be restored.
 fn note_gaps(found: &[Range], shared: &Shared) {
     for range in found {
-        let (previous, changed) = (&range.base.previous.0, range.base.engine_since);
-        let before = found.iter().find(|before| before.line.name == *previous && before.first.0 < changed);
+        let (previous, changed) = (&range.base.previous.0, range.base.fingerprint_since);
+        let before = found.iter().find(|before| before.timeline.name == *previous && before.first.0 < changed);
         if let Some(before) = before {
             shared.trace.line(format_args!("archive {} {changed} {}", before.last.0, range.first.0));
             shared.history().reached.add("history: entries missing before a change of SQLite", changed - before.last.0);
@@ -159,13 +158,13 @@ fn note_gaps(found: &[Range], shared: &Shared) {
 
 /// Returns what can be restored, and when the entry at `index` was archived.
 async fn find(world: &World, index: Index) -> Result<(Vec<Range>, Option<Duration>), String> {
-    let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.place;
+    let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let (bucket, ranges, _) = ranges(world, &location).await.map_err(|error| error.to_string())?;
     let mut archived = None;
     for range in ranges.iter().filter(|range| range.last.0 >= index) {
-        let segment = lines::pack_at(&mut range.line.packs(&*bucket, index), index).await;
+        let segment = timelines::segment_at(&mut range.timeline.segments(&*bucket, index), index).await;
         let segment = segment.map_err(|error| error.to_string())?;
-        let written = segment.as_ref().unwrap_or(&range.line.bases[0].1).written;
+        let written = segment.as_ref().unwrap_or(&range.timeline.bases[0].1).written;
         archived = Some(archived.map_or(written, |archived: Duration| archived.min(written)));
     }
     Ok((ranges, archived))
@@ -178,7 +177,7 @@ fn draw_time(
     part: u64,
     random: &mut Random,
     shared: &Shared,
-) -> Option<(RangeInclusive<Index>, Moment)> {
+) -> Option<(RangeInclusive<Index>, RecoveryPoint)> {
     let newest = found.last()?;
     let entries = newest.last.0 + 1 - newest.first.0;
     let from = newest.first.0 + (entries * part + random.below(entries)) / TIMES;
@@ -187,12 +186,12 @@ fn draw_time(
     let (index, elapsed, time) = applied.find_map(|(index, elapsed, time)| Some((index, elapsed, time?)))?;
     let late =
         applied.find(|(_, later, _)| *later > elapsed + APPLY_DELAY_MAX).map_or(Index::MAX, |(late, ..)| late - 1);
-    let point = Moment::Time { line: None, time };
+    let point = RecoveryPoint::Time { timeline: None, time };
     (ranges::meant(found, &point).len() == 1).then_some((index..=late, point))
 }
 
 async fn prove(world: &World, shared: &Shared) -> Result<(), String> {
-    let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.place;
+    let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let mut log = |line: &str| shared.trace.line(format_args!("archive {line}"));
     restore::prove(world, &location, Path::new("/proof"), &mut log).await.map_err(|error| error.to_string())
 }
@@ -201,16 +200,16 @@ async fn prove(world: &World, shared: &Shared) -> Result<(), String> {
 async fn check_point(
     world: &World,
     wanted: &RangeInclusive<Index>,
-    point: &Moment,
+    point: &RecoveryPoint,
     directory: &Path,
     shared: &Shared,
 ) -> Result<(), String> {
-    let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.place;
+    let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let mut log = |line: &str| shared.trace.line(format_args!("archive {line}"));
     let restored = restore::restore(world, &location, point, directory, &mut 0, &mut log)
         .await
         .map_err(|error| error.to_string())?;
-    let is_time = matches!(point, Moment::Time { .. });
+    let is_time = matches!(point, RecoveryPoint::Time { .. });
     if !wanted.contains(&restored.index) {
         return Err(format!("the state after entry {} was restored", restored.index));
     }

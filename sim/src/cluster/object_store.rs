@@ -9,9 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bucket::{Fate, Name, Object, Objects, Trouble};
+use bucket::{Faults, Name, Object, Objects, Outcome};
 use parking_lot::Mutex;
-use rqlite::auto::history::archiver::FIRST_REST;
+use rqlite::backup::archive::archiver::FIRST_BACKOFF_FACTOR;
 use rqlite::world::Net;
 use rqlite::world::disk::replace_small;
 use serde_json::{Value, json};
@@ -100,34 +100,34 @@ struct StoreFaults {
     shared: Shared,
 }
 
-impl Trouble for StoreFaults {
-    fn fate(&self, what: &'static str, key: &str) -> Fate {
+impl Faults for StoreFaults {
+    fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let Storage { refused, lost, stale, cut, unanswered, .. } = self.storage;
         let mut random = self.random.lock();
         let drawn = random.below(1_000);
         let is_read = matches!(what, "GetObject" | "HeadObject");
         let fate = match () {
-            () if self.shared.phase() >= Phase::Healed => Fate::Done,
-            () if drawn >= 1_000 - unanswered => Fate::Never,
-            () if drawn < refused => Fate::Refused(random.one_of(REFUSALS)),
-            () if drawn < refused + lost && !is_read => Fate::ReplyLost,
-            () if drawn < refused + stale && is_read => Fate::Stale,
-            () if drawn < refused + stale + cut && what == "GetObject" => Fate::CutShort,
-            () => Fate::Done,
+            () if self.shared.phase() >= Phase::Healed => Outcome::Done,
+            () if drawn >= 1_000 - unanswered => Outcome::Never,
+            () if drawn < refused => Outcome::Refused(random.one_of(REFUSALS)),
+            () if drawn < refused + lost && !is_read => Outcome::ReplyLost,
+            () if drawn < refused + stale && is_read => Outcome::Stale,
+            () if drawn < refused + stale + cut && what == "GetObject" => Outcome::CutShort,
+            () => Outcome::Done,
         };
         self.shared.trace.line(format_args!("{HOST} {what} {key} {fate:?}"));
         let reached = match fate {
-            Fate::Refused(_) => "uploads: store refuses",
-            Fate::ReplyLost => "uploads: answer lost",
-            Fate::Stale => "uploads: old answer",
-            Fate::Never => {
+            Outcome::Refused(_) => "uploads: store refuses",
+            Outcome::ReplyLost => "uploads: answer lost",
+            Outcome::Stale => "uploads: old answer",
+            Outcome::Never => {
                 // After the first base backup has failed, the leader pauses for as long as that took (`FIRST_REST`).
-                let pauses = if key.contains("/base/") { FIRST_REST } else { 0 };
+                let pauses = if key.contains("/base/") { FIRST_BACKOFF_FACTOR } else { 0 };
                 let mut until = self.waiting_until.lock();
                 *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + pauses)).max(*until);
                 "uploads: no answer"
             }
-            Fate::Done | Fate::CutShort => return fate,
+            Outcome::Done | Outcome::CutShort => return fate,
         };
         self.shared.history().reached.note(reached);
         fate

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rqlite::cluster::Client;
 use rqlite::cluster::client::Error;
 use rqlite::cluster::proto::Join;
-use rqlite::level::LEVEL;
+use rqlite::format_version::LATEST;
 use rqlite::peer::{self, Cluster, Hello, Identity};
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ fn incompatible_join() -> Join {
 
 fn client(shared: &Shared) -> Client {
     let net = SimNet::new("operator", &shared.network, shared.trace.clone());
-    let hello = Hello { node_id: "operator".into(), level: LEVEL, ..Hello::default() };
+    let hello = Hello { node_id: "operator".into(), level: LATEST, ..Hello::default() };
     let identity = Arc::new(Identity::new(hello, Arc::new(Cluster::default())));
     Client::new(peer::Client::new(Arc::new(net), identity, Arc::default(), CALL_TIMEOUT), None)
 }

@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn what_is_no_backup_is_found() {
-        rqlite::db::engine::initialize(std::path::Path::new("/nowhere"));
+        rqlite::db::setup::initialize(std::path::Path::new("/nowhere"));
         let scratch = Scratch::new();
         let database = scratch.open(b"").unwrap();
         database.connection.execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE t(a)").unwrap();

@@ -117,7 +117,7 @@ async fn check_last_backup(client: &mut Client, shared: &Shared) {
 /// If no node can apply the log, the leader first waits for members that it hasn't heard from. A member that has lost
 /// its data never answers. The timeouts of the checks begin after this wait.
 ///
-/// Source: `docs/design/levels.md#when-nobody-has-the-old-sqlite`.
+/// Source: `docs/design/format-versions.md#when-nobody-has-the-old-sqlite`.
 async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
     if shared.history().reached.count("engines: entries passed over") > 0 {
         let is_done = |answer: &Answer| (answer.status == 200).then_some(());

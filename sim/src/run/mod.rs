@@ -60,7 +60,7 @@ pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
     }
     align_task_ids();
     // This must come before any other use of SQLite. The directory is for the production VFS, which isn't used here.
-    rqlite::db::engine::initialize(Path::new("/nowhere"));
+    rqlite::db::setup::initialize(Path::new("/nowhere"));
     let shared = Shared::new(trace.clone(), options.clients + u64::from(options.upgrades()));
     let names = options.cluster.names();
     let spare = options.cluster.is_cluster().then(|| Machine::new(machine::SPARE, options, &shared, manner.is_seeded));

@@ -21,11 +21,11 @@ pub trait Observer: Send + Sync {
     fn reached(&self, _what: &'static str) {}
     /// See [`Chaos::leads`].
     fn leads(&self, _term: u64) {}
-    /// See [`Chaos::engine`].
+    /// See [`Chaos::setup`].
     fn engine(&self, real: String) -> String {
         real
     }
-    /// See [`Chaos::level`].
+    /// See [`Chaos::format_version`].
     fn level(&self, real: u32) -> u32 {
         real
     }

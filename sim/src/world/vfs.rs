@@ -68,7 +68,7 @@ struct OpenFile {
 /// Registers a VFS for `disk`, under the name that `disk.sqlite_vfs()` returns. Temporary files go to `temporary`.
 pub fn register(disk: &SimDisk, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>, temporary: &Path) -> Registered {
     // This must come before the first connection of the process. Only the first call has an effect.
-    rqlite::db::engine::initialize(temporary);
+    rqlite::db::setup::initialize(temporary);
     let machine = Box::new(Machine {
         disk: disk.clone(),
         clock,

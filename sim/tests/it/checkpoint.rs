@@ -50,7 +50,7 @@ impl Script for Checkpoints {
             if readers.len() < self.readers && trial.random.chance(1, 3) && node_is_up(node) {
                 let reader = node.reader();
                 // If this fails, the reader just holds no transaction open.
-                let _ = reader.look(|raw| raw.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema"));
+                let _ = reader.inspect(|raw| raw.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema"));
                 readers.push((index + 1 + trial.random.below(2 * self.every), reader));
             }
             if index.is_multiple_of(self.every) {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use bucket::{Fate, Objects};
+use bucket::{Objects, Outcome};
 use bytes::Bytes;
-use rqlite::auto::history::archiver::PACK;
+use rqlite::backup::archive::archiver::SEGMENT_BYTES;
 use serde_json::json;
 use sim::cluster::object_store::BUCKET;
 use sim::world::clock;
@@ -29,7 +29,7 @@ fn backups_are_checked_although_the_first_reads_fail() {
     play("0..2", async |scene| {
         let probe = format!("{NAME}.probe");
         scene.decide(move |what, key| {
-            Some(if what == "HeadObject" && key == probe { Fate::Refused(503) } else { Fate::Done })
+            Some(if what == "HeadObject" && key == probe { Outcome::Refused(503) } else { Outcome::Done })
         });
         let mut cluster = scene.start_first(&json!({})).await;
         cluster.write().await;
@@ -63,7 +63,7 @@ fn conditions_are_used_although_another_node_removes_the_test_object() {
 #[test]
 fn an_account_may_still_read_after_its_backup_was_removed() {
     play("0..2", async |scene| {
-        scene.decide(|_, _| Some(Fate::Done));
+        scene.decide(|_, _| Some(Outcome::Done));
         let mut cluster = scene.start_first(&json!({})).await;
         cluster.write().await;
         cluster.wait_for_backup().await;
@@ -83,7 +83,7 @@ fn remove_before(scene: &Scene, name: String, operation: &'static str) {
             objects.remove(BUCKET, key);
         }
         let is_hidden = key == name && what == "HeadObject" && objects.get(BUCKET, key).is_none();
-        Some(if is_hidden { Fate::Refused(403) } else { Fate::Done })
+        Some(if is_hidden { Outcome::Refused(403) } else { Outcome::Done })
     });
 }
 
@@ -130,7 +130,7 @@ fn a_restore_waits_for_the_newest_segment() {
         let status = [403, 503][scene.seed as usize % 2];
         let (newest, until) = (segments(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
         scene.decide(move |_, key| {
-            Some(if key == newest && clock::elapsed() < until { Fate::Refused(status) } else { Fate::Done })
+            Some(if key == newest && clock::elapsed() < until { Outcome::Refused(status) } else { Outcome::Done })
         });
         assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
     });
@@ -145,7 +145,7 @@ async fn fail_within_a_backlog(scene: Scene) {
     let before = segments(&scene.objects).len();
 
     limit_segments(&scene, before);
-    let fills_a_segment = json!([["DELETE FROM t WHERE ? IS NULL", "x".repeat(PACK)]]);
+    let fills_a_segment = json!([["DELETE FROM t WHERE ? IS NULL", "x".repeat(SEGMENT_BYTES)]]);
     let fills_a_segment = Bytes::from(fills_a_segment.to_string());
     for _ in 0..SEGMENTS {
         post(&mut cluster, "/db/execute", &fills_a_segment).await;
@@ -176,13 +176,13 @@ async fn delay_a_pack(scene: Scene) {
     let (objects, before) = (scene.objects.clone(), segments(&scene.objects).len());
     scene.decide(move |what, key| {
         if segments(&objects).len() > before {
-            return Some(Fate::Refused(503));
+            return Some(Outcome::Refused(503));
         }
-        Some(if what == "PutObject" && key.contains("/log/") { Fate::ReplyLost } else { Fate::Done })
+        Some(if what == "PutObject" && key.contains("/log/") { Outcome::ReplyLost } else { Outcome::Done })
     });
     cluster.write().await;
     let name = cluster.wait_for("a log segment", async |_| segments(&scene.objects).into_iter().nth(before)).await;
-    scene.decide(|_, _| Some(Fate::Refused(503)));
+    scene.decide(|_, _| Some(Outcome::Refused(503)));
     let late = scene.objects.get(BUCKET, &name).unwrap();
     scene.objects.remove(BUCKET, &name);
     cluster.write().await;
@@ -194,7 +194,7 @@ async fn delay_a_pack(scene: Scene) {
         if what == "PutObject" && key == name && objects.get(BUCKET, key).is_none() {
             objects.put(BUCKET, key, late.body.to_vec(), late.metadata.clone());
         }
-        Some(Fate::Done)
+        Some(Outcome::Done)
     });
     let point = cluster.wait_for_archive().await;
     assert_eq!(scene.restored(NAME, &json!({"at": point})).await, cluster.rows);
@@ -205,7 +205,7 @@ fn limit_segments(scene: &Scene, most: usize) {
     let objects = scene.objects.clone();
     scene.decide(move |what, key| {
         let is_refused = what == "HeadObject" && key.contains("/log/") && segments(&objects).len() >= most;
-        Some(if is_refused { Fate::Refused(503) } else { Fate::Done })
+        Some(if is_refused { Outcome::Refused(503) } else { Outcome::Done })
     });
 }
 

@@ -52,7 +52,7 @@ pub fn for_each_seed(default: &str, run: impl FnOnce(u64)) {
 /// Prepares this process for a simulation.
 pub fn enter(seed: u64, trace: Trace) -> Shared {
     sim::world::libc::enter(seed);
-    rqlite::db::engine::initialize(Path::new("/nowhere"));
+    rqlite::db::setup::initialize(Path::new("/nowhere"));
     Shared::new(trace, 1)
 }
 

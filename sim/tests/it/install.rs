@@ -78,7 +78,7 @@ fn snapshot(model: &Model, index: u64) -> Snapshot {
     let host = Host::new(7);
     let mut node = host.start_at(model, index);
     assert_eq!(node.machine.checkpoint(), Ok(Checkpoint::Clean(Some(index))));
-    let (pin, applied) = node.machine.lease_clean().expect("the disk doesn't fail").expect("it is clean");
+    let (pin, applied) = node.machine.pin_last_checkpoint().expect("the disk doesn't fail").expect("it is clean");
     assert_eq!(applied.last_applied.map(|id| id.index), Some(index));
     Snapshot { applied, bytes: rest(&pin, Vec::new()).expect("the disk doesn't fail") }
 }
@@ -119,19 +119,19 @@ impl Script for Story {
                 model.check(host, node);
                 if let Some(background) = background.take() {
                     let outcome = node.machine.end_background(background)?;
-                    assert!(matches!(outcome, Checkpoint::Clean(_) | Checkpoint::Leased), "{outcome:?}");
+                    assert!(matches!(outcome, Checkpoint::Clean(_) | Checkpoint::Pinned), "{outcome:?}");
                 }
                 continue;
             }
             node.apply(model, bounds)?;
             let index = node.index();
             if self.pins.contains(&index)
-                && let Ok(pinned) = node.machine.lease()?
+                && let Ok(pinned) = node.machine.pin()?
             {
                 assert_eq!(pinned.index, Some(index));
                 bounds.durable = index;
-                let first = pinned.lease.read(5000);
-                pins.push(PinnedRead { index, pin: pinned.lease, first });
+                let first = pinned.pin.read(5000);
+                pins.push(PinnedRead { index, pin: pinned.pin, first });
             }
             if self.checkpoints.contains(&index) && node.machine.open_load().is_none() {
                 node.checkpoint(bounds)?;

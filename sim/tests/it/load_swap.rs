@@ -154,16 +154,16 @@ impl Script for Story {
                 assert_eq!(node.machine.end_background(begun), Ok(Checkpoint::LoadOpen));
             }
             if self.pins.contains(&index) && node.machine.open_load().is_none() {
-                let mut pinned = node.machine.lease()?;
-                if pinned.as_ref().err() == Some(&Checkpoint::Leased) {
-                    node.machine.leases().spool(&node.world.disk, &node.paths.temporary());
-                    pinned = node.machine.lease()?;
+                let mut pinned = node.machine.pin()?;
+                if pinned.as_ref().err() == Some(&Checkpoint::Pinned) {
+                    node.machine.pins().spool(&node.world.disk, &node.paths.temporary());
+                    pinned = node.machine.pin()?;
                 }
                 let pinned = pinned.map_err(|why| format!("{why:?}")).expect("the file can be pinned");
                 assert_eq!(pinned.index, Some(index));
                 bounds.durable = index;
-                let first = pinned.lease.read(5000);
-                pins.push(PinnedRead { index, pin: pinned.lease, first });
+                let first = pinned.pin.read(5000);
+                pins.push(PinnedRead { index, pin: pinned.pin, first });
             }
             if self.checkpoints.contains(&index) {
                 node.checkpoint(bounds)?;

@@ -15,7 +15,7 @@ use rqlite::data_dir::DataDir;
 use rqlite::db::authorizer::Role;
 use rqlite::db::connection::Connection;
 use rqlite::db::database::{Fault, Paths};
-use rqlite::db::lease::Lease;
+use rqlite::db::pin::FilePin;
 use rqlite::db::value::StatementResult;
 use rqlite::raft::applied::Applied;
 use rqlite::raft::log::Log;
@@ -82,7 +82,7 @@ pub enum Interruption {
 /// A read of the file that was pinned at `index`.
 pub struct PinnedRead {
     pub index: u64,
-    pub pin: Arc<Lease>,
+    pub pin: Arc<FilePin>,
     /// The result of the first read.
     pub first: io::Result<Vec<u8>>,
 }
@@ -172,8 +172,8 @@ impl Node {
     /// Makes a checkpoint. If pins are in the way, their unread part is first copied to `tmp/`.
     pub fn checkpoint(&mut self, bounds: &mut IndexBounds) -> Result<(), Fault> {
         let mut outcome = self.machine.checkpoint()?;
-        if outcome == Checkpoint::Leased {
-            self.machine.leases().spool(&self.world.disk, &self.paths.temporary());
+        if outcome == Checkpoint::Pinned {
+            self.machine.pins().spool(&self.world.disk, &self.paths.temporary());
             outcome = self.machine.checkpoint()?;
         }
         assert_eq!(outcome, Checkpoint::Clean(Some(self.index())));
@@ -183,7 +183,7 @@ impl Node {
 }
 
 /// Reads the rest of a pinned file, after `bytes`.
-pub fn rest(pin: &Lease, mut bytes: Vec<u8>) -> io::Result<Vec<u8>> {
+pub fn rest(pin: &FilePin, mut bytes: Vec<u8>) -> io::Result<Vec<u8>> {
     loop {
         let more = pin.read(7000)?;
         if more.is_empty() {
@@ -219,9 +219,9 @@ impl Model {
             assert_eq!(node.machine.applied(), &want.applied, "replicated state at {index}");
             let reader = node.reader();
             let check: String =
-                reader.look(|raw| raw.query_row("PRAGMA integrity_check", [], |row| row.get(0))).expect("it runs");
+                reader.inspect(|raw| raw.query_row("PRAGMA integrity_check", [], |row| row.get(0))).expect("it runs");
             assert_eq!(check, "ok", "integrity_check at {index}");
-            assert_eq!(reader.look(content::hash).expect("it is readable"), want.content, "content at {index}");
+            assert_eq!(reader.inspect(content::hash).expect("it is readable"), want.content, "content at {index}");
         });
     }
 
@@ -240,7 +240,7 @@ impl Model {
 }
 
 fn state(node: &Node, answer: String) -> ExpectedState {
-    let content = node.reader().look(content::hash).expect("the database can be read");
+    let content = node.reader().inspect(content::hash).expect("the database can be read");
     ExpectedState { content, applied: node.machine.applied().clone(), answer }
 }
 

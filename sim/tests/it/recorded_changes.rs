@@ -16,7 +16,7 @@ const MIB: u64 = 1 << 20;
 /// Records and commits a change of about this size. Returns how many changes were removed for it.
 fn commit(queue: &mut Queue, bytes: u64) -> u64 {
     queue.push(Change { index: queue.next() + 1, table: "x".repeat(bytes as usize), ..Change::default() }).unwrap();
-    let removed = [queue.publish().unwrap(), queue.make_room().unwrap()].concat();
+    let removed = [queue.publish().unwrap(), queue.evict_oldest().unwrap()].concat();
     // A removed file takes up space until it is closed, which happens at the next checkpoint.
     queue.sync().unwrap();
     removed.iter().map(|removed| removed.changes).sum()

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use rqlite::config;
-use rqlite::level::LEVEL;
+use rqlite::format_version::LATEST;
 use rqlite::world::runtime::scope;
 use rqlite::world::{Chaos, Disk, World};
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ pub struct Version {
 }
 
 impl Version {
-    pub const CURRENT: Self = Self { format: LEVEL, extensions: None };
+    pub const CURRENT: Self = Self { format: LATEST, extensions: None };
 }
 
 impl Chaos for Version {

@@ -12,10 +12,10 @@ use rqlite::data_dir::DataDir;
 use rqlite::db::backup::Format;
 use rqlite::db::query::Progress;
 use rqlite::db::read_memory::Limits;
-use rqlite::db::readers::{Bounds, Reading};
+use rqlite::db::readers::{PoolLimits, Reading};
 use rqlite::db::value::{Columns, RowSink, StatementResult, ValueRef};
 use rqlite::store::backup::{self, Backup};
-use rqlite::store::query::{Level, Query};
+use rqlite::store::query::{ConsistencyLevel, Query};
 use rqlite::store::timing::Timing;
 use rqlite::store::{self, Error, Store, checkpoint, leader, maintenance};
 use rqlite::world::{Disk, World, os, runtime, spawn};
@@ -87,7 +87,7 @@ impl SingleStore {
             compresses_snapshots: false,
             changes_max: None,
             memory: u64::MAX,
-            readers: Bounds { readers: 1000, spool_bytes, age: Duration::from_secs(300), memory: Limits::NONE },
+            readers: PoolLimits { readers: 1000, spool_bytes, age: Duration::from_secs(300), memory: Limits::NONE },
             // Checkpoints come only when the test asks for one.
             checkpoint: checkpoint::Options { entries: 1 << 40, wal_bytes: 0, interval: Duration::from_secs(1 << 30) },
             maintenance: maintenance::Options {
@@ -106,7 +106,7 @@ impl SingleStore {
             reap: Default::default(),
             skipped_entries: Vec::new(),
             awaits_backup: false,
-            obstacle: Default::default(),
+            startup_blocker: Default::default(),
             metrics: Default::default(),
         };
         let store = Store::open(&world, options).await.unwrap();
@@ -152,7 +152,7 @@ impl SingleStore {
         let statements = sqls.iter().map(|sql| Statement { sql: (*sql).into(), parameters: Vec::new() }).collect();
         let query = Query {
             statements,
-            level: Level::None,
+            level: ConsistencyLevel::None,
             transaction: false,
             db_timeout: None,
             linearizable_timeout: timeout,

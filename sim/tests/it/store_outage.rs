@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bucket::Fate;
+use bucket::Outcome;
 use parking_lot::Mutex;
 use serde_json::json;
 use sim::cluster::object_store::BUCKET;
@@ -42,15 +42,15 @@ fn watch(scene: &Scene, trigger: (&'static str, u32)) -> Arc<Mutex<Requests>> {
     scene.decide(move |what, key| {
         let mut requests = shared.lock();
         if key != NAME {
-            return Some(Fate::Done);
+            return Some(Outcome::Done);
         }
         let done = requests.done.get(what).copied().unwrap_or(0);
         requests.is_down |= requests.trigger == Some((what, done));
         if requests.is_down {
-            return Some(Fate::Refused(503));
+            return Some(Outcome::Refused(503));
         }
         requests.done.insert(what.into(), done + 1);
-        Some(Fate::Done)
+        Some(Outcome::Done)
     });
     requests
 }
@@ -107,7 +107,7 @@ fn an_upload_that_waits_ends_with_the_leadership() {
             *seen.lock() |= key == NAME && what == "AbortMultipartUpload";
             // The next leader doesn't get as far as removing the parts itself.
             let is_refused = what == "UploadPart" && key == NAME || what == "ListMultipartUploads";
-            Some(if is_refused { Fate::Refused(503) } else { Fate::Done })
+            Some(if is_refused { Outcome::Refused(503) } else { Outcome::Done })
         });
         let new = &mut nodes[(old + 1) % 3];
         while !new.leads() {
@@ -121,7 +121,7 @@ fn an_upload_that_waits_ends_with_the_leadership() {
 }
 
 async fn lose_answers_beside_a_base(scene: Scene) {
-    scene.decide(|_, _| Some(Fate::Done));
+    scene.decide(|_, _| Some(Outcome::Done));
     let mut node = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
     node.post("/db/execute", json!(["CREATE TABLE IF NOT EXISTS large AS SELECT randomblob(1900000)"]), TIMEOUT).await;
     node.wait_for_archive().await;
@@ -141,7 +141,7 @@ async fn lose_answers_beside_a_base(scene: Scene) {
     .await;
     sleep(Duration::from_secs(10)).await;
     scene.decide(|what, key| {
-        Some(if what == "PutObject" && key.contains("/log/") { Fate::ReplyLost } else { Fate::Done })
+        Some(if what == "PutObject" && key.contains("/log/") { Outcome::ReplyLost } else { Outcome::Done })
     });
     let (bases, began) = (scene.bases().len(), Instant::now());
     while scene.bases().len() == bases {
@@ -149,7 +149,7 @@ async fn lose_answers_beside_a_base(scene: Scene) {
         node.write().await;
         sleep(Duration::from_secs(1)).await;
     }
-    scene.decide(|_, _| Some(Fate::Done));
+    scene.decide(|_, _| Some(Outcome::Done));
     node.wait_for_archive().await;
     assert_eq!(scene.restored(NAME, &json!({})).await, node.rows);
 }

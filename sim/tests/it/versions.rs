@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use rqlite::level::LEVEL;
+use rqlite::format_version::LATEST;
 use tokio::time::sleep;
 
 use crate::restartable_cluster::{Version, form, run};
@@ -47,7 +47,7 @@ fn the_format_version_rises_only_when_every_member_knows_it() {
         nodes[3].start().await;
         nodes[3].wait_for_values(&values).await;
         sleep(VERSION_CHECKS).await;
-        assert_eq!(nodes[0].status("store.level").await, LEVEL);
+        assert_eq!(nodes[0].status("store.level").await, LATEST);
     });
 }
 

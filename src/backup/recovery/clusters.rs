@@ -8,19 +8,19 @@ use std::time::Duration;
 use futures::TryStreamExt;
 
 use super::tail::{self, TimelineEnd};
+use crate::archive::timelines::{self, Timeline};
 use crate::fetch::Error;
-use crate::history::lines::{self, Timeline};
-use crate::home::{self, TIMELINE, heartbeat_name};
 use crate::identity::{self, CLUSTER};
+use crate::prefix::{self, TIMELINE, heartbeat_name};
 use rqlite_net::objects::{Bucket, split};
-use rqlite_store::history::Base;
+use rqlite_store::archive::BaseBackup;
 
 /// The timelines in a store, by their clusters.
 pub(crate) type Archives = BTreeMap<String, Vec<Timeline>>;
 
 pub(crate) async fn archives(bucket: &dyn Bucket, root: &str) -> Result<Archives, Error> {
     let mut archives = Archives::new();
-    for timeline in lines::list(bucket, root).await? {
+    for timeline in timelines::list(bucket, root).await? {
         let cluster = timeline.directory[root.len()..].split('/').next().unwrap_or_default().to_string();
         archives.entry(cluster).or_default().push(timeline);
     }
@@ -32,7 +32,7 @@ pub(crate) struct OtherCluster {
     pub id: String,
     /// Whether another cluster owns the prefix, so that this one's full backups go to `NAME.CLUSTER`.
     pub has_moved: bool,
-    pub first_base: Result<Base, Error>,
+    pub first_base: Result<BaseBackup, Error>,
     pub newest: Option<TimelineEnd>,
 }
 
@@ -69,7 +69,7 @@ impl OtherCluster {
 }
 
 /// Describes the oldest readable base backup in a cluster's first timeline, which shows what the cluster started from.
-pub(crate) async fn first_base(bucket: &dyn Bucket, timelines: &[Timeline]) -> Result<Base, Error> {
+pub(crate) async fn first_base(bucket: &dyn Bucket, timelines: &[Timeline]) -> Result<BaseBackup, Error> {
     let oldest = timelines.iter().min_by_key(|timeline| timeline.bases.first().map_or(u64::MAX, |(index, _)| *index));
     oldest.expect("a cluster is known by its timelines").beginning(bucket).await
 }
@@ -86,7 +86,7 @@ impl StoredHeartbeat {
     /// Reads the heartbeat beside the backups of `name`, without listing objects.
     pub(crate) async fn head(bucket: &dyn Bucket, name: &str) -> Result<Self, Error> {
         let mut labels =
-            home::head_if_allowed(bucket, &heartbeat_name(name)).await?.map(|found| found.labels).unwrap_or_default();
+            prefix::head_if_allowed(bucket, &heartbeat_name(name)).await?.map(|found| found.labels).unwrap_or_default();
         Ok(Self { time: identity::time(&labels), cluster: labels.remove(CLUSTER), timeline: labels.remove(TIMELINE) })
     }
 
@@ -102,7 +102,7 @@ impl StoredHeartbeat {
     /// Returns when the heartbeat was written, by the store's clock, if there is one.
     async fn written(bucket: &dyn Bucket, name: &str) -> Result<Option<Duration>, Error> {
         let heartbeat = heartbeat_name(name);
-        let listed: Vec<_> = bucket.below(split(&heartbeat).0, "").try_collect().await?;
+        let listed: Vec<_> = bucket.list_under(split(&heartbeat).0, "").try_collect().await?;
         Ok(listed.into_iter().find(|object| object.name == heartbeat).map(|object| object.written))
     }
 

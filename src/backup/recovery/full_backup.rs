@@ -4,8 +4,8 @@ use crate::catalogue::Catalogue;
 use crate::config::Restore;
 use crate::error::RestoreError;
 use crate::identity;
-use rqlite_net::objects::{Bucket, Error, Labels, Place};
-use rqlite_store::backup::State;
+use rqlite_net::objects::{Bucket, Error, Labels, Location};
+use rqlite_store::backup::DatabaseState;
 
 pub(crate) struct FullBackup {
     pub name: String,
@@ -14,7 +14,7 @@ pub(crate) struct FullBackup {
 }
 
 impl FullBackup {
-    pub(crate) fn state(&self) -> Option<State> {
+    pub(crate) fn state(&self) -> Option<DatabaseState> {
         identity::state(self.labels.as_ref()?)
     }
 
@@ -22,7 +22,7 @@ impl FullBackup {
         Some(identity::digest(self.labels.as_ref()?)?.sha256)
     }
 
-    pub(crate) fn describe(&self, location: &Place) -> String {
+    pub(crate) fn describe(&self, location: &Location) -> String {
         format!("{}, {}", self.name, identity::describe(location, &self.labels.clone().unwrap_or_default()))
     }
 }
@@ -43,7 +43,7 @@ pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Opti
 
 async fn named(
     bucket: &dyn Bucket,
-    Restore { place: location, cluster, .. }: &Restore,
+    Restore { location, cluster, .. }: &Restore,
 ) -> Result<Option<FullBackup>, RestoreError> {
     let backup = head(bucket, location.name()).await?;
     let is_wanted = |backup: &FullBackup| {
@@ -61,7 +61,7 @@ async fn named(
 
 async fn timed(
     bucket: &dyn Bucket,
-    Restore { place: location, cluster, .. }: &Restore,
+    Restore { location, cluster, .. }: &Restore,
 ) -> Result<Option<FullBackup>, RestoreError> {
     let mut catalogue = Catalogue::default();
     let unreadable = catalogue.complete_readable(bucket, location.name()).await?;
@@ -75,7 +75,7 @@ async fn timed(
 }
 
 async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<FullBackup>, RestoreError> {
-    match bucket.look(name).await {
+    match bucket.head(name).await {
         Ok(found) => Ok(found.map(|found| FullBackup { name: name.into(), labels: Some(found.labels) })),
         Err(Error::Forbidden(_)) => Ok(Some(FullBackup { name: name.into(), labels: None })),
         Err(error) => Err(error.into()),

@@ -20,11 +20,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
+use super::archive::restorable::Restorable;
+use super::archive::restore::{OnProgress, RecoveryPoint, Replaying, Restored};
 use super::config::Restore;
 use super::error::RestoreError;
 use super::fetch::fetch;
-use super::history::restorable::Restorable;
-use super::history::restore::{Moment, OnProgress, Replaying, Restored};
 use super::identity::{self, Origin};
 pub use super::target::{RecoverySource, Target};
 use full_backup::FullBackup;
@@ -61,10 +61,10 @@ pub fn recover<'a>(
     on_progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
     Box::pin(async move {
-        let bucket: Arc<dyn Bucket> = settings.place.open(http)?.into();
+        let bucket: Arc<dyn Bucket> = settings.location.open(http)?.into();
         let mut recovery = Replaying { world, bucket: &bucket, directory, received, on_progress };
         let only = match &settings.at {
-            Target::Point(point) => return recovery.restore(&settings.place, point).await.map(from_archive),
+            Target::Point(point) => return recovery.restore(&settings.location, point).await.map(from_archive),
             Target::Only(RecoverySource::Backup) => {
                 let backup = full_backup::find(&*bucket, settings).await?;
                 return from_backup(&mut recovery, settings, backup.as_ref()).await;
@@ -95,7 +95,7 @@ pub fn recover<'a>(
 
 /// Whether the store has a log archive that a recovery would consider.
 pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
-    let bucket = settings.place.open(http)?;
+    let bucket = settings.location.open(http)?;
     Ok(Newest::find(&*bucket, settings, &mut |_| ()).await?.tail.is_some())
 }
 
@@ -116,7 +116,7 @@ impl fmt::Display for Alternative {
 /// Returns what else the store has after a recovery of the newest state has failed, the newest first.
 pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore) -> BoxFuture<'a, Vec<Alternative>> {
     Box::pin(async move {
-        let (Target::Latest, Ok(bucket)) = (&settings.at, settings.place.open(http)) else { return Vec::new() };
+        let (Target::Latest, Ok(bucket)) = (&settings.at, settings.location.open(http)) else { return Vec::new() };
         let bucket: Arc<dyn Bucket> = bucket.into();
         let newest = Newest::find(&*bucket, settings, &mut |_| ()).await.ok();
         let mut found = Vec::new();
@@ -125,7 +125,7 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
             && backup.labels.is_some()
         {
             let index = backup.state().map_or(0, |state| state.changed.1);
-            let state = backup.describe(&settings.place);
+            let state = backup.describe(&settings.location);
             let target = Target::Only(RecoverySource::Backup);
             found.push((index, Alternative { target, at: "backup".into(), state }));
         }
@@ -135,8 +135,9 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
             && (*source == RecoverySource::Backup || index < tail.highest)
         {
             let timeline = tail.timeline.name.clone();
-            let (at, state) = (format!("{timeline}/{index}"), format!("the state of {}", rfc3339(Some(time))));
-            let target = Target::Point(Moment::Entry { line: timeline, index });
+            let at = format!("{timeline}/{index}");
+            let state = format!("the state of {}", rfc3339(Some(time)));
+            let target = Target::Point(RecoveryPoint::Entry { timeline, index });
             found.push((index, Alternative { target, at, state }));
         }
         found.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
@@ -159,7 +160,7 @@ async fn from_backup(
     settings: &Restore,
     backup: Option<&FullBackup>,
 ) -> Result<Recovered, RestoreError> {
-    let Restore { place: location, latest, cluster, .. } = settings;
+    let Restore { location, latest, cluster, .. } = settings;
     let missing = |which: &str| Err(RestoreError::NotFound(format!("there is no {location} {which}")));
     let name = match backup {
         Some(backup) => &backup.name,

@@ -9,13 +9,13 @@ use std::time::Duration;
 use super::clusters::{Archives, OtherCluster, StoredHeartbeat, archives, first_base};
 use super::full_backup::{self, FullBackup};
 use super::tail::{self, TimelineEnd};
+use crate::archive::restore::OnProgress;
+use crate::archive::timelines;
 use crate::config::Restore;
 use crate::error::RestoreError;
 use crate::fetch::Error;
-use crate::history::lines;
-use crate::history::restore::OnProgress;
-use crate::home::LOST_AFTER;
 use crate::identity::{self, Origin};
+use crate::prefix::LOST_AFTER;
 use crate::target::RecoverySource;
 use rqlite_base::go::time::rfc3339;
 use rqlite_net::objects::{self, Bucket};
@@ -43,14 +43,15 @@ impl Newest {
         let mut newest =
             Self { backup, tail: None, source: RecoverySource::Backup, are_equal: false, warnings: Vec::new() };
         // The log archive keeps the name from the settings when the full backups move to `NAME.CLUSTER`.
-        let name = settings.place.name();
+        let name = settings.location.name();
         let shared_name = maker.as_ref().and_then(|id| name.strip_suffix(&format!(".{id}")));
-        let (mut root, mut chosen) = (lines::root_of(name), Some(settings.cluster.clone()).filter(|id| !id.is_empty()));
+        let mut root = timelines::root_of(name);
+        let mut chosen = Some(settings.cluster.clone()).filter(|id| !id.is_empty());
         let mut listed = archives(bucket, &root).await;
         if let Some(shared_name) = shared_name
             && listed.as_ref().is_ok_and(Archives::is_empty)
         {
-            (root, chosen) = (lines::root_of(shared_name), maker.clone());
+            (root, chosen) = (timelines::root_of(shared_name), maker.clone());
             listed = archives(bucket, &root).await;
         }
         let archives = match listed {
@@ -83,7 +84,7 @@ impl Newest {
         } else if archives.contains_key(&cluster) {
             let advice = format!("to recover from the log archive, set \"cluster\": \"{cluster}\"");
             let labels = newest.backup.as_ref().and_then(|backup| backup.labels.as_ref());
-            if !labels.is_some_and(|labels| labels.contains_key(settings.place.index_label())) {
+            if !labels.is_some_and(|labels| labels.contains_key(settings.location.index_label())) {
                 let why = format!("{name} has lost its metadata, or somebody has replaced it; {advice}");
                 return Err(RestoreError::Ambiguous(why));
             }
@@ -197,7 +198,8 @@ impl Newest {
         other: &OtherCluster,
         fork: Option<&(String, u64)>,
     ) -> Result<Option<String>, RestoreError> {
-        let (id, ended) = (&other.id, other.ended());
+        let id = &other.id;
+        let ended = other.ended();
         if let Some((fork, tail)) = fork.zip(other.newest.as_ref()) {
             // The predecessor was only down, and has outlived what was recovered from it.
             let has_gone_on = tail.timeline.name != fork.0 || tail.highest > fork.1;
@@ -227,7 +229,8 @@ impl Newest {
         }
         // Either this is a copy for tests that has outlived production, or it is production, and was taken for such a copy.
         Ok((ended > alive + LOST_AFTER).then(|| {
-            let (alive, ended) = (rfc3339(Some(alive)), rfc3339(Some(ended)));
+            let alive = rfc3339(Some(alive));
+            let ended = rfc3339(Some(ended));
             format!("cluster {cluster} was last alive at {alive}, but cluster {id} has written until {ended}")
         }))
     }

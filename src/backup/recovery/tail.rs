@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use crate::archive::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use crate::error::RestoreError;
 use crate::fetch::Error;
-use crate::history::lines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use rqlite_base::go::time::rfc3339;
 use rqlite_net::objects::Bucket;
-use rqlite_store::backup::State;
-use rqlite_store::history::Base;
+use rqlite_store::archive::BaseBackup;
+use rqlite_store::backup::DatabaseState;
 
 /// A timeline, and where it ends.
 pub(crate) struct TimelineEnd {
@@ -21,7 +21,7 @@ pub(crate) struct TimelineEnd {
     /// Its last entry, or why that can't be read.
     pub last: Result<LastEntry, Error>,
     /// The state of its last base backup, if no segment follows that.
-    pub state: Option<State>,
+    pub state: Option<DatabaseState>,
     last_segment: Option<Indexed>,
 }
 
@@ -38,7 +38,8 @@ pub(crate) async fn newest(
         all.extend(TimelineEnd::list(bucket, cluster, timeline).await?);
     }
     let Some(top) = all.iter().max_by_key(|tail| tail.highest) else { return Ok(None) };
-    let (first, written) = (top.first().unwrap_or(top.highest), top.written);
+    let first = top.first().unwrap_or(top.highest);
+    let written = top.written;
     let is_announced = |tail: &TimelineEnd| Some(tail.timeline.name.as_str()) == announced;
     // Indexes go back only if a node runs from an old disk. What such a node wrote is newer by the store's clock.
     all.retain(|tail| tail.highest >= first || tail.written > written || is_announced(tail));
@@ -93,8 +94,8 @@ impl TimelineEnd {
                 return Ok(last);
             }
         }
-        let (_, object) = newest_base.ok_or_else(|| Error::Damaged(lines::no_base(&self.timeline.directory)))?;
-        let base = lines::describe(bucket, &object.name).await?;
+        let (_, object) = newest_base.ok_or_else(|| Error::Damaged(timelines::no_base(&self.timeline.directory)))?;
+        let base = timelines::describe(bucket, &object.name).await?;
         self.state = base.state();
         Ok(LastEntry { term: base.term, index: base.index, time: base.time })
     }
@@ -114,11 +115,11 @@ impl TimelineEnd {
     }
 
     /// Whether the cluster continued with this timeline after `old`. `base` is the oldest base backup of this timeline.
-    fn supersedes(&self, base: Option<&Base>, old: &Self) -> bool {
+    fn supersedes(&self, base: Option<&BaseBackup>, old: &Self) -> bool {
         let ended = old.ended();
         match base {
             // If `old` continues beyond the fork, either a node was set back, or two copies of it have run side by side.
-            Some(Base { previous: (timeline, fork), time, .. }) if *timeline == old.timeline.name => {
+            Some(BaseBackup { previous: (timeline, fork), time, .. }) if *timeline == old.timeline.name => {
                 old.end() <= *fork || ended <= *time
             }
             // A leader has completed a first base backup, but the cluster has taken that of the next leader.

@@ -4,7 +4,8 @@
 ///
 /// Source: go-humanize `Bytes`.
 pub fn friendly(bytes: u64) -> String {
-    let (mut size, mut units) = (bytes as f64, ["B", "kB", "MB", "GB", "TB", "PB", "EB"].into_iter());
+    let mut size = bytes as f64;
+    let mut units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"].into_iter();
     let mut unit = units.next().unwrap_or_default();
     while size >= 1000.0 {
         let Some(next) = units.next() else { break };

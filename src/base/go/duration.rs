@@ -174,7 +174,8 @@ fn fraction_of(digits: &str, unit: u64) -> u64 {
 
 /// Prints `nanos` as a number of `unit`s, without trailing zeros.
 fn decimal(nanos: u64, unit: u64) -> String {
-    let (whole, rest) = (nanos / unit, nanos % unit);
+    let whole = nanos / unit;
+    let rest = nanos % unit;
     if rest == 0 {
         return whole.to_string();
     }

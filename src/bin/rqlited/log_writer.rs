@@ -79,7 +79,8 @@ impl LogWriter {
         let is_empty = |waiting: &mut Waiting| waiting.text.is_empty();
         let mut waiting = self.lock();
         self.0.changed.wait_while(&mut waiting, is_empty);
-        let (text, count) = (std::mem::take(&mut waiting.text), std::mem::take(&mut waiting.count));
+        let text = std::mem::take(&mut waiting.text);
+        let count = std::mem::take(&mut waiting.count);
         waiting.is_writing = true;
         drop(waiting);
         let written = write(&text);

@@ -21,7 +21,7 @@ use log_writer::LogWriter;
 use mimalloc::MiMalloc;
 use profiles::Profiles;
 use rqlite::auth::hash;
-use rqlite::auto::probe;
+use rqlite::backup::probe;
 use rqlite::config::{self, Config, Outcome};
 use rqlite::world::{os, runtime};
 use rqlite::{escape, node, panics, secret, version};
@@ -196,7 +196,8 @@ fn failed(error: &dyn std::error::Error) -> ExitCode {
 /// Logs each panic, and ends the process after a panic on any thread, except where the panic can't have damaged anything.
 fn stop_on_panic(log_writer: LogWriter) {
     std::panic::set_hook(Box::new(move |panic| {
-        let (thread, trace) = (std::thread::current(), Backtrace::capture());
+        let thread = std::thread::current();
+        let trace = Backtrace::capture();
         let trace = if trace.status() == BacktraceStatus::Captured { trace.to_string() } else { String::new() };
         let text = format!("thread '{}' {panic}", thread.name().unwrap_or("without a name"));
         log_writer.add(format!("{}\n{trace}", escape::line(&text)).as_bytes());

@@ -75,7 +75,8 @@ impl Trace {
         let (count, file) = &mut *self.file.lock();
         for (phase, time) in [("b", now.saturating_sub(activity.micros)), ("e", now)] {
             file.write_all(if *count == 0 && phase == "b" { b"[" } else { b",\n" })?;
-            let (name, id) = (&activity.name, *count);
+            let name = &activity.name;
+            let id = *count;
             let event =
                 serde_json::json!({"name": name, "cat": name, "ph": phase, "id": id, "pid": 1, "tid": 1, "ts": time});
             serde_json::to_writer(&mut *file, &event)?;

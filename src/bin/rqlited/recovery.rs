@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future;
-use rqlite::auto::history::restorable::Restorable;
-use rqlite::auto::history::{lines, restore};
-use rqlite::auto::recovery::{self, RecoverySource};
-use rqlite::auto::{Cause, config};
+use rqlite::backup::archive::restorable::Restorable;
+use rqlite::backup::archive::{restore, timelines};
+use rqlite::backup::recovery::{self, RecoverySource};
+use rqlite::backup::{Cause, config};
 use rqlite::db::check::{CheckError, check};
-use rqlite::db::engine;
-use rqlite::objects::{Bucket, Http, Place};
+use rqlite::db::setup;
+use rqlite::objects::{Bucket, Http, Location};
 use rqlite::world::{World, os, runtime};
 use rqlite::{escape, extensions};
 use tempfile::TempDir;
@@ -75,7 +75,7 @@ pub fn print(text: &str) {
 
 /// Prepares SQLite. `directory` is for its temporary files and the extensions.
 pub fn prepare_sqlite(world: &World, paths: &[PathBuf], directory: &Path) -> Result<(), Cause> {
-    engine::initialize(directory);
+    setup::initialize(directory);
     if paths.is_empty() {
         return Ok(());
     }
@@ -84,7 +84,7 @@ pub fn prepare_sqlite(world: &World, paths: &[PathBuf], directory: &Path) -> Res
 
 pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
-        let location = config::recovery_of(world, path)?.place;
+        let location = config::recovery_of(world, path)?.location;
         let mut proved = Ok(Ok(()));
         if prove {
             let directory = tempfile::tempdir()?;
@@ -97,9 +97,9 @@ pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
 }
 
 /// Prints the recovery points that can be restored, the oldest first.
-async fn show_restorable(world: &World, location: &Place) -> Result<(), Cause> {
+async fn show_restorable(world: &World, location: &Location) -> Result<(), Cause> {
     let bucket: Arc<dyn Bucket> = location.open(&Http::new(world)?)?.into();
-    let timelines = lines::list(&*bucket, &lines::root(location)).await?;
+    let timelines = timelines::list(&*bucket, &lines::root(location)).await?;
     let mut found = Vec::new();
     for timeline in &timelines {
         let restorable = Restorable::find(world, &bucket, timeline).await?;
@@ -147,7 +147,7 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
         if recovered.source == RecoverySource::Backup
             && let Err(CheckError::Invalid(why) | CheckError::Unreadable(why)) = check(&*world.disk, &recovered.path)
         {
-            return Err(format!("{} is not a valid SQLite file: {why}", settings.place).into());
+            return Err(format!("{} is not a valid SQLite file: {why}", settings.location).into());
         }
         recovered.warnings.iter().for_each(|warning| eprintln!("warning: {}", escape::screen(warning)));
         File::open(&recovered.path).and_then(|database| database.sync_all())?;

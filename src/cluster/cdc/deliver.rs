@@ -187,7 +187,8 @@ impl Delivery {
 
     /// Delivers the next batch.
     async fn deliver(&self, term: &mut LeaderTerm) -> io::Result<()> {
-        let (start, envelopes) = (term.position, term.envelopes.clone());
+        let start = term.position;
+        let envelopes = term.envelopes.clone();
         let next = async |max| envelopes.call(move |envelopes| envelopes.batch(start, max)).await;
         let mut batch = next(term.transactions_max).await?;
         if batch.is_partial && batch.changes > 0 {
@@ -197,7 +198,8 @@ impl Delivery {
             batch = next(term.transactions_max).await?;
         }
         let counters = &self.metrics.cdc_service;
-        let (mut backoff, mut retries) = (self.settings.backoff, 0);
+        let mut backoff = self.settings.backoff;
+        let mut retries = 0;
         while batch.changes > 0 {
             let Err(error) = self.send(&envelopes, batch).await else {
                 counters.num_events_tx_ok.add(batch.changes);
@@ -243,7 +245,8 @@ impl Delivery {
 
     async fn send(&self, envelopes: &Lane<Envelopes>, batch: Batch) -> Result<(), Error> {
         if let Sink::Endpoint(address) = &self.settings.sink {
-            let (time_limit, now) = (self.settings.timeout, self.world.clock.unix_now());
+            let time_limit = self.settings.timeout;
+            let now = self.world.clock.unix_now();
             return endpoint::send(&self.client, address.reveal(), envelopes, batch, time_limit, now).await;
         }
         // Whoever reads the standard output may be slow, or stand still. Only the lane waits for it.

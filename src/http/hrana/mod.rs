@@ -132,19 +132,22 @@ async fn run(call: &Call, mut stream: Stream, work: Work) -> Result<Completed, F
     stream.is_outcome_known = true;
     let (body, is_outcome_known) = match work {
         Work::Requests(requests) => {
-            let (mut results, mut is_closed) = (Vec::with_capacity(requests.len()), false);
+            let mut results = Vec::with_capacity(requests.len());
+            let mut is_closed = false;
             for request in requests {
                 is_closed |= matches!(request, Request::Close);
                 results.push(stream.answer(call, request).await);
             }
-            let (_memory, is_outcome_known) = (std::mem::take(&mut stream.results), stream.is_outcome_known);
+            let _memory = std::mem::take(&mut stream.results);
+            let is_outcome_known = stream.is_outcome_known;
             let baton = if is_closed { None } else { Some(streams.keep(&call.api.world, stream)) };
             let answers = PipelineResponse { baton, base_url: None, results };
             (contain(|| write(&answers))??, is_outcome_known)
         }
         Work::Cursor(batch) => {
             let result = stream.batch(call, batch).await;
-            let (_memory, is_outcome_known) = (std::mem::take(&mut stream.results), stream.is_outcome_known);
+            let _memory = std::mem::take(&mut stream.results);
+            let is_outcome_known = stream.is_outcome_known;
             let head = CursorHead { baton: Some(streams.keep(&call.api.world, stream)), base_url: None };
             let lines = || {
                 let mut lines = write(&head)?;

@@ -6,7 +6,7 @@ use super::messages::Error;
 use crate::memory::Reservation;
 use rqlite_base::world::World;
 use rqlite_storage::db::read_memory::Held;
-use rqlite_store::transaction::{Name, Transaction};
+use rqlite_store::transaction::{Transaction, TransactionId};
 
 /// The equivalent of one client's connection to SQLite.
 pub(crate) struct Stream {
@@ -32,7 +32,7 @@ pub(crate) enum TransactionState {
     /// run in autocommit mode.
     Lost(Error),
     /// An earlier leader had the transaction, and may have committed it.
-    InDoubt(Name),
+    InDoubt(TransactionId),
     /// An earlier leader committed the transaction, but its results are lost.
     Committed,
     /// Like `Lost`, for a transaction that couldn't begin. It lasts only until the client gets the response.
@@ -63,7 +63,7 @@ impl Stream {
                 Some(at) => TransactionState::Autocommit { allows_rollback: at == 1 },
                 None => baton
                     .get(RANDOM_LENGTH..)
-                    .and_then(Name::of_text)
+                    .and_then(TransactionId::of_text)
                     .map_or(TransactionState::Lost(Error::gone()), TransactionState::InDoubt),
             },
         };

@@ -11,10 +11,10 @@ use crate::query::{LINEARIZABLE_TIMEOUT, query};
 use rqlite_base::sql::{self, Class, classify};
 use rqlite_net::auth::Permission;
 use rqlite_storage::command::{self, Author, Parameter, Statements};
-use rqlite_storage::db::execute::step::Ran;
+use rqlite_storage::db::execute::step::StepResult;
 use rqlite_storage::db::read_memory::Held;
 use rqlite_store::request::{Classified, Requested};
-use rqlite_store::transaction::Fate;
+use rqlite_store::transaction::TransactionOutcome;
 
 /// The result of one request in a stream. Further requests run even after an error.
 type Outcome<T> = Result<T, Error>;
@@ -47,11 +47,15 @@ impl Stream {
     pub(crate) async fn resolve_transaction(&mut self, call: &Call, work: &Work) -> Result<(), Failure> {
         if let TransactionState::InDoubt(name) = self.state {
             // Each response has a new baton, so a request without a COMMIT isn't the retry of one.
-            let fate = if self.may_commit(work) { call.store()?.transactions().fate(name).await? } else { Fate::Undone };
+            let fate = if self.may_commit(work) {
+                call.store()?.transactions().outcome(name).await?
+            } else {
+                TransactionOutcome::Aborted
+            };
             self.state = match fate {
-                Fate::Committed => TransactionState::Committed,
-                Fate::Undone => TransactionState::Lost(Error::gone()),
-                Fate::Unknown => TransactionState::Lost(Error::unknown()),
+                TransactionOutcome::Committed => TransactionState::Committed,
+                TransactionOutcome::Aborted => TransactionState::Lost(Error::gone()),
+                TransactionOutcome::Unknown => TransactionState::Lost(Error::unknown()),
             };
         }
         Ok(())
@@ -194,7 +198,8 @@ impl Stream {
         };
         let (state, done) = match begun {
             Ok(transaction) => {
-                let (transaction, held) = (Box::new(transaction), call.api.memory.reservation());
+                let transaction = Box::new(transaction);
+                let held = call.api.memory.reservation();
                 (TransactionState::Open(Open { transaction, has_written: false, held }), Ok(Rows::default()))
             }
             Err(error) => (TransactionState::NotBegun(error.clone()), Err(error)),
@@ -262,9 +267,9 @@ impl Stream {
             Ok(answer) => {
                 *has_written |= answer.ran.is_write;
                 self.results.extend(answer.held);
-                let Ran { result, last_insert_rowid, .. } = answer.ran;
+                let StepResult { result, last_insert_rowid, .. } = answer.ran;
                 let done = rows::result(result, is_change, last_insert_rowid, want_rows);
-                if !answer.is_over {
+                if !answer.is_rolled_back {
                     return done;
                 }
                 Err(done.err().unwrap_or_else(|| Error::text("the statement has ended the transaction")))
@@ -319,7 +324,7 @@ async fn autocommit(
     }
     match store.on_behalf_of(author(call)).request(query(call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
         Requested::Reads(reads) => {
-            let grounds = reads.grounds;
+            let grounds = reads.basis;
             let read = rows::read(reads.reading, want_rows, results).await;
             store.confirm_lease(grounds).await?;
             read

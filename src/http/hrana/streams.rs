@@ -75,7 +75,9 @@ impl Streams {
         body: &[u8],
         work: impl Future<Output = Result<Completed, Failure>> + Send + 'static,
     ) -> SharedResponse {
-        let (streams, request, of) = (self.clone(), RequestKey::new(user, body), baton.clone());
+        let streams = self.clone();
+        let request = RequestKey::new(user, body);
+        let of = baton.clone();
         let work = async move {
             let done = work.await;
             // If the outcome is unknown, a retry looks it up again.

@@ -10,13 +10,13 @@ use super::redact::redact;
 use super::time;
 use crate::error::Failure;
 use crate::params::Params;
-use rqlite_backup::history::archiver::has_begun;
-use rqlite_backup::history::writes::SKEW;
+use rqlite_backup::archive::archiver::has_begun;
+use rqlite_backup::archive::writes::LEADER_CLOCK_SKEW;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::sql::{self, Class, classify};
 use rqlite_storage::command::writes::{self, Origin, Write, Written};
 use rqlite_storage::command::{self, Author, Parameter};
-use rqlite_store::history::Archived;
+use rqlite_store::archive::Archived;
 use rqlite_store::writes::Outcome;
 
 /// Default and maximum number of writes on a page.
@@ -140,7 +140,9 @@ impl Page {
     ) -> Self {
         let since = time.filter(|_| filter.next.is_none());
         let (timeline, end) = filter.next.take().unwrap_or_else(|| (timeline.into(), end));
-        let (writes, bytes, progress) = (Vec::new(), 0, Progress::Searching);
+        let writes = Vec::new();
+        let bytes = 0;
+        let progress = Progress::Searching;
         Self { filter, sees_values, timeline, end, writes, bytes, since, progress }
     }
 
@@ -205,7 +207,7 @@ impl Page {
             return;
         }
         (self.end, self.since) = (first, time.or(self.since));
-        if time.is_some_and(|time| self.filter.from.is_some_and(|from| time + SKEW < from)) {
+        if time.is_some_and(|time| self.filter.from.is_some_and(|from| time + LEADER_CLOCK_SKEW < from)) {
             self.progress = Progress::Complete;
         }
     }
@@ -257,7 +259,8 @@ impl Page {
             json["before"] = format!("{}/{}", self.timeline, index.saturating_sub(1)).into();
         }
         let mut budget = Budget { bytes: WRITE_BYTES_MAX, is_exceeded: !write.is_whole };
-        let (mut statements, mut names) = (Vec::new(), Vec::new());
+        let mut statements = Vec::new();
+        let mut names = Vec::new();
         for written in write.statements() {
             if budget.bytes == 0 {
                 budget.is_exceeded = true;
@@ -290,7 +293,8 @@ impl Page {
             return json!({"sql": budget.text(&redact(&written.sql))});
         }
         let mut statement = json!({"sql": budget.text(&written.sql)});
-        let (mut named, mut values) = (Map::new(), Vec::new());
+        let mut named = Map::new();
+        let mut values = Vec::new();
         for Parameter { name, value } in written.parameters() {
             if budget.bytes == 0 {
                 budget.is_exceeded = true;

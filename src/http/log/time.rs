@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::error::Failure;
-use rqlite_backup::history::restore::Moment;
+use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_base::go;
 
 /// Parses an absolute time, or an age such as `10m`. `now` and the result are Unix times.
@@ -14,7 +14,7 @@ pub(crate) fn parse(name: &str, text: &str, now: Duration) -> Result<Duration, F
         return Ok(now.saturating_sub(ago));
     }
     match text.parse() {
-        Ok(Moment::Time { line: None, time }) => Ok(time),
+        Ok(RecoveryPoint::Time { timeline: None, time }) => Ok(time),
         _ => Err(Failure::invalid(format!(
             "{name} must be a time such as 2026-12-21T14:03:00Z, or how long ago it was, such as 10m"
         ))),

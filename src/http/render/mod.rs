@@ -167,7 +167,8 @@ impl Render {
     }
 
     fn take_part(&mut self) -> Bytes {
-        let (bytes, held) = (self.json.take(), std::mem::take(&mut self.held));
+        let bytes = self.json.take();
+        let held = std::mem::take(&mut self.held);
         if held.is_empty() { bytes } else { Bytes::from_owner(Part { bytes, _held: held }) }
     }
 

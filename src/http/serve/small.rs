@@ -165,7 +165,8 @@ fn number(digits: &[u8]) -> Option<usize> {
 
 /// Returns the response as hyper would write it. `None`: its body comes in pieces, or hyper would change the head.
 fn encode(response: &hyper::Response<ResponseBody>) -> Option<Vec<u8>> {
-    let (status, body) = (response.status(), response.body().whole()?);
+    let status = response.status();
+    let body = response.body().whole()?;
     if status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
         return None;
     }

@@ -40,7 +40,8 @@ impl<R: Read> Rows<R> {
             return Ok(None);
         }
         let line = self.lines;
-        let (mut cells, mut at) = (Vec::new(), 0);
+        let mut cells = Vec::new();
+        let mut at = 0;
         loop {
             let (value, end) = self.value(at, line)?;
             let value = String::from_utf8(value).map_err(|_| Error::unusable(format!("line {line} isn't UTF-8")))?;
@@ -63,7 +64,8 @@ impl<R: Read> Rows<R> {
             let end = self.end(at);
             return Ok((self.row[at..end].trim_ascii().to_vec(), end));
         }
-        let (mut value, mut from) = (Vec::new(), start + 1);
+        let mut value = Vec::new();
+        let mut from = start + 1;
         loop {
             let Some(length) = memchr::memchr(b'"', &self.row[from..]) else {
                 value.extend_from_slice(&self.row[from..]);

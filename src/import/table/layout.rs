@@ -30,7 +30,8 @@ pub(crate) fn find(rows: &[Row], options: &Options) -> Result<Layout, Error> {
     }
     let usual = usual_count(rows);
     let at = rows.iter().position(|row| row.count() >= usual).expect("a row has the usual number of values");
-    let (mut names, above) = (&rows[at], at.checked_sub(1).map(|above| &rows[above]));
+    let mut names = &rows[at];
+    let above = at.checked_sub(1).map(|above| &rows[above]);
     // A row directly above has some names: those of groups, or all but the first.
     if let Some(above) = above.filter(|above| above.line + 1 == names.line && !above.is_title()) {
         if names.are_names() {

@@ -29,10 +29,10 @@ use self::numbers::Decimal;
 pub use self::options::{Options, separator};
 use self::workbook::Sheet;
 use super::Error;
-use super::encoding::{self, Found, Utf8};
+use super::encoding::{self, DetectedEncoding, Utf8};
 use rqlite_base::sql::words;
 
-const UTF_8: Found = Found { encoding: encoding_rs::UTF_8, is_marked: false, guessed_from: None };
+const UTF_8: DetectedEncoding = DetectedEncoding { encoding: encoding_rs::UTF_8, has_bom: false, guessed_from: None };
 
 /// Number of rows in which the names of the columns are searched.
 const SAMPLE_ROWS: usize = 200;
@@ -134,8 +134,8 @@ impl Default for Limits {
 
 /// Where the rows are.
 enum RowSource<R> {
-    Text { file: R, found: Found, separator: u8 },
-    Json { file: R, found: Found, is_array: bool, names: Vec<String> },
+    Text { file: R, found: DetectedEncoding, separator: u8 },
+    Json { file: R, found: DetectedEncoding, is_array: bool, names: Vec<String> },
     Sheet(Sheet<R>),
 }
 
@@ -212,7 +212,9 @@ impl<R: Read + Seek> Table<R> {
         let names = match &self.source {
             RowSource::Json { names, .. } => names.clone(),
             _ => {
-                let (mut sample, mut bytes, most) = (Vec::new(), 0, self.limits.row);
+                let mut sample = Vec::new();
+                let mut bytes = 0;
+                let most = self.limits.row;
                 self.for_each_row(&mut |row| {
                     bytes += row.bytes();
                     sample.push(row);
@@ -234,8 +236,10 @@ impl<R: Read + Seek> Table<R> {
         };
         // The first value that shows whether the guess is right.
         let mut non_ascii = None;
-        let (mut columns, mut last) = (vec![ColumnStats::default(); names.len()], None);
-        let (mut count, mut wrong) = (0, Vec::new());
+        let mut columns = vec![ColumnStats::default(); names.len()];
+        let mut last = None;
+        let mut count = 0;
+        let mut wrong = Vec::new();
         self.for_each_row(&mut |row| {
             count += 1;
             let has = if row.width() > names.len() { row.width() } else { row.cells.len() };
@@ -346,7 +350,9 @@ impl<R: Read + Seek> Table<R> {
 
     /// Calls `take` with each row below the names that belongs to the table, until it returns false.
     fn for_each_row(&mut self, take: &mut dyn FnMut(Row) -> Result<bool, Error>) -> Result<(), Error> {
-        let (options, names_line, row_max) = (&self.options, self.names_line, self.limits.row);
+        let options = &self.options;
+        let names_line = self.names_line;
+        let row_max = self.limits.row;
         let first = names_line.max(options.skip.unwrap_or(0));
         let mut take = |mut row: Row| {
             if row.line <= first || row.is_empty() || row.is_noise() || options.without.contains(&row.line) {

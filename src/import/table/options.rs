@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use super::dates::DateFormat;
 use super::numbers::Decimal;
 use crate::Error;
-use crate::encoding::Found;
+use crate::encoding::DetectedEncoding;
 use crate::words;
 
 /// What the user has specified about a file. The rest is detected.
 #[derive(Clone, Debug)]
 pub struct Options {
-    pub encoding: Option<Found>,
+    pub encoding: Option<DetectedEncoding>,
     pub separator: Option<u8>,
     /// The name of a workbook's sheet.
     pub sheet: Option<String>,
@@ -68,7 +68,7 @@ impl Options {
                 "csv" => self.separator = Some(b','),
                 "tabs" => self.separator = Some(b'\t'),
                 "separator" => self.separator = Some(separator(&value()?)?),
-                "encoding" => self.encoding = Some(Found::named(&value()?)?),
+                "encoding" => self.encoding = Some(DetectedEncoding::named(&value()?)?),
                 "sheet" => self.sheet = Some(value()?),
                 "skip" => self.skip = Some(number(&value()?)?),
                 "without" => self.without = value()?.split(',').map(number).collect::<Result<_, _>>()?,

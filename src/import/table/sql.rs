@@ -15,11 +15,14 @@ const BYTES_MAX: usize = 256 << 10;
 impl<R: Read + Seek> Table<R> {
     /// Writes all rows as statements for the table `target`.
     pub fn write_sql(&mut self, target: &str, to: &mut dyn Write) -> Result<(), Error> {
-        let (create, names) = (self.definition(target), self.names());
+        let create = self.definition(target);
+        let names = self.names();
         let target = identifier(target);
         let mut text = create;
         // The columns of the last row, and the number of rows in its statement.
-        let (mut last, mut count, mut length) = (None, 0, 0);
+        let mut last = None;
+        let mut count = 0;
+        let mut length = 0;
         self.rows(&mut |_, row| {
             // In JSON, a row may lack columns. They get their defaults.
             let (given, values): (Vec<&str>, Vec<Value>) =

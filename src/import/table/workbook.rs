@@ -13,7 +13,7 @@ use serde_json::{Number, Value};
 use zip::ZipArchive;
 
 use super::{COLUMNS_MAX, Cell, Row};
-use crate::{Error, packing};
+use crate::{Error, compression};
 
 /// The first bytes of a workbook of Excel before 2007.
 const OLD_EXCEL: &[u8] = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1";
@@ -49,7 +49,7 @@ struct SheetSummary {
 
 /// Whether a file that begins with `head` is a workbook.
 pub(crate) fn is_workbook(head: &[u8], file: &mut (impl Read + Seek)) -> bool {
-    head.starts_with(OLD_EXCEL) || (head.starts_with(b"PK\x03\x04") && packing::is_document(file))
+    head.starts_with(OLD_EXCEL) || (head.starts_with(b"PK\x03\x04") && compression::is_document(file))
 }
 
 /// Whether a workbook can be read cell by cell.
@@ -114,7 +114,9 @@ impl<R: Read + Seek> Sheet<R> {
             }
             Content::Cells { workbook, extent: Extent { first, last, .. } } => {
                 let new = |line| Row { line, cells: vec![Cell::Missing; *last - *first + 1] };
-                let (mut row, mut continues, mut bytes) = (new(0), true, 0);
+                let mut row = new(0);
+                let mut continues = true;
+                let mut bytes = 0;
                 each_cell(workbook, &self.name, &mut |(line, column), value| {
                     if line != row.line {
                         bytes = 0;

@@ -49,7 +49,9 @@ pub(crate) fn check(file: &mut (impl Read + Seek), bytes_max: u64) -> Result<(),
 
 /// Returns the length of a part. `None`: it is longer than `length_max`, or announces more texts than that.
 fn measure(part: &mut impl Read, length_max: u64) -> std::io::Result<Option<u64>> {
-    let (mut length, mut chunk, mut kept) = (0, vec![0; CHUNK_BYTES], 0);
+    let mut length = 0;
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut kept = 0;
     loop {
         let read = part.read(&mut chunk[kept..])?;
         length += read as u64;

@@ -77,7 +77,7 @@ pub enum Denied {
     /// The credentials are missing or wrong, or the user lacks a permission.
     Unauthorized,
     /// The password is wrong, like many before it. The response must be delayed for this long.
-    Slowly(Duration),
+    Throttled(Duration),
     /// Too many passwords wait to be checked, or too many were wrong.
     Busy,
 }
@@ -197,7 +197,7 @@ impl Authenticator {
         };
         if !is_right {
             let wait = from.map(|from| self.throttle.record(from, username, digest));
-            return Err(wait.filter(|wait| !wait.is_zero()).map_or(Denied::Unauthorized, Denied::Slowly));
+            return Err(wait.filter(|wait| !wait.is_zero()).map_or(Denied::Unauthorized, Denied::Throttled));
         }
         if let Some(from) = from.filter(|_| !is_known) {
             users.record_login(username, from);

@@ -1,7 +1,7 @@
 //! Learns in which form an S3 store takes the conditions of writes.
 //!
 //! R2 wants the ETag of `If-Match` in quotes, as HTTP says. Ceph answers 412 to that, and wants it bare. Others answer 501 or 400 to any
-//! condition, or 412 although it holds. A store may also treat uploads in parts differently. So each [`Kind`] of write goes through
+//! condition, or 412 although it holds. A store may also treat uploads in parts differently. So each [`WriteKind`] of write goes through
 //! the forms until one succeeds:
 //!
 //! ```text
@@ -19,7 +19,7 @@ const REFUSALS_MAX: u32 = 5;
 
 /// A kind of conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Kind {
+pub struct WriteKind {
     /// Whether it replaces a version (`If-Match`). Otherwise it creates the object (`If-None-Match`).
     pub replaces: bool,
     pub is_multipart: bool,
@@ -27,21 +27,21 @@ pub struct Kind {
 
 /// How a condition is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Form {
+pub enum ConditionForm {
     #[default]
     Standard,
     /// The ETag has no quotes.
-    Bare,
+    Unquoted,
     Omitted,
 }
 
 /// What is known about one store.
 #[derive(Default)]
-pub struct Dialect(Mutex<BTreeMap<Kind, Learned>>);
+pub struct Dialect(Mutex<BTreeMap<WriteKind, Learned>>);
 
 #[derive(Clone, Copy, Default)]
 struct Learned {
-    form: Form,
+    form: ConditionForm,
     /// Whether a write in this form has succeeded. From then on, a refusal fails the write, and only a series of them
     /// puts the form in doubt again.
     is_proven: bool,
@@ -49,25 +49,25 @@ struct Learned {
 }
 
 impl Dialect {
-    pub fn form(&self, kind: Kind) -> Form {
+    pub fn form(&self, kind: WriteKind) -> ConditionForm {
         self.learned(kind).form
     }
 
     /// Whether some writes are sent unconditionally.
     pub fn omits_conditions(&self) -> bool {
-        self.0.lock().values().any(|learned| learned.form == Form::Omitted)
+        self.0.lock().values().any(|learned| learned.form == ConditionForm::Omitted)
     }
 
-    pub(super) fn is_proven(&self, kind: Kind) -> bool {
+    pub(super) fn is_proven(&self, kind: WriteKind) -> bool {
         self.learned(kind).is_proven
     }
 
-    pub(super) fn note_success(&self, kind: Kind, form: Form) {
+    pub(super) fn note_success(&self, kind: WriteKind, form: ConditionForm) {
         self.update(kind, form, |learned| *learned = Learned { form, is_proven: true, refusals: 0 });
     }
 
     /// Notes that the store has refused a condition that holds, or doesn't understand it.
-    pub(super) fn note_refusal(&self, kind: Kind, form: Form) {
+    pub(super) fn note_refusal(&self, kind: WriteKind, form: ConditionForm) {
         self.update(kind, form, |learned| {
             learned.refusals += 1;
             if learned.refusals >= REFUSALS_MAX {
@@ -77,25 +77,25 @@ impl Dialect {
     }
 
     /// Notes that the store has said that it doesn't implement this form.
-    pub(super) fn note_unsupported(&self, kind: Kind, form: Form) {
+    pub(super) fn note_unsupported(&self, kind: WriteKind, form: ConditionForm) {
         self.update(kind, form, |learned| *learned = next(kind, form));
     }
 
     /// Notes that a write without its condition was refused too. If no such write has succeeded, the condition wasn't the cause.
-    pub(super) fn note_other_cause(&self, kind: Kind) {
-        self.update(kind, Form::Omitted, |learned| {
+    pub(super) fn note_other_cause(&self, kind: WriteKind) {
+        self.update(kind, ConditionForm::Omitted, |learned| {
             if !learned.is_proven {
                 *learned = Learned::default();
             }
         });
     }
 
-    fn learned(&self, kind: Kind) -> Learned {
+    fn learned(&self, kind: WriteKind) -> Learned {
         self.0.lock().get(&kind).copied().unwrap_or_default()
     }
 
     /// Changes what is known, unless another write has gone on to another form meanwhile.
-    fn update(&self, kind: Kind, form: Form, change: impl FnOnce(&mut Learned)) {
+    fn update(&self, kind: WriteKind, form: ConditionForm, change: impl FnOnce(&mut Learned)) {
         let mut all = self.0.lock();
         let learned = all.entry(kind).or_default();
         if learned.form == form {
@@ -104,8 +104,9 @@ impl Dialect {
     }
 }
 
-fn next(kind: Kind, form: Form) -> Learned {
-    let form = if kind.replaces && form == Form::Standard { Form::Bare } else { Form::Omitted };
+fn next(kind: WriteKind, form: ConditionForm) -> Learned {
+    let form =
+        if kind.replaces && form == ConditionForm::Standard { ConditionForm::Unquoted } else { ConditionForm::Omitted };
     Learned { form, ..Learned::default() }
 }
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::{AsyncReadExt, StreamExt, TryStreamExt, stream};
 
 use super::rules::Rules;
-use super::{Bucket, Condition, Content, Error, Found, Labels, Listing, Upload};
+use super::{Bucket, Condition, Content, Error, Labels, Listing, ObjectInfo, Upload};
 use rqlite_base::world::Disk;
 use rqlite_base::world::disk::read_small;
 
@@ -79,7 +79,8 @@ impl Encrypted {
 
     /// Checks that what is written could be read again.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        let (recipients, identities) = (self.recipients()?, self.identities()?);
+        let recipients = self.recipients()?;
+        let identities = self.identities()?;
         if identities.iter().any(|identity| recipients.contains(&identity.to_public())) {
             return Ok(());
         }
@@ -116,15 +117,15 @@ fn stream_error(name: &str, error: io::Error) -> Error {
 
 #[async_trait]
 impl Bucket for Encrypted {
-    async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
-        self.bucket.look(name).await
+    async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
+        self.bucket.head(name).await
     }
 
-    async fn look_at(&self, names: &[String]) -> Result<Vec<Option<Found>>, Error> {
-        self.bucket.look_at(names).await
+    async fn head_all(&self, names: &[String]) -> Result<Vec<Option<ObjectInfo>>, Error> {
+        self.bucket.head_all(names).await
     }
 
-    async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
+    async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
         let (found, mut content) = self.bucket.read(name).await?;
         let mut head = Vec::new();
         while head.len() < MAGIC.len()
@@ -181,16 +182,16 @@ impl Bucket for Encrypted {
         self.bucket.names(prefix).await
     }
 
-    fn below(&self, directory: &str, after: &str) -> Listing {
-        self.bucket.below(directory, after)
+    fn list_under(&self, directory: &str, after: &str) -> Listing {
+        self.bucket.list_under(directory, after)
     }
 
     async fn remove(&self, name: &str) -> Result<(), Error> {
         self.bucket.remove(name).await
     }
 
-    async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error> {
-        self.bucket.sweep(name, now).await
+    async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
+        self.bucket.remove_unfinished(name, now).await
     }
 }
 

@@ -16,7 +16,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
 use super::metadata::{Entry, METADATA, Metadata};
-use super::{ABANDONED_AFTER, Bucket, Condition, Content, Error, Found, Labels, Listed, Listing, Upload, split};
+use super::{
+    ABANDONED_AFTER, Bucket, Condition, Content, Error, Labels, ListedObject, Listing, ObjectInfo, Upload, split,
+};
 use rqlite_base::world::{Disk, File, Lane, Open, Stat, World};
 
 /// The file that a writer locks. It is never removed, because another program could still hold a lock on the removed
@@ -134,8 +136,9 @@ fn create(disk: &dyn Disk, directory: &Path, missing: &[PathBuf]) -> io::Result<
 }
 
 /// Opens an object. Returns `None` if there is none.
-fn open(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<(Found, Box<dyn File>)>> {
-    let (mut info, mut tries) = (head_file(disk, directory, name)?, 1);
+fn open(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<(ObjectInfo, Box<dyn File>)>> {
+    let mut info = head_file(disk, directory, name)?;
+    let mut tries = 1;
     while let Some(found) = info {
         let file = match disk.open(&directory.join(name), Open::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
@@ -165,7 +168,7 @@ fn failed(path: &Path, error: &io::Error) -> Error {
 }
 
 /// Returns the properties of several files in one directory.
-fn head_files(disk: &dyn Disk, directory: &Path, names: &[String]) -> io::Result<Vec<Option<Found>>> {
+fn head_files(disk: &dyn Disk, directory: &Path, names: &[String]) -> io::Result<Vec<Option<ObjectInfo>>> {
     let stat = |name: &String| match disk.stat(&directory.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         stat => stat.map(Some),
@@ -177,12 +180,12 @@ fn head_files(disk: &dyn Disk, directory: &Path, names: &[String]) -> io::Result
     let metadata = Metadata::read(disk, directory)?;
     let found = |(name, stat): (&String, Option<Stat>)| {
         let Stat { inode, mtime_ns, size, .. } = stat?;
-        Some(Found { size, labels: metadata.labels(name, inode), version: format!("{inode}-{mtime_ns}-{size}") })
+        Some(ObjectInfo { size, labels: metadata.labels(name, inode), version: format!("{inode}-{mtime_ns}-{size}") })
     };
     Ok(names.iter().zip(stats).map(found).collect())
 }
 
-fn head_file(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<Found>> {
+fn head_file(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<ObjectInfo>> {
     Ok(head_files(disk, directory, &[name.into()])?.remove(0))
 }
 
@@ -198,12 +201,12 @@ fn is_upload(name: &str) -> bool {
 
 #[async_trait]
 impl Bucket for Folder {
-    async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
+    async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
         let (folder, name) = self.find(name)?;
         folder.on_disk(move |disk, path| head_file(&**disk, path, &name)).await
     }
 
-    async fn look_at(&self, names: &[String]) -> Result<Vec<Option<Found>>, Error> {
+    async fn head_all(&self, names: &[String]) -> Result<Vec<Option<ObjectInfo>>, Error> {
         let Some(first) = names.first() else { return Ok(Vec::new()) };
         let (directory, _) = split(first);
         let files = names.iter().map(|name| name.strip_prefix(directory).filter(|file| !file.contains('/')));
@@ -214,7 +217,7 @@ impl Bucket for Folder {
         folder.on_disk(move |disk, path| head_files(&**disk, path, &files)).await
     }
 
-    async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
+    async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
         let (folder, name) = self.find(name)?;
         let missing = Error::Missing(format!("{}: it has no {name}", folder.path.display()));
         let opened = folder.on_disk(move |disk, path| open(&**disk, path, &name));
@@ -262,8 +265,9 @@ impl Bucket for Folder {
         Ok(names)
     }
 
-    fn below(&self, directory: &str, after: &str) -> Listing {
-        let (after, pending) = (after.to_string(), vec![directory.trim_end_matches('/').to_string()]);
+    fn list_under(&self, directory: &str, after: &str) -> Listing {
+        let after = after.to_string();
+        let pending = vec![directory.trim_end_matches('/').to_string()];
         let pages = stream::try_unfold((self.clone(), pending), move |(folder, mut pending)| {
             let after = after.clone();
             async move {
@@ -289,7 +293,7 @@ impl Bucket for Folder {
     }
 
     /// Removes only old files: their names don't tell which object they belong to.
-    async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error> {
+    async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
         let (folder, _) = self.find(&format!("{name}_"))?;
         let is_deep = name.ends_with('/');
         let swept = folder.on_disk(move |disk, path| {
@@ -319,7 +323,12 @@ impl Bucket for Folder {
 }
 
 /// Returns the next page of objects. `pending` is a stack of the files and directories that aren't listed yet.
-fn list_some(disk: &Arc<dyn Disk>, path: &Path, pending: &mut Vec<String>, after: &str) -> io::Result<Vec<Listed>> {
+fn list_some(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    pending: &mut Vec<String>,
+    after: &str,
+) -> io::Result<Vec<ListedObject>> {
     let mut listed = Vec::new();
     while listed.len() < PAGE_SIZE
         && let Some(name) = pending.pop()
@@ -332,7 +341,7 @@ fn list_some(disk: &Arc<dyn Disk>, path: &Path, pending: &mut Vec<String>, after
         };
         if !stat.is_dir {
             let written = Duration::from_nanos(u64::try_from(stat.mtime_ns).unwrap_or(0));
-            listed.push(Listed { name, size: stat.size, written });
+            listed.push(ListedObject { name, size: stat.size, written });
             continue;
         }
         if !listed.is_empty() {
@@ -372,10 +381,12 @@ impl Upload for FileUpload {
         let synced = self.lane.call(|output| output.file.sync()).await;
         synced.map_err(|error| failed(&self.folder.path, &error))?;
         let (name, temporary, condition) = (self.name.clone(), self.temporary.clone(), self.condition.clone());
-        let (labels, now) = (self.labels.clone(), self.folder.world.clock.unix_now());
+        let labels = self.labels.clone();
+        let now = self.folder.world.clock.unix_now();
         let lock = self.folder.lock().await?;
         let placed = self.folder.on_disk(move |disk, path| {
-            let (disk, _lock) = (&**disk, lock);
+            let disk = &**disk;
+            let _lock = lock;
             let found = head_file(disk, path, &name)?;
             if condition != Condition::None && condition != Condition::unchanged(found.as_ref()) {
                 return Ok(Err(Error::Changed));
@@ -414,7 +425,8 @@ impl Upload for FileUpload {
     }
 
     async fn abort(&mut self) {
-        let (temporary, created_dirs) = (self.temporary.clone(), mem::take(&mut self.created_dirs));
+        let temporary = self.temporary.clone();
+        let created_dirs = mem::take(&mut self.created_dirs);
         let removed = self.folder.on_disk(move |disk, _| {
             disk.remove(&temporary)?;
             remove_empty(&**disk, &created_dirs);
@@ -443,7 +455,7 @@ mod tests {
         let write = |at: usize| put(&clusters[at], &names[at], &labels[at], Condition::Absent, "content".into());
         assert_eq!(join_all((0..names.len()).map(write)).await, vec![Ok(()); names.len()]);
 
-        let found = clusters[0].look_at(&names).await.unwrap();
+        let found = clusters[0].head_all(&names).await.unwrap();
         let found: Vec<Labels> = found.into_iter().map(|found| found.unwrap().labels).collect();
         assert_eq!(found, labels);
         assert_eq!(clusters[0].names("").await, Ok(names));

@@ -24,7 +24,9 @@ use super::download::OpenRange;
 use super::http::{describe, read_body};
 use super::retry::{ATTEMPTS_MIN, AttemptError, BACKOFF_MIN, Transfer, is_transient};
 use super::rules::{self, Rules};
-use super::{Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, warn_once, with_scheme};
+use super::{
+    Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, warn_once, with_scheme,
+};
 use rqlite_base::secret::Secret;
 use rqlite_base::world::disk::read_small;
 
@@ -181,7 +183,8 @@ impl Gcs {
 
     /// Returns a function that reads ranges of one `generation` of an object.
     fn ranges(&self, name: &str, generation: &str) -> OpenRange {
-        let (gcs, url) = (self.clone(), self.media(name, generation));
+        let gcs = self.clone();
+        let url = self.media(name, generation);
         Arc::new(move |range| {
             let (gcs, url) = (gcs.clone(), url.clone());
             let reading = async move {
@@ -217,7 +220,7 @@ impl Gcs {
                 Ok(Some((stream::iter(list.items.into_iter().map(Ok)), (gcs, next))))
             }
         });
-        let listed = pages.try_flatten().map_ok(|object: Object| Listed {
+        let listed = pages.try_flatten().map_ok(|object: Object| ListedObject {
             name: object.name,
             size: object.size.parse().unwrap_or(0),
             written: object.time_created.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
@@ -271,17 +274,17 @@ async fn check_status(response: HttpResponse) -> Result<HttpResponse, Error> {
 
 #[async_trait]
 impl Bucket for Gcs {
-    async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
+    async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
         let object: Option<Object> = self.get(&self.object(name)).await?;
-        Ok(object.map(|object| Found {
+        Ok(object.map(|object| ObjectInfo {
             size: object.size.parse().unwrap_or(0),
             labels: object.metadata,
             version: object.generation,
         }))
     }
 
-    async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
-        let found = self.look(name).await?.ok_or_else(|| Error::Missing(format!("there is no object {name}")))?;
+    async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
+        let found = self.head(name).await?.ok_or_else(|| Error::Missing(format!("there is no object {name}")))?;
         let response = self.request(Method::GET, &self.media(name, &found.version), &[], Bytes::new()).await?;
         let content = stream_of(check_status(response).await?);
         let content = self.http.download(found.size, content, self.ranges(name, &found.version));
@@ -309,9 +312,11 @@ impl Bucket for Gcs {
         let condition = match condition {
             Condition::None => String::new(),
             Condition::Absent => "&ifGenerationMatch=0".into(),
-            Condition::Still(version) => format!("&ifGenerationMatch={version}"),
+            Condition::Matches(version) => format!("&ifGenerationMatch={version}"),
         };
-        let (endpoint, bucket, encoded) = (&self.endpoint, &self.bucket, utf8_percent_encode(name, ENCODED));
+        let endpoint = &self.endpoint;
+        let bucket = &self.bucket;
+        let encoded = utf8_percent_encode(name, ENCODED);
         let url = format!("{endpoint}/upload/storage/v1/b/{bucket}/o?uploadType=resumable&name={encoded}{condition}");
         let about = json!({"name": name, "metadata": labels, "contentType": "application/octet-stream"}).to_string();
         let headers = [(CONTENT_TYPE, "application/json".into())];
@@ -331,7 +336,7 @@ impl Bucket for Gcs {
         self.list(prefix, "&delimiter=/").map_ok(|object| object.name).try_collect().await
     }
 
-    fn below(&self, directory: &str, after: &str) -> Listing {
+    fn list_under(&self, directory: &str, after: &str) -> Listing {
         let from = format!("&startOffset={}", utf8_percent_encode(after, ENCODED));
         let after = after.to_string();
         // `startOffset` is inclusive.
@@ -344,7 +349,7 @@ impl Bucket for Gcs {
     }
 
     /// Does nothing, because the store removes unfinished uploads itself.
-    async fn sweep(&self, _name: &str, _now: Duration) -> Result<(), Error> {
+    async fn remove_unfinished(&self, _name: &str, _now: Duration) -> Result<(), Error> {
         Ok(())
     }
 }

@@ -18,9 +18,9 @@ pub mod encrypted;
 pub mod folder;
 pub mod gcs;
 pub mod http;
+pub mod location;
 mod metadata;
 mod parts;
-pub mod place;
 mod profile;
 pub mod retry;
 pub mod rules;
@@ -37,7 +37,7 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 
 pub use http::Http;
-pub use place::Place;
+pub use location::Location;
 use rules::Rules;
 
 use rqlite_base::secret;
@@ -58,7 +58,7 @@ const HEAD_CONCURRENCY: usize = 16;
 pub type Content = BoxStream<'static, Result<Bytes, Error>>;
 
 /// A list of objects, as a stream.
-pub type Listing = BoxStream<'static, Result<Listed, Error>>;
+pub type Listing = BoxStream<'static, Result<ListedObject, Error>>;
 
 /// Splits a name into its directory, including the slash, and its last part.
 pub fn split(name: &str) -> (&str, &str) {
@@ -97,7 +97,7 @@ fn warn_once(text: String) {
 
 /// Properties of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct ObjectInfo {
     pub size: u64,
     pub labels: Labels,
     /// Changes each time the object is replaced.
@@ -106,7 +106,7 @@ pub struct Found {
 
 /// An object in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedObject {
     pub name: String,
     pub size: u64,
     /// When the object was written, by the store's clock, as time since 1970.
@@ -119,15 +119,15 @@ pub enum Condition {
     /// No object has this name.
     Absent,
     /// The object still has this version.
-    Still(String),
+    Matches(String),
     /// No condition.
     None,
 }
 
 impl Condition {
     /// Returns the condition that the object is still as it was `found`, or still doesn't exist.
-    pub fn unchanged(found: Option<&Found>) -> Self {
-        found.map_or(Self::Absent, |found| Self::Still(found.version.clone()))
+    pub fn unchanged(found: Option<&ObjectInfo>) -> Self {
+        found.map_or(Self::Absent, |found| Self::Matches(found.version.clone()))
     }
 }
 
@@ -154,13 +154,13 @@ pub enum Error {
 #[async_trait]
 pub trait Bucket: Send + Sync {
     /// Returns the properties of an object, or `None` if it doesn't exist.
-    async fn look(&self, name: &str) -> Result<Option<Found>, Error>;
+    async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error>;
 
     /// Returns the properties of several objects, in the same order.
-    async fn look_at(&self, names: &[String]) -> Result<Vec<Option<Found>>, Error> {
+    async fn head_all(&self, names: &[String]) -> Result<Vec<Option<ObjectInfo>>, Error> {
         let mut found = Vec::with_capacity(names.len());
         for names in names.chunks(HEAD_CONCURRENCY) {
-            for result in join_all(names.iter().map(|name| self.look(name))).await {
+            for result in join_all(names.iter().map(|name| self.head(name))).await {
                 found.push(result?);
             }
         }
@@ -168,7 +168,7 @@ pub trait Bucket: Send + Sync {
     }
 
     /// Reads an object. Also returns the properties of the version that is read.
-    async fn read(&self, name: &str) -> Result<(Found, Content), Error>;
+    async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error>;
 
     /// Reads a range of this `version` as downloads do, but without decrypting it. Returns `None` if the store doesn't
     /// use ranges. Fails with [`Error::Changed`] if the version is gone.
@@ -194,14 +194,14 @@ pub trait Bucket: Send + Sync {
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error>;
 
     /// Lists the objects under `directory`, which ends with a slash, sorted by name. Starts after the name `after`.
-    fn below(&self, directory: &str, after: &str) -> Listing;
+    fn list_under(&self, directory: &str, after: &str) -> Listing;
 
     /// Removes an object. Succeeds if it doesn't exist.
     async fn remove(&self, name: &str) -> Result<(), Error>;
 
     /// Removes unfinished uploads to `name`, and those older than a day to `name` with a timestamp. If `name` ends with
     /// a slash, removes all below it that are older than a day. `now` is the time since 1970.
-    async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error>;
+    async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error>;
 }
 
 /// Writes a small object.

@@ -12,7 +12,7 @@ use object_store::path::Path;
 use object_store::{Attributes, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, UpdateVersion};
 use tokio::time::sleep;
 
-use super::dialect::{Form, Kind, unquoted};
+use super::dialect::{ConditionForm, WriteKind, unquoted};
 use super::http::Http;
 use super::retry::{AttemptError, BACKOFF_MIN, Backoff, InFlight, Transfer};
 use super::{Bucket, Condition, Error, Upload};
@@ -149,10 +149,10 @@ impl S3Upload {
     /// Makes the object visible, with its condition in a form that the store takes.
     async fn publish(&self) -> Result<(), AttemptError> {
         if self.condition == Condition::None {
-            return self.commit(Form::Omitted).await;
+            return self.commit(ConditionForm::Omitted).await;
         }
         let dialect = self.http.dialect();
-        let kind = Kind { replaces: self.condition != Condition::Absent, is_multipart: self.multipart.is_some() };
+        let kind = WriteKind { replaces: self.condition != Condition::Absent, is_multipart: self.multipart.is_some() };
         loop {
             let form = dialect.form(kind);
             let Err(failed) = self.commit(form).await else {
@@ -161,7 +161,7 @@ impl S3Upload {
             };
             let is_proven = dialect.is_proven(kind);
             match failed.status {
-                Some(400 | 412 | 501) if form == Form::Omitted => {
+                Some(400 | 412 | 501) if form == ConditionForm::Omitted => {
                     dialect.note_other_cause(kind);
                     return Err(failed);
                 }
@@ -191,26 +191,28 @@ impl S3Upload {
 
     /// Whether a HEAD request shows that the condition is met.
     async fn condition_holds(&self) -> bool {
-        let found = self.bucket.look(self.name.as_ref()).await;
+        let found = self.bucket.head(self.name.as_ref()).await;
         found.is_ok_and(|found| Condition::unchanged(found.as_ref()) == self.condition)
     }
 
     /// Sends the request that makes the object visible. It doesn't wait for the end of an outage: a store that ignores the
     /// condition could get a newer object meanwhile.
-    async fn commit(&self, form: Form) -> Result<(), AttemptError> {
+    async fn commit(&self, form: ConditionForm) -> Result<(), AttemptError> {
         let Self { http, store, .. } = self;
         let retries = http.retries.separate();
         let condition = match (&self.condition, form) {
-            (_, Form::Omitted) => Condition::None,
-            (Condition::Still(etag), Form::Standard) => Condition::Still(format!("\"{}\"", unquoted(etag))),
-            (Condition::Still(etag), Form::Bare) => Condition::Still(unquoted(etag).into()),
+            (_, ConditionForm::Omitted) => Condition::None,
+            (Condition::Matches(etag), ConditionForm::Standard) => {
+                Condition::Matches(format!("\"{}\"", unquoted(etag)))
+            }
+            (Condition::Matches(etag), ConditionForm::Unquoted) => Condition::Matches(unquoted(etag).into()),
             (condition, _) => condition.clone(),
         };
         let Some(Multipart { id, uploaded, .. }) = &self.multipart else {
             let mode = match condition {
                 Condition::None => PutMode::Overwrite,
                 Condition::Absent => PutMode::Create,
-                Condition::Still(etag) => PutMode::Update(UpdateVersion { e_tag: Some(etag), version: None }),
+                Condition::Matches(etag) => PutMode::Update(UpdateVersion { e_tag: Some(etag), version: None }),
             };
             let options = PutOptions { mode, attributes: self.attributes.clone(), ..PutOptions::default() };
             let payload: PutPayload = self.buffered.iter().cloned().collect();
@@ -222,7 +224,7 @@ impl S3Upload {
         http.set_condition(match condition {
             Condition::None => None,
             Condition::Absent => Some((IF_NONE_MATCH, HeaderValue::from_static("*"))),
-            Condition::Still(etag) => {
+            Condition::Matches(etag) => {
                 let invalid =
                     |_| AttemptError::permanent(Error::Failed(format!("the store has sent the invalid ETag {etag}")));
                 Some((IF_MATCH, HeaderValue::from_str(&etag).map_err(invalid)?))

@@ -10,7 +10,9 @@ pub(crate) struct Sections(BTreeMap<String, BTreeMap<String, String>>);
 
 impl Sections {
     pub(crate) fn parse(text: &str) -> Self {
-        let (mut sections, mut section, mut outer) = (Self::default(), None, String::new());
+        let mut sections = Self::default();
+        let mut section = None;
+        let mut outer = String::new();
         for line in text.lines() {
             let content = line.trim();
             if content.is_empty() || content.starts_with(['#', ';']) {
@@ -22,7 +24,8 @@ impl Sections {
                 continue;
             }
             let (Some(section), Some((key, value))) = (&section, content.split_once('=')) else { continue };
-            let (key, value) = (key.trim().to_lowercase(), without_comment(value).trim().to_string());
+            let key = key.trim().to_lowercase();
+            let value = without_comment(value).trim().to_string();
             let is_nested = line.starts_with([' ', '\t']) && !outer.is_empty();
             let key = if is_nested { format!("{outer}.{key}") } else { key };
             if !is_nested {

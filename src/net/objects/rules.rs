@@ -24,7 +24,7 @@ pub struct Rule {
 pub enum Action {
     Expire,
     /// Moves objects to a storage class from which they can't be read at once.
-    Freeze,
+    MoveToColdStorage,
     ExpireNoncurrent,
 }
 
@@ -83,7 +83,7 @@ impl S3Lifecycle {
             let is_cold = |to: &S3Action| ["GLACIER", "DEEP_ARCHIVE"].contains(&to.storage_class.as_str());
             let actions = [
                 (Action::Expire, rule.expiration.days.is_some() || rule.expiration.date.is_some()),
-                (Action::Freeze, rule.transition.iter().any(is_cold)),
+                (Action::MoveToColdStorage, rule.transition.iter().any(is_cold)),
                 (Action::ExpireNoncurrent, rule.noncurrent_version_expiration.is_some()),
             ];
             let prefix = if filter.prefix.is_empty() { &rule.prefix } else { &filter.prefix };
@@ -147,8 +147,11 @@ mod tests {
         ];
         let text =
             format!("<LifecycleConfiguration><Rule>{}</Rule></LifecycleConfiguration>", rules.join("</Rule><Rule>"));
-        let want =
-            [rule("a", "", Action::Expire), rule("b", "x/", Action::Freeze), rule("c", "y/", Action::ExpireNoncurrent)];
+        let want = [
+            rule("a", "", Action::Expire),
+            rule("b", "x/", Action::MoveToColdStorage),
+            rule("c", "y/", Action::ExpireNoncurrent),
+        ];
         assert_eq!(quick_xml::de::from_str::<S3Lifecycle>(&text).unwrap().rules(), want);
     }
 

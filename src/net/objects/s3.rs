@@ -28,8 +28,8 @@ use super::parts::S3Upload;
 use super::retry::AttemptError;
 use super::rules::{Rules, S3Lifecycle, S3Versioning};
 use super::{
-    ABANDONED_AFTER, Bucket, Condition, Content, Error, Found, Http, Labels, Listed, Listing, Upload, has_time, split,
-    with_scheme,
+    ABANDONED_AFTER, Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload,
+    has_time, split, with_scheme,
 };
 use rqlite_base::secret::Secret;
 
@@ -159,7 +159,8 @@ impl S3 {
     /// Returns a function that reads ranges of one `version` of an object. It compares the ETag of each response,
     /// because stores differ in how they want `If-Match`, and some ignore it.
     fn ranges(&self, path: Path, version: &str) -> OpenRange {
-        let (store, version) = (self.store.clone(), unquoted(version).to_string());
+        let store = self.store.clone();
+        let version = unquoted(version).to_string();
         Arc::new(move |range| {
             let (store, path, version) = (store.clone(), path.clone(), version.clone());
             let reading = async move {
@@ -200,7 +201,7 @@ impl S3 {
                 Ok(Some((stream::iter(contents.into_iter().map(Ok)), (s3, next))))
             }
         });
-        let listed = pages.try_flatten().map_ok(|object: ListEntry| Listed {
+        let listed = pages.try_flatten().map_ok(|object: ListEntry| ListedObject {
             name: object.key,
             size: object.size,
             written: object.last_modified.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
@@ -217,7 +218,8 @@ fn address(endpoint: Option<&str>, region: &str, bucket: &str, force_path_style:
     let uri = endpoint
         .parse::<Uri>()
         .map_err(|error| Error::Failed(format!("{}: {error}", Secret::from(endpoint).shown())))?;
-    let (scheme, host) = (uri.scheme_str().unwrap_or("https"), uri.host().unwrap_or_default());
+    let scheme = uri.scheme_str().unwrap_or("https");
+    let host = uri.host().unwrap_or_default();
     let is_domain = host.contains('.') && host.parse::<std::net::Ipv4Addr>().is_err() && !host.starts_with('[');
     // A wildcard certificate (`*.s3.…`) isn't valid for a bucket with a dot in its name.
     if force_path_style || !is_domain || bucket.contains('.') {
@@ -227,13 +229,13 @@ fn address(endpoint: Option<&str>, region: &str, bucket: &str, force_path_style:
     Ok(format!("{scheme}://{bucket}.{authority}{}", uri.path().trim_end_matches('/')))
 }
 
-fn found(response: &GetResult) -> Found {
+fn found(response: &GetResult) -> ObjectInfo {
     let label = |(key, value): (&Attribute, &AttributeValue)| match key {
         Attribute::Metadata(name) => Some((name.to_lowercase(), value.to_string())),
         _ => None,
     };
     let labels = response.attributes.iter().filter_map(label).collect();
-    Found { size: response.meta.size, labels, version: response.meta.e_tag.clone().unwrap_or_default() }
+    ObjectInfo { size: response.meta.size, labels, version: response.meta.e_tag.clone().unwrap_or_default() }
 }
 
 fn stream_of(response: GetResult) -> Content {
@@ -259,8 +261,9 @@ impl From<object_store::Error> for AttemptError {
 
 #[async_trait]
 impl Bucket for S3 {
-    async fn look(&self, name: &str) -> Result<Option<Found>, Error> {
-        let (path, options) = (path(name)?, GetOptions { head: true, ..GetOptions::default() });
+    async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
+        let path = path(name)?;
+        let options = GetOptions { head: true, ..GetOptions::default() };
         match self.http.retries.run(|| self.store.get_opts(&path, options.clone()).err_into()).await {
             Ok(response) => Ok(Some(found(&response))),
             Err(AttemptError { status: Some(404), .. }) => Ok(None),
@@ -268,7 +271,7 @@ impl Bucket for S3 {
         }
     }
 
-    async fn read(&self, name: &str) -> Result<(Found, Content), Error> {
+    async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
         let path = path(name)?;
         let response = match self.http.retries.run(|| self.store.get(&path).err_into()).await {
             Err(AttemptError { error, status: Some(404) }) => return Err(Error::Missing(error.to_string())),
@@ -317,8 +320,9 @@ impl Bucket for S3 {
         Ok(names)
     }
 
-    fn below(&self, directory: &str, after: &str) -> Listing {
-        let (after, mut last) = (after.to_string(), String::new());
+    fn list_under(&self, directory: &str, after: &str) -> Listing {
+        let after = after.to_string();
+        let mut last = String::new();
         let listed = self.objects(directory, &after, "");
         // Some stores ignore `start-after`.
         let listed = listed.try_filter(move |object| ready(object.name > after));
@@ -341,7 +345,7 @@ impl Bucket for S3 {
         }
     }
 
-    async fn sweep(&self, name: &str, now: Duration) -> Result<(), Error> {
+    async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
         let prefix = utf8_percent_encode(split(name).0, NON_ALPHANUMERIC);
         let Unfinished { uploads } = self.list(&format!("prefix={prefix}&uploads=")).await?;
         for UnfinishedUpload { key, upload_id, initiated } in uploads {

@@ -118,8 +118,9 @@ impl Reporter {
     pub async fn watch(self: Arc<Self>) {
         let interval = go::Duration::from_std(self.options.interval);
         tracing::info!("reporting metrics to {} every {interval}", self.options.endpoint);
-        let (mut log_limiter, mut warning_limiter, mut backoff) =
-            (LogLimiter::default(), LogLimiter::default(), BACKOFF_MIN);
+        let mut log_limiter = LogLimiter::default();
+        let mut warning_limiter = LogLimiter::default();
+        let mut backoff = BACKOFF_MIN;
         let mut next = self.options.interval;
         loop {
             sleep(next).await;

@@ -60,7 +60,8 @@ impl Listener for Port {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.port.accept().await?;
-            let (config, answer) = (self.configs.get().server.clone(), self.plain_answer.clone());
+            let config = self.configs.get().server.clone();
+            let answer = self.plain_answer.clone();
             let (count, log_limiter) = (self.count.clone(), self.log_limiter.clone());
             // The handshake begins when the connection is used, so that it doesn't delay other connections.
             let pending = async move {

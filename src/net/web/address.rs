@@ -78,7 +78,8 @@ fn credentials(url: &Url) -> Option<HeaderValue> {
         return None;
     }
     let decoded = |text: &str| percent_decode_str(text).collect::<Vec<u8>>();
-    let (user, password) = (decoded(url.username()), decoded(url.password().unwrap_or_default()));
+    let user = decoded(url.username());
+    let password = decoded(url.password().unwrap_or_default());
     let encoded = STANDARD.encode([&user[..], b":", &password].concat());
     let mut value = HeaderValue::try_from(format!("Basic {encoded}")).expect("base64 is ASCII");
     value.set_sensitive(true);

@@ -57,7 +57,8 @@ impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, recovery, problem } = self;
         if let Some(Recovery { state, took, bytes, .. }) = recovery {
-            let (size, took) = (friendly(*bytes), seconds(*took));
+            let size = friendly(*bytes);
+            let took = seconds(*took);
             write!(f, "ok      {name}: a node has started from {state}, in {took}; SQLite finds no error in {size}")?;
         }
         match problem {

@@ -53,7 +53,7 @@ pub struct Head {
     pub term: u64,
     /// The index after the last entry that was durable when this record's batch was written. After a crash, it proves
     /// that the entries before that index were on disk.
-    pub floor_next: u64,
+    pub durable_next: u64,
     /// CRC of the record before, or of the segment's header.
     pub prev: u32,
     /// Payload bytes.
@@ -88,7 +88,7 @@ pub fn encode(head: &Head, payload: &[u8], seed: u32, offset: u64) -> ([u8; HEAD
     bytes[12..16].copy_from_slice(&head.length.to_le_bytes());
     bytes[16..24].copy_from_slice(&head.index.to_le_bytes());
     bytes[24..32].copy_from_slice(&head.term.to_le_bytes());
-    bytes[32..40].copy_from_slice(&head.floor_next.to_le_bytes());
+    bytes[32..40].copy_from_slice(&head.durable_next.to_le_bytes());
     bytes[40..44].copy_from_slice(&(head.kind as u32).to_le_bytes());
     let crc = crc(&bytes, payload, seed, offset);
     bytes[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -118,8 +118,10 @@ pub(crate) fn peek(bytes: &[u8]) -> Option<Head> {
         4 => Kind::Committed,
         _ => return None,
     };
-    let (index, term, floor_next) = (u64_at(head, 16), u64_at(head, 24), u64_at(head, 32));
-    Some(Head { kind, index, term, floor_next, prev: u32_at(head, 8), length: u32_at(head, 12) })
+    let index = u64_at(head, 16);
+    let term = u64_at(head, 24);
+    let floor_next = u64_at(head, 32);
+    Some(Head { kind, index, term, durable_next: floor_next, prev: u32_at(head, 8), length: u32_at(head, 12) })
 }
 
 /// Where the payload of `found` lies within the record's bytes.
@@ -147,7 +149,7 @@ mod tests {
 
     use super::*;
 
-    const HEAD_7: Head = Head { kind: Kind::Normal, index: 7, term: 2, floor_next: 5, prev: 0xABCD, length: 3 };
+    const HEAD_7: Head = Head { kind: Kind::Normal, index: 7, term: 2, durable_next: 5, prev: 0xABCD, length: 3 };
 
     fn whole(head: &Head, payload: &[u8], seed: u32, offset: u64) -> Vec<u8> {
         let mut bytes = encode(head, payload, seed, offset).0.to_vec();
@@ -196,7 +198,7 @@ mod tests {
             payload in prop::collection::vec(any::<u8>(), 0..200), index: u64, term: u64, floor_next: u64, prev: u32,
             seed: u32, offset: u64, kind in prop::sample::select(vec![Kind::Blank, Kind::Normal, Kind::Membership, Kind::Committed]),
         ) {
-            let head = Head { kind, index, term, floor_next, prev, length: payload.len() as u32 };
+            let head = Head { kind, index, term, durable_next: floor_next, prev, length: payload.len() as u32 };
             let bytes = whole(&head, &payload, seed, offset);
             let found = decode(&bytes, seed, offset).expect("valid");
             prop_assert_eq!(found.head, head);

@@ -300,7 +300,7 @@ impl Scan {
             if head.prev != self.chain {
                 return;
             }
-            self.proven_next = self.proven_next.max(head.floor_next);
+            self.proven_next = self.proven_next.max(head.durable_next);
             if head.kind == Kind::Committed {
                 self.committed = self.committed.max(Some(log_id(head.term, head.index)));
             } else {
@@ -338,7 +338,7 @@ fn used(bytes: &[u8]) -> usize {
 fn proof(bytes: &[u8], from: usize, seed: u32, bad: u64) -> Option<(usize, u64)> {
     (from..bytes.len()).step_by(record::ALIGN).find_map(|offset| {
         let found = record::decode(&bytes[offset..], seed, offset as u64)?;
-        (found.head.floor_next > bad).then_some((offset, found.head.index))
+        (found.head.durable_next > bad).then_some((offset, found.head.index))
     })
 }
 

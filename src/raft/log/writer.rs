@@ -375,7 +375,7 @@ impl Writer {
             kind,
             index: id.index,
             term: id.leader_id.term,
-            floor_next: self.durable_next,
+            durable_next: self.durable_next,
             prev: self.chain,
             length: payload.len() as u32,
         };
@@ -617,7 +617,8 @@ fn last_crc(file: &dyn File, segment: &Segment) -> Result<u32, Error> {
     let from = segment.offsets.last().map_or(HEADER as u64, |offset| u64::from(*offset));
     let mut bytes = vec![0; (segment.end - from) as usize];
     file.read_at(&mut bytes, from).context("read", &segment.path)?;
-    let (mut at, mut crc) = (0, segment.head_crc);
+    let mut at = 0;
+    let mut crc = segment.head_crc;
     while at < bytes.len() {
         let offset = from + at as u64;
         let Some(found) = record::decode(&bytes[at..], segment.seed, offset) else {

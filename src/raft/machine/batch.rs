@@ -12,7 +12,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::{Machine, Response};
-use crate::attestation::{Digest, Mark, after_entry};
+use crate::attestation::{Digest, IndexedDigest, after_entry};
 use crate::types::{Entry, LogId, StoredMembership};
 use rqlite_base::world::Origin;
 use rqlite_storage::changes::Removed;
@@ -34,7 +34,7 @@ const APPLY_ALONE_COUNT: usize = 256;
 struct Batch {
     responses: Vec<Response>,
     /// The digest after each entry, if the cluster keeps one.
-    marks: Vec<Mark>,
+    marks: Vec<IndexedDigest>,
     /// The last entry that held a command, and when it was proposed.
     last_command: Option<(LogId, Duration)>,
     committed: Committed,
@@ -200,7 +200,7 @@ impl Machine {
             let digest = self.applied.digest;
             self.applied.digest = digest.map(|digest| after_entry(&digest, log_id.index, &response, loaded));
         }
-        batch.marks.extend(self.applied.digest.map(|digest| Mark { index: log_id.index, digest }));
+        batch.marks.extend(self.applied.digest.map(|digest| IndexedDigest { index: log_id.index, digest }));
         self.count_changes();
         self.show_to_simulation(log_id.index, Origin::Applied);
         Ok(Some(response))

@@ -9,7 +9,8 @@ impl Machine {
     /// Asserts the invariants. They don't hold after a fault, but then nothing is applied either.
     pub(super) fn check(&self) {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        let (applied, clean) = (index(self.applied.last_applied), index(self.clean.last_applied));
+        let applied = index(self.applied.last_applied);
+        let clean = index(self.last_checkpoint.last_applied);
         assert!(clean <= applied, "the last checkpoint ({clean}) is ahead of what is applied ({applied})");
         assert!(self.last_change() <= applied, "the database was changed by an entry that isn't applied yet");
         if let Some(load) = &self.load {
@@ -25,7 +26,7 @@ impl Machine {
     /// entries out or apply them twice. This decodes the state, so release builds don't check it after each batch.
     pub(super) fn assert_checkpoint_is_stored(&self) {
         let stored = Applied::decode(self.database.applied()).expect("a node can read what it writes");
-        assert_eq!(stored, self.clean, "db.state has another state than the last checkpoint");
+        assert_eq!(stored, self.last_checkpoint, "db.state has another state than the last checkpoint");
     }
 }
 
@@ -42,8 +43,8 @@ mod tests {
     fn a_snapshot_is_never_sent_with_the_state_of_another_index() {
         let (mut machine, _directory) = machine();
         machine.apply(entry(1, execute("CREATE TABLE t(v)")), true).unwrap();
-        machine.clean = machine.applied.clone();
-        let _ = machine.lease_clean();
+        machine.last_checkpoint = machine.applied.clone();
+        let _ = machine.pin_last_checkpoint();
     }
 
     #[test]
@@ -54,10 +55,10 @@ mod tests {
             Applied { last_change: Some(log_id(1, 7)), ..Applied::default() },
             Applied { last_applied: Some(log_id(1, 7)), foreign_keys: true, ..Applied::default() },
         ] {
-            (machine.applied, machine.clean) = (wrong.clone(), wrong);
+            (machine.applied, machine.last_checkpoint) = (wrong.clone(), wrong);
             assert!(catch_unwind(AssertUnwindSafe(|| machine.check())).is_err());
         }
-        (machine.applied, machine.clean) =
+        (machine.applied, machine.last_checkpoint) =
             (Applied::default(), Applied { last_applied: Some(log_id(1, 7)), ..Applied::default() });
         assert!(catch_unwind(AssertUnwindSafe(|| machine.check())).is_err());
     }

@@ -5,7 +5,7 @@ use crate::applied::Applied;
 use crate::attestation;
 use crate::load::{Load, Spool};
 use crate::types::LogId;
-use rqlite_base::level::LEVEL;
+use rqlite_base::format_version::LATEST;
 use rqlite_base::world::Open;
 use rqlite_storage::command::{
     Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Recompute, Settings,
@@ -142,7 +142,7 @@ impl Machine {
             self.require_fingerprint(log_id, engine)?;
         }
         if let Some(level) = settings.level {
-            self.raise_level(level)?;
+            self.raise_format_version(level)?;
         }
         if let Some(on) = settings.foreign_keys_default {
             self.applied.foreign_keys_default = on;
@@ -157,7 +157,7 @@ impl Machine {
             removed.map_err(Fault::io("cannot remove changes that are delivered"))?;
         }
         if let Some(line) = settings.line {
-            self.applied.line = line;
+            self.applied.timeline = line;
         }
         if let Some(bytes) = settings.statement_bytes {
             self.applied.statement_bytes = bytes;
@@ -171,13 +171,13 @@ impl Machine {
 
     /// From this entry on, all nodes must have the SQLite with this fingerprint.
     fn require_fingerprint(&mut self, log_id: LogId, fingerprint: String) -> Result<(), Fault> {
-        if fingerprint == self.applied.engine {
+        if fingerprint == self.applied.fingerprint {
             return Ok(());
         }
-        self.applied.engine = fingerprint;
+        self.applied.fingerprint = fingerprint;
         // If the archive hasn't reached the last change yet, its timeline ends there.
-        if self.applied.archived >= self.applied.engine_since {
-            self.applied.engine_since = log_id.index;
+        if self.applied.archived >= self.applied.fingerprint_since {
+            self.applied.fingerprint_since = log_id.index;
         }
         // The node that sends a load may not be able to complete it any more.
         self.load = None;
@@ -185,14 +185,14 @@ impl Machine {
     }
 
     /// From now on, the log may contain what only this format version knows.
-    fn raise_level(&mut self, level: u32) -> Result<(), Fault> {
-        if level > LEVEL {
+    fn raise_format_version(&mut self, level: u32) -> Result<(), Fault> {
+        if level > LATEST {
             return Err(Fault(format!("the cluster has format version {level}; start a newer version of rqlited")));
         }
-        if level > self.applied.level {
-            self.database.raise_level(level)?;
-            self.applied.level = level;
-            if level >= attestation::LEVEL {
+        if level > self.applied.format_version {
+            self.database.raise_format_version(level)?;
+            self.applied.format_version = level;
+            if level >= attestation::FORMAT_VERSION_MIN {
                 self.applied.digest.get_or_insert(attestation::INITIAL_DIGEST);
             }
             self.world.chaos.reached("levels: raised");
@@ -204,7 +204,7 @@ impl Machine {
     /// ([`passed_over`](super::passed_over)).
     fn recompute(&mut self, log_id: LogId, recompute: Recompute) -> Result<Response, Fault> {
         self.require_fingerprint(log_id, recompute.engine)?;
-        self.raise_level(recompute.level)?;
+        self.raise_format_version(recompute.level)?;
         self.cluster.set(self.applied.cluster_info());
         Ok(Response::Done)
     }
@@ -291,8 +291,12 @@ impl Machine {
         };
         let loaded = self.loaded(log_id, boot.sha256.clone());
         // The log doesn't lead from the old database to this one, so the archive can't continue its timeline.
-        let applied =
-            Applied { incarnation: boot.incarnation.clone(), void: Some(log_id), line: String::new(), ..loaded };
+        let applied = Applied {
+            incarnation: boot.incarnation.clone(),
+            discarded_by_boot: Some(log_id),
+            timeline: String::new(),
+            ..loaded
+        };
         self.replace(spool.file.path(), applied)?;
         Ok(Response::Done)
     }
@@ -305,7 +309,8 @@ impl Machine {
     /// The replicated state after a load at `log_id`.
     fn loaded(&self, log_id: LogId, loaded_sha256: String) -> Applied {
         let foreign_keys = self.applied.foreign_keys_default;
-        let (last_applied, last_change) = (Some(log_id), Some(log_id));
+        let last_applied = Some(log_id);
+        let last_change = Some(log_id);
         let after = |digest| attestation::after_entry(&digest, log_id.index, &Response::Done, &loaded_sha256);
         let digest = self.applied.digest.map(after);
         Applied { last_applied, last_change, foreign_keys, digest, loaded_sha256, ..self.applied.clone() }

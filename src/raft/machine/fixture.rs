@@ -8,12 +8,12 @@ use crate::convert::log_id;
 use crate::types::{Entry, Payload};
 use rqlite_storage::command::{Command, Execute, Kind, Statement, Statements};
 use rqlite_storage::db::database::Paths;
-use rqlite_storage::db::engine;
+use rqlite_storage::db::setup;
 
 /// Returns a new machine, and its directory.
 #[allow(clippy::disallowed_methods)]
 pub(super) fn machine() -> (Machine, TempDir) {
-    engine::initialize(&std::env::temp_dir());
+    setup::initialize(&std::env::temp_dir());
     let directory = TempDir::new().unwrap();
     std::fs::create_dir(directory.path().join("db")).unwrap();
     let machine = Machine::open(&rqlite_os::world(), &Paths::new(directory.path()), Default::default()).unwrap();

@@ -72,7 +72,8 @@ impl Machine {
             Some(passed_over) if passed_over.phase == Phase::Applying => passed_over.phase = Phase::Waiting,
             Some(_) => {}
             none => {
-                let (required, chosen) = (self.applied.engine.clone(), String::new());
+                let required = self.applied.fingerprint.clone();
+                let chosen = String::new();
                 let is_distrusted = matches!(kind(first), Some(Kind::Distrust(_)));
                 *none = Some(PassedOver { last, phase: Phase::Waiting, required, chosen, is_distrusted });
                 if is_distrusted {
@@ -87,8 +88,8 @@ impl Machine {
                     tracing::warn!(
                         "the cluster requires another SQLite or other options ({}; here: {}). This node keeps the log, but \
                          doesn't apply it until most voters have the same SQLite as this node",
-                        self.applied.engine,
-                        self.engine
+                        self.applied.fingerprint,
+                        self.fingerprint
                     );
                 }
             }
@@ -113,7 +114,7 @@ impl Machine {
 
     /// Begins to apply the entries up to `index` with this node's SQLite, if `recompute` chooses this node.
     fn choose(&mut self, index: u64, recompute: Recompute) {
-        self.cluster.raise_level(recompute.level);
+        self.cluster.raise_format_version(recompute.level);
         let is_chosen = self.is_chosen(&recompute);
         let first = self.last_index().map_or(0, |index| index + 1);
         let passed_over = self.passed_over.as_mut().expect("entries are being passed over");
@@ -126,7 +127,7 @@ impl Machine {
                 "no member has the SQLite that the log entries {first} to {} belong to ({}). This node applies them with its \
                  own, and the others take over its database",
                 index - 1,
-                self.applied.engine
+                self.applied.fingerprint
             );
         }
     }
@@ -134,16 +135,17 @@ impl Machine {
     /// Whether `recompute` chooses this node. Only a replay of the log archive has no instance name. It has no other
     /// database to take over, so it is always chosen.
     fn is_chosen(&self, recompute: &Recompute) -> bool {
-        self.instance.is_empty() || recompute.instance == self.instance && recompute.engine == self.engine
+        self.instance.is_empty() || recompute.instance == self.instance && recompute.engine == self.fingerprint
     }
 
     /// Whether this node computes the same from an entry as the others. Entries without SQL are the same everywhere. A load
     /// doesn't begin here either, because no checkpoint would be possible before its end.
     pub(super) fn may_apply(&self, entry: &Entry) -> bool {
         let EntryPayload::Normal(payload) = &entry.payload else { return true };
-        let (index, agreed) = (entry.log_id.index, &self.applied.engine);
-        let is_ours = agreed.is_empty() || *agreed == self.engine || index <= self.recomputes_until;
-        if (is_ours || self.applied.skipped.contains(&index)) && !command::is_choice(&payload.0) {
+        let index = entry.log_id.index;
+        let agreed = &self.applied.fingerprint;
+        let is_ours = agreed.is_empty() || *agreed == self.fingerprint || index <= self.recomputes_until;
+        if (is_ours || self.applied.skipped.contains(&index)) && !command::chooses_database(&payload.0) {
             return true;
         }
         match kind(entry) {
@@ -158,7 +160,9 @@ impl Machine {
 
     /// Whether this node needs the database that belongs to `applied`.
     pub(crate) fn needs(&self, applied: &Applied) -> bool {
-        self.is_in(Phase::Waiting) && applied.engine == self.engine && applied.last_applied > self.applied.last_applied
+        self.is_in(Phase::Waiting)
+            && applied.fingerprint == self.fingerprint
+            && applied.last_applied > self.applied.last_applied
     }
 
     /// Takes over the database of another node; see [`Machine::install`]. Does nothing if this node doesn't need it any
@@ -226,8 +230,8 @@ mod tests {
     #[test]
     fn a_node_that_is_chosen_after_another_applies_everything() {
         let (mut machine, _directory) = machine();
-        machine.introduce("ours");
-        let engine = machine.engine.clone();
+        machine.set_instance("ours");
+        let engine = machine.fingerprint.clone();
         let choose = |instance: &str| {
             Kind::Recompute(Recompute { engine: engine.clone(), instance: instance.into(), ..Recompute::default() })
         };
@@ -251,7 +255,7 @@ mod tests {
     #[test]
     fn a_replay_goes_on_after_a_choice() {
         let (mut machine, _directory) = machine();
-        let (engine, instance) = (machine.engine.clone(), "a node".into());
+        let (engine, instance) = (machine.fingerprint.clone(), "a node".into());
         let recompute = Kind::Recompute(Recompute { engine, instance, ..Recompute::default() });
         assert_eq!(machine.apply(entry(1, recompute), false).unwrap(), Response::Done);
         assert!(matches!(machine.apply(entry(2, execute("CREATE TABLE t(v)")), false), Ok(Response::Executed(_))));

@@ -10,7 +10,7 @@
 //! What is left is measured each time, and always on the lane. A measurement that was made earlier proves nothing: a
 //! long statement may have been waiting, and has filled the WAL since.
 
-use super::{Checkpoint, Leased, Machine};
+use super::{Checkpoint, Machine, Pinned};
 use rqlite_base::world::File;
 use rqlite_storage::db::checkpoint::Background;
 use rqlite_storage::db::database::Fault;
@@ -85,8 +85,8 @@ impl Machine {
             if machine.load.is_some() {
                 return Ok(Step::Done(Checkpoint::LoadOpen));
             }
-            if machine.leases().any_reads_main_file() {
-                return Ok(Step::Done(Checkpoint::Leased));
+            if machine.pins().any_reads_main_file() {
+                return Ok(Step::Done(Checkpoint::Pinned));
             }
             if !progress.is_synced(left) {
                 (progress.syncs, progress.synced) = (progress.syncs + 1, left);
@@ -113,11 +113,11 @@ impl Machine {
     /// Frees a part of the space that the WAL no longer needs after [`Machine::continue_checkpoint`]. Returns whether
     /// there is more.
     pub fn shorten_wal(&mut self) -> Result<bool, Fault> {
-        self.unless_faulted(|machine| machine.database.cut_wal(LONG_WAL_BYTES / 2))
+        self.unless_faulted(|machine| machine.database.truncate_wal(LONG_WAL_BYTES / 2))
     }
 
     /// Copies what is left, if that is little, so that SQLite writes to the WAL from its beginning again.
-    pub fn begin_wal_again(&mut self) -> Result<(), Fault> {
+    pub fn restart_wal(&mut self) -> Result<(), Fault> {
         self.unless_faulted(|machine| {
             if machine.wal_frames()? <= BLOCKING_FRAMES_MAX {
                 machine.end_checkpoint(&mut Progress::default())?;
@@ -137,18 +137,18 @@ impl Machine {
         })
     }
 
-    /// Like [`Machine::lease`], but returns `None` if the checkpoint would block writes for long. The caller then makes
+    /// Like [`Machine::pin`], but returns `None` if the checkpoint would block writes for long. The caller then makes
     /// one in steps first; `attempts` is how often it has done so.
-    pub fn lease_soon(&mut self, attempts: u32) -> Result<Option<Result<Leased, Checkpoint>>, Fault> {
+    pub fn pin_if_quick(&mut self, attempts: u32) -> Result<Option<Result<Pinned, Checkpoint>>, Fault> {
         self.unless_faulted(|machine| {
             if machine.load.is_none() && machine.wal_frames()? > BLOCKING_FRAMES_MAX << attempts.min(32) {
                 return Ok(None);
             }
             if !machine.has_long_wal()? {
-                return machine.lease().map(Some);
+                return machine.pin().map(Some);
             }
             match machine.end_checkpoint(&mut Progress::default())? {
-                Checkpoint::Clean(index) => Ok(Some(Ok(Leased { lease: machine.database.lease()?, index }))),
+                Checkpoint::Clean(index) => Ok(Some(Ok(Pinned { pin: machine.database.pin()?, index }))),
                 other => Ok(Some(Err(other))),
             }
         })

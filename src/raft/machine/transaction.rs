@@ -6,10 +6,10 @@ use rqlite_storage::command::{Limits, Transaction};
 use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::entry;
 use rqlite_storage::db::outcome::Precision;
-use rqlite_storage::db::transaction::Ending;
+use rqlite_storage::db::transaction::TransactionOutcome;
 
 /// The first format version that has such transactions.
-pub const LEVEL: u32 = 3;
+pub const FORMAT_VERSION_MIN: u32 = 3;
 
 impl Machine {
     /// Commits a transaction, unless what its client has seen was changed since.
@@ -28,8 +28,8 @@ impl Machine {
         let writer = self.database.writer();
         let ending = entry::scope(*time_ms, seed, || writer.transact(steps, is_unchanged, precision, limits))?;
         Ok(match ending {
-            Ending::Conflict(_) => Response::Conflict,
-            Ending::Done(executed) => {
+            TransactionOutcome::Conflict(_) => Response::Conflict,
+            TransactionOutcome::Done(executed) => {
                 if executed.changed {
                     self.applied.last_change = Some(log_id);
                 }
@@ -42,6 +42,6 @@ impl Machine {
     /// their outcome may have been acknowledged.
     fn precision(&self) -> Precision {
         let agreed = self.log_fingerprint();
-        if agreed.is_empty() || agreed == self.engine { Precision::Exact } else { Precision::Rough }
+        if agreed.is_empty() || agreed == self.fingerprint { Precision::Exact } else { Precision::Rough }
     }
 }

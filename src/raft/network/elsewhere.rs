@@ -23,7 +23,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 impl Raft {
     /// Fetches the entries `from..=upto` that the snapshot covers. `known` is the snapshot's last entry: a node that has
     /// it also has the same entries before it.
-    pub fn read_elsewhere(
+    pub fn fetch_entries(
         &self,
         from: u64,
         upto: u64,
@@ -55,7 +55,7 @@ impl Raft {
         for (target, address) in voters {
             match fetch(&self.network.client, &target, &address, request.clone()).await {
                 Ok(entries) if !entries.is_empty() => {
-                    self.network.source.world.chaos.reached("history: log of another node");
+                    self.network.snapshots.world.chaos.reached("history: log of another node");
                     return Ok(entries);
                 }
                 Ok(_) => {}

@@ -109,7 +109,8 @@ impl Receiver {
 
         let name = self.world.entropy.next_u64();
         let new = |what| TemporaryFile::new(self.world.disk.clone(), directory.join(format!("{what}-{name:016x}")));
-        let (file, changes) = (new("snapshot"), changes_from.map(|_| new("changes")));
+        let file = new("snapshot");
+        let changes = changes_from.map(|_| new("changes"));
         let files = [(Some(&file), Some(request.size), inflates), (changes.as_ref(), None, false)];
         for (file, size, inflates) in files {
             let Some(file) = file else { continue };
@@ -133,7 +134,7 @@ impl Receiver {
             let snapshot = SnapshotOf::<TypeConfig, SnapshotData> { meta, snapshot };
             self.raft.core.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())
         };
-        let installed = connection.while_working(installing).await?;
+        let installed = connection.with_keep_alives(installing).await?;
         Ok(installed.map(|response| message(&response.vote)))
     }
 
@@ -160,7 +161,8 @@ impl Receiver {
         let syncs = Lane::start(&*self.world.lanes, "snapshot-sync", file);
         // Both lanes sync the same file descriptor. The operating system reports a write error only once, to whichever
         // of them syncs next, so the results of both are checked.
-        let (mut writing, mut syncing) = (VecDeque::new(), VecDeque::new());
+        let mut writing = VecDeque::new();
+        let mut syncing = VecDeque::new();
         let mut unsynced = 0;
         loop {
             let part = timeout(IDLE_TIMEOUT, connection.next_part()).await.map_err(|_| peer::Error::Timeout)??;
@@ -180,7 +182,7 @@ impl Receiver {
                         move |incoming: &mut Option<Incoming>| incoming.take().expect("opened above").end(size, crc32c);
                     writing.push_back(lane.begin(end));
                     let ended = async { drain_to(0, &mut writing).await.and(drain_to(0, &mut syncing).await) };
-                    return connection.while_working(ended).await;
+                    return connection.with_keep_alives(ended).await;
                 }
             };
             if let Err(error) = done {

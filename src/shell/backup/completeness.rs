@@ -131,7 +131,8 @@ impl Inspector {
 
     /// Source: <https://sqlite.org/fileformat2.html#in_header_database_size>.
     fn count_pages(&self) -> Result<Completeness, Error> {
-        let (header, size) = (&self.start, self.size);
+        let header = &self.start;
+        let size = self.size;
         if header.len() < HEADER_BYTES {
             return Err(incomplete(format!("it has only {size} bytes")));
         }
@@ -145,7 +146,7 @@ impl Inspector {
         if has_page_count && size < want {
             return Err(incomplete(format!("it has {size} of {want} bytes")));
         }
-        if size % page_size != 0 {
+        if !size.is_multiple_of(page_size) {
             return Err(incomplete(format!("it ends in the middle of a page, after {size} bytes")));
         }
         Ok(if has_page_count { Completeness::Complete } else { Completeness::Unknown })
@@ -223,7 +224,7 @@ mod tests {
     fn database() -> Vec<u8> {
         let file = tempfile::NamedTempFile::new().unwrap();
         let sql = "PRAGMA page_size=512; CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(900))";
-        rqlite_storage::db::engine::initialize(&std::env::temp_dir());
+        rqlite_storage::db::setup::initialize(&std::env::temp_dir());
         rusqlite::Connection::open(file.path()).unwrap().execute_batch(sql).unwrap();
         fs::read(file.path()).unwrap()
     }

@@ -68,7 +68,8 @@ pub fn items(connection: &Connection) -> Result<Vec<Item>> {
     ) {
         // SAFETY: the context is the list below, and both names end with a zero byte.
         unsafe {
-            let (table, name) = (CStr::from_ptr(table).into(), CStr::from_ptr(name).into());
+            let table = CStr::from_ptr(table).into();
+            let name = CStr::from_ptr(name).into();
             (*items.cast::<Vec<Item>>()).push(Item { kind, table, name, is_computed: is_computed != 0, number });
         }
     }
@@ -106,7 +107,8 @@ impl<'a> Scan<'a> {
         let mut scan = Scan { connection, statement: std::ptr::null_mut() };
         // SAFETY: the connection is open, and belongs to this thread. The callee checks that the item exists.
         let code = unsafe {
-            let (db, table) = (connection.handle(), item.table.as_ptr());
+            let db = connection.handle();
+            let table = item.table.as_ptr();
             rqlite_prepare_scan(db, item.kind, table, item.number, of_entries.into(), &mut scan.statement)
         };
         if code == ffi::SQLITE_OK { Ok(scan) } else { Err(scan.error(code)) }

@@ -38,7 +38,8 @@ impl Files {
 
     /// Returns the log entry of the first change in a file that has at least this number.
     pub(super) fn entry(&self, part: Part, number: u64) -> Option<u64> {
-        let (file, mut offset) = (self.disk.open(&self.path(part.first), Open::Read).ok()?, 0);
+        let file = self.disk.open(&self.path(part.first), Open::Read).ok()?;
+        let mut offset = 0;
         loop {
             let (change, end) = file::read(&*file, offset, part.length).ok()??;
             if change.number >= number {

@@ -75,7 +75,8 @@ mod tests {
     fn zeros_are_no_change() {
         let directory = tempfile::tempdir().unwrap();
         let file = os::world().disk.open(&directory.path().join(name(0)), Open::Create).unwrap();
-        let (first, mut buffer) = (Change::default(), Vec::new());
+        let first = Change::default();
+        let mut buffer = Vec::new();
         write(&first, &mut buffer);
         file.write_at(&buffer, 0).unwrap();
         file.set_len(100).unwrap();

@@ -185,7 +185,7 @@ impl Queue {
             self.files.list().last_mut().expect("the current file is in the list").length = current.written;
             if current.written >= FILE_BYTES {
                 self.end_file()?;
-                removed = self.make_room()?;
+                removed = self.evict_oldest()?;
             }
         }
         self.committed.send_replace(self.next);
@@ -243,7 +243,7 @@ impl Queue {
     /// Removes the oldest changes if there are too many, and returns those that weren't delivered. If the disk is nearly
     /// full, only the last [`FILE_BYTES`] are left, in whole files: to remove these too would hardly help the disk, but lose changes
     /// that the endpoint had no time to take. The file that is being written always stays. No transaction may be open.
-    pub fn make_room(&self) -> io::Result<Vec<Removed>> {
+    pub fn evict_oldest(&self) -> io::Result<Vec<Removed>> {
         let mut removed = Vec::new();
         loop {
             let list = self.files.list().clone();
@@ -254,7 +254,8 @@ impl Queue {
             if list.len() <= kept || bytes <= max {
                 return Ok(removed);
             }
-            let (oldest, after) = (list[0], list.get(1));
+            let oldest = list[0];
+            let after = list.get(1);
             let end = after.map_or(self.next, |after| after.first);
             if end > self.delivered {
                 // A file that has grown far too long could keep the disk full, so that no newer changes ever come.
@@ -276,7 +277,8 @@ impl Queue {
 /// Adds the changes in the file `staged` to the closed queue in `directory`. [`Reader::copy`] has written them on another
 /// node.
 pub fn adopt(disk: &Arc<dyn Disk>, directory: PathBuf, staged: &Path) -> io::Result<()> {
-    let (file, mut offset) = (disk.open(staged, Open::Read)?, 0);
+    let file = disk.open(staged, Open::Read)?;
+    let mut offset = 0;
     let length = file.len()?;
     let mut queue = None::<Queue>;
     while let Some((change, end)) = file::read(&*file, offset, length)? {
@@ -353,10 +355,13 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn committed_changes_can_be_read_until_they_are_delivered(steps in prop::collection::vec(step(), 1..16)) {
-            let (directory, disk) = (tempfile::tempdir().unwrap(), os::world().disk);
+            let directory = tempfile::tempdir().unwrap();
+            let disk = os::world().disk;
             let open = |next| Queue::open(&disk, directory.path().join("cdc"), next, u64::MAX).unwrap();
             let mut queue = open(0);
-            let (mut model, mut synced, mut delivered) = (Vec::<usize>::new(), 0, 0);
+            let mut model = Vec::<usize>::new();
+            let mut synced = 0;
+            let mut delivered = 0;
             let mut begins = queue.mark();
             for step in steps {
                 match step {

@@ -34,7 +34,7 @@ const CHOICES: [u32; 2] = [20, 21];
 
 /// Whether the encoded `command` is a [`Recompute`] or a [`Distrust`], which choose the nodes whose database is authoritative.
 /// This is much faster than decoding the command.
-pub fn is_choice(mut command: &[u8]) -> bool {
+pub fn chooses_database(mut command: &[u8]) -> bool {
     while let Ok((field, wire_type)) = decode_key(&mut command) {
         if field >= FIRST_KIND {
             return CHOICES.contains(&field);
@@ -87,10 +87,10 @@ mod tests {
             Command { time_ms: 7, seed: vec![1; 16].into(), limits: Some(Limits::default()), author: None, kind }
                 .to_bytes()
         };
-        assert!(is_choice(&bytes(Some(Kind::Recompute(Recompute::default())))));
-        assert!(is_choice(&bytes(Some(Kind::Distrust(Distrust::default())))));
-        assert!(!is_choice(&bytes(Some(Kind::Barrier(Barrier {})))));
-        assert!(!is_choice(&bytes(None)));
-        assert!(!is_choice(b"\xff\xff"));
+        assert!(chooses_database(&bytes(Some(Kind::Recompute(Recompute::default())))));
+        assert!(chooses_database(&bytes(Some(Kind::Distrust(Distrust::default())))));
+        assert!(!chooses_database(&bytes(Some(Kind::Barrier(Barrier {})))));
+        assert!(!chooses_database(&bytes(None)));
+        assert!(!chooses_database(b"\xff\xff"));
     }
 }

@@ -75,7 +75,8 @@ impl<'a> Write<'a> {
     /// Returns the write in `command`. `None`: the command is something else.
     pub fn of(command: &'a [u8]) -> Option<Self> {
         let (field, value) = Fields(command).find(|(field, _)| *field >= super::FIRST_KIND)?;
-        let (content, is_whole) = (value.bytes(), !matches!(value, Value::Bytes { is_whole: false, .. }));
+        let content = value.bytes();
+        let is_whole = !matches!(value, Value::Bytes { is_whole: false, .. });
         let number = |wanted| Fields(content).find(|(field, _)| *field == wanted).map(|(_, value)| value);
         let origin = match field {
             EXECUTE => Origin::Execute,

@@ -24,7 +24,7 @@ pub enum Role {
     /// Applies entries.
     Writer,
     /// Runs statements in an overlay. Later, they may become an entry.
-    View,
+    Overlay,
     /// Serves reads.
     Reader,
     /// Runs only our own statements.
@@ -34,7 +34,7 @@ pub enum Role {
 impl Role {
     /// Whether the connection runs what is in log entries, or may get there.
     pub(super) fn runs_entries(self) -> bool {
-        matches!(self, Role::Writer | Role::View)
+        matches!(self, Role::Writer | Role::Overlay)
     }
 }
 
@@ -265,7 +265,8 @@ impl Authorizer {
             }
             ffi::SQLITE_SAVEPOINT => {
                 self.see(seen::SAVEPOINT);
-                let (operation, name) = (first.into(), second.unwrap_or_default().into());
+                let operation = first.into();
+                let name = second.unwrap_or_default().into();
                 *self.savepoint.lock() = Some(Savepoint { operation, name });
                 true
             }
@@ -392,7 +393,9 @@ unsafe extern "C" fn authorize(
     let authorizer = unsafe { &*context.cast::<Authorizer>() };
     // SAFETY: SQLite passes NULL, or strings that end with a zero byte and outlive the call.
     let text = |text: *const c_char| (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_string_lossy());
-    let (first, second, database) = (text(first), text(second), text(database));
+    let first = text(first);
+    let second = text(second);
+    let database = text(database);
     let action = Action {
         code,
         first: first.as_deref().unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! Produces the bytes of a backup, piece by piece, from a pinned file. `store/backup` uses it for `/db/backup` and for
 //! automatic backups.
 //!
-//! A binary backup is read directly from the pin, and so is a SQL dump, with SQLite in between (`db/leased_file`). For a
+//! A binary backup is read directly from the pin, and so is a SQL dump, with SQLite in between (`db/pinned_file`). For a
 //! VACUUM, SQLite works on a copy in `tmp/`, which is made at the disk's speed. So neither a dump nor a slow client keeps a
 //! checkpoint waiting (`docs/design/hazards.md#h15`).
 
@@ -15,9 +15,9 @@ use super::SqlError;
 use super::authorizer::Role;
 use super::connection::Connection;
 use super::dump::Dump;
-use super::lease::{COPY_FREE_MIN, Lease};
-use super::leased_file;
 use super::main_file::FORMAT_VERSIONS;
+use super::pin::{COPY_FREE_MIN, FilePin};
+use super::pinned_file;
 use super::query::Progress;
 use super::temporary::TemporaryFile;
 use rqlite_base::world::{Disk, File, Open};
@@ -42,9 +42,9 @@ pub enum Format {
 pub struct Producer(Input);
 
 enum Input {
-    Pinned { pin: Arc<Lease>, sent: u64, is_delete: bool },
+    Pinned { pin: Arc<FilePin>, sent: u64, is_delete: bool },
     File { spool: Spool, sent: u64 },
-    Dump { dump: Box<Dump>, pin: Arc<Lease>, tables: Vec<String> },
+    Dump { dump: Box<Dump>, pin: Arc<FilePin>, tables: Vec<String> },
 }
 
 /// A backup in a temporary file, which is removed on drop.
@@ -72,7 +72,7 @@ pub struct Piece {
 
 impl Producer {
     /// Starts a backup of the pinned file. If the format needs a copy of the file, it is created at the path `copy`.
-    pub fn start(pin: Arc<Lease>, format: &Format, disk: &Arc<dyn Disk>, copy: PathBuf) -> io::Result<Self> {
+    pub fn start(pin: Arc<FilePin>, format: &Format, disk: &Arc<dyn Disk>, copy: PathBuf) -> io::Result<Self> {
         Ok(Self(match format {
             Format::Binary => Input::Pinned { pin, sent: 0, is_delete: false },
             Format::Delete => Input::Pinned { pin, sent: 0, is_delete: true },
@@ -91,8 +91,9 @@ impl Producer {
     }
 
     /// Reads the whole backup once, before the first piece is sent, and returns its checksum and size.
-    pub fn seal(&mut self) -> io::Result<BackupDigest> {
-        let (mut sha256, mut size) = (Sha256::new(), 0);
+    pub fn digest(&mut self) -> io::Result<BackupDigest> {
+        let mut sha256 = Sha256::new();
+        let mut size = 0;
         self.read_twice();
         loop {
             let piece = self.next_piece()?;
@@ -182,13 +183,13 @@ impl Spool {
     }
 }
 
-fn dump(pin: &Arc<Lease>, tables: &[String]) -> io::Result<Box<Dump>> {
-    let connection = leased_file::open(pin).map_err(io::Error::other)?;
+fn dump(pin: &Arc<FilePin>, tables: &[String]) -> io::Result<Box<Dump>> {
+    let connection = pinned_file::open(pin).map_err(io::Error::other)?;
     Ok(Box::new(Dump::new(connection, tables).map_err(io::Error::other)?))
 }
 
 /// Copies the pinned file to `path`, and vacuums the copy. Once it is copied, the pin doesn't keep checkpoints waiting.
-fn vacuumed(pin: &Lease, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
+fn vacuumed(pin: &FilePin, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
     let mut copy = Spool::create(disk, path)?;
     while copy.size < pin.size {
         copy.append(&pin.read(PIECE)?)?;

@@ -94,7 +94,8 @@ impl Findings {
     /// Fails if something is still stale after a rebuild, such as an index on an extension's function that isn't deterministic.
     pub fn refuse_stale(&self) -> Result<(), CheckError> {
         let Some(Item { table, name, .. }) = self.stale.first() else { return Ok(()) };
-        let (table, name) = (display_name(table), display_name(name));
+        let table = display_name(table);
+        let name = display_name(name);
         Err(CheckError::Invalid(format!(
             "{name} doesn't match the rows of table {table}, even after a rebuild; drop it"
         )))
@@ -103,7 +104,8 @@ impl Findings {
     /// Logs what the schema needs, but this program doesn't have.
     pub fn log_missing(&self) {
         let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
-        let (collations, functions) = (list(&self.collations), list(&self.functions));
+        let collations = list(&self.collations);
+        let functions = list(&self.functions);
         if !collations.is_empty() {
             tracing::warn!("the database uses collations that rqlited doesn't have; queries may fail: {collations}");
         }
@@ -189,7 +191,8 @@ fn check_header(file: &dyn File) -> Result<(), CheckError> {
         return invalid(format!("file can only be written by a newer SQLite (its write version is {version})"));
     }
     let number = |at: usize| u32::from_be_bytes(header[at..at + 4].try_into().expect("four bytes"));
-    let (size, pages) = (file.len().map_err(unreadable)?, number(28) as u64);
+    let size = file.len().map_err(unreadable)?;
+    let pages = number(28) as u64;
     // The page count in the header is valid only if the change counter (at 24) is equal to its copy (at 92), which is
     // written together with the page count.
     if number(24) == number(92) && pages > 0 && size < pages * page_size as u64 {
@@ -253,7 +256,8 @@ mod tests {
     #[test]
     fn rows_outside_a_full_text_index_are_no_damage() {
         testing::initialize();
-        let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
+        let disk = os::world().disk;
+        let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.sqlite");
         let sql = "CREATE TABLE t(a); CREATE VIRTUAL TABLE f USING fts4(a, content='t'); INSERT INTO t VALUES('hello')";
         Raw::open(&path).unwrap().execute_batch(sql).unwrap();
@@ -266,7 +270,8 @@ mod tests {
     #[test]
     fn a_start_tolerates_the_constraints_that_a_load_does() {
         testing::initialize();
-        let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
+        let disk = os::world().disk;
+        let directory = tempfile::tempdir().unwrap();
         for (name, constraint, is_accepted) in [("computed", "round(a, 2) > 2.67", true), ("plain", "a > 3", false)] {
             let path = directory.path().join(name);
             let sql = format!("CREATE TABLE t(a CHECK({constraint})); PRAGMA ignore_check_constraints=ON");
@@ -280,7 +285,8 @@ mod tests {
     #[test]
     fn a_schema_may_use_functions_that_are_missing_here() {
         testing::initialize();
-        let (disk, directory) = (os::world().disk, tempfile::tempdir().unwrap());
+        let disk = os::world().disk;
+        let directory = tempfile::tempdir().unwrap();
         for (number, sql) in [
             "CREATE TABLE t(a TEXT CHECK(a REGEXP '@'))",
             "CREATE TABLE t(a TEXT); CREATE INDEX i ON t(slug(a))",

@@ -18,7 +18,7 @@
 //! meanwhile, the rest is large, and is copied in the background too (`raft/machine/steps`).
 //!
 //! Some file systems take a second to free 1 GB. So a long WAL is first used again from its beginning
-//! ([`Database::checkpoint_keeping_wal`]), and then shortened in steps ([`Database::cut_wal`]).
+//! ([`Database::checkpoint_keeping_wal`]), and then shortened in steps ([`Database::truncate_wal`]).
 //!
 //! Assertions guard this order. They look only at memory, so no disk and no damaged file can make them fail.
 
@@ -43,8 +43,8 @@ pub enum Outcome {
     Clean,
     /// Readers of an older state kept the checkpoint from completing. Nothing is lost; try again.
     Busy,
-    /// A pin still reads the main file. Copy the rest to a spool file first ([`super::lease::Leases::spool`]).
-    Leased,
+    /// A pin still reads the main file. Copy the rest to a spool file first ([`super::pin::Leases::spool`]).
+    Pinned,
     /// A background checkpoint is running, or has failed.
     Running,
 }
@@ -67,7 +67,7 @@ impl Database {
             return Ok(Outcome::Running);
         }
         if self.pins.any_reads_main_file() {
-            return Ok(Outcome::Leased);
+            return Ok(Outcome::Pinned);
         }
         self.check_main_file()?;
         let frames = self.checked_frames()?;
@@ -136,7 +136,7 @@ impl Database {
 
     /// Frees up to `max` bytes at the end of the WAL, if SQLite doesn't use them any more. Returns whether there are
     /// more of them.
-    pub fn cut_wal(&mut self, max: u64) -> Result<bool, Fault> {
+    pub fn truncate_wal(&mut self, max: u64) -> Result<bool, Fault> {
         let fault = Fault::io("shortening the WAL");
         let wal = self.open_wal()?;
         let length = wal.len().map_err(fault)?;

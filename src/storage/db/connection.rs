@@ -72,7 +72,7 @@ impl Connection {
     pub fn open(path: &Path, vfs: &str, role: Role) -> Result<Self, SqlError> {
         let flags = match role {
             Role::Writer => OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
-            Role::Internal | Role::View => OpenFlags::SQLITE_OPEN_READ_WRITE,
+            Role::Internal | Role::Overlay => OpenFlags::SQLITE_OPEN_READ_WRITE,
             Role::Reader => OpenFlags::SQLITE_OPEN_READ_ONLY,
         };
         // FTS5 draws a random header for its locale blobs when a connection opens. They can be stored in tables, so the
@@ -117,7 +117,7 @@ impl Connection {
             // With this, the files of two nodes are equal to the byte, except for the change counters.
             set("secure_delete=ON")?;
         }
-        if role == Role::View {
+        if role == Role::Overlay {
             // The journal only undoes statements that fail.
             set("journal_mode=memory")?;
             set("synchronous=OFF")?;
@@ -274,7 +274,7 @@ impl Connection {
     }
 
     /// Lets the simulation inspect the content without the authorizer: see [`rqlite_base::world::Chaos::applied`].
-    pub fn look<R>(&self, work: impl FnOnce(&rusqlite::Connection) -> R) -> R {
+    pub fn inspect<R>(&self, work: impl FnOnce(&rusqlite::Connection) -> R) -> R {
         self.authorizer.internally(|| work(&self.raw))
     }
 

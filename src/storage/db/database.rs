@@ -13,13 +13,13 @@ use super::check::quick_check;
 use super::connection::Connection;
 pub use super::fault::Fault;
 use super::frames::checkpoint;
-use super::lease::{COPY_FREE_MIN, Lease, Leases};
 use super::main_file::{self, MainFile};
+use super::pin::{COPY_FREE_MIN, FilePin, Pins};
 use super::state::{self, DbState};
 use super::wal::{self, Position};
 use super::writer::Writer;
 use super::{SqlError, fault};
-use rqlite_base::level;
+use rqlite_base::format_version;
 use rqlite_base::world::{Disk, Open, World};
 
 /// Why the database can't be opened. Files that are damaged, or that another program changed, are left as they are.
@@ -69,7 +69,7 @@ impl Paths {
     }
 
     /// `applying`: notes which log entries are being applied.
-    pub fn attempt(&self) -> PathBuf {
+    pub fn applying(&self) -> PathBuf {
         self.data.join("applying")
     }
 
@@ -106,7 +106,7 @@ pub struct Database {
     pub(super) writer: Writer,
     /// The content of `db.state`.
     pub(super) state: DbState,
-    pub(super) pins: Leases,
+    pub(super) pins: Pins,
     /// Whether the last background checkpoint failed to copy or sync. The running checkpoint holds a second reference
     /// to this value, which shows that it runs.
     pub(super) copy_failed: Arc<AtomicBool>,
@@ -145,7 +145,7 @@ impl Database {
             paths: paths.clone(),
             writer,
             state,
-            pins: Leases::default(),
+            pins: Pins::default(),
             copy_failed: Arc::default(),
         };
         database.complete(is_new).map_err(|fault| OpenError::Fault { path: main, fault })?;
@@ -166,11 +166,11 @@ impl Database {
     }
 
     /// Records that reading the data directory requires format version `level` from now on.
-    pub fn raise_level(&mut self, level: u32) -> Result<(), Fault> {
-        if level <= level::named(self.state.level) {
+    pub fn raise_format_version(&mut self, level: u32) -> Result<(), Fault> {
+        if level <= format_version::named(self.state.level) {
             return Ok(());
         }
-        self.write_state(DbState { level, release: level::release(level).into(), ..self.state.clone() })
+        self.write_state(DbState { level, release: format_version::release(level).into(), ..self.state.clone() })
     }
 
     /// Returns the number of the current file.
@@ -184,7 +184,7 @@ impl Database {
     }
 
     /// Returns the pins on the main file.
-    pub fn leases(&self) -> &Leases {
+    pub fn pins(&self) -> &Pins {
         &self.pins
     }
 
@@ -194,7 +194,7 @@ impl Database {
     }
 
     /// Takes a pin on the main file, which contains the state of the last checkpoint.
-    pub fn lease(&self) -> Result<Arc<Lease>, Fault> {
+    pub fn pin(&self) -> Result<Arc<FilePin>, Fault> {
         assert!(self.state.checkpointing.is_none(), "a pin needs a main file that is complete without its WAL");
         self.check_main_file()?;
         self.pins.take(&self.main_path(), self.vfs()).map_err(Fault::of)
@@ -206,7 +206,8 @@ impl Database {
     pub fn adopt(&mut self, staged: &Path, applied: &[u8]) -> Result<(), Fault> {
         let fault = Fault::io("cannot replace the database");
         let generation = self.generation() + 1;
-        let (main, disk) = (self.paths.main(generation), self.world.disk.clone());
+        let main = self.paths.main(generation);
+        let disk = self.world.disk.clone();
         disk.rename(staged, &main).map_err(fault)?;
         let connection = Connection::open(&main, self.vfs(), Role::Writer).map_err(Fault::of)?;
         let frames = checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
@@ -228,8 +229,9 @@ impl Database {
 
     /// Keeps the database that was just replaced as `db/different.sqlite`, so that an operator can find out what was wrong with
     /// it. An earlier such file is overwritten. Without enough disk space, nothing is kept.
-    pub fn set_aside(&self) -> Result<(), Fault> {
-        let (disk, generation) = (self.disk(), self.generation() - 1);
+    pub fn quarantine_replaced(&self) -> Result<(), Fault> {
+        let disk = self.disk();
+        let generation = self.generation() - 1;
         if disk.free_space(&self.paths.directory()).is_ok_and(|free| free < COPY_FREE_MIN) {
             return Ok(());
         }
@@ -296,7 +298,8 @@ impl Database {
 /// Prepares the files so that SQLite can open them. In the state `clean`, this empties the WAL, because the log is
 /// replayed instead. In the state `checkpointing`, it cuts the WAL after the last frame that belongs to the checkpoint.
 fn make_recoverable(disk: &dyn Disk, paths: &Paths, state: &DbState) -> Result<(), OpenError> {
-    let (main, wal_path) = (paths.main(state.generation), paths.wal(state.generation));
+    let main = paths.main(state.generation);
+    let wal_path = paths.wal(state.generation);
     let io = |path: &Path| {
         let path = path.to_path_buf();
         move |error| OpenError::Io { path, error }

@@ -270,7 +270,8 @@ mod tests {
         let insert = "INSERT INTO n WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 999)
                       SELECT i, hex(zeroblob(i)) FROM n";
         let apart = ["CREATE TABLE n(i INTEGER PRIMARY KEY, b)", "CREATE INDEX nb ON n(b DESC)", insert, BASE];
-        let (want, together) = (after(&apart), apart.join(";"));
+        let want = after(&apart);
+        let together = apart.join(";");
         assert_eq!(after(&["BEGIN", &together, "COMMIT"]), want);
         assert_eq!(after(&[&together, "DELETE FROM n WHERE i % 3 > 0", "DELETE FROM n", insert, "VACUUM"]), want);
         let few = ["CREATE TABLE r(a)", "INSERT INTO r VALUES (1), (2), (3)", "DELETE FROM r WHERE a = 2"];

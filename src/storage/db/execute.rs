@@ -184,7 +184,8 @@ impl<'a> Run<'a> {
 
     fn statements(&mut self, text: &str, parameters: &[Parameter]) -> Result<StatementResult, Failure> {
         self.is_read = false;
-        let (mut rest, mut bound) = (text, 0);
+        let mut rest = text;
+        let mut bound = 0;
         loop {
             if self.writer.connection.budget.is_expired() {
                 return Err(self.timeout());
@@ -260,7 +261,8 @@ impl<'a> Run<'a> {
         // This statement commits by itself, so the request can't be undone as a whole any more.
         self.count = Count::Exact;
         let max = growth::max_bytes(self.options.limits).saturating_sub(self.grown);
-        let (position, rows_bytes) = (entry::position(), self.executed.rows_bytes);
+        let position = entry::position();
+        let rows_bytes = self.executed.rows_bytes;
         let steps_left = self.writer.connection.budget.request_left();
         // SAFETY: the connection is open.
         let (rowid, changes) = unsafe {
@@ -335,7 +337,8 @@ impl<'a> Run<'a> {
         statement.restart_step_count();
         let steps = budget::statement_steps(self.options.limits);
         let held = budget::statement_bytes(self.options.limits);
-        let (wants_rows, bytes) = (self.options.wants_rows, &mut self.executed.rows_bytes);
+        let wants_rows = self.options.wants_rows;
+        let bytes = &mut self.executed.rows_bytes;
         let is_returning = statement.column_count() > 0 && !statement.is_read() && cached.seen & seen::PRAGMA == 0;
         let returns_rows = is_returning || (self.is_read && self.is_last);
         // Set before the statement runs, because a statement that fails may leave changes behind (`INSERT OR FAIL`).

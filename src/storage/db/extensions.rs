@@ -25,7 +25,7 @@ struct Extensions {
 }
 
 /// Loads `files` on each connection that is opened from now on. `crc32c` is the checksum of all files. Must be called
-/// only once, after [`super::engine::initialize`].
+/// only once, after [`super::setup::initialize`].
 pub fn load(files: &[PathBuf], crc32c: u32) -> Result<(), SqlError> {
     let before = functions()?;
     let names = files.iter().filter_map(|file| file.file_name()).map(|name| name.to_string_lossy().into()).collect();

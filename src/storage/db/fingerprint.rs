@@ -12,7 +12,7 @@ use super::extensions;
 
 /// Returns this program's SQLite fingerprint: SQLite's source and options, the version of our own rules, and the extensions. The
 /// cluster's fingerprint is replicated state.
-pub fn engine() -> String {
+pub fn sqlite_fingerprint() -> String {
     // SAFETY: a static string.
     let source = unsafe { CStr::from_ptr(ffi::sqlite3_sourceid()) }.to_string_lossy();
     let options = crc32c::crc32c(compile_options().join(" ").as_bytes());
@@ -60,14 +60,14 @@ mod tests {
     fn every_build_on_every_machine_has_this_fingerprint() {
         let source = "2026-10-16 14:45:20 555e07ef33f69a0957d24d8e555b702464a131d6f1607f4c3c1e4551e8e6ca76";
         let want = format!("{source} options 75f17c54 rules {}", crate::db::connection::RULES_VERSION);
-        assert_eq!(engine(), want);
+        assert_eq!(sqlite_fingerprint(), want);
     }
 
     #[test]
     fn entries_of_older_rules_may_do_more() {
         let now = format!(" rules {}", crate::db::connection::RULES_VERSION);
-        assert!(is_defensive(&engine()) && is_defensive(""));
-        assert!(!is_defensive(&engine().replace(&now, " rules 7")));
-        assert!(!is_defensive(&format!("{} extensions 01234567", engine().replace(&now, " rules 6"))));
+        assert!(is_defensive(&sqlite_fingerprint()) && is_defensive(""));
+        assert!(!is_defensive(&sqlite_fingerprint().replace(&now, " rules 7")));
+        assert!(!is_defensive(&format!("{} extensions 01234567", sqlite_fingerprint().replace(&now, " rules 6"))));
     }
 }

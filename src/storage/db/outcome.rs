@@ -39,8 +39,10 @@ impl Outcome {
     pub(super) fn of(result: &StatementResult, error: Option<&str>, counts: [i64; 2]) -> Self {
         let mut head = Sha256::new();
         head.update(counts.map(i64::to_le_bytes).as_flattened());
-        let (mut exact, mut rough) = (0_u128, 0_u128);
-        let (mut exact_order, mut rough_order) = (Sha256::new(), Sha256::new());
+        let mut exact = 0_u128;
+        let mut rough = 0_u128;
+        let mut exact_order = Sha256::new();
+        let mut rough_order = Sha256::new();
         match result {
             StatementResult::Write { .. } => head.update(b"w"),
             StatementResult::Rows { columns, rows, .. } => {

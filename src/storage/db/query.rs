@@ -221,7 +221,8 @@ fn take_prepared(
         bind(&mut statement, &parameters, 0)?;
         return Ok(Some((statement, Some(sql))));
     }
-    let (mut rest, mut start) = (sql.as_str(), 0);
+    let mut rest = sql.as_str();
+    let mut start = 0;
     loop {
         let (mut prepared, mut seen) = connection.prepare(rest, 0)?;
         let is_explain = prepared.statement.as_ref().is_some_and(Statement::is_explain);

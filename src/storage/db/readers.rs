@@ -30,8 +30,8 @@ use super::database::Paths;
 use super::query::{Class, Cursor, Progress, QueryOptions, classify};
 use super::read_memory::{Limits, ReadMemory, Share};
 use super::spool::{Space, Spool};
-use super::turns::WriteLocks;
 use super::value::RowSink;
+use super::write_lock::WriteLocks;
 use crate::command::Statements;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Lane, World};
@@ -41,7 +41,7 @@ const GATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits of the pool.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct PoolLimits {
     /// Number of reads at the same time.
     pub readers: usize,
     /// Bytes in `tmp/` for results that clients haven't taken yet.
@@ -53,13 +53,13 @@ pub struct Bounds {
 }
 
 /// The database that readers open. The writer sets it.
-pub struct Current {
+pub struct CurrentDatabase {
     generation: AtomicU64,
     foreign_keys: AtomicBool,
     is_faulty: AtomicBool,
 }
 
-impl Current {
+impl CurrentDatabase {
     /// Starts with the generation `generation`, and with foreign keys off.
     pub fn new(generation: u64) -> Self {
         Self {
@@ -81,7 +81,7 @@ impl Current {
     }
 
     /// Lets reads go on, because the database contains no half entry.
-    pub fn set_whole(&self) {
+    pub fn clear_faulty(&self) {
         self.is_faulty.store(false, Ordering::Release);
     }
 
@@ -117,8 +117,8 @@ pub type Classes = Result<Vec<Result<Class, SqlError>>, SqlError>;
 pub struct Readers {
     pub(super) world: World,
     pub(super) paths: Paths,
-    pub(super) current: Arc<Current>,
-    most: usize,
+    pub(super) current: Arc<CurrentDatabase>,
+    max_readers: usize,
     permits: Arc<Semaphore>,
     idle: Arc<Mutex<Vec<Lane<Reader>>>>,
     gate: Arc<RwLock<()>>,
@@ -177,20 +177,20 @@ struct Pass {
 }
 
 /// The closed gate: while this value exists, no read transaction begins.
-pub struct Closed {
+pub struct ClosedGate {
     _gate: OwnedRwLockWriteGuard<()>,
 }
 
 /// What /status shows about the readers.
-pub struct Pool {
-    pub most: usize,
+pub struct PoolStatus {
+    pub max_readers: usize,
     pub in_use: usize,
     pub idle: usize,
     /// Values of the pragmas in `PAGES`, with their names. Empty if the database can't be opened now.
     pub pages: Vec<(&'static str, i64)>,
 }
 
-impl Pool {
+impl PoolStatus {
     /// Size of the database with its WAL, in bytes.
     pub fn db_size(&self) -> u64 {
         let page = |name: &str| self.pages.iter().find(|(key, _)| *key == name).map_or(0, |(_, value)| *value as u64);
@@ -206,7 +206,7 @@ const PAGES: [&str; 7] =
 struct Reader {
     world: World,
     paths: Paths,
-    current: Arc<Current>,
+    current: Arc<CurrentDatabase>,
     cache: i64,
     /// The connection, and the generation that it has open.
     connection: Option<(u64, Connection)>,
@@ -237,12 +237,12 @@ pub struct Reading {
 
 impl Readers {
     /// Creates a pool without any running read.
-    pub fn new(world: &World, paths: &Paths, current: Arc<Current>, bounds: Bounds) -> Self {
+    pub fn new(world: &World, paths: &Paths, current: Arc<CurrentDatabase>, bounds: PoolLimits) -> Self {
         Self {
             world: world.clone(),
             paths: paths.clone(),
             current,
-            most: bounds.readers,
+            max_readers: bounds.readers,
             permits: Arc::new(Semaphore::new(bounds.readers)),
             idle: Arc::default(),
             gate: Arc::default(),
@@ -270,7 +270,8 @@ impl Readers {
         options.memory = Some(memory.clone());
         let permit = self.permit().await?;
         let gate = self.pass_gate().await?;
-        let (interrupt, ended) = (OnceLock::new(), options.ended.clone());
+        let interrupt = OnceLock::new();
+        let ended = options.ended.clone();
         let pass = Arc::new(Pass { began: Instant::now(), interrupt, ended, _gate: gate });
         let lane = self.take_idle();
         self.enter(&pass, Holder::Reader(lane.clone()));
@@ -316,7 +317,7 @@ impl Readers {
     /// Closes the gate, and waits until no read transaction is open. The gate stays closed until the returned value is
     /// dropped. Results that clients haven't taken yet go to `tmp/`. `None`: a read was still running after `limit`,
     /// and the gate is open again.
-    pub async fn close(&self, limit: Duration) -> Option<Closed> {
+    pub async fn close(&self, limit: Duration) -> Option<ClosedGate> {
         // This first wait leaves the gate open. So if a long read doesn't end in time, no new read has waited in vain.
         if timeout(limit, self.spool()).await.is_err() {
             self.interrupt_old_reads();
@@ -324,7 +325,7 @@ impl Readers {
         }
         let mut closing = std::pin::pin!(self.gate.clone().write_owned());
         if let std::task::Poll::Ready(gate) = futures::poll!(closing.as_mut()) {
-            return Some(Closed { _gate: gate });
+            return Some(ClosedGate { _gate: gate });
         }
         // `closing` is now in the queue for the gate, so no new read can pass. Reads that have passed it
         // during the first `spool` must end too.
@@ -332,13 +333,13 @@ impl Readers {
             self.spool().await;
             closing.await
         };
-        timeout(limit, leave).await.ok().map(|gate| Closed { _gate: gate })
+        timeout(limit, leave).await.ok().map(|gate| ClosedGate { _gate: gate })
     }
 
     /// Returns the number of readers, and some values that one of them reads from the database.
-    pub async fn pool(&self) -> Pool {
+    pub async fn pool(&self) -> PoolStatus {
         let idle = self.idle.lock().len();
-        let in_use = self.most.saturating_sub(self.permits.available_permits());
+        let in_use = self.max_readers.saturating_sub(self.permits.available_permits());
         let mut pages = Vec::new();
         if let Some(gate) = self.pass_gate().await {
             // This needs no permit, so /status also works while all readers are busy. There may be one reader more than
@@ -352,7 +353,7 @@ impl Readers {
                 .await;
             self.idle.lock().push(lane);
         }
-        Pool { most: self.most, in_use, idle, pages }
+        PoolStatus { max_readers: self.max_readers, in_use, idle, pages }
     }
 
     /// Waits a while for a permit, because a reader that has just finished returns its permit a moment later.
@@ -392,7 +393,7 @@ impl Readers {
 
     /// Whether half of the readers are in use, so that sessions should release their slots between two steps.
     pub(super) fn is_crowded(&self) -> bool {
-        self.permits.available_permits() <= self.most / 2
+        self.permits.available_permits() <= self.max_readers / 2
     }
 
     fn enter(&self, pass: &Arc<Pass>, holder: Holder) {
@@ -469,7 +470,9 @@ impl Reading {
 
 impl Drop for Reading {
     fn drop(&mut self) {
-        let (idle, permit, lane) = (self.idle.clone(), self.permit.take(), self.lane.clone());
+        let idle = self.idle.clone();
+        let permit = self.permit.take();
+        let lane = self.lane.clone();
         if *self.is_finished.get_mut() {
             idle.lock().push(lane);
             return;

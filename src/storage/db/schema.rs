@@ -54,7 +54,7 @@ mod tests {
     /// Returns how often the writer has dropped its schema, to read it again.
     fn generation(writer: &Writer) -> i64 {
         // Each statement checks this number, which EXPLAIN shows.
-        writer.connection.look(|raw| {
+        writer.connection.inspect(|raw| {
             let mut statement = raw.prepare("EXPLAIN SELECT * FROM sqlite_schema").unwrap();
             let mut rows = statement.query([]).unwrap();
             while let Some(row) = rows.next().unwrap() {

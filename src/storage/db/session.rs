@@ -20,13 +20,13 @@ use rusqlite::{InterruptHandle, ffi};
 use super::SqlError;
 use super::database::Paths;
 use super::entry;
-use super::execute::step::Ran;
+use super::execute::step::StepResult;
+pub use super::overlay::Description;
+use super::overlay::Overlay;
 use super::read_memory::{Held, LARGE, Share};
-use super::readers::{Admission, Current, OverlayOwner, Readers};
-use super::turns::{self, ClientActivity};
+use super::readers::{Admission, CurrentDatabase, OverlayOwner, Readers};
 use super::value::StatementResult;
-pub use super::view::Description;
-use super::view::View;
+use super::write_lock::{self, ClientActivity};
 use crate::command::{Limits, Parameter, Step, Transaction};
 use rqlite_base::sql::{Class, Pragma, classify};
 use rqlite_base::world::net::BoxFuture;
@@ -40,7 +40,7 @@ const PRECHECK_MS: u64 = 10;
 
 /// Settings that apply to all steps.
 #[derive(Clone, Debug)]
-pub struct Start {
+pub struct SessionOptions {
     /// The time that SQL sees, in milliseconds since 1970.
     pub time_ms: u64,
     pub seed: [u8; 16],
@@ -49,7 +49,7 @@ pub struct Start {
 
 /// Why a transaction has ended. Nothing of it has happened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Lost {
+pub enum AbortReason {
     /// What it has read was changed by others.
     #[error("conflict")]
     Conflict,
@@ -57,14 +57,14 @@ pub enum Lost {
     #[error("too busy")]
     Busy,
     #[error("{0}")]
-    Because(String),
+    Other(String),
 }
 
 /// What a step has returned.
-pub struct Answer {
-    pub ran: Ran,
+pub struct StepResponse {
+    pub ran: StepResult,
     /// The step has rolled back the whole transaction, as `INSERT OR ROLLBACK` does if it fails.
-    pub is_over: bool,
+    pub is_rolled_back: bool,
     /// Memory for the rows, and for the response that is made of them.
     pub held: Option<Held>,
 }
@@ -86,16 +86,16 @@ type Interrupter = Arc<Mutex<Option<InterruptHandle>>>;
 struct SessionState {
     world: World,
     paths: Paths,
-    current: Arc<Current>,
+    current: Arc<CurrentDatabase>,
     memory: Arc<Share>,
     /// Size of an overlay's page cache in bytes.
     cache: i64,
-    start: Start,
+    start: SessionOptions,
     steps: Vec<Step>,
     bytes: usize,
     /// Whether a step can have changed the database.
     has_written: bool,
-    /// What all steps take together, in milliseconds (see [`View::cost_ms`]).
+    /// What all steps take together, in milliseconds (see [`Overlay::cost_ms`]).
     cost_ms: u64,
     /// Whether foreign keys are enforced. `None`: no overlay was opened yet.
     foreign_keys: Option<bool>,
@@ -106,7 +106,7 @@ struct SessionState {
 }
 
 struct Open {
-    overlay: View,
+    overlay: Overlay,
     generation: u64,
     /// Dropped after the overlay.
     admission: Admission,
@@ -121,7 +121,7 @@ struct PendingStep {
 impl Readers {
     /// Begins a transaction, which sees what is applied now. `last_change` returns the index of the last entry that has changed
     /// the database.
-    pub async fn begin(&self, start: Start, last_change: impl Fn() -> u64) -> Result<Session, Lost> {
+    pub async fn begin(&self, start: SessionOptions, last_change: impl Fn() -> u64) -> Result<Session, AbortReason> {
         let running = Interrupter::default();
         let state = SessionState {
             world: self.world.clone(),
@@ -160,9 +160,9 @@ impl Session {
         sql: String,
         parameters: Vec<Parameter>,
         last_change: impl Fn() -> u64,
-    ) -> Result<Answer, Lost> {
+    ) -> Result<StepResponse, AbortReason> {
         self.client.begin_request();
-        if let Some(table) = turns::target(&sql) {
+        if let Some(table) = write_lock::target(&sql) {
             self.lock_table(table, &last_change).await;
         }
         let answer = self.run_next(PendingStep { sql, parameters }, &last_change).await;
@@ -170,7 +170,11 @@ impl Session {
         answer
     }
 
-    async fn run_next(&self, mut next: PendingStep, last_change: impl Fn() -> u64) -> Result<Answer, Lost> {
+    async fn run_next(
+        &self,
+        mut next: PendingStep,
+        last_change: impl Fn() -> u64,
+    ) -> Result<StepResponse, AbortReason> {
         loop {
             let keeps_overlay = !self.readers.is_crowded();
             let ran = self.lane.call(move |state| {
@@ -214,7 +218,10 @@ impl Session {
 
     /// Returns the entry that commits the transaction. `None`: it has only read, so there is nothing to commit. After an error of SQL,
     /// the transaction is still open.
-    pub async fn finish(&self, last_change: impl Fn() -> u64) -> Result<Result<Option<Transaction>, SqlError>, Lost> {
+    pub async fn finish(
+        &self,
+        last_change: impl Fn() -> u64,
+    ) -> Result<Result<Option<Transaction>, SqlError>, AbortReason> {
         self.client.begin_request();
         // If the database has changed, the reads of the entry run again, and other writes wait meanwhile. So long ones first run in a new
         // overlay. Other writes then needn't wait if a result differs there, or if nothing changes during this check.
@@ -222,7 +229,7 @@ impl Session {
         if self.release_if_old(last_change(), is_long).await {
             match self.open(&last_change).await {
                 // Without the check, the entry is still valid.
-                Ok(()) | Err(Lost::Busy) => {}
+                Ok(()) | Err(AbortReason::Busy) => {}
                 Err(lost) => return Err(lost),
             }
         }
@@ -234,7 +241,7 @@ impl Session {
         &self,
         sql: String,
         last_change: impl Fn() -> u64,
-    ) -> Result<Result<Description, SqlError>, Lost> {
+    ) -> Result<Result<Description, SqlError>, AbortReason> {
         loop {
             let text = sql.clone();
             let described = self.lane.call(move |state| Some(state.open.as_ref()?.overlay.describe(&text)));
@@ -253,8 +260,8 @@ impl Session {
         }
     }
 
-    async fn open(&self, last_change: impl Fn() -> u64) -> Result<(), Lost> {
-        let admission = self.readers.admit(&self.lane).await.ok_or(Lost::Busy)?;
+    async fn open(&self, last_change: impl Fn() -> u64) -> Result<(), AbortReason> {
+        let admission = self.readers.admit(&self.lane).await.ok_or(AbortReason::Busy)?;
         // The overlay may show later changes too. Then the steps run again when the transaction is committed.
         let unchanged_since = last_change();
         self.lane.call(move |state| state.open(admission, unchanged_since)).await
@@ -287,26 +294,27 @@ impl SessionState {
         self.open = None;
     }
 
-    fn open(&mut self, admission: Admission, unchanged_since: u64) -> Result<(), Lost> {
+    fn open(&mut self, admission: Admission, unchanged_since: u64) -> Result<(), AbortReason> {
         let open = loop {
             let generation = self.current.generation();
-            let (path, vfs) = (self.paths.main(generation), self.world.disk.sqlite_vfs());
+            let path = self.paths.main(generation);
+            let vfs = self.world.disk.sqlite_vfs();
             let foreign_keys = self.current.foreign_keys();
             if *self.foreign_keys.get_or_insert(foreign_keys) != foreign_keys {
-                return Err(Lost::Conflict);
+                return Err(AbortReason::Conflict);
             }
-            let overlay = View::open(&path, vfs, foreign_keys, &self.memory);
+            let overlay = Overlay::open(&path, vfs, foreign_keys, &self.memory);
             match overlay.and_then(|overlay| overlay.limit_cache(self.cache).map(|()| overlay)) {
                 Ok(overlay) => break Open { overlay, generation, admission },
                 // A load replaced the file after `generation` was read.
                 Err(_) if self.current.generation() != generation => {}
-                Err(error) => return Err(Lost::Because(error.message)),
+                Err(error) => return Err(AbortReason::Other(error.message)),
             }
         };
         open.admission.set_interrupt(open.overlay.interrupt_handle());
         *self.running.lock() = Some(open.overlay.interrupt_handle());
         let Open { overlay, .. } = self.open.insert(open);
-        let (Start { time_ms, seed, limits }, steps) = (&self.start, &self.steps);
+        let (SessionOptions { time_ms, seed, limits }, steps) = (&self.start, &self.steps);
         match entry::scope(*time_ms, seed, || overlay.replay(steps, limits)) {
             Ok(None) => {
                 (self.unchanged_since, self.cost_ms) = (unchanged_since, overlay.cost_ms());
@@ -314,32 +322,32 @@ impl SessionState {
             }
             Ok(Some(_)) => {
                 self.release();
-                Err(Lost::Conflict)
+                Err(AbortReason::Conflict)
             }
             Err(fault) => {
                 self.release();
-                Err(Lost::Because(fault.0))
+                Err(AbortReason::Other(fault.0))
             }
         }
     }
 
     /// Runs a step. Returns it if there is no overlay for it.
-    fn run(&mut self, next: PendingStep) -> Result<Result<Answer, Lost>, PendingStep> {
+    fn run(&mut self, next: PendingStep) -> Result<Result<StepResponse, AbortReason>, PendingStep> {
         if self.open.as_ref().is_some_and(|open| open.generation != self.current.generation()) {
             // The overlay would keep the whole old file on the disk.
             self.release();
         }
         let Some(Open { overlay, .. }) = &mut self.open else { return Err(next) };
         if self.current.is_faulty() {
-            return Ok(Err(Lost::Because("the node is stopping".into())));
+            return Ok(Err(AbortReason::Other("the node is stopping".into())));
         }
-        let (Start { time_ms, seed, limits }, number) = (&self.start, self.steps.len());
+        let (SessionOptions { time_ms, seed, limits }, number) = (&self.start, self.steps.len());
         let PendingStep { sql, parameters } = next;
         let mut ran = match entry::scope(*time_ms, seed, || overlay.run(number, &sql, &parameters, limits)) {
             Ok(ran) => ran,
-            Err(fault) => return Ok(Err(Lost::Because(fault.0))),
+            Err(fault) => return Ok(Err(AbortReason::Other(fault.0))),
         };
-        let is_over = overlay.is_over();
+        let is_over = overlay.is_rolled_back();
         self.cost_ms = overlay.cost_ms();
         if let Some(lost) = abort_reason(&ran) {
             return Ok(Err(lost));
@@ -348,7 +356,7 @@ impl SessionState {
         let need = 3 * ran.rows_bytes;
         let held = match (need >= LARGE).then(|| self.memory.take(need as u64)).transpose() {
             Ok(held) => held,
-            Err(refusal) => return Ok(Err(Lost::Because(refusal.to_string()))),
+            Err(refusal) => return Ok(Err(AbortReason::Other(refusal.to_string()))),
         };
         let effect = Effect::of(&sql, ran.is_write);
         // SQLite says of an EXPLAIN what holds for the statement that it explains.
@@ -362,9 +370,9 @@ impl SessionState {
         }
         if self.bytes > STEPS_BYTES_MAX {
             let max = STEPS_BYTES_MAX >> 20;
-            return Ok(Err(Lost::Because(format!("the statements of the transaction have more than {max} MiB"))));
+            return Ok(Err(AbortReason::Other(format!("the statements of the transaction have more than {max} MiB"))));
         }
-        Ok(Ok(Answer { ran, is_over, held }))
+        Ok(Ok(StepResponse { ran, is_rolled_back: is_over, held }))
     }
 
     fn finish(&mut self) -> Result<Option<Transaction>, SqlError> {
@@ -387,14 +395,14 @@ impl SessionState {
 
 /// Returns why the transaction can't go on after a step that has failed because of this node. Its other steps may still be there
 /// in the overlay, but on the other nodes this step would succeed.
-fn abort_reason(ran: &Ran) -> Option<Lost> {
+fn abort_reason(ran: &StepResult) -> Option<AbortReason> {
     let StatementResult::Error(error) = &ran.result else { return None };
     match error.primary() {
         ffi::SQLITE_FULL => Some("the transaction changes too much at once".into()),
         ffi::SQLITE_NOMEM | ffi::SQLITE_INTERRUPT | ffi::SQLITE_IOERR => Some(error.message.clone()),
         _ => None,
     }
-    .map(Lost::Because)
+    .map(AbortReason::Other)
 }
 
 /// What a step means for the log entry.

@@ -55,8 +55,8 @@ impl Writer {
     }
 
     /// Whether the database holds a part of a request, but not all of it.
-    pub fn is_half(&self) -> bool {
-        self.shared.is_half
+    pub fn is_partly_applied(&self) -> bool {
+        self.shared.is_partly_applied
     }
 
     /// Lets each of the next statements have a transaction of its own, or be in one that was begun for it.
@@ -109,7 +109,7 @@ impl Writer {
             ran = self.close_shared().and(ran);
         }
         let is_fault = matches!(ran, Err(Failure::Fault(_)));
-        self.shared.is_half = is_fault && self.connection.commits.load(Ordering::Relaxed) > committed;
+        self.shared.is_partly_applied = is_fault && self.connection.commits.load(Ordering::Relaxed) > committed;
         let executed = self.undo_if_failed(ran)?;
         self.end()?;
         Ok(executed)

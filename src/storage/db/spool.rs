@@ -434,7 +434,8 @@ mod tests {
     #[test]
     fn a_spool_beyond_the_bound_fails_and_gives_its_space_back() {
         let directory = tempfile::tempdir().unwrap();
-        let (disk, space) = (os::world().disk, Arc::new(Space::new(1000)));
+        let disk = os::world().disk;
+        let space = Arc::new(Space::new(1000));
         let path = directory.path().join("spool");
         let filled = Spool::fill(&disk, path.clone(), &space, |sink, _| {
             sink.error(&"x".repeat(600));

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use prost::Message;
 
-use rqlite_base::level::{self, TooNew};
+use rqlite_base::format_version::{self, TooNew};
 use rqlite_base::world::Disk;
 use rqlite_base::world::disk::{read_small, replace_small};
 
@@ -48,7 +48,7 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<DbState>, Error> {
         return Err(Error::Damaged("its checksum is wrong"));
     }
     let state = DbState::decode(&bytes[HEADER..]).map_err(|_| Error::Damaged("its content cannot be decoded"))?;
-    level::check(number(8), &state.release)?;
+    format_version::check(number(8), &state.release)?;
     Ok(Some(state))
 }
 
@@ -56,7 +56,7 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<DbState>, Error> {
 pub(crate) fn write(disk: &dyn Disk, path: &Path, state: &DbState) -> io::Result<()> {
     let body = state.encode_to_vec();
     let mut bytes = MAGIC.to_vec();
-    bytes.extend_from_slice(&level::named(state.level).to_le_bytes());
+    bytes.extend_from_slice(&format_version::named(state.level).to_le_bytes());
     bytes.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
     bytes.extend_from_slice(&body);
     replace_small(disk, path, &bytes)

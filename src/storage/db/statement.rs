@@ -244,7 +244,8 @@ impl Statement {
                 Some(Value::Integer(integer)) => ffi::sqlite3_bind_int64(self.raw(), index, *integer),
                 Some(Value::Real(real)) => ffi::sqlite3_bind_double(self.raw(), index, *real),
                 Some(Value::Text(text)) => {
-                    let (pointer, length) = (text.as_ptr().cast(), text.len() as u64);
+                    let pointer = text.as_ptr().cast();
+                    let length = text.len() as u64;
                     ffi::sqlite3_bind_text64(self.raw(), index, pointer, length, copy, ffi::SQLITE_UTF8 as u8)
                 }
                 Some(Value::Blob(blob)) if blob.is_empty() => ffi::sqlite3_bind_zeroblob(self.raw(), index, 0),
@@ -313,7 +314,8 @@ impl Statement {
 
     /// Returns the bytes of column `n` in the encoding of the database, if the value is a text.
     pub(crate) fn stored_text(&self, n: usize) -> Option<&[u8]> {
-        let (raw, n) = (self.raw(), n as c_int);
+        let raw = self.raw();
+        let n = n as c_int;
         // SAFETY: as in `value`. SQLite doesn't convert a text that is read as a blob, and then gives the length of that blob.
         unsafe {
             (ffi::sqlite3_column_type(raw, n) == ffi::SQLITE_TEXT).then(|| {

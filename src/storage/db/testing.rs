@@ -11,7 +11,7 @@ use crate::command::{Execute, Limits, Statement};
 pub(super) const VFS: &str = "unix-excl";
 
 pub(super) fn initialize() {
-    super::engine::initialize(&std::env::temp_dir());
+    super::setup::initialize(&std::env::temp_dir());
 }
 
 pub(super) fn writer(path: &Path) -> Writer {

@@ -36,7 +36,8 @@ pub(super) fn install(connection: &Connection) -> Result<(), SqlError> {
         // SAFETY: the connection is open, and the name ends with a zero byte. The user data is a number that is never
         // used as a pointer.
         unsafe {
-            let (db, data) = (connection.handle(), std::ptr::without_provenance_mut::<c_void>(sides));
+            let db = connection.handle();
+            let data = std::ptr::without_provenance_mut::<c_void>(sides);
             let function = Some(function);
             let code =
                 ffi::sqlite3_create_function_v2(db, name.as_ptr(), arguments, FLAGS, data, function, None, None, None);
@@ -66,7 +67,8 @@ unsafe fn text<'a>(value: *mut ffi::sqlite3_value) -> Option<&'a [u8]> {
 unsafe extern "C" fn instr(context: *mut ffi::sqlite3_context, _count: c_int, arguments: *mut *mut ffi::sqlite3_value) {
     // SAFETY: SQLite passes two values, which are valid during the call. Copies are freed after their last use.
     unsafe {
-        let (text_in, pattern) = (*arguments, *arguments.add(1));
+        let text_in = *arguments;
+        let pattern = *arguments.add(1);
         let types = (ffi::sqlite3_value_type(text_in), ffi::sqlite3_value_type(pattern));
         match types {
             (ffi::SQLITE_NULL, _) | (_, ffi::SQLITE_NULL) => {}
@@ -309,7 +311,9 @@ mod tests {
                 }).into();
             }
             let sql = |n: usize| if arguments[n].1 { format!("CAST(?{} AS TEXT)", n + 1) } else { format!("?{}", n + 1) };
-            let (a, b, c) = (sql(0), sql(1), sql(2));
+            let a = sql(0);
+            let b = sql(1);
+            let c = sql(2);
             for call in [
                 format!("instr({a}, {b})"),
                 format!("replace({a}, {b}, {c})"),
@@ -350,7 +354,8 @@ mod tests {
     fn long_patterns_take_no_time() {
         let connection = connection("UTF-8");
         install(&connection).unwrap();
-        let (text, half) = ("a".repeat(8 << 20), "a".repeat(4 << 20));
+        let text = "a".repeat(8 << 20);
+        let half = "a".repeat(4 << 20);
         let all: String = (0x4e00..0x9e00).map(|c| char::from_u32(c).unwrap()).collect::<String>().repeat(20);
         let began = Instant::now();
         for (sql, pattern) in [

@@ -12,7 +12,7 @@ use crate::command::{Limits, Step};
 
 /// How a transaction has ended.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ending {
+pub enum TransactionOutcome {
     /// It was committed, or SQLite has refused its COMMIT.
     Done(Executed),
     /// Nothing was changed, because the step with this number returned something else than before.
@@ -28,7 +28,7 @@ impl Writer {
         is_unchanged: bool,
         precision: Precision,
         limits: &Limits,
-    ) -> Result<Ending, Fault> {
+    ) -> Result<TransactionOutcome, Fault> {
         assert!(!self.is_sharing(), "a transaction is shared with nobody");
         let again = if is_unchanged { Replay::Writes } else { Replay::All };
         let before = self.counters;
@@ -44,21 +44,24 @@ impl Writer {
                 Err(Failure::Fault(fault)) => return Err(fault),
                 // The transaction came close to its limit on disk space, and must be counted exactly.
                 _ if is_full && count == Count::Loose => None,
-                Ok(Ok(rows_deleted)) => {
-                    Some(Ending::Done(Executed { changed: true, counts, rows_deleted, ..Executed::default() }))
-                }
+                Ok(Ok(rows_deleted)) => Some(TransactionOutcome::Done(Executed {
+                    changed: true,
+                    counts,
+                    rows_deleted,
+                    ..Executed::default()
+                })),
                 // Another attempt wouldn't need less space.
                 Ok(Err(_)) if is_full => {
                     let error = Some(SqlError::full());
-                    Some(Ending::Done(Executed { error, counts, ..Executed::default() }))
+                    Some(TransactionOutcome::Done(Executed { error, counts, ..Executed::default() }))
                 }
-                Ok(Err(step)) => Some(Ending::Conflict(step)),
+                Ok(Err(step)) => Some(TransactionOutcome::Conflict(step)),
                 Err(Failure::Result(error)) => {
-                    Some(Ending::Done(Executed { error: Some(error), counts, ..Executed::default() }))
+                    Some(TransactionOutcome::Done(Executed { error: Some(error), counts, ..Executed::default() }))
                 }
                 Err(Failure::Undo) => unreachable!("the transaction is shared with nobody"),
             };
-            if !matches!(ending, Some(Ending::Done(Executed { changed: true, .. }))) {
+            if !matches!(ending, Some(TransactionOutcome::Done(Executed { changed: true, .. }))) {
                 self.counters = before;
             }
             if let Some(ending) = ending {

@@ -66,7 +66,7 @@ pub(super) struct Shared {
     /// Whether requests may share a transaction in this database. `None`: not checked since its schema changed.
     pub is_allowed: Option<bool>,
     /// Whether a fault has ended a request after some of its statements were committed.
-    pub(super) is_half: bool,
+    pub(super) is_partly_applied: bool,
 }
 
 /// Which statements may join the shared transaction.
@@ -143,7 +143,8 @@ impl Writer {
     /// page, which differ from node to node. Returns the number of the next page; `None` after the last one.
     pub fn read_pages(&self, first: u32, bytes: u32, mut receive: impl FnMut(&[u8])) -> Result<Option<u32>, Fault> {
         self.internal("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1")?;
-        let (mut page, mut left) = (Box::new([0; PAGE_BYTES_MAX]), bytes as usize);
+        let mut page = Box::new([0; PAGE_BYTES_MAX]);
+        let mut left = bytes as usize;
         let mut next = None;
         for number in first.max(1).. {
             let size = rusqlite::read_page(&self.connection.raw, number, &mut page).map_err(Fault::of)?;

@@ -88,7 +88,8 @@ impl Checkpointer {
 
     /// Finds out who needs the log before the checkpoint at index `checkpoint`. `window` entries of it are kept.
     pub(super) fn retention(&self, checkpoint: u64, window: u64) -> Retention {
-        let (mut followers, mut away) = (Vec::new(), Vec::new());
+        let mut followers = Vec::new();
+        let mut away = Vec::new();
         for Follower { answered, matched, .. } in self.raft.state().followers() {
             let is_away = answered.is_none_or(|ago| ago > AWAY_AFTER);
             let nodes = if is_away { &mut away } else { &mut followers };
@@ -96,7 +97,7 @@ impl Checkpointer {
         }
         let archived = {
             let observed = self.observed.lock();
-            (!observed.line.is_empty()).then_some(observed.archived)
+            (!observed.timeline.is_empty()).then_some(observed.archived)
         };
         Retention {
             checkpoint,
@@ -106,7 +107,7 @@ impl Checkpointer {
             database_bytes: self.free_space.used().unwrap_or(0),
             followers,
             away,
-            outgoing: self.raft.network.source.outgoing.oldest(),
+            outgoing: self.raft.network.snapshots.outgoing.oldest(),
             archived,
             free: self.free_space.bytes().unwrap_or(0),
         }

@@ -68,10 +68,12 @@ impl Executor {
     }
 
     async fn vacuum_to_the_end(&self, author: Option<&Author>) -> Result<Option<(Executed, u64)>, Error> {
-        let (began, mut last) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut last = 0;
         let bytes = if self.world.chaos.should_inject("VACUUM in tiny parts") { 1 } else { PART_BYTES };
         for round in 0..ROUNDS_MAX {
-            let (mut from, packs) = (None, round == 0);
+            let mut from = None;
+            let packs = round == 0;
             loop {
                 let began_part = Instant::now();
                 // What a part writes must not come from the reserve. It may have to put the whole list of free pages in order, which

@@ -84,7 +84,8 @@ impl Loads {
 
     async fn swap(&self, file: TemporaryFile, sha256: String) -> Result<(), Error> {
         let lane = Lane::start(&*self.world.lanes, "boot", ());
-        let (disk, path) = (self.world.disk.clone(), file.path().to_path_buf());
+        let disk = self.world.disk.clone();
+        let path = file.path().to_path_buf();
         let prepared = lane.call(move |_| check::prepare(&*disk, &path)).await;
         prepared.map_err(Error::database("preparing the new database"))?;
 

@@ -38,7 +38,7 @@ impl Members {
     async fn hand_over(&self, to: NodeId, timeout: Duration) -> Result<(), Error> {
         let deadline = Instant::now() + timeout;
         let _suspended = self.leadership.lease.suspend();
-        self.leadership.lease.end(self.raft.hand_over(to).await?);
+        self.leadership.lease.end(self.raft.transfer_leadership(to).await?);
         // If nobody has taken over within these two timeouts, nobody will.
         let timing = &self.options.timing;
         let give_up_at = Instant::now() + timing.heartbeat_timeout + timing.election_timeout;

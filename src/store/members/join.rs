@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::change::{add, is_other, remove};
 use super::{Error, Member, Members, POLL_INTERVAL, pause_before, run_to_completion};
-use rqlite_base::level;
+use rqlite_base::format_version;
 use rqlite_raft::types::{Node, NodeId};
 
 /// A node that asks to join.
@@ -22,8 +22,8 @@ pub struct Joiner {
     pub raft_addr: String,
     pub http_addr: String,
     pub voter: bool,
-    /// Fingerprint of the node's SQLite and options; see [`rqlite_storage::db::fingerprint::engine`].
-    pub engine: String,
+    /// Fingerprint of the node's SQLite and options; see [`rqlite_storage::db::fingerprint::fingerprint`].
+    pub fingerprint: String,
     /// Whether the node has no data of a cluster: it is new, or has lost its data.
     pub is_empty: bool,
     /// Random names of the node's data directory (`instance`) and of its process (`run`). Both are empty if the node
@@ -70,15 +70,15 @@ impl Members {
         let members = self.list();
         // A member may have been restarted with another version (`SqliteUpgrade`).
         let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
-        let ours = self.observed.lock().engine.clone();
-        if joiner.engine != ours && !members.iter().any(is_member) {
-            return Err(Error::OtherEngine { ours, theirs: joiner.engine.clone() });
+        let ours = self.observed.lock().fingerprint.clone();
+        if joiner.fingerprint != ours && !members.iter().any(is_member) {
+            return Err(Error::OtherFingerprint { ours, theirs: joiner.fingerprint.clone() });
         }
         // The format version may have risen since the node connected.
-        let known = self.hello(&joiner.id).map_or(level::FIRST, |hello| level::named(hello.level));
-        let required = level::named(self.observed.lock().level);
+        let known = self.hello(&joiner.id).map_or(format_version::FIRST, |hello| format_version::named(hello.level));
+        let required = format_version::named(self.observed.lock().format_version);
         if known < required {
-            return Err(Error::TooOld(level::release(required)));
+            return Err(Error::TooOld(format_version::release(required)));
         }
         if members.iter().any(|member| member.id != joiner.id && member.node.raft_addr == joiner.raft_addr) {
             return Err(Error::DuplicateAddress(joiner.raft_addr.clone()));
@@ -95,7 +95,7 @@ impl Members {
             // still has them, or as a new member.
             Some(Member { node, .. })
                 if is_other(&node.instance, &joiner.instance)
-                    || joiner.is_empty && self.raft.network.promises.has(&id) =>
+                    || joiner.is_empty && self.raft.network.acknowledgements.has(&id) =>
             {
                 tracing::info!("node {id} joins again without its old data; removing the old member first");
                 self.remove_member(&id, timeout).await?;
@@ -154,7 +154,8 @@ impl Members {
 
     /// Removes the node `id` from the cluster. Does nothing if the node isn't a member.
     pub async fn remove(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<(), Error> {
-        let (members, id) = (self.clone(), NodeId::from(id));
+        let members = self.clone();
+        let id = NodeId::from(id);
         run_to_completion(async move { members.remove_member(&id, timeout).await }).await
     }
 
@@ -175,14 +176,14 @@ impl Members {
         if leads && !self.has_vote(id) {
             self.world.chaos.reached("members: leader removed");
         }
-        self.raft.network.promises.forget(id);
+        self.raft.network.acknowledgements.forget(id);
         Ok(())
     }
 
     /// Waits until the log that a boot discarded is purged, because a new member must never be sent it
     /// (`docs/design/hazards.md#h12`).
     async fn wait_for_purge(&self, deadline: Instant) -> Result<(), Error> {
-        let void = self.raft.machine.call(|machine| machine.applied().void).await;
+        let void = self.raft.machine.call(|machine| machine.applied().discarded_by_boot).await;
         while self.raft.state().purged() < void {
             pause_before(deadline).await?;
         }

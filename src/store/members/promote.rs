@@ -103,7 +103,7 @@ impl Members {
                 (hello.raft_addr, hello.http_addr, hello.instance)
             };
             let is_certain = !known.instance.is_empty()
-                || self.raft.network.promises.has(&id)
+                || self.raft.network.acknowledgements.has(&id)
                 || id.as_str() == self.options.node_id;
             // An older version doesn't say what its data directory is.
             if !is_certain || raft_addr.is_empty() || instance.is_empty() || is_other(&known.instance, &instance) {

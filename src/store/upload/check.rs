@@ -47,9 +47,11 @@ impl Uploads {
         permit: impl Clone + Send + 'static,
     ) -> Result<Checked, Error> {
         let mut findings = self.find(path, permit.clone()).await?;
-        let (was_changed, mut warnings) = (findings.needs_rebuild(), Vec::new());
+        let was_changed = findings.needs_rebuild();
+        let mut warnings = Vec::new();
         if was_changed {
-            let (disk, file) = (self.world.disk.clone(), path.to_path_buf());
+            let disk = self.world.disk.clone();
+            let file = path.to_path_buf();
             let lane = Lane::background(&*self.world.lanes, "check", permit.clone());
             warnings = lane.call(move |_| check::rebuild(&*disk, &file, &findings)).await.map_err(refusal)?;
             findings = self.find(path, permit).await?;
@@ -69,7 +71,8 @@ impl Uploads {
 
     /// Returns the length and the checksums of a file.
     pub(crate) async fn measure(&self, path: &Path) -> Result<Received, Error> {
-        let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
+        let disk = self.world.disk.clone();
+        let path = path.to_path_buf();
         let measured = Lane::background(&*self.world.lanes, "load", ()).call(move |()| measure(&*disk, &path)).await;
         measured.map_err(Error::io("reading the file to load"))
     }

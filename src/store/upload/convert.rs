@@ -14,9 +14,9 @@ use crate::Error;
 use crate::execute::check_pragma;
 use crate::free_space::FreeSpace;
 use rqlite_base::world::{Disk, File, Lane, Open};
-use rqlite_import::dump::{self, Content, Options};
-use rqlite_import::encoding::{self, Found, Utf8};
-use rqlite_import::packing::{self, Packing};
+use rqlite_import::compression::{self, CompressionFormat};
+use rqlite_import::dump::{self, Options, TextSummary};
+use rqlite_import::encoding::{self, DetectedEncoding, Utf8};
 use rqlite_import::{Error as ImportError, own_dump};
 use rqlite_storage::command::LoadContent;
 use rqlite_storage::db::check;
@@ -49,7 +49,7 @@ impl Uploads {
         let converter = self.converter(LAYERS_MAX + 1);
         let taken = lane.call(move |()| {
             let _permit = permit;
-            let found = encoding.as_deref().map(Found::named).transpose()?;
+            let found = encoding.as_deref().map(DetectedEncoding::named).transpose()?;
             converter.convert(file, received, found, options)
         });
         taken.await.map_err(|failure| self.refused(failure))
@@ -118,7 +118,7 @@ impl Converter {
         mut self,
         file: TemporaryFile,
         received: Received,
-        found: Option<Found>,
+        found: Option<DetectedEncoding>,
         options: Options,
     ) -> Result<(TemporaryFile, Received), Failure> {
         let (file, mut received) = self.unpack(file, received, |_| false)?;
@@ -149,9 +149,9 @@ impl Converter {
             check_pragma(&String::from_utf8_lossy(&head)).map_err(Failure::Other)?;
             return Err(ImportError::Unusable("the SQL text has only pragmas, which have no effect here".into()).into());
         }
-        let Content { has_only_returns, has_late_pragma, text_encoding, depends_on_encoding, .. } = content;
+        let TextSummary { has_only_returns, has_late_pragma, text_encoding, depends_on_encoding, .. } = content;
         let text_encoding = text_encoding.unwrap_or_default();
-        if found.encoding == UTF_8 && !found.is_marked && content.is_clean() {
+        if found.encoding == UTF_8 && !found.has_bom && content.is_clean() {
             return Ok((file, Received { text_encoding, depends_on_encoding, ..received }));
         }
         let options = Options { has_only_returns, has_late_pragma, ..options };
@@ -170,12 +170,12 @@ impl Converter {
         is_whole: impl Fn(&mut FileReader) -> bool,
     ) -> Result<(TemporaryFile, Received), Failure> {
         for _ in 0..LAYERS_MAX {
-            let Some(packing) = Packing::of(&self.head(file.path())?) else { break };
+            let Some(packing) = CompressionFormat::of(&self.head(file.path())?) else { break };
             let packed = self.open(file.path())?;
-            if packing == Packing::Zip && is_whole(&mut FileReader::new(&*packed)?) {
+            if packing == CompressionFormat::Zip && is_whole(&mut FileReader::new(&*packed)?) {
                 break;
             }
-            (file, received) = self.write(|to| packing::unpack(FileReader::new(&*packed)?, packing, to))?;
+            (file, received) = self.write(|to| compression::unpack(FileReader::new(&*packed)?, packing, to))?;
         }
         Ok((file, received))
     }

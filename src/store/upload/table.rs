@@ -14,7 +14,7 @@ use crate::Error;
 use rqlite_base::panics::contain;
 use rqlite_base::world::{File, Lane};
 use rqlite_import::table::{Limits, Options, Table};
-use rqlite_import::{Error as ImportError, packing};
+use rqlite_import::{Error as ImportError, compression};
 use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Number of rows in a preview.
@@ -27,7 +27,7 @@ const PREVIEW_BYTES: usize = 1 << 20;
 const ROW_GROWTH: usize = 16;
 
 /// What to do with a table.
-pub enum Wish {
+pub enum TableRequest {
     Preview,
     Import(Target),
 }
@@ -40,7 +40,7 @@ pub struct Target {
 }
 
 /// The result of reading a table.
-pub enum Answer {
+pub enum TableResult {
     Preview(Preview),
     Sql(SqlText),
 }
@@ -73,10 +73,10 @@ impl Uploads {
         body: S,
         announced: Option<u64>,
         options: Options,
-        request: Wish,
+        request: TableRequest,
         memory: usize,
         permit: impl Send + 'static,
-    ) -> Result<Result<Answer, ImportError>, Error>
+    ) -> Result<Result<TableResult, ImportError>, Error>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
@@ -130,25 +130,26 @@ fn read(
     received: Received,
     options: Options,
     limits: Limits,
-    request: Wish,
-) -> Result<Answer, Failure> {
+    request: TableRequest,
+) -> Result<TableResult, Failure> {
     // A workbook is a zip archive too.
-    let (file, _) = converter.unpack(file, received, |archive| packing::is_document(archive))?;
+    let (file, _) = converter.unpack(file, received, |archive| compression::is_document(archive))?;
     let opened = converter.open(file.path())?;
     let mut table = Table::open(FileReader::new(&*opened)?, options, limits)?;
     match request {
-        Wish::Preview => Ok(Answer::Preview(preview(&mut table)?)),
-        Wish::Import(Target { table: target, texts }) => {
+        TableRequest::Preview => Ok(TableResult::Preview(preview(&mut table)?)),
+        TableRequest::Import(Target { table: target, texts }) => {
             table.keep_texts(&texts);
             let (file, Received { length, .. }) = converter.write(|to| table.write_sql(&target, to))?;
             let opened = converter.open(file.path())?;
-            Ok(Answer::Sql(SqlText { file, opened, length }))
+            Ok(TableResult::Sql(SqlText { file, opened, length }))
         }
     }
 }
 
 fn preview(table: &mut Table<impl Read + Seek>) -> Result<Preview, ImportError> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     table.rows(&mut |_, row| {
         bytes += row.iter().flatten().filter_map(Value::as_str).map(str::len).sum::<usize>();
         rows.push(row);

@@ -1,7 +1,7 @@
 //! An S3 server that keeps its objects in memory, for tests and the simulation.
 //!
 //! The crate `s3s` implements the protocol and checks signatures. This crate is the store behind it, with whole
-//! objects, ranges, multipart uploads, conditional writes and lists. A test can make requests fail with [`Trouble`].
+//! objects, ranges, multipart uploads, conditional writes and lists. A test can make requests fail with [`Faults`].
 #![allow(clippy::disallowed_methods, reason = "not part of a node; the simulation sets the process's time")]
 
 pub mod server;
@@ -37,7 +37,7 @@ pub struct Object {
 
 /// What the server does with a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fate {
+pub enum Outcome {
     /// It is carried out and answered.
     #[default]
     Done,
@@ -54,10 +54,10 @@ pub enum Fate {
 }
 
 /// Decides which requests go wrong, and how.
-pub trait Trouble: Send + Sync {
+pub trait Faults: Send + Sync {
     /// Returns what to do with a request; `what` is S3's name for the operation.
-    fn fate(&self, _what: &'static str, _key: &str) -> Fate {
-        Fate::Done
+    fn fate(&self, _what: &'static str, _key: &str) -> Outcome {
+        Outcome::Done
     }
 
     /// Whether the server supports conditional writes. If not, it ignores their conditions.
@@ -77,14 +77,14 @@ pub trait Trouble: Send + Sync {
 }
 
 /// No faults: all requests succeed.
-pub struct Calm;
-impl Trouble for Calm {}
+pub struct NoFaults;
+impl Faults for NoFaults {}
 
 /// The store. Clones share its objects.
 #[derive(Clone)]
 pub struct Objects {
     state: Arc<Mutex<Contents>>,
-    faults: Arc<dyn Trouble>,
+    faults: Arc<dyn Faults>,
 }
 
 #[derive(Default)]
@@ -105,18 +105,18 @@ struct Upload {
 
 impl Default for Objects {
     fn default() -> Self {
-        Self::with(Arc::new(Calm))
+        Self::with(Arc::new(NoFaults))
     }
 }
 
 impl Objects {
     /// Returns an empty store with these faults.
-    pub fn with(faults: Arc<dyn Trouble>) -> Self {
+    pub fn with(faults: Arc<dyn Faults>) -> Self {
         Self { state: Arc::default(), faults }
     }
 
     /// Returns the same store for clients that meet other faults, such as an account that may do less.
-    pub fn share(&self, faults: Arc<dyn Trouble>) -> Self {
+    pub fn share(&self, faults: Arc<dyn Faults>) -> Self {
         Self { state: self.state.clone(), faults }
     }
 
@@ -193,19 +193,19 @@ impl Objects {
             .map_or(Ok(()), |status| Err(refused(status)))
     }
 
-    async fn fate(&self, what: &'static str, key: &str) -> S3Result<Fate> {
+    async fn fate(&self, what: &'static str, key: &str) -> S3Result<Outcome> {
         match self.faults.fate(what, key) {
-            Fate::Refused(status) => Err(refused(status)),
-            Fate::Never => std::future::pending().await,
+            Outcome::Refused(status) => Err(refused(status)),
+            Outcome::Never => std::future::pending().await,
             fate => Ok(fate),
         }
     }
 
     /// Returns the version of an object that a read gets.
-    fn read(&self, bucket: String, key: String, fate: Fate) -> S3Result<Object> {
+    fn read(&self, bucket: String, key: String, fate: Outcome) -> S3Result<Object> {
         let state = self.state();
         let versions = state.versions.get(&(bucket, key)).map(Vec::as_slice).unwrap_or_default();
-        let seen = versions.len().saturating_sub(usize::from(fate == Fate::Stale));
+        let seen = versions.len().saturating_sub(usize::from(fate == Outcome::Stale));
         versions[..seen].last().cloned().flatten().ok_or_else(|| s3_error!(NoSuchKey))
     }
 
@@ -215,7 +215,7 @@ impl Objects {
         body: Bytes,
         metadata: BTreeMap<String, String>,
         (if_match, if_none_match): (Option<ETagCondition>, Option<ETagCondition>),
-        fate: Fate,
+        fate: Outcome,
     ) -> S3Result<ETag> {
         let mut state = self.state();
         if self.faults.supports_conditions() {
@@ -231,7 +231,7 @@ impl Objects {
             }
         }
         let etag = state.publish(name, body, metadata);
-        if fate == Fate::ReplyLost { Err(refused(500)) } else { Ok(ETag::Strong(etag)) }
+        if fate == Outcome::ReplyLost { Err(refused(500)) } else { Ok(ETag::Strong(etag)) }
     }
 }
 
@@ -314,8 +314,9 @@ impl S3 for Objects {
         let range = range.unwrap_or(0..size);
         let body = object.body.slice(range.start as usize..range.end as usize);
         let length = body.len();
-        let sent = if fate == Fate::CutShort { body.slice(..length / 2) } else { body };
-        let ending = (fate == Fate::CutShort).then(|| Err(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
+        let sent = if fate == Outcome::CutShort { body.slice(..length / 2) } else { body };
+        let ending =
+            (fate == Outcome::CutShort).then(|| Err(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
         let body = futures::stream::iter([Ok(sent)].into_iter().chain(ending));
         Ok(S3Response::new(GetObjectOutput {
             content_length: Some(length as i64),
@@ -345,7 +346,7 @@ impl S3 for Objects {
         let input = request.input;
         let fate = self.fate("DeleteObject", &input.key).await?;
         self.remove(&input.bucket, &input.key);
-        if fate == Fate::ReplyLost {
+        if fate == Outcome::ReplyLost {
             return Err(refused(500));
         }
         Ok(S3Response::new(DeleteObjectOutput::default()))
@@ -362,7 +363,7 @@ impl S3 for Objects {
         let most = usize::try_from(input.max_keys.unwrap_or(1000)).unwrap_or(0).min(1000);
         let state = self.state();
         let mut found = state.versions.iter().filter(|((bucket, key), versions)| {
-            let versions = if fate == Fate::Stale { &versions[..versions.len() - 1] } else { &versions[..] };
+            let versions = if fate == Outcome::Stale { &versions[..versions.len() - 1] } else { &versions[..] };
             *bucket == input.bucket && key.starts_with(&prefix) && *key > after && is_there(versions)
         });
         let object = |((_, key), versions): (&Name, &Vec<Option<Object>>)| {
@@ -442,7 +443,7 @@ impl S3 for Objects {
         };
         let name = (input.bucket.clone(), input.key.clone());
         let written = self.write(name, body, metadata, (input.if_match, input.if_none_match), fate);
-        if written.is_ok() || fate == Fate::ReplyLost {
+        if written.is_ok() || fate == Outcome::ReplyLost {
             self.state().uploads.remove(&input.upload_id);
         }
         Ok(S3Response::new(CompleteMultipartUploadOutput {

@@ -15,7 +15,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use crate::{Calm, Objects, Trouble, serve};
+use crate::{Faults, NoFaults, Objects, serve};
 
 pub const ACCESS_KEY: &str = "AKIDEXAMPLE";
 pub const SECRET_KEY: &str = "a/secret+key";
@@ -29,10 +29,10 @@ pub struct S3 {
 
 impl S3 {
     pub fn start() -> S3 {
-        Self::run(Arc::new(Calm), None)
+        Self::run(Arc::new(NoFaults), None)
     }
 
-    pub fn start_with(faults: Arc<dyn Trouble>) -> S3 {
+    pub fn start_with(faults: Arc<dyn Faults>) -> S3 {
         Self::run(faults, None)
     }
 
@@ -58,10 +58,10 @@ impl S3 {
             .with_no_client_auth()
             .with_single_cert(vec![certificate.der().clone()], key)
             .unwrap();
-        (Self::run(Arc::new(Calm), Some(TlsAcceptor::from(Arc::new(config)))), file)
+        (Self::run(Arc::new(NoFaults), Some(TlsAcceptor::from(Arc::new(config)))), file)
     }
 
-    fn run(faults: Arc<dyn Trouble>, tls: Option<TlsAcceptor>) -> S3 {
+    fn run(faults: Arc<dyn Faults>, tls: Option<TlsAcceptor>) -> S3 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let objects = Objects::with(faults);
         let service = objects.service(ACCESS_KEY, SECRET_KEY);

@@ -1,7 +1,7 @@
 //! The files that an operator writes: automatic backups, users, certificates and `peers.json`.
 
 use rqlite::auth::users::Users;
-use rqlite::auto::config;
+use rqlite::backup::config;
 use rqlite::store::recovery;
 use rqlite::trust::{Identity, certificates, client, common_names};
 use rqlite::world::os;

@@ -2,14 +2,14 @@
 
 use std::sync::Once;
 
-use rqlite::db::{check, engine, main_file};
+use rqlite::db::{check, main_file, setup};
 use rqlite::world::os;
 
 use crate::directory;
 
 pub fn run(bytes: &[u8]) {
     static SQLITE: Once = Once::new();
-    SQLITE.call_once(|| engine::initialize(&std::env::temp_dir()));
+    SQLITE.call_once(|| setup::initialize(&std::env::temp_dir()));
     let disk = os::world().disk;
     let path = directory::file("database", bytes);
     if check::check(&*disk, &path).is_ok() {

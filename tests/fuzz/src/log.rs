@@ -70,7 +70,7 @@ fn encode(content: &Content, first: u64) -> Vec<u8> {
         let index = next.wrapping_add_signed((*skips).into());
         let prev_of_this = if *breaks_chain { 0 } else { prev };
         let (term, floor_next, length) = (u64::from(*term), u64::from(*floor), payload.len() as u32);
-        let head = Head { kind, index, term, floor_next, prev: prev_of_this, length };
+        let head = Head { kind, index, term, durable_next: floor_next, prev: prev_of_this, length };
         let (encoded, crc) = record::encode(&head, payload, sealed.seed, bytes.len() as u64);
         bytes.extend_from_slice(&encoded);
         bytes.extend_from_slice(payload);

@@ -13,7 +13,7 @@ use ureq::http::{Request, Response};
 
 pub use crate::ports::free_address;
 use crate::programs;
-use crate::wait::{PATIENCE, in_time};
+use crate::wait::{WAIT_TIMEOUT, in_time};
 
 /// How often a waiting test checks the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -143,7 +143,7 @@ impl Node {
         command
     }
 
-    /// Waits until `holds` returns true, but no longer than [`PATIENCE`].
+    /// Waits until `holds` returns true, but no longer than [`WAIT_TIMEOUT`].
     #[track_caller]
     pub fn wait_until(&self, holds: impl Fn(&Node) -> bool) {
         assert!(in_time(POLL_INTERVAL, || holds(self)), "waited too long for a condition\n{}", self.log());
@@ -187,7 +187,7 @@ impl Node {
         assert_eq!(sent, 0, "no process to signal");
     }
 
-    /// Waits until the node ends, but no longer than [`PATIENCE`].
+    /// Waits until the node ends, but no longer than [`WAIT_TIMEOUT`].
     #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
         let mut process = self.process.take().expect("the node runs");
@@ -206,7 +206,7 @@ impl Node {
     /// Opens a connection, for tests that behave like a bad client.
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(&self.http).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         stream
     }
 
@@ -228,7 +228,7 @@ impl Node {
         Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
-            .timeout_global(Some(PATIENCE))
+            .timeout_global(Some(WAIT_TIMEOUT))
             .build()
             .into()
     }

@@ -59,7 +59,11 @@ pub const SLICES: &[Slice] = &[
                 name: "shared stores, time travel and transactions",
                 minutes: 8,
                 work: Work::Tests(
-                    &["sim::it::shared_store::", "every_recovery_point_is_as_it_was", "transactions_are_strictly_serializable"],
+                    &[
+                        "sim::it::shared_store::",
+                        "every_recovery_point_is_as_it_was",
+                        "transactions_are_strictly_serializable",
+                    ],
                     Development,
                     Seeds("SEEDS"),
                 ),

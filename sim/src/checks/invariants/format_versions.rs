@@ -1,6 +1,6 @@
 //! No node applies an entry of a format version that it doesn't know.
 //!
-//! Source: `docs/design/levels.md`.
+//! Source: `docs/design/format-versions.md`.
 
 /// Checks a node that knows the format versions up to `known`, and whose replicated state has the version `found`.
 pub fn check(known: u32, found: u32) -> Result<(), String> {

@@ -20,7 +20,7 @@ mod tests {
     #[test]
     fn an_index_that_lacks_a_row_is_found() {
         // This must come before the first connection of the process, because it stops and starts SQLite.
-        rqlite::db::engine::initialize(std::path::Path::new("/nowhere"));
+        rqlite::db::setup::initialize(std::path::Path::new("/nowhere"));
         let connection = Connection::open_in_memory().unwrap();
         connection
             .execute_batch(

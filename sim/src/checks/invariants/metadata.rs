@@ -23,7 +23,14 @@ pub struct Metadata {
 impl Metadata {
     pub fn of(applied: &Applied, open_load: Option<u64>) -> Self {
         let Applied {
-            foreign_keys, foreign_keys_default, engine, cluster_id, last_change, loaded_sha256, digest, ..
+            foreign_keys,
+            foreign_keys_default,
+            fingerprint: engine,
+            cluster_id,
+            last_change,
+            loaded_sha256,
+            digest,
+            ..
         } = applied;
         Self {
             incarnation: applied.incarnation.clone(),

@@ -1,6 +1,6 @@
 //! Passes on to the history what happens inside a node.
 
-use rqlite::level::LEVEL;
+use rqlite::format_version::LATEST;
 use rqlite::raft::applied::Applied;
 use rqlite::world::{Clock, Look, Origin};
 
@@ -35,7 +35,7 @@ impl Machine {
 
     /// Returns the highest format version that the node's process knows.
     fn known_format_version(&self, state: &ProcessState) -> u32 {
-        if self.options.cluster.begins_old && !state.is_upgraded { OLD_FORMAT_VERSION } else { LEVEL }
+        if self.options.cluster.begins_old && !state.is_upgraded { OLD_FORMAT_VERSION } else { LATEST }
     }
 }
 
@@ -68,12 +68,12 @@ impl Observer for Machine {
         let mut state = self.state();
         if index > state.applied {
             let has_changed = metadata.last_change.is_some_and(|id| id.index == index);
-            state.is_recomputing &= fingerprints::is_upgraded(&metadata.engine) != state.is_upgraded;
+            state.is_recomputing &= fingerprints::is_upgraded(&metadata.fingerprint) != state.is_upgraded;
             // The database of another node may come from another SQLite.
             if entry.origin == Origin::Applied && !state.is_recomputing {
-                history.record_check(fingerprints::check(has_changed, state.is_upgraded, &metadata.engine));
+                history.record_check(fingerprints::check(has_changed, state.is_upgraded, &metadata.fingerprint));
             }
-            history.record_check(format_versions::check(self.known_format_version(&state), metadata.level));
+            history.record_check(format_versions::check(self.known_format_version(&state), metadata.format_version));
             state.applied = index;
             if std::mem::take(&mut state.was_full) {
                 history.reached.note("stops: disk full, and applied again");

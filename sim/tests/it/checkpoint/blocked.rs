@@ -4,7 +4,7 @@ use std::any::Any;
 
 use rqlite::db::connection::Connection;
 use rqlite::db::value::StatementResult;
-use rqlite::raft::machine::{Checkpoint, Response, Room};
+use rqlite::raft::machine::{Checkpoint, DiskSpace, Response};
 
 use super::workload::write;
 use crate::node_state::{Host, IndexBounds, Model, Node, PinnedRead};
@@ -19,7 +19,7 @@ fn no_snapshot_comes_from_half_a_checkpoint() {
     let apply = |node: &mut Node| node.apply(&model, &mut IndexBounds::default()).expect("the disk doesn't fail");
     // Returns the index of the snapshot, if the node offers one.
     let snapshot = |node: &mut Node| {
-        let (pin, applied) = node.machine.lease_clean().expect("the disk doesn't fail")?;
+        let (pin, applied) = node.machine.pin_last_checkpoint().expect("the disk doesn't fail")?;
         let index = applied.last_applied.expect("a snapshot has an index").index;
         model.check_pin(&host, PinnedRead { index, pin, first: Ok(Vec::new()) });
         Some(index)
@@ -50,7 +50,7 @@ fn no_snapshot_comes_from_half_a_checkpoint() {
 fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
     type Blocker = fn(&mut Node) -> Box<dyn Any>;
     let blockers: [Blocker; 2] =
-        [|node| Box::new(long_read(node)), |node| Box::new(node.machine.lease().expect("the disk doesn't fail"))];
+        [|node| Box::new(long_read(node)), |node| Box::new(node.machine.pin().expect("the disk doesn't fail"))];
     for blocker in blockers {
         let host = Host::new(1);
         let mut node = host.start().expect("the disk doesn't fail");
@@ -62,7 +62,7 @@ fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
             let response = node.machine.apply(update, true).expect("there is space for the entry");
             let Response::Executed(executed) = response else { panic!("{response:?}") };
             assert!(matches!(executed.results[..], [StatementResult::Write { .. }]), "{executed:?}");
-            while node.machine.make_room().expect("there is space for a checkpoint") == Room::None {
+            while node.machine.ensure_disk_space().expect("there is space for a checkpoint") == DiskSpace::None {
                 assert!(blocker.take().is_some(), "entries wait, although nothing is in the way");
             }
         }
@@ -73,6 +73,8 @@ fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
 /// Returns a reader that sees the present state until it is dropped.
 fn long_read(node: &Node) -> Connection {
     let reader = node.reader();
-    reader.look(|raw| raw.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema")).expect("the disk doesn't fail");
+    reader
+        .inspect(|raw| raw.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema"))
+        .expect("the disk doesn't fail");
     reader
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bucket::{Fate, Objects, Trouble};
+use bucket::{Faults, Objects, Outcome};
 use parking_lot::Mutex;
 use rqlite::world::disk::replace_small;
 use rqlite::world::runtime::scope;
@@ -76,23 +76,23 @@ struct Account {
 }
 
 /// Gets the operation and the key of a request, and returns what happens to it. `None` leaves that to chance.
-type Rule = Box<dyn FnMut(&str, &str) -> Option<Fate> + Send>;
+type Rule = Box<dyn FnMut(&str, &str) -> Option<Outcome> + Send>;
 type Outage = Arc<Mutex<Option<Rule>>>;
 
-impl Trouble for Account {
-    fn fate(&self, what: &'static str, key: &str) -> Fate {
+impl Faults for Account {
+    fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let is_read = ["HeadObject", "GetObject", "ListObjectsV2", "ListMultipartUploads"].contains(&what);
         if is_read && !self.may_read {
-            return Fate::Refused(403);
+            return Outcome::Refused(403);
         }
         if let Some(fate) = self.outage.lock().as_mut().and_then(|rule| rule(what, key)) {
             return fate;
         }
         let mut random = self.random.lock();
         if random.below(100) >= self.failures {
-            return Fate::Done;
+            return Outcome::Done;
         }
-        if is_read || random.chance(1, 2) { Fate::Refused(503) } else { Fate::ReplyLost }
+        if is_read || random.chance(1, 2) { Outcome::Refused(503) } else { Outcome::ReplyLost }
     }
 }
 
@@ -284,12 +284,12 @@ impl Scene {
         let (failing, mut left) = (key.to_string(), 0..16);
         self.decide(move |what, key| {
             let is_meant = key == failing && operation.is_none_or(|operation| operation == what);
-            (is_meant && left.next().is_some()).then_some(Fate::Refused(503))
+            (is_meant && left.next().is_some()).then_some(Outcome::Refused(503))
         });
     }
 
     /// From now on, a [`Rule`] decides about requests. It replaces the one before.
-    pub fn decide(&self, rule: impl FnMut(&str, &str) -> Option<Fate> + Send + 'static) {
+    pub fn decide(&self, rule: impl FnMut(&str, &str) -> Option<Outcome> + Send + 'static) {
         *self.outage.lock() = Some(Box::new(rule));
     }
 

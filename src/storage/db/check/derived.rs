@@ -11,7 +11,7 @@ use rusqlite::{Connection, ffi};
 
 use super::structure::{each_complaint, fail};
 use super::{Defect, Findings, describe, display_name, is_expression_error};
-use crate::db::engine::sqlite_version;
+use crate::db::setup::sqlite_version;
 use rqlite_base::sql::identifier;
 
 /// Whether [`check`] has anything to do for this item.
@@ -98,7 +98,8 @@ fn is_corrupt(error: &rusqlite::Error) -> bool {
 
 /// Describes what is wrong with an index, in SQLite's words if it has some.
 fn damage(connection: &Connection, index: &Item) -> String {
-    let (table, name) = (display_name(&index.table), display_name(&index.name));
+    let table = display_name(&index.table);
+    let name = display_name(&index.name);
     if index.kind == Kind::PrimaryKey {
         return format!("row not in PRIMARY KEY order for {table}");
     }

@@ -57,7 +57,9 @@ pub async fn check_on_lanes(
     permit: impl Clone + Send + 'static,
 ) -> Result<Findings, CheckError> {
     let start = || Lane::background(&*world.lanes, "check", permit.clone());
-    let (disk, path, mut lanes) = (world.disk.clone(), path.to_path_buf(), vec![start()]);
+    let disk = world.disk.clone();
+    let path = path.to_path_buf();
+    let mut lanes = vec![start()];
     let parts = Arc::new(lanes[0].call(move |_| Parts::new(&*disk, &path)).await?);
     lanes.resize_with(world.lanes.cores().min(parts.items.len() + 1).clamp(1, LANES_MAX), start);
     let shares = vec![parts; lanes.len()];
@@ -87,7 +89,8 @@ impl Parts {
 
     /// Does parts until none is left, or one has failed.
     fn work(&self) -> Vec<Outcome> {
-        let (mut outcomes, mut connection) = (Vec::new(), None);
+        let mut outcomes = Vec::new();
+        let mut connection = None;
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let result = match number.checked_sub(1).map(|at| self.items.get(at)) {
@@ -133,7 +136,8 @@ fn combine(mut outcomes: Vec<Outcome>) -> Result<Findings, CheckError> {
 /// Returns which virtual tables can't be used, and why. Usually this program doesn't have their module.
 fn unusable_tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
     let mut statement = connection.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage = 0")?;
-    let (mut names, mut unusable) = (statement.query([])?, Vec::new());
+    let mut names = statement.query([])?;
+    let mut unusable = Vec::new();
     while let Some(row) = names.next()? {
         let name: String = row.get(0)?;
         if let Err(error) = connection.prepare(&format!("SELECT 1 FROM {}", identifier(&name))) {

@@ -13,7 +13,7 @@ use rusqlite::scans::{self, Item, Kind};
 use super::{CheckError, Defect, Findings, display_name, one_line, open_untrusted, watch_faults};
 use crate::db::SqlError;
 use crate::db::connection::CACHE_BYTES;
-use crate::db::engine::sqlite_version;
+use crate::db::setup::sqlite_version;
 use crate::db::statement::Statement;
 use rqlite_base::sql::identifier_bytes;
 use rqlite_base::world::Disk;
@@ -46,7 +46,9 @@ fn allow_writes(connection: &Connection) -> rusqlite::Result<()> {
 }
 
 fn rebuild_item(connection: &Connection, item: &Item) -> Result<String, Defect> {
-    let (table, name, version) = (display_name(&item.table), display_name(&item.name), sqlite_version());
+    let table = display_name(&item.table);
+    let name = display_name(&item.name);
+    let version = sqlite_version();
     let (what, remedy, rebuilt) = match item.kind {
         Kind::StoredColumn => (
             format!("the stored generated columns of table {table}"),

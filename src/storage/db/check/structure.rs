@@ -9,7 +9,7 @@ use rusqlite::scans::{self, Item, Kind};
 use rusqlite::{Connection, PrepFlags, ffi};
 
 use super::{Defect, Findings, display_name, one_line};
-use crate::db::engine::sqlite_version;
+use crate::db::setup::sqlite_version;
 use rqlite_base::sql::identifier;
 
 /// How SQLite complains about a text that it would have stored as a number.
@@ -140,7 +140,8 @@ fn explain_text(connection: &Connection, column: &str) -> rusqlite::Result<Optio
     let mut names = statement.query([column])?;
     let mut warning = None;
     while let Some(row) = names.next()? {
-        let (table, name) = (identifier(&row.get::<_, String>(0)?), identifier(&row.get::<_, String>(1)?));
+        let table = identifier(&row.get::<_, String>(0)?);
+        let name = identifier(&row.get::<_, String>(1)?);
         let unexplained = format!(
             "SELECT 1 FROM {table} NOT INDEXED
              WHERE typeof({name}) = 'text' AND instr({name}, char(0)) = 0 AND {name} || '' = CAST({name} AS NUMERIC)"
@@ -158,7 +159,8 @@ fn explain_text(connection: &Connection, column: &str) -> rusqlite::Result<Optio
 }
 
 fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut Findings) -> Result<(), Defect> {
-    let (table, name) = (display_name(&constraint.table), display_name(&constraint.name));
+    let table = display_name(&constraint.table);
+    let name = display_name(&constraint.name);
     let how = match scans::is_violated(connection, constraint) {
         Ok(false) => return Ok(()),
         Ok(true) if !constraint.is_computed => return fail(format!("CHECK constraint failed in {table}")),

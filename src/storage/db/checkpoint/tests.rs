@@ -38,7 +38,7 @@ fn an_interrupted_checkpoint_can_be_continued() {
         assert_eq!(database.checkpoint(b"1"), Ok(Outcome::Busy));
         drop(reader);
         database.begin_background(b"1").unwrap().unwrap().copy().unwrap();
-        assert_eq!(database.cut_wal(u64::MAX), Ok(false));
+        assert_eq!(database.truncate_wal(u64::MAX), Ok(false));
         assert_eq!(database.checkpoint_keeping_wal(b"1"), Ok(Outcome::Clean));
         assert_eq!(database.checkpoint(b"1"), Ok(Outcome::Clean));
         assert_eq!(database.wal_length(), Ok(0));
@@ -78,7 +78,7 @@ fn the_recorded_end_of_the_wal_never_goes_back() {
 #[should_panic = "a main file that is pinned"]
 fn a_pinned_file_cannot_change() {
     with_frames(|database| {
-        let _pin = database.lease().unwrap();
+        let _pin = database.pin().unwrap();
         begin(database);
     });
 }
@@ -87,7 +87,7 @@ fn a_pinned_file_cannot_change() {
 #[should_panic = "after it has let checkpoints go on"]
 fn a_released_pin_cannot_be_read() {
     with_frames(|database| {
-        let pin = database.lease().unwrap();
+        let pin = database.pin().unwrap();
         pin.read(usize::MAX).unwrap();
         pin.rewind();
         pin.read(1).unwrap();

@@ -26,8 +26,8 @@ use rusqlite::InterruptHandle;
 use super::SqlError;
 use super::authorizer::Role;
 use super::connection::Connection;
-use super::lease::Lease;
-use super::leased_file;
+use super::pin::FilePin;
+use super::pinned_file;
 use super::value::{Value, ValueRef};
 use rqlite_base::sql::{VirtualTable, literal};
 use schema::{Object, Table};
@@ -62,26 +62,26 @@ impl From<rusqlite::Error> for Error {
 }
 
 /// The files of the three states. The copies never change.
-pub struct States {
+pub struct StateFiles {
     pub vfs: String,
     pub before: PathBuf,
     /// `None`: the state now.
     pub after: Option<PathBuf>,
-    pub now: Arc<Lease>,
+    pub now: Arc<FilePin>,
 }
 
 /// Ends a comparison when it is dropped.
 #[derive(Default)]
-pub struct Stop(Arc<OnceLock<InterruptHandle>>);
+pub struct StopGuard(Arc<OnceLock<InterruptHandle>>);
 
-impl Stop {
+impl StopGuard {
     /// Returns what a comparison needs to be stopped.
     pub fn handle(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl Drop for Stop {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         self.0.get().into_iter().for_each(InterruptHandle::interrupt);
     }
@@ -174,7 +174,7 @@ pub struct Comparison {
 
 impl Comparison {
     /// Opens the databases.
-    pub fn open(states: &States, stop: &Stop) -> Result<Self, Error> {
+    pub fn open(states: &StateFiles, stop: &StopGuard) -> Result<Self, Error> {
         let connection = Connection::open(&states.before, &states.vfs, Role::Reader)?;
         // This can't fail: a comparison is opened once.
         let _ = stop.0.set(connection.interrupt_handle());
@@ -183,10 +183,12 @@ impl Comparison {
             let path = literal(&after.display().to_string());
             connection.run(&format!("ATTACH {path} AS {AFTER}"))?;
         }
-        leased_file::attach(&connection, &states.now, NOW)?;
+        pinned_file::attach(&connection, &states.now, NOW)?;
         let after = if states.after.is_some() { AFTER } else { NOW };
-        let objects = |of| connection.look(|raw| schema::objects(raw, of));
-        let (before_objects, after_objects, now_objects) = (objects(BEFORE)?, objects(after)?, objects(NOW)?);
+        let objects = |of| connection.inspect(|raw| schema::objects(raw, of));
+        let before_objects = objects(BEFORE)?;
+        let after_objects = objects(after)?;
+        let now_objects = objects(NOW)?;
         Ok(Self { connection, after, before_objects, after_objects, now_objects })
     }
 
@@ -259,8 +261,9 @@ impl Comparison {
         let is_in = |objects: &[Object]| {
             objects.iter().any(|object| object.is_table() && object.name.eq_ignore_ascii_case(name))
         };
-        let table = |of| self.connection.look(|raw| schema::table(raw, of, name));
-        let (is_before, is_after) = (is_in(&self.before_objects), is_in(&self.after_objects));
+        let table = |of| self.connection.inspect(|raw| schema::table(raw, of, name));
+        let is_before = is_in(&self.before_objects);
+        let is_after = is_in(&self.after_objects);
         let Some(mut own) = table(if is_before { BEFORE } else { self.after })? else { return Ok(None) };
         let mut is_equal = true;
         if is_before && is_after {
@@ -313,7 +316,7 @@ fn cut(value: ValueRef<'_>) -> Value {
 }
 
 /// Fails if the texts of the state `now` have another encoding than those that `connection` has open. SQLite can't compare them.
-fn check_encoding(connection: &Connection, now: &Lease) -> Result<(), Error> {
+fn check_encoding(connection: &Connection, now: &FilePin) -> Result<(), Error> {
     // The file's header has a number for it, which is 0 as long as there is no table.
     const ENCODINGS: [&str; 3] = ["UTF-8", "UTF-16le", "UTF-16be"];
     const OFFSET: u64 = 56;
@@ -321,7 +324,7 @@ fn check_encoding(connection: &Connection, now: &Lease) -> Result<(), Error> {
     now.read_in_any_order();
     let is_read = now.read_at(&mut number, OFFSET).is_ok();
     let now = ENCODINGS.get((u32::from_be_bytes(number) as usize).wrapping_sub(1)).filter(|_| is_read);
-    let before: String = connection.look(|raw| {
+    let before: String = connection.inspect(|raw| {
         // SQLite knows it only after it has read the schema.
         raw.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
         raw.query_row("PRAGMA encoding", [], |row| row.get(0))

@@ -21,11 +21,12 @@ impl Comparison {
             let tables = objects.iter().filter(|object| object.is_table());
             tables.map(|table| table.name.clone()).collect::<Vec<_>>()
         };
-        let (now, mut gone) = (names(&self.now_objects), names(&self.before_objects));
+        let now = names(&self.now_objects);
+        let mut gone = names(&self.before_objects);
         gone.retain(|name| !now.iter().any(|other| other.eq_ignore_ascii_case(name)));
         let keys = |of, names: &[String]| {
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            self.connection.look(|raw| schema::foreign_keys(raw, of, &names))
+            self.connection.inspect(|raw| schema::foreign_keys(raw, of, &names))
         };
         let mut relations = Relations { keys: keys(NOW, &now)?, order: Vec::new() };
         relations.keys.extend(keys(BEFORE, &gone)?);

@@ -18,7 +18,8 @@ impl Comparison {
         each: &mut dyn FnMut(&Row<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let Pair { table, is_before, is_after, .. } = pair;
-        let (name, after) = (identifier(&table.name), self.after);
+        let name = identifier(&table.name);
+        let after = self.after;
         let count = table.columns.len();
         let columns = |of: &str| {
             let names = table.columns.iter().map(|column| format!(",{of}.{}", identifier(&column.name)));
@@ -34,7 +35,8 @@ impl Comparison {
                     (None, Identity::Key { columns, .. }) => identifier(&columns[0]),
                     (None, _) => unreachable!("a table without a rowid has a primary key"),
                 };
-                let (b, a) = (table.values("b"), table.values("a"));
+                let b = table.values("b");
+                let a = table.values("a");
                 let same = table.is_same("a", "b");
                 let gone = format!("a.{first} IS NULL");
                 let join = format!("LEFT JOIN {after}.{name} a ON {same} WHERE {gone} OR {b} IS NOT {a}");
@@ -54,7 +56,8 @@ impl Comparison {
             let order = if is_reversed { backwards("b") } else { String::new() };
             let sql = format!("SELECT {gone},{kept},{rowids}{values} FROM {BEFORE}.{name} b {join}{order}");
             self.each(&sql, &mut |found| {
-                let (is_gone, own) = (found.get::<_, bool>(0)?, values_of(found, 4, count)?);
+                let is_gone = found.get::<_, bool>(0)?;
+                let own = values_of(found, 4, count)?;
                 if only.is_some_and(|only| is_gone != (only == Change::Added)) {
                     return Ok(());
                 }
@@ -75,7 +78,9 @@ impl Comparison {
             };
             // Rows that were written later may refer to earlier ones.
             let order = backwards("a");
-            let (kept, rowid, columns) = (self.has_changed(pair), rowid_of("a"), columns("a"));
+            let kept = self.has_changed(pair);
+            let rowid = rowid_of("a");
+            let columns = columns("a");
             let sql = format!("SELECT {kept},{rowid}{columns} FROM {after}.{name} a {missing}{order}");
             self.each(&sql, &mut |found| {
                 each(&Row {
@@ -119,12 +124,14 @@ impl Comparison {
         if !is_now || !is_equal {
             return "TRUE".into();
         }
-        let (place, now, after) = (table.is_at("n", "a"), table.values("n"), table.values("a"));
+        let place = table.is_at("n", "a");
+        let now = table.values("n");
+        let after = table.values("a");
         format!("NOT EXISTS(SELECT 1 FROM {NOW}.{} n WHERE {place} AND {now} IS {after})", identifier(&table.name))
     }
 
     fn each(&self, sql: &str, each: &mut dyn FnMut(&Found<'_>) -> Result<(), Error>) -> Result<(), Error> {
-        self.connection.look(|raw| {
+        self.connection.inspect(|raw| {
             let mut statement = raw.prepare(sql)?;
             let mut rows = statement.query([])?;
             while let Some(row) = rows.next()? {

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::schema::{list, objects, table};
-use super::writes::{Purpose, Script};
+use super::writes::{ResultInterpreter, Script};
 use super::*;
 use crate::command::{Execute, Limits, Statements};
 use crate::db::execute::{Options, Reads};
-use crate::db::lease::Leases;
+use crate::db::pin::Pins;
 use crate::db::testing::{self, VFS};
 use crate::db::writer::Writer;
 use rqlite_base::sql::identifier;
@@ -56,27 +56,27 @@ impl Fixture {
 
     fn open<R>(&self, work: impl FnOnce(&Comparison) -> R) -> R {
         let after = self.has_after.then(|| self.path("after"));
-        let now = Leases::default().take(&self.path("now"), VFS).unwrap();
-        let states = States { vfs: VFS.into(), before: self.path("before"), after, now };
-        work(&Comparison::open(&states, &Stop::default()).unwrap())
+        let now = Pins::default().take(&self.path("now"), VFS).unwrap();
+        let states = StateFiles { vfs: VFS.into(), before: self.path("before"), after, now };
+        work(&Comparison::open(&states, &StopGuard::default()).unwrap())
     }
 
     fn compare(&self) -> Difference {
         self.open(|comparison| comparison.compare(&[])).unwrap()
     }
 
-    fn plan(&self, tables: &[&str]) -> Result<(Statements, Purpose), String> {
+    fn plan(&self, tables: &[&str]) -> Result<(Statements, ResultInterpreter), String> {
         let tables: Vec<String> = tables.iter().map(|name| name.to_string()).collect();
         let planned = self.open(|comparison| {
             let plan = comparison.plan(&tables, true)?;
             let mut script = Script::of_entry();
             plan.write(&mut script)?;
-            Ok::<_, Error>((script.take(), plan.purpose(script)))
+            Ok::<_, Error>((script.take(), plan.interpreter(script)))
         });
         planned.map_err(|error| error.to_string())
     }
 
-    fn write(&mut self, statements: Statements, purpose: &Purpose) -> Result<String, String> {
+    fn write(&mut self, statements: Statements, purpose: &ResultInterpreter) -> Result<String, String> {
         let options = Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares: true };
         let request = Execute { statements, transaction: true };
         let executed = self.writer.execute(&request, &options).unwrap().expect("it shares no transaction");
@@ -97,7 +97,7 @@ impl Fixture {
             let plan = comparison.plan(&[], true)?;
             let mut script = Script::of_text(&mut text);
             plan.write(&mut script)?;
-            Ok::<_, Error>(plan.purpose(script))
+            Ok::<_, Error>(plan.interpreter(script))
         });
         let purpose = planned.map_err(|error| error.to_string())?;
         std::fs::write(self.path("text"), &text).unwrap();
@@ -123,7 +123,7 @@ impl Fixture {
 /// Returns the schema and all rows, without the numbers that SQLite gives itself.
 fn content(path: &Path) -> Vec<String> {
     let connection = Connection::open(path, VFS, Role::Reader).unwrap();
-    connection.look(|raw| {
+    connection.inspect(|raw| {
         let found = objects(raw, "main").unwrap();
         let mut content = Vec::new();
         for object in &found {

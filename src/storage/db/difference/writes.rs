@@ -62,7 +62,7 @@ enum Step {
 }
 
 /// Interprets the results of a restore's statements.
-pub struct Purpose {
+pub struct ResultInterpreter {
     difference: Difference,
     steps: Vec<(Step, usize)>,
 }
@@ -78,7 +78,8 @@ impl Comparison {
                 return Err(other_columns(&object.name));
             }
         }
-        let (relations, mut bytes) = (self.relations()?, 0);
+        let relations = self.relations()?;
+        let mut bytes = 0;
         let difference = self.run(wanted, &mut |pair, row| {
             let statement = relations.statement(&pair.table, row, Form::Parameters, foreign_keys);
             bytes += prost::Message::encoded_len(&statement);
@@ -215,7 +216,8 @@ impl Plan<'_> {
 
     /// Writes the statements for one kind of change in a table.
     fn rows(&self, at: usize, change: Change, is_reversed: bool, script: &mut Script<'_>) -> Result<(), Error> {
-        let (pair, mut counts) = (&self.tables[at], self.difference.tables[at].counts);
+        let pair = &self.tables[at];
+        let mut counts = self.difference.tables[at].counts;
         if *counts.of(change) == 0 {
             return Ok(());
         }
@@ -231,8 +233,8 @@ impl Plan<'_> {
     }
 
     /// Returns the interpreter for the results of `script`.
-    pub fn purpose(self, script: Script<'_>) -> Purpose {
-        Purpose { difference: self.difference, steps: script.steps }
+    pub fn interpreter(self, script: Script<'_>) -> ResultInterpreter {
+        ResultInterpreter { difference: self.difference, steps: script.steps }
     }
 }
 
@@ -293,14 +295,14 @@ impl Comparison {
     fn has_unique_values(&self, table: &Table) -> Result<bool, Error> {
         let sql = format!("PRAGMA {NOW}.index_list({})", identifier(&table.name));
         let indexes = |raw: &_| schema::list(raw, &sql, |row| Ok((row.get::<_, bool>(2)?, row.get::<_, String>(3)?)));
-        Ok(self.connection.look(indexes)?.iter().any(|(is_unique, origin)| *is_unique && origin != "pk"))
+        Ok(self.connection.inspect(indexes)?.iter().any(|(is_unique, origin)| *is_unique && origin != "pk"))
     }
 
     /// Returns a table's AUTOINCREMENT counter.
     fn autoincrement_counter(&self, table: &str) -> Result<Option<i64>, Error> {
         let has_numbers = format!("SELECT 1 FROM {BEFORE}.sqlite_schema WHERE name='sqlite_sequence'");
         let sql = format!("SELECT seq FROM {BEFORE}.sqlite_sequence WHERE name={}", literal(table));
-        self.connection.look(|raw| {
+        self.connection.inspect(|raw| {
             if schema::list(raw, &has_numbers, |_| Ok(()))?.is_empty() {
                 return Ok(None);
             }
@@ -309,7 +311,7 @@ impl Comparison {
     }
 }
 
-/// Returns a statement that fails if there are `rows`. Its error isn't shown: see [`Purpose`].
+/// Returns a statement that fails if there are `rows`. Its error isn't shown: see [`ResultInterpreter`].
 fn fails_if_any(rows: &str) -> String {
     format!("SELECT CASE WHEN EXISTS(SELECT 1 FROM {rows}) THEN abs(-9223372036854775808) END")
 }
@@ -318,7 +320,7 @@ fn drop_of(object: &Object) -> String {
     format!("DROP {} {}", object.kind.to_uppercase(), identifier(&object.name))
 }
 
-impl Purpose {
+impl ResultInterpreter {
     /// Returns what the statements of an entry have done in each table, from their results.
     pub fn outcome(&self, executed: &Executed) -> Result<Vec<(String, Counts)>, Error> {
         if let Some(error) = &executed.error {
@@ -357,13 +359,15 @@ impl Purpose {
             });
         }
         let mut done = vec![Counts::default(); self.difference.tables.len()];
-        let (mut reads, mut before) = (executed.changes_at_reads.iter(), 0);
+        let mut reads = executed.changes_at_reads.iter();
+        let mut before = 0;
         for (step, _) in &self.steps {
             match step {
                 // Nothing else in the text changes rows that are counted here.
                 Step::Rows(table, change) => {
                     let now = reads.next().copied().unwrap_or(before);
-                    let (mut planned, changed) = (self.difference.tables[*table].counts, done[*table].of(*change));
+                    let mut planned = self.difference.tables[*table].counts;
+                    let changed = done[*table].of(*change);
                     *changed = (*changed + now.saturating_sub(before)).min(*planned.of(*change));
                     before = now;
                 }

@@ -10,7 +10,7 @@ use crate::db::value::StatementResult;
 use crate::db::writer::Writer;
 
 /// What a step has done.
-pub struct Ran {
+pub struct StepResult {
     pub result: StatementResult,
     /// Whether the step can have changed the database.
     pub is_write: bool,
@@ -30,7 +30,7 @@ pub(in crate::db) fn run(
     sql: &str,
     parameters: &[Parameter],
     limits: &Limits,
-) -> Result<Ran, Fault> {
+) -> Result<StepResult, Fault> {
     entry::begin_statement(number as u64);
     let request = Execute::default();
     let options = Options { limits, reads: Reads::Rows, wants_rows: true, shares: false };
@@ -50,7 +50,7 @@ pub(in crate::db) fn run(
         _ => None,
     };
     let outcome = Outcome::of(&result, error, counts);
-    Ok(Ran { result, is_write, last_insert_rowid: counts[1], outcome, rows_bytes, rows_deleted })
+    Ok(StepResult { result, is_write, last_insert_rowid: counts[1], outcome, rows_bytes, rows_deleted })
 }
 
 /// Which steps are replayed.

@@ -32,7 +32,8 @@ enum Trunk {
 impl FreePages {
     pub(crate) fn read(file: &mut File<'_>) -> Result<Self, Stop> {
         let header = file.read(1)?;
-        let (mut trunk, count) = (number(&header, FREE)?, number(&header, FREE + 4)?);
+        let mut trunk = number(&header, FREE)?;
+        let count = number(&header, FREE + 4)?;
         // SQLite itself uses no more slots of a trunk than this.
         let range = (file.usable / 4 - 8) as u32 + 1;
         let trunks = vec![Trunk::Missing; (file.count / range) as usize + 1];
@@ -40,7 +41,8 @@ impl FreePages {
         let mut free = Self { bits, count: 0, lowest: file.count, range, trunks };
         while trunk != 0 && free.count <= count {
             let page = file.read(trunk)?;
-            let (next, mut last) = (number(&page, 0)?, trunk);
+            let next = number(&page, 0)?;
+            let mut last = trunk;
             let mut is_in_order = free.trunks.get((trunk / range) as usize) == Some(&Trunk::Missing);
             free.note(file, trunk)?;
             for n in 0..number(&page, 4)? as usize {
@@ -153,7 +155,8 @@ impl FreePages {
 
     /// Returns the first free page from `page` on.
     fn next(&self, page: u32) -> Option<u32> {
-        let (word, bit) = (page as usize / 64, page % 64);
+        let word = page as usize / 64;
+        let bit = page % 64;
         let rest = self.bits[word] >> bit << bit;
         let rest = std::iter::once(rest).chain(self.bits[word + 1..].iter().copied());
         (word as u32..).zip(rest).find(|(_, bits)| *bits != 0).map(|(word, bits)| word * 64 + bits.trailing_zeros())

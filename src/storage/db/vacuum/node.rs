@@ -76,7 +76,8 @@ impl Node {
 
     pub(crate) fn of(page: u32, bytes: Vec<u8>, usable: usize) -> Result<Self, Stop> {
         let header = if page == 1 { FILE_HEADER } else { 0 };
-        let (kind, cells) = (Kind::of(bytes[header])?, short(&bytes, header + 3)?);
+        let kind = Kind::of(bytes[header])?;
+        let cells = short(&bytes, header + 3)?;
         Ok(Self { page, bytes, kind, cells, usable, header })
     }
 
@@ -165,7 +166,8 @@ impl Node {
         let mut bytes = vec![0; self.bytes.len()];
         bytes[..self.header].copy_from_slice(&self.bytes[..self.header]);
         let mut pointer = self.header + kind.header();
-        let (mut top, mut count) = (self.usable, 0_u16);
+        let mut top = self.usable;
+        let mut count = 0_u16;
         for cell in cells {
             // SQLite gives each cell four bytes at least, so that it can become free space.
             top = top.checked_sub(cell.len().max(4))?;

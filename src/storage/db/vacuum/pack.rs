@@ -95,18 +95,21 @@ impl Level {
 
 impl Window {
     fn read(file: &mut File<'_>, root: u32, path: &[u32], max: usize) -> Result<Self, Stop> {
-        let (mut levels, mut page) = (Vec::new(), root);
+        let mut levels = Vec::new();
+        let mut page = root;
         let is_table = Node::read(file, root)?.kind.is_table;
         let mut read = |page, is_leaf| {
             let node = Node::read(file, page)?;
             if node.kind == (Kind { is_leaf, is_table }) { Ok(node) } else { Err(Stop::Unfit) }
         };
         for &first in &path[..path.len() - 1] {
-            let (node, first) = (read(page, false)?, first as usize);
+            let node = read(page, false)?;
+            let first = first as usize;
             page = node.child(first)?;
             levels.push(Level { nodes: vec![node], first, last: first });
         }
-        let (mut leaves, mut dividers) = (vec![read(page, true)?], Vec::new());
+        let mut leaves = vec![read(page, true)?];
+        let mut dividers = Vec::new();
         while leaves.len() < max {
             // The path to the next leaf begins in the lowest page that has one more child.
             let Some(top) = levels.iter().rposition(|level| level.last < level.last_node().cells) else { break };
@@ -137,7 +140,8 @@ impl Window {
         // Whether the page below has too few cells, unless it becomes the root.
         let mut must_rise = false;
         for (depth, level) in self.levels.iter().enumerate().rev() {
-            let (node, is_root) = (&level.nodes[0], depth == 0);
+            let node = &level.nodes[0];
+            let is_root = depth == 0;
             let all = below.within(level)?;
             let at = level.first + all.first;
             if all.dividers.is_empty() {
@@ -196,7 +200,8 @@ impl Window {
     fn plan_leaves(&self) -> Result<Option<(Plan<'_>, Siblings<'_>)>, Stop> {
         let leaf = &self.leaves[0];
         let kind = leaf.kind;
-        let (mut rows, mut before) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut before = Vec::new();
         for (n, leaf) in self.leaves.iter().enumerate() {
             if n > 0 && !kind.is_table {
                 // In an index, this is an entry like others.
@@ -281,7 +286,8 @@ struct Siblings<'a> {
 impl<'a> Siblings<'a> {
     /// Returns these pages together with all others that have the same parents.
     fn within(self, level: &'a Level) -> Result<Self, Stop> {
-        let (mut children, mut dividers) = (Vec::new(), Vec::new());
+        let mut children = Vec::new();
+        let mut dividers = Vec::new();
         let (first, last) = (&level.nodes[0], level.last_node());
         for n in 0..level.first {
             children.push(first.child(n)?);
@@ -325,7 +331,10 @@ fn divide(
     min_cells: usize,
     keeps_all: bool,
 ) -> Option<Vec<Range<usize>>> {
-    let (mut pages, mut start, mut left, end) = (Vec::new(), 0, capacity, sizes.len());
+    let mut pages = Vec::new();
+    let mut start = 0;
+    let mut left = capacity;
+    let end = sizes.len();
     for (n, size) in sizes.enumerate() {
         let need = space(size);
         if need <= left {

@@ -73,7 +73,8 @@ fn root(file: &mut File<'_>, node: &Node, n: usize) -> Result<Option<Root>, Stop
     let (_, at) = varint(&node.bytes, cell.range.start)?;
     let (_, record) = varint(&node.bytes, at)?;
     let (header, mut at) = varint(&node.bytes, record)?;
-    let (mut offset, mut kind) = (header, 0);
+    let mut offset = header;
+    let mut kind = 0;
     for _ in 0..=ROOT_PAGE {
         offset = offset.saturating_add(length_of(kind));
         (kind, at) = varint(&node.bytes, at)?;
@@ -82,10 +83,13 @@ fn root(file: &mut File<'_>, node: &Node, n: usize) -> Result<Option<Root>, Stop
         return Ok(None);
     }
 
-    let (mut bytes, mut page) = (Vec::new(), 0_u64);
+    let mut bytes = Vec::new();
+    let mut page = 0_u64;
     // A record begins in the leaf, and may go on in overflow pages.
-    let (mut holder, mut content) = (node.page, node.bytes.clone());
-    let (mut part, mut next) = (record..cell.range.end, 0);
+    let mut holder = node.page;
+    let mut content = node.bytes.clone();
+    let mut part = record..cell.range.end;
+    let mut next = 0;
     if let Some(at) = cell.overflow {
         (part.end, next) = (at, number(&content, at)?);
     }

@@ -76,7 +76,7 @@ fn vacuum(writer: &mut Writer, bytes: u32, mut between: impl FnMut(&mut Writer))
 
 /// All rows of all tables with their rowids, after a check of the whole file.
 fn content(writer: &Writer) -> Vec<String> {
-    writer.connection().look(|raw| {
+    writer.connection().inspect(|raw| {
         let checked: String = raw.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
         assert_eq!(checked, "ok");
         raw.execute_batch("INSERT INTO f(f) VALUES ('integrity-check')").unwrap();
@@ -121,7 +121,7 @@ fn the_file_becomes_as_small_as_with_sqlite_s_own_vacuum() {
 }
 
 /// All nodes must make the same file, also while some of them run an older version. So if this fails, what was changed needs a new
-/// format version (`docs/design/levels.md`), unless no release has a VACUUM in parts yet.
+/// format version (`docs/design/format-versions.md`), unless no release has a VACUUM in parts yet.
 #[test]
 fn parts_write_the_same_bytes_as_in_earlier_versions() {
     let directory = TempDir::new().unwrap();

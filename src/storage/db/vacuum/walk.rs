@@ -38,7 +38,8 @@ impl<'a, 'b> Walk<'a, 'b> {
     pub(crate) fn begin(file: &'a mut File<'b>, part: &Vacuum) -> Result<Self, Stop> {
         let free = FreePages::read(file)?;
         let max = (part.bytes as usize / file.page_size).max(LEAVES_MIN);
-        let (moves_left, packs) = (2 * max, part.packs);
+        let moves_left = 2 * max;
+        let packs = part.packs;
         Ok(Self { file, free, max, done: 0, has_advanced: false, moves_left, is_full: false, packs, moved_root: false })
     }
 
@@ -150,7 +151,8 @@ impl<'a, 'b> Walk<'a, 'b> {
 
     /// Makes `path` as long as the tree is high. If that has changed meanwhile, then at the root.
     fn adjust(&mut self, path: &mut Vec<u32>, root: u32) -> Result<(), Stop> {
-        let (mut node, mut levels) = (Node::read(self.file, root)?, 1);
+        let mut node = Node::read(self.file, root)?;
+        let mut levels = 1;
         while !node.kind.is_leaf {
             if levels == DEPTH_MAX {
                 return Err(Stop::Unfit);
@@ -165,7 +167,8 @@ impl<'a, 'b> Walk<'a, 'b> {
     /// Goes down to the leaf to which `path` leads, and moves the pages on the way. If a page has no such child, `path` goes on behind
     /// this page. `None`: the tree ends there.
     fn leaf(&mut self, root: u32, path: &mut [u32]) -> Result<Option<Node>, Stop> {
-        let (mut node, mut level) = (Node::read(self.file, root)?, 0);
+        let mut node = Node::read(self.file, root)?;
+        let mut level = 0;
         loop {
             let is_leaf = level + 1 == path.len();
             if node.kind.is_leaf != is_leaf {

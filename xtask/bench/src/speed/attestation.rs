@@ -10,8 +10,8 @@ use std::time::Instant;
 use openraft::EntryPayload;
 use rqlite::command::{Command, Execute, Kind, Limits, Settings, Statement};
 use rqlite::db::database::Paths;
-use rqlite::db::engine;
-use rqlite::raft::attestation::LEVEL;
+use rqlite::db::setup;
+use rqlite::raft::attestation::FORMAT_VERSION_MIN;
 use rqlite::raft::convert::log_id;
 use rqlite::raft::machine::Machine;
 use rqlite::raft::types::{Entry, Payload};
@@ -29,8 +29,8 @@ pub fn run(directory: &Path, options: &Options) {
     if !options.is_chosen("attestation") {
         return;
     }
-    let mut without = Log::begin(&directory.join("without"), LEVEL - 1);
-    let mut with = Log::begin(&directory.join("with"), LEVEL);
+    let mut without = Log::begin(&directory.join("without"), FORMAT_VERSION_MIN - 1);
+    let mut with = Log::begin(&directory.join("with"), FORMAT_VERSION_MIN);
     let mut rounds = Vec::new();
     for round in 0..ROUNDS {
         // The order alternates, because the first run may meet other conditions.
@@ -64,7 +64,7 @@ impl Log {
         let paths = Paths::new(directory);
         fs::create_dir_all(paths.directory()).unwrap();
         fs::create_dir_all(paths.temporary()).unwrap();
-        engine::initialize(&paths.temporary());
+        setup::initialize(&paths.temporary());
         let machine = Machine::open(&os::world(), &paths, Default::default()).unwrap();
         let mut log = Self { machine, index: 0 };
         let settings = Settings { level: Some(level), ..Settings::default() };

@@ -170,7 +170,7 @@ impl Database {
         std::fs::write(&path, empty(shape)).unwrap();
         let mut database = Self { path, shape, writer: None };
         database.open();
-        database.look(|raw| {
+        database.inspect(|raw| {
             raw.execute_batch(SCHEMA).unwrap();
             raw.execute_batch(if shape.has_virtual_tables { VIRTUAL } else { "" }).unwrap();
             for n in 0..shape.tables {
@@ -186,15 +186,15 @@ impl Database {
         self.writer = None;
         self.writer = Some(testing::writer(&self.path));
         let pragma = format!("PRAGMA cache_size={}", self.shape.cache);
-        self.look(|raw| raw.execute_batch(&pragma).unwrap());
+        self.inspect(|raw| raw.execute_batch(&pragma).unwrap());
     }
 
     fn writer(&mut self) -> &mut Writer {
         self.writer.as_mut().expect("the database is open")
     }
 
-    fn look<R>(&mut self, look: impl FnOnce(&rusqlite::Connection) -> R) -> R {
-        self.writer().connection().look(look)
+    fn inspect<R>(&mut self, look: impl FnOnce(&rusqlite::Connection) -> R) -> R {
+        self.writer().connection().inspect(look)
     }
 
     /// Runs a statement as a client's. Returns SQLite's counters, which also show whether it has failed.
@@ -203,7 +203,7 @@ impl Database {
     }
 
     fn pages(&mut self) -> u32 {
-        self.look(|raw| raw.query_row("PRAGMA page_count", [], |row| row.get(0)).unwrap())
+        self.inspect(|raw| raw.query_row("PRAGMA page_count", [], |row| row.get(0)).unwrap())
     }
 }
 
@@ -264,29 +264,29 @@ fn compare(shape: Shape, steps: &[Step]) {
     let mut vacuumed = Database::new(&directory, "vacuumed", shape);
     let mut twin = Database::new(&directory, "twin", shape);
     let mut reader = None;
-    let mut want = twin.look(content);
+    let mut want = twin.inspect(content);
     for step in steps {
         match *step {
             Step::Damage(ref damage, bytes) => {
                 vacuum_damaged(vacuumed.writer(), damage, bytes);
-                vacuumed.look(|raw| check(raw, &want));
+                vacuumed.inspect(|raw| check(raw, &want));
             }
             Step::Write(sql, numbers) => {
                 let sql = complete(sql, numbers);
                 assert_eq!(vacuumed.run(&sql), twin.run(&sql), "{sql}");
-                want = twin.look(content);
-                vacuumed.look(|raw| check(raw, &want));
+                want = twin.inspect(content);
+                vacuumed.inspect(|raw| check(raw, &want));
             }
             Step::Vacuum { parts, bytes, packs, touches } => {
                 let mut part = Vacuum { from: None, bytes, packs };
                 for n in 0..parts {
                     part.from = vacuumed.writer().vacuum(&part).unwrap().expect("SQLite isn't needed").next;
-                    vacuumed.look(|raw| check(raw, &want));
+                    vacuumed.inspect(|raw| check(raw, &want));
                     if touches {
                         let sql = TOUCHES[n % TOUCHES.len()];
                         assert_eq!(vacuumed.run(sql), twin.run(sql), "{sql}");
-                        want = twin.look(content);
-                        vacuumed.look(|raw| check(raw, &want));
+                        want = twin.inspect(content);
+                        vacuumed.inspect(|raw| check(raw, &want));
                     }
                     if part.from.is_none() {
                         break;
@@ -296,35 +296,35 @@ fn compare(shape: Shape, steps: &[Step]) {
             Step::Read => {
                 close(reader.take());
                 let other = Connection::open(&vacuumed.path, VFS, Role::Reader).unwrap();
-                other.look(|raw| raw.execute_batch("BEGIN").unwrap());
-                other.look(|raw| check(raw, &want));
+                other.inspect(|raw| raw.execute_batch("BEGIN").unwrap());
+                other.inspect(|raw| check(raw, &want));
                 reader = Some((other, want.clone()));
             }
-            Step::Checkpoint => vacuumed.look(|raw| {
+            Step::Checkpoint => vacuumed.inspect(|raw| {
                 raw.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(())).unwrap();
             }),
             Step::Reopen => {
                 close(reader.take());
                 vacuumed.open();
-                vacuumed.look(|raw| check(raw, &want));
+                vacuumed.inspect(|raw| check(raw, &want));
             }
         }
     }
     close(reader.take());
 
     let last = super::vacuum(vacuumed.writer(), 64 << 10, |_| {});
-    vacuumed.look(|raw| check(raw, &want));
+    vacuumed.inspect(|raw| check(raw, &want));
     if shape.has_virtual_tables {
         vacuumed.run("INSERT INTO f(f) VALUES ('integrity-check')");
         vacuumed.run("INSERT INTO h(h) VALUES ('integrity-check')");
     }
     let pages = vacuumed.pages();
     assert_eq!((last.free, last.pages), (0, pages));
-    vacuumed.look(|raw| raw.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(())).unwrap());
+    vacuumed.inspect(|raw| raw.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(())).unwrap());
     assert_eq!(std::fs::metadata(&vacuumed.path).unwrap().len(), u64::from(pages) * shape.page_size as u64);
     vacuumed.open();
-    vacuumed.look(|raw| check(raw, &want));
-    twin.look(|raw| raw.execute_batch("VACUUM").unwrap());
+    vacuumed.inspect(|raw| check(raw, &want));
+    twin.inspect(|raw| raw.execute_batch("VACUUM").unwrap());
     // In so small a database, a few pages that are half full count much.
     let least = twin.pages();
     assert!(pages <= least + least / 4 + 10, "{pages} pages, and {least} after SQLite's own VACUUM");
@@ -333,7 +333,8 @@ fn compare(shape: Shape, steps: &[Step]) {
 /// Runs parts of a VACUUM in a damaged database. It may refuse that or do anything, but it must come to an end.
 fn vacuum_damaged(writer: &mut Writer, damage: &[(u32, u32, u8)], bytes: u32) {
     writer.internal("BEGIN IMMEDIATE").unwrap();
-    let count: u32 = writer.connection().look(|raw| raw.query_row("PRAGMA page_count", [], |row| row.get(0)).unwrap());
+    let count: u32 =
+        writer.connection().inspect(|raw| raw.query_row("PRAGMA page_count", [], |row| row.get(0)).unwrap());
     let mut page = Box::new([0; rusqlite::PAGE_BYTES_MAX]);
     for (number, at, value) in damage {
         // The first page stays as it is up to the list of free pages, or SQLite would refuse the whole file.
@@ -356,7 +357,7 @@ fn vacuum_damaged(writer: &mut Writer, damage: &[(u32, u32, u8)], bytes: u32) {
 /// Checks that a reader still sees its old state, and also the new one after that.
 fn close(reader: Option<(Connection, Content)>) {
     let Some((reader, want)) = reader else { return };
-    reader.look(|raw| {
+    reader.inspect(|raw| {
         check(raw, &want);
         raw.execute_batch("COMMIT").unwrap();
         content(raw);

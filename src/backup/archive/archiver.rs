@@ -1,0 +1,331 @@
+//! Writes the archive while this node leads.
+//!
+//! ```text
+//! find the timeline's end ─► same entry in the log? ─┬─ yes ► segments, and now and then a base backup
+//!                                                    └─ no ─► new timeline: base backup, then segments
+//! ```
+
+use std::iter;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Settings;
+pub use super::placeholder::has_begun;
+use super::ranges::range;
+use super::timelines::{self, Timeline};
+use crate::failure::Failure;
+use crate::publisher::{Job, Publisher, QUORUM_TIMEOUT};
+use rqlite_base::go::time::rfc3339;
+use rqlite_store::archive::ArchiveProgress;
+
+/// Bytes of entries in a segment, before compression. A segment ends with the entry that reaches this size.
+pub const SEGMENT_BYTES: usize = 8 << 20;
+
+/// Longest time between two scans of the timeline. A scan also removes what isn't kept any more.
+const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+
+/// Number of upload intervals between two checks that the newest objects still exist.
+pub(super) const UPLOADS_PER_CHECK: u32 = 3;
+
+/// How often to check whether a segment is full.
+const SIZE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After a base backup has failed, the next attempt waits this many times as long as the failed one took. The first base backup of a
+/// timeline waits less, because nothing can be restored without it.
+const BACKOFF_FACTOR: u32 = 10;
+pub const FIRST_BACKOFF_FACTOR: u32 = 1;
+
+/// A new base backup is due after this time if the database has changed, or after entries that took [`APPLYING_MAX`] to apply.
+const BASE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+const APPLYING_MAX: f64 = 3600.0;
+
+/// Writes the log archive.
+pub type Archiver = Publisher<LogArchive>;
+
+/// The job of the publisher that writes the log archive.
+pub struct LogArchive {
+    pub(crate) settings: Settings,
+    archive_status: Mutex<ArchiveStatus>,
+}
+
+/// Values for /status.
+#[derive(Clone, Default)]
+struct ArchiveStatus {
+    timeline: String,
+    directory: String,
+    index: u64,
+    /// The first and the last recovery point that can be restored, and the last one that was proved.
+    first: Option<Duration>,
+    last: Option<Duration>,
+    proved: Option<Duration>,
+    gaps: Gaps,
+}
+
+impl ArchiveStatus {
+    /// Returns the first and the last time between which everything can be restored.
+    fn unbroken(&self) -> [Option<Duration>; 2] {
+        let first = self.first.max(self.gaps.unbroken_from);
+        [first, self.gaps.open_gap.map_or(self.last, |(_, last)| last.or(first))]
+    }
+}
+
+/// What the last check has found in the timeline.
+#[derive(Clone, Default)]
+pub(crate) struct Gaps {
+    /// Why recovery points can't be restored, oldest first.
+    pub(crate) reasons: Vec<String>,
+    /// If the last gap comes after the newest base backup: that backup's index, and the last time that can be restored.
+    pub(crate) open_gap: Option<(u64, Option<Duration>)>,
+    /// The time from which on there is no gap, except for an unhealed one.
+    pub(crate) unbroken_from: Option<Duration>,
+}
+
+/// What a leader remembers between rounds.
+pub struct ArchiveMemory {
+    position: Option<Position>,
+    /// Earliest times for the next base backup, and for the first one of a timeline. They are in the future after a failed attempt.
+    base_after: Instant,
+    pub first_base_after: Instant,
+    /// Whether this leader has begun to upload a first base backup before.
+    pub has_tried: bool,
+}
+
+/// Where this leader continues the timeline.
+pub(crate) struct Position {
+    pub timeline: String,
+    pub directory: String,
+    /// The first entry that isn't in the archive, and when the one before it was proposed.
+    pub next: u64,
+    pub time: Duration,
+    /// The latest time of an entry since the newest base backup.
+    pub(crate) latest: Duration,
+    /// See `Base::previous`.
+    pub previous: (String, u64),
+    /// Index of the newest base backup, and when it was made, as Unix time.
+    pub base: (u64, Duration),
+    /// Seconds that this process had spent on applying entries when the last base backup was made.
+    pub(crate) applying: f64,
+    /// When the end of the timeline was last compared with this node's log, as Unix time.
+    pub(crate) compared: Duration,
+    /// First entry of the newest segment, if there is one.
+    pub(crate) segment: Option<u64>,
+    /// Number of the next segment.
+    pub number: u64,
+}
+
+/// Returns the end of a pause that is `times` as long as the time since `began`.
+pub(crate) fn backoff_until(began: Instant, times: u32) -> Instant {
+    Instant::now() + began.elapsed() * times
+}
+
+impl LogArchive {
+    pub(crate) fn new(settings: Settings) -> Self {
+        Self { settings, archive_status: Mutex::default() }
+    }
+}
+
+impl Archiver {
+    /// Writes, scans and checks the archive. Never returns.
+    pub(crate) async fn watch(&self) {
+        let every = self.job.settings.every;
+        let now = Instant::now();
+        let memory = ArchiveMemory { position: None, base_after: now, first_base_after: now, has_tried: false };
+        tokio::join!(self.run(every, every * UPLOADS_PER_CHECK, memory), self.scan_periodically(), self.watch_gaps());
+    }
+
+    fn archive_status(&self) -> MutexGuard<'_, ArchiveStatus> {
+        self.job.archive_status.lock()
+    }
+
+    /// Returns the directory of the timeline, while this node writes it.
+    pub(super) fn directory(&self) -> Option<String> {
+        Some(self.archive_status().directory.clone()).filter(|directory| !directory.is_empty() && self.age().is_some())
+    }
+
+    pub(super) fn record_gaps(&self, gaps: Gaps) {
+        self.archive_status().gaps = gaps;
+    }
+
+    /// Returns the number of gaps in the timeline.
+    pub fn gaps(&self) -> usize {
+        self.archive_status().gaps.reasons.len()
+    }
+
+    /// Notes that the archive has everything that was written until `time`.
+    pub(super) fn record_complete(&self, at: &Position, time: Duration) {
+        let mut status = self.archive_status();
+        if status.timeline != at.timeline {
+            status.gaps = Gaps::default();
+        }
+        status.gaps.open_gap.take_if(|(base, _)| *base < at.base.0);
+        (status.timeline, status.directory) = (at.timeline.clone(), at.directory.clone());
+        (status.index, status.last) = (at.next - 1, Some(at.time));
+        let base = timelines::base_name(&at.directory, at.base.0);
+        let segment = at.segment;
+        let mut health = self.health();
+        health.complete_at = Some(time);
+        health.newest =
+            iter::once(base).chain(segment.map(|first| timelines::segment_name(&at.directory, first))).collect();
+    }
+
+    /// Archives what is new. `progress` was read after the time `now`. After a failure, the next round finds the end of the timeline
+    /// again.
+    async fn archive(
+        &self,
+        progress: &ArchiveProgress,
+        now: Duration,
+        memory: &mut ArchiveMemory,
+    ) -> Result<(), Failure> {
+        let bucket = self.bucket()?;
+        let mut at = match memory.position.take().filter(|at| at.timeline == progress.timeline) {
+            Some(at) if now.abs_diff(at.compared) < self.scan_interval() => at,
+            known => {
+                let mut found = self.find(&*bucket, progress, memory).await?;
+                if let Some(known) = known.filter(|at| at.timeline == found.timeline) {
+                    (found.applying, found.latest) = (known.applying, found.latest.max(known.latest));
+                }
+                found
+            }
+        };
+        if progress.fingerprint_since > at.base.0 {
+            // What follows can't be applied to the base backups of this timeline.
+            self.upload_log(&*bucket, &mut at, progress.fingerprint_since).await?;
+            at = self.begin(&*bucket, progress, (at.timeline, at.next - 1), memory).await?;
+        }
+        if at.next > progress.changed && progress.archived < progress.changed {
+            // The answer to the last upload was lost, so the cluster doesn't know of it. Time-travel queries wait for that.
+            self.store.archive().set_archived(None, at.next - 1).await?;
+        }
+        self.upload_log(&*bucket, &mut at, progress.changed).await?;
+        self.record_complete(&at, now);
+        let began = Instant::now();
+        if began >= memory.base_after && self.needs_base(&at, progress) {
+            let added = self.add_base(&*bucket, &mut at).await;
+            if !added.inspect_err(|_| memory.base_after = backoff_until(began, BACKOFF_FACTOR))? {
+                return Ok(());
+            }
+        }
+        memory.position = Some(at);
+        Ok(())
+    }
+
+    fn needs_base(&self, at: &Position, progress: &ArchiveProgress) -> bool {
+        if self.archive_status().gaps.open_gap.is_some() {
+            return true;
+        }
+        // If the clock was wrong, an extra base backup does no harm.
+        let age = self.world.clock.unix_now().abs_diff(at.base.1);
+        let is_due = age >= BASE_AGE_MAX || self.applying() - at.applying >= APPLYING_MAX;
+        progress.changed > at.base.0 && (is_due || self.world.chaos.should_inject("history: another base"))
+    }
+
+    /// Periodically scans the timeline while this node writes it. Uploads continue meanwhile, because removing a day's objects takes
+    /// minutes.
+    async fn scan_periodically(&self) {
+        let interval = self.scan_interval();
+        let mut last = None;
+        loop {
+            sleep(self.job.settings.every).await;
+            let Some(directory) = self.directory() else { continue };
+            let is_due =
+                last.as_ref().is_none_or(|(seen, at): &(_, Instant)| *seen != directory || at.elapsed() >= interval);
+            if !is_due {
+                continue;
+            }
+            if let Err(failure) = self.scan(&directory).await {
+                tracing::warn!("cannot scan the log archive in {directory} and remove what isn't kept: {failure}");
+            }
+            last = Some((directory, Instant::now()));
+        }
+    }
+
+    /// Returns the time between two scans. If a cluster from a copy of this disk continues the timeline, this one notices before
+    /// retention removes the evidence.
+    fn scan_interval(&self) -> Duration {
+        self.job.settings.keep.map_or(SCAN_INTERVAL_MAX, |keep| SCAN_INTERVAL_MAX.min(keep / 10))
+    }
+
+    /// Removes what isn't kept any more, and finds out what can be restored.
+    async fn scan(&self, directory: &str) -> Result<(), Failure> {
+        let bucket = self.bucket()?;
+        let mut timeline = Timeline::open(&*bucket, directory).await?;
+        let cleaned = match self.job.settings.keep {
+            Some(keep) => timeline.clean_up(&*bucket, keep).await,
+            None => Ok(()),
+        };
+        let range = range(&*bucket, timeline).await?;
+        let mut status = self.archive_status();
+        (status.first, status.proved) = range.map_or((None, None), |range| (Some(range.first.1), range.proved));
+        Ok(cleaned?)
+    }
+
+    /// Returns for how many seconds this process has applied entries.
+    pub(super) fn applying(&self) -> f64 {
+        self.metrics.times.apply.times.sum()
+    }
+
+    /// Returns the Unix times of the first and the last recovery point, and up to which the archive was proved. 0: not known.
+    pub fn restorable(&self) -> [Duration; 3] {
+        let status = self.archive_status();
+        let [first, last] = status.unbroken();
+        [first, last, status.proved].map(Option::unwrap_or_default)
+    }
+
+    /// Returns `history` in /status.
+    pub(crate) fn status(&self) -> Value {
+        let status = self.archive_status().clone();
+        let health = self.health().clone();
+        let [first, last] = status.unbroken();
+        let open_gap = status.gaps.open_gap.and(status.gaps.reasons.last()).cloned();
+        json!({
+            "line": status.timeline,
+            "index": status.index,
+            "complete_at": rfc3339(health.complete_at),
+            "restorable_from": rfc3339(first),
+            "restorable_to": rfc3339(last),
+            "proved_up_to": rfc3339(status.proved),
+            "gaps": status.gaps.reasons,
+            "last_error": health.error.or(open_gap).unwrap_or_default(),
+        })
+    }
+}
+
+impl Job for Archiver {
+    type Memory = ArchiveMemory;
+
+    const FAILURE_PREFIX: &'static str = "cannot add to the log archive beside";
+
+    async fn round(&self, memory: &mut ArchiveMemory) -> Result<(), Failure> {
+        if !self.store.applies_all_entries() {
+            Self::forget(memory);
+            return Err(Failure::Early);
+        }
+        let now = self.world.clock.unix_now();
+        let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
+        if progress.changed > 0 {
+            self.archive(&progress, now, memory).await?;
+        }
+        let mut health = self.health();
+        (health.complete_at, health.error) = (Some(now), None);
+        Ok(())
+    }
+
+    /// Completes when a segment is full, or a client waits for the archive.
+    async fn wanted(&self) {
+        let before = self.store.archive().command_bytes();
+        while self.store.archive().command_bytes() - before < SEGMENT_BYTES as u64
+            && timeout(SIZE_POLL_INTERVAL, self.store.archive().archive_wanted()).await.is_err()
+        {}
+    }
+
+    fn forget(memory: &mut ArchiveMemory) {
+        (memory.position, memory.has_tried) = Default::default();
+    }
+
+    fn removed_message(name: &str) -> String {
+        format!("somebody has removed {name}, so some recovery points are lost")
+    }
+}

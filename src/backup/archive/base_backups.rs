@@ -1,0 +1,234 @@
+//! Uploads the base backups: the first one of a timeline, and later ones.
+//!
+//! A base backup takes minutes, in which leadership may change. The old leader still completes its upload. The new leader can't know
+//! whether it will, so it begins one too, and abandons it if the other one finishes first.
+
+use std::mem;
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+use tokio::time::{Instant, timeout_at};
+
+use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, Position, backoff_until};
+use super::placeholder::{placeholder, predecessor};
+use super::timelines::{self, Timeline};
+use crate::failure::Failure;
+use crate::publish::sweep;
+use crate::publisher::QUORUM_TIMEOUT;
+use rqlite_net::objects::{Bucket, Labels};
+use rqlite_store::Error;
+use rqlite_store::archive::{ArchiveProgress, BaseBackup};
+use rqlite_store::backup::Backup;
+
+/// Label that identifies the upload of a base backup.
+const UPLOAD: &str = "rqlite-upload";
+
+/// How often an upload checks whether an earlier leader has completed its base backup.
+const OVERTAKEN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What a base backup is for.
+enum Purpose<'a> {
+    /// The base backup begins a timeline.
+    First(&'a ArchiveProgress),
+    /// The base backup belongs to a timeline whose segments are uploaded meanwhile.
+    Later(&'a mut Position),
+}
+
+impl Archiver {
+    /// Begins another timeline. `previous`: see [`BaseBackup::previous`].
+    pub(super) async fn begin(
+        &self,
+        bucket: &dyn Bucket,
+        progress: &ArchiveProgress,
+        previous: (String, u64),
+        memory: &mut ArchiveMemory,
+    ) -> Result<Position, Failure> {
+        let (name, base) = match self.first_base(bucket, progress).await {
+            Some(found) => found,
+            None => self.upload_first(bucket, progress, previous, memory).await?,
+        };
+        // The cluster learns the name only now, so any copy of this node's disk that continues the timeline has its base backup too.
+        self.store.archive().set_archived(Some(name.clone()), base.index).await?;
+        let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
+        tracing::info!("point-in-time recovery is possible from now on, from {directory}");
+        self.world.chaos.reached("history: line begun");
+        let at = self.position_after(name, directory, &base);
+        Ok(Position { base: (base.index, at.compared), ..at })
+    }
+
+    /// Uploads the first base backup of a new timeline. Returns the timeline's name too.
+    async fn upload_first(
+        &self,
+        bucket: &dyn Bucket,
+        progress: &ArchiveProgress,
+        previous: (String, u64),
+        memory: &mut ArchiveMemory,
+    ) -> Result<(String, BaseBackup), Failure> {
+        let began = Instant::now();
+        if began < memory.first_base_after {
+            return Err(Failure::Early);
+        }
+        // The base backup of an earlier leader needs the log after it. But the log must not grow for ever while uploads fail.
+        let keeps_log = !mem::replace(&mut memory.has_tried, true) && may_follow(progress);
+        let archived = if keeps_log { progress.archived } else { progress.changed.max(progress.fingerprint_since) };
+        let progress = ArchiveProgress { timeline: placeholder(&previous), archived, ..progress.clone() };
+        self.store.archive().set_archived(Some(progress.timeline.clone()), archived).await?;
+        let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
+        base.previous = previous;
+        let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()));
+        let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
+        let uploaded = self.upload_base(bucket, &directory, &base, backup, Purpose::First(&progress)).await;
+        uploaded.inspect_err(|_| memory.first_base_after = backoff_until(began, FIRST_BACKOFF_FACTOR))?;
+        Ok((name, base))
+    }
+
+    /// Returns the name for a timeline whose first base backup ends with the entry at `index`. Each command has a random seed, so only
+    /// a cluster with the same log up to there gets the same name. `None`: the entry has no command, or isn't in the log.
+    async fn name_after(&self, index: u64) -> Option<String> {
+        let last = self.store.log().entries_before(index + 1).await.ok()?.pop().filter(|entry| entry.index == index)?;
+        // The seed is near the beginning, and a large command is cut off.
+        let start = last.command.as_deref()?.chunks(64).next()?;
+        let digest = Sha256::new().chain_update(index.to_be_bytes()).chain_update(start).finalize();
+        Some(format!("{:016x}", u64::from_be_bytes(*digest.first_chunk()?)))
+    }
+
+    /// Looks for a first base backup that is complete, but whose timeline the cluster doesn't know. Returns the name of the timeline too.
+    async fn first_base(&self, bucket: &dyn Bucket, progress: &ArchiveProgress) -> Option<(String, BaseBackup)> {
+        if !may_follow(progress) {
+            return None;
+        }
+        // If the store fails, an extra base backup does no harm.
+        let all = timelines::list(bucket, &format!("{}{}/", timelines::root(&self.location), progress.cluster_id))
+            .await
+            .ok()?;
+        let applied = self.store.log().applied_end().next;
+        for timeline in all {
+            if let [(index, object)] = &timeline.bases[..]
+                && (progress.archived..applied).contains(index)
+                && self.name_after(*index).await.as_ref() == Some(&timeline.name)
+                && let base = timelines::describe(bucket, &object.name).await.ok()?
+                && base.fits(progress)
+                // A copy of this cluster may have continued it.
+                && timeline.newest_segments(bucket).await.ok()?.is_empty()
+            {
+                return Some((timeline.name, base));
+            }
+        }
+        None
+    }
+
+    /// Uploads another base backup. Returns false if the timeline has ended meanwhile.
+    pub(super) async fn add_base(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<bool, Failure> {
+        let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
+        if base.timeline != at.timeline || base.fingerprint_since > at.base.0 {
+            return Ok(false);
+        }
+        // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy of this disk
+        // has continued the timeline, this upload fails, because the segment's name is taken.
+        let behind = self.store.archive().set_archived(None, at.next - 1).await?;
+        self.upload_log(bucket, at, behind).await?;
+        (base.previous, base.latest) = (at.previous.clone(), base.latest.max(mem::take(&mut at.latest)));
+        self.upload_base(bucket, &at.directory.clone(), &base, backup, Purpose::Later(at)).await?;
+        (at.base, at.applying) = ((base.index, self.world.clock.unix_now()), self.applying());
+        Ok(true)
+    }
+
+    /// Uploads a base backup.
+    ///
+    /// Errors: [`Failure::Early`] if it isn't needed any more. The next round finds the one that is there.
+    async fn upload_base(
+        &self,
+        bucket: &dyn Bucket,
+        directory: &str,
+        base: &BaseBackup,
+        mut backup: Backup,
+        mut purpose: Purpose<'_>,
+    ) -> Result<(), Failure> {
+        // A crash may have left a part of a base backup, also of one that was to begin a timeline.
+        let all = directory.trim_end_matches('/').rsplit_once('/').map_or(directory, |(all, _)| all);
+        sweep(bucket, &format!("{all}/"), self.world.clock.unix_now()).await;
+        let name = timelines::base_name(directory, base.index);
+        let labels = Labels::from([(UPLOAD.into(), format!("{:016x}", self.world.entropy.next_u64()))]);
+        let mut upload = self.create(bucket, &name, labels, self.store.db_size().await).await?;
+        let written = async {
+            let mut logged = Instant::now();
+            let mut checked = Instant::now();
+            upload.push(timelines::head(base)).await?;
+            while let Some(piece) = backup.next().await? {
+                upload.push(piece).await?;
+                if checked.elapsed() >= OVERTAKEN_CHECK_INTERVAL {
+                    self.check_wanted(bucket, base, &purpose).await?;
+                    checked = Instant::now();
+                }
+                if let Purpose::Later(at) = &mut purpose
+                    && logged.elapsed() >= self.job.settings.every
+                {
+                    match self.upload_log_meanwhile(bucket, at).await {
+                        // The next leader uploads these entries.
+                        Err(Failure::Node(Error::LeaderNotFound | Error::QuorumLost | Error::LeadershipLost)) => {}
+                        // The base backup may have taken hours so far, and doesn't depend on this segment.
+                        Err(Failure::Store(error)) => {
+                            self.report(&error.to_string());
+                            self.skip_if_uploaded(bucket, at).await?;
+                        }
+                        uploaded => uploaded?,
+                    }
+                    logged = Instant::now();
+                }
+            }
+            self.wait_for_leader().await?;
+            if self.has_left(base) { Err(Failure::Early) } else { Ok(()) }
+        };
+        let written = written.await;
+        upload.finish(written).await
+    }
+
+    /// Uploads the new entries while a base backup is being uploaded.
+    async fn upload_log_meanwhile(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
+        if !self.store.is_leader() {
+            return Err(Error::LeaderNotFound.into());
+        }
+        let now = self.world.clock.unix_now();
+        let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
+        if progress.timeline == at.timeline && progress.fingerprint_since <= at.base.0 {
+            self.upload_log(bucket, at, progress.changed).await?;
+            self.record_complete(at, now);
+            self.health().error = None;
+        }
+        Ok(())
+    }
+
+    /// Fails if `base` isn't needed any more.
+    async fn check_wanted(&self, bucket: &dyn Bucket, base: &BaseBackup, purpose: &Purpose<'_>) -> Result<(), Failure> {
+        let is_overtaken = match purpose {
+            Purpose::First(progress) => self.first_base(bucket, progress).await.is_some(),
+            Purpose::Later(at) => {
+                let timeline = Timeline::open(bucket, &at.directory).await;
+                timeline.is_ok_and(|timeline| timeline.bases.last().is_some_and(|(newest, _)| *newest > at.base.0))
+            }
+        };
+        if is_overtaken || self.has_left(base) { Err(Failure::Early) } else { Ok(()) }
+    }
+
+    /// Whether the cluster has switched to another timeline since `base` was made.
+    fn has_left(&self, base: &BaseBackup) -> bool {
+        self.store.log().applied_end().timeline != base.timeline
+    }
+
+    /// Waits until this node leads, or follows a leader. A node that is cut off can't know which timeline its cluster has.
+    async fn wait_for_leader(&self) -> Result<(), Failure> {
+        let deadline = Instant::now() + QUORUM_TIMEOUT;
+        while self.store.leader().is_none() {
+            if Instant::now() >= deadline {
+                return Err(Error::LeaderNotFound.into());
+            }
+            _ = timeout_at(deadline, self.store.wait_for_role_change()).await;
+        }
+        Ok(())
+    }
+}
+
+/// Whether an earlier attempt has begun a timeline that this one could continue.
+fn may_follow(progress: &ArchiveProgress) -> bool {
+    predecessor(&progress.timeline).is_some() && progress.archived >= progress.fingerprint_since
+}

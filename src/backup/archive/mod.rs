@@ -1,0 +1,46 @@
+//! The log archive, for point-in-time recovery (PITR): all writes, in the object store beside the full backups. From it, the database
+//! can be restored as of any log entry.
+//!
+//! ```text
+//! NAME.history/CLUSTER/LINE/base/INDEX.sqlite.gz    the database after entry INDEX, with the replicated state as metadata
+//! NAME.history/CLUSTER/LINE/log/FIRST.gz            applied entries from FIRST on
+//! NAME.history/CLUSTER/LINE/proof/INDEX.txt         a replay up to INDEX was equal to the base backup there
+//! ```
+//!
+//! A *timeline* is one unbroken sequence of base backups and log segments. Applying an entry is deterministic, so a base backup and the
+//! entries after it give the database at every later recovery point. A leader continues a timeline only if the cluster's log has its
+//! last entry, to the byte. Otherwise it begins a new timeline, so two clusters that run from copies of one disk never mix their
+//! entries.
+//!
+//! - [`timelines`] knows the names, and reads the objects.
+//! - [`archiver`] writes them, on the leader: [`position`] finds out where to continue, and [`segments`] and [`base_backups`] upload.
+//! - [`ranges`] finds out where each timeline begins and ends, and [`spans`] where it has gaps: for the leader ([`gaps`]), and for
+//!   `-history` ([`restorable`]).
+//! - [`restore`] restores a recovery point without any node, and proves that a replay has the same result.
+//! - [`writes`] reads the entries again, the newest first.
+
+pub mod archiver;
+mod base_backups;
+mod gaps;
+pub(crate) mod placeholder;
+mod position;
+mod prefetch;
+pub mod ranges;
+pub(crate) mod recovery_point;
+pub mod restorable;
+pub mod restore;
+mod segments;
+mod spans;
+pub mod timelines;
+pub mod writes;
+
+use std::time::Duration;
+
+/// Settings of the archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// How often the leader uploads what was written.
+    pub(crate) every: Duration,
+    /// Retention period of recovery points. `None`: nothing is ever removed.
+    pub keep: Option<Duration>,
+}

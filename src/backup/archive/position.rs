@@ -1,0 +1,136 @@
+//! Finds out where a leader continues the archive: after the end of the timeline if the cluster's log has its last entry, and otherwise
+//! in a new timeline.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+
+use super::archiver::{ArchiveMemory, Archiver, Position};
+use super::placeholder::predecessor;
+use super::timelines::{self, Indexed, SegmentReader, Timeline};
+use crate::failure::Failure;
+use crate::fetch;
+use rqlite_net::objects::{Bucket, Error, ListedObject};
+use rqlite_store::archive::{ArchiveProgress, BaseBackup};
+
+/// Returns a number for the segment that begins at `first`, if the one before it has none. The number is far from all others, so the
+/// search for gaps never takes the two for consecutive.
+fn first_number(first: u64) -> u64 {
+    first.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+impl Archiver {
+    /// Finds out where the timeline ends, or begins another one.
+    pub(super) async fn find(
+        &self,
+        bucket: &dyn Bucket,
+        progress: &ArchiveProgress,
+        memory: &mut ArchiveMemory,
+    ) -> Result<Position, Failure> {
+        let ArchiveProgress { cluster_id, timeline, archived, .. } = progress;
+        if let Some(previous) = predecessor(timeline) {
+            return self.begin(bucket, progress, previous, memory).await;
+        }
+        if !timeline.is_empty() {
+            let directory = timelines::directory(&self.location, cluster_id, timeline);
+            let found = Timeline::open(bucket, &directory).await?;
+            let why = match self.resume(bucket, &found, progress).await {
+                Err(Failure::Read(fetch::Error::Damaged(why))) => why,
+                position => match position? {
+                    Some(position) => return Ok(position),
+                    None => "this node's log doesn't continue it".into(),
+                },
+            };
+            tracing::warn!(
+                "the log archive can't continue timeline {timeline}, which ends at log entry {archived} or later, and begins another one: \
+                 {why}. What was written in between can't be restored"
+            );
+        }
+        self.begin(bucket, progress, (timeline.clone(), *archived), memory).await
+    }
+
+    /// Returns the position right after the newest base backup of a timeline.
+    pub(super) fn position_after(&self, timeline: String, directory: String, base: &BaseBackup) -> Position {
+        Position {
+            timeline,
+            directory,
+            next: base.index + 1,
+            time: base.time,
+            latest: base.time,
+            previous: base.previous.clone(),
+            base: (base.index, base.time),
+            applying: self.applying(),
+            compared: self.world.clock.unix_now(),
+            segment: None,
+            number: first_number(base.index + 1),
+        }
+    }
+
+    /// Returns where this node continues the timeline, or `None` if its log doesn't match.
+    async fn resume(
+        &self,
+        bucket: &dyn Bucket,
+        found: &Timeline,
+        progress: &ArchiveProgress,
+    ) -> Result<Option<Position>, Failure> {
+        let Some((_, newest)) = found.bases.last() else { return Ok(None) };
+        let base = timelines::describe(bucket, &newest.name).await?;
+        let mut at = self.position_after(found.name.clone(), found.directory.clone(), &base);
+        let segments = found.newest_segments(bucket).await?;
+        let is_ours = if segments.is_empty() {
+            self.store.archive().has_entry(base.term, base.index).await
+        } else {
+            self.advance(bucket, &segments, &mut at).await?
+        };
+        if let Some((_, segment)) = segments.last() {
+            let number = timelines::number(bucket, &segment.name).await?;
+            at.number = number.map_or(first_number(at.next), |number| number.wrapping_add(1));
+        }
+        Ok(if is_ours && !has_applied(bucket, found, &progress.skipped).await? { Some(at) } else { None })
+    }
+
+    /// Moves `at` past the segment whose upload has just failed, if only the answer was lost. Fails if that segment comes from another
+    /// log.
+    pub(super) async fn skip_if_uploaded(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
+        let name = timelines::segment_name(&at.directory, at.next);
+        let Some(found) = bucket.head(&name).await? else { return Ok(()) };
+        let segment = (at.next, ListedObject { name, size: found.size, written: Duration::ZERO });
+        at.number = at.number.wrapping_add(1);
+        if self.advance(bucket, &[segment], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
+    }
+
+    /// Moves `at` from the newest base backup past the last of `segments`. Returns whether this node's log has their last entry.
+    async fn advance(&self, bucket: &dyn Bucket, segments: &[Indexed], at: &mut Position) -> Result<bool, Failure> {
+        // If the clock was put back since the newest base backup, any segment since then may have the latest time.
+        let first = if self.world.clock.unix_now() < at.time { 0 } else { segments.len() - 1 };
+        let mut last = None;
+        for (first, segment) in &segments[first..] {
+            at.segment = Some(*first);
+            let mut segment = SegmentReader::open(bucket, &segment.name).await?;
+            while let Some(entry) = segment.next().await? {
+                at.latest = at.latest.max(entry.time().unwrap_or_default());
+                last = Some(entry);
+            }
+        }
+        let Some(last) = last else { return Ok(false) };
+        (at.next, at.time) = (last.index + 1, last.time().unwrap_or(at.time));
+        let ours = self.store.archive().archived(last.index, last.index).await.next().await;
+        Ok(ours.is_some_and(|ours| ours.is_ok_and(|ours| ours == last)))
+    }
+}
+
+/// Whether the timeline has one of these entries as applied. They were skipped later, so the database lacks them now.
+async fn has_applied(bucket: &dyn Bucket, timeline: &Timeline, skipped: &[u64]) -> Result<bool, Failure> {
+    for &index in skipped {
+        let Some(segment) = timelines::segment_at(&mut timeline.segments(bucket, index), index).await? else {
+            continue;
+        };
+        let mut segment = SegmentReader::open(bucket, &segment.name).await?;
+        while let Some(entry) = segment.next().await? {
+            if entry.index == index && entry.command.is_some() {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,73 @@
+//! Downloads log segments ahead of their reader. A day has 8,640 of them, most of a few hundred bytes, so round trips decide how long it
+//! takes to read them.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tokio::task::JoinHandle;
+
+use super::timelines::{Indexed, SegmentReader, Segments};
+use crate::fetch::Error;
+use rqlite_base::world::spawn;
+use rqlite_net::objects::{self, Bucket};
+
+/// Most segments, and most bytes, that are being downloaded or wait for the reader. A larger segment is streamed when the reader
+/// reaches it.
+const SEGMENTS_MAX: usize = 32;
+const BYTES_MAX: u64 = 8 << 20;
+
+type Download = JoinHandle<Result<Vec<Bytes>, objects::Error>>;
+
+/// Segments in the order of a listing. An unreadable segment fails only when the reader reaches it, so the reader doesn't depend on
+/// segments that it never asks for.
+pub(crate) struct Prefetch {
+    bucket: Arc<dyn Bucket>,
+    listing: Segments,
+    downloads: VecDeque<(Indexed, Download)>,
+    /// Size of `downloads`.
+    bytes: u64,
+}
+
+impl Prefetch {
+    pub(crate) fn new(bucket: &Arc<dyn Bucket>, listing: BoxStream<'static, Result<Indexed, objects::Error>>) -> Self {
+        Self { bucket: bucket.clone(), listing: listing.peekable(), downloads: VecDeque::new(), bytes: 0 }
+    }
+
+    /// Returns the next segment. The outer error is that of the listing.
+    pub(crate) async fn next(&mut self) -> Result<Option<(Indexed, Result<SegmentReader, Error>)>, Error> {
+        self.start_downloads().await;
+        let Some((segment, download)) = self.downloads.pop_front() else {
+            let Some(segment) = self.listing.try_next().await? else { return Ok(None) };
+            let reader = SegmentReader::open(&*self.bucket, &segment.1.name).await;
+            return Ok(Some((segment, reader)));
+        };
+        self.bytes -= segment.1.size;
+        let pieces = download.await.unwrap_or_else(|_| Err(objects::Error::Failed("the node is stopping".into())));
+        let reader = pieces.map(|pieces| SegmentReader::new(&segment.1.name, stream::iter(pieces).map(Ok).boxed()));
+        let reader = reader.map_err(|error| Error::from(error).naming(&segment.1.name));
+        Ok(Some((segment, reader)))
+    }
+
+    async fn start_downloads(&mut self) {
+        while self.downloads.len() < SEGMENTS_MAX {
+            let free = BYTES_MAX - self.bytes;
+            let fits = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|(_, object)| object.size <= free);
+            let Some(Ok(segment)) = Pin::new(&mut self.listing).next_if(fits).await else { return };
+            let (bucket, name) = (self.bucket.clone(), segment.1.name.clone());
+            self.bytes += segment.1.size;
+            // A task keeps running while the reader is busy. A future would stall, and its request would time out.
+            let download = spawn(async move { bucket.read(&name).await?.1.try_collect().await });
+            self.downloads.push_back((segment, download));
+        }
+    }
+}
+
+impl Drop for Prefetch {
+    fn drop(&mut self) {
+        self.downloads.iter().for_each(|(_, download)| download.abort());
+    }
+}

@@ -1,0 +1,179 @@
+//! Finds out where timelines begin and end, and which one has a recovery point.
+
+use std::time::Duration;
+
+use super::recovery_point::{CLOCK_SKEW_MAX, RecoveryPoint};
+use super::timelines::{self, LastEntry, SegmentReader, Timeline};
+use crate::fetch::Error;
+use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::World;
+use rqlite_net::objects::{Bucket, Http, Location};
+use rqlite_store::archive::BaseBackup;
+
+/// The first and the last recovery point of a timeline that can be restored.
+#[derive(Clone, Debug)]
+pub struct Range {
+    pub timeline: Timeline,
+    pub first: (u64, Duration),
+    pub last: (u64, Duration),
+    /// Describes the first base backup.
+    pub base: BaseBackup,
+    /// Up to when the timeline was proved.
+    pub(crate) proved: Option<Duration>,
+    /// Why the segments after `last` can't be read, if there are any.
+    pub(crate) damage: Option<String>,
+}
+
+/// If two unrelated databases were written concurrently, a time may still refer to the one that ended up to this long before it.
+const AMBIGUOUS_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// A timeline of which nothing can be read.
+#[derive(Clone, Debug)]
+pub struct Unreadable {
+    pub(crate) why: String,
+    /// When its newest object was written, by the clock of the store.
+    pub(crate) written: Duration,
+}
+
+/// Opens the store of the backups at `location`, and finds out where each timeline begins and ends. There may be gaps in between.
+pub async fn ranges(
+    world: &World,
+    location: &Location,
+) -> Result<(Box<dyn Bucket>, Vec<Range>, Vec<Unreadable>), Error> {
+    let bucket = location.open(&Http::new(world)?)?;
+    let (ranges, unreadable) =
+        ranges_of(&*bucket, timelines::list(&*bucket, &timelines::root(location)).await?).await?;
+    Ok((bucket, ranges, unreadable))
+}
+
+/// Finds out where each of `timelines` begins and ends.
+pub(crate) async fn ranges_of(
+    bucket: &dyn Bucket,
+    timelines: Vec<Timeline>,
+) -> Result<(Vec<Range>, Vec<Unreadable>), Error> {
+    let mut ranges = Vec::new();
+    let mut unreadable = Vec::new();
+    for timeline in timelines {
+        match range(bucket, timeline.clone()).await {
+            Ok(range) => ranges.extend(range),
+            Err(why) if why.affects_one_object() => {
+                let segments = timeline.newest_segments(bucket).await?;
+                let written =
+                    timeline.bases.iter().chain(&segments).map(|(_, object)| object.written).max().unwrap_or_default();
+                unreadable
+                    .push(Unreadable { why: format!("timeline {} can't be read: {why}", timeline.name), written });
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    ranges.sort_by_key(|range| range.first.1);
+    Ok((ranges, unreadable))
+}
+
+/// Returns where a timeline begins and ends, or `None` if it has no base backup. Base backups at the beginning, and segments at the
+/// end, that can't be read are left out. If no base backup is left, that is an error.
+pub(crate) async fn range(bucket: &dyn Bucket, timeline: Timeline) -> Result<Option<Range>, Error> {
+    if timeline.bases.is_empty() {
+        return Ok(None);
+    }
+    let base = timeline.beginning(bucket).await?;
+    let mut last = (base.index, base.time);
+    let mut damage = None;
+    for (_, segment) in timeline.newest_segments(bucket).await?.iter().rev() {
+        let before = LastEntry { term: base.term, index: base.index, time: base.time };
+        match async { SegmentReader::open(bucket, &segment.name).await?.last(Some(before)).await }.await {
+            Err(error) if error.affects_one_object() => drop(damage.get_or_insert(error.to_string())),
+            read => {
+                last = read.map(|end| (end.index, end.time))?.max(last);
+                break;
+            }
+        }
+    }
+    if let Some((_, newest)) = timeline.bases.last().filter(|(index, _)| *index > last.0) {
+        match timelines::describe(bucket, &newest.name).await {
+            Err(error) if error.affects_one_object() => {}
+            newest => last = newest.map(|newest| (newest.index, newest.time))?,
+        }
+    }
+    let first = (base.index, first_time(&base, last.1));
+    let proved = timeline.proved(bucket).await;
+    Ok(Some(Range { timeline, first, last, base, proved, damage }))
+}
+
+/// Returns the first time that can be restored from `base`, in a timeline that reaches to `end`. If the previous leader's clock was
+/// ahead, the base backup has entries from after its own time. A time after the end is certainly wrong.
+pub(super) fn first_time(base: &BaseBackup, end: Duration) -> Duration {
+    if base.latest <= end { base.time.max(base.latest) } else { base.time }
+}
+
+/// Returns the timelines that `point` may refer to. A time that only one of them covers may still refer to another one, if that one's
+/// database was lost and a copy of it lives on.
+pub fn meant<'a>(ranges: &'a [Range], point: &RecoveryPoint) -> Vec<&'a Range> {
+    let mut found: Vec<&Range> = ranges.iter().filter(|range| range.has(point)).collect();
+    if let (RecoveryPoint::Time { timeline: None, time }, [only]) = (point, &found[..]) {
+        let only: &Range = only;
+        found.extend(ranges.iter().filter(|other| other.last.1 < *time && other.may_be_meant(*time, only)));
+    }
+    found
+}
+
+/// Returns the timelines that have no successor.
+pub fn ends(ranges: &[Range]) -> Vec<&Range> {
+    let is_followed = |range: &Range| ranges.iter().any(|next| next.base.previous.0 == range.timeline.name);
+    ranges.iter().filter(|range| !is_followed(range)).collect()
+}
+
+/// Describes the recovery points of `timeline` from `first` to `last`. `damage` is why there are no more. Scripts match the layout.
+pub(super) fn describe_points(
+    timeline: &str,
+    first: (u64, Duration),
+    last: (u64, Duration),
+    damage: Option<&str>,
+) -> String {
+    let point = |(index, time): (u64, Duration)| format!("{} (entry {index})", rfc3339(Some(time)));
+    let damage = damage.map_or_else(String::new, |why| format!("\n  what follows is lost: {why}"));
+    format!("line {timeline} from {} to {}{damage}", point(first), point(last))
+}
+
+impl Range {
+    /// Whether `time`, which is after the end of this timeline, may refer to it instead of `other`.
+    fn may_be_meant(&self, time: Duration, other: &Range) -> bool {
+        let (previous, end) = &other.base.previous;
+        if *previous == self.timeline.name {
+            return self.last.0 > *end;
+        }
+        self.last.1 > other.first.1 + CLOCK_SKEW_MAX && self.last.1 + AMBIGUOUS_FOR > time
+    }
+
+    pub fn has(&self, point: &RecoveryPoint) -> bool {
+        match point {
+            RecoveryPoint::Time { timeline, time } => {
+                let is_chosen = timeline.as_ref().is_none_or(|timeline| *timeline == self.timeline.name);
+                is_chosen && (self.first.1..=self.last.1).contains(time)
+            }
+            RecoveryPoint::Entry { timeline, index } => {
+                *timeline == self.timeline.name && (self.first.0..=self.last.0).contains(index)
+            }
+        }
+    }
+
+    /// Describes the recovery points for operators.
+    pub fn describe(&self) -> String {
+        describe_points(&self.timeline.name, self.first, self.last, self.damage.as_deref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A restore doesn't begin with a base backup that has something later than its recovery point.
+    #[test]
+    fn a_timeline_begins_at_the_latest_time_in_its_oldest_base_backup() {
+        for (latest, want) in [(0, 50), (50, 50), (51, 51), (100, 100), (1_000, 50)] {
+            let mut base = BaseBackup::default();
+            (base.time, base.latest) = (Duration::from_secs(50), Duration::from_secs(latest));
+            assert_eq!(first_time(&base, Duration::from_secs(100)).as_secs(), want, "{latest}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! A recovery point, as operators and clients name it.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use chrono::{DateTime, NaiveDateTime};
+
+/// By how much the clocks of the nodes and of the store may differ.
+pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
+
+/// Which state to restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RecoveryPoint {
+    /// The state at this Unix time. If several timelines cover it, one must be named.
+    Time { timeline: Option<String>, time: Duration },
+    /// The state after this entry of a timeline.
+    Entry { timeline: String, index: u64 },
+}
+
+impl FromStr for RecoveryPoint {
+    type Err = String;
+
+    /// Parses a time of RFC 3339, which is UTC if it has no offset, `LINE/TIME` or `LINE/INDEX`.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (timeline, text) =
+            text.split_once('/').map_or((None, text), |(timeline, text)| (Some(timeline.to_string()), text));
+        let timeline = match (timeline, text.parse()) {
+            (Some(timeline), Ok(index)) => return Ok(Self::Entry { timeline, index }),
+            (timeline, _) => timeline,
+        };
+        let plain = || NaiveDateTime::parse_from_str(&text.replacen(' ', "T", 1), "%Y-%m-%dT%H:%M:%S%.f");
+        let time =
+            DateTime::parse_from_rfc3339(text).map(|time| time.to_utc()).or_else(|_| plain().map(|it| it.and_utc()));
+        let time =
+            time.map_err(|_| format!("{text} is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX"))?;
+        let since_1970 = time.signed_duration_since(DateTime::UNIX_EPOCH).to_std();
+        since_1970.map(|time| Self::Time { timeline, time }).map_err(|_| format!("{text} is before 1970"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recovery_points_are_times_or_entries() {
+        let in_timeline = |timeline, millis| Ok(RecoveryPoint::Time { timeline, time: Duration::from_millis(millis) });
+        let time = |millis: u64| in_timeline(None, millis);
+        check("2026-12-21T14:03:00Z", time(1_797_861_780_000));
+        check("2026-12-21T14:03:00.5", time(1_797_861_780_500));
+        check("2026-12-21 14:03:00", time(1_797_861_780_000));
+        check("2026-12-21T15:03:00+01:00", time(1_797_861_780_000));
+        check("abc/17", Ok(RecoveryPoint::Entry { timeline: "abc".into(), index: 17 }));
+        check("abc/2026-12-21T14:03:00Z", in_timeline(Some("abc".into()), 1_797_861_780_000));
+        check("abc/x", Err("x is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
+        check("noon", Err("noon is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
+        check("1969-12-21T14:03:00Z", Err("1969-12-21T14:03:00Z is before 1970".into()));
+
+        #[track_caller]
+        fn check(text: &str, want: Result<RecoveryPoint, String>) {
+            assert_eq!(text.parse(), want, "{text}");
+        }
+    }
+}

@@ -1,0 +1,462 @@
+//! Restores the database as of a recovery point, without any node: downloads the last base backup before it, and applies the entries
+//! that follow.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all, ready};
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::prefetch::Prefetch;
+use super::ranges::{self, Range, Unreadable, ranges, ranges_of};
+use super::recovery_point::CLOCK_SKEW_MAX;
+pub use super::recovery_point::RecoveryPoint;
+use super::timelines::{self, Indexed, Timeline};
+use crate::error::RestoreError;
+use crate::fetch::{Error, fetch};
+use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::World;
+use rqlite_base::world::disk::remove_all;
+use rqlite_net::objects::{self, Bucket, Condition, Http, Labels, Location, put};
+use rqlite_store::archive::{Archived, BaseBackup};
+use rqlite_store::replay::{self, Replay};
+
+/// After this many entries, the progress is reported.
+const ENTRIES_PER_REPORT: u64 = 10_000;
+
+/// Number of base backups whose headers are read concurrently.
+const BATCH_SIZE: usize = 16;
+
+/// Receives progress messages, one line at a time.
+pub type OnProgress<'a> = &'a mut (dyn FnMut(&str) + Send);
+
+/// Finds the timeline that has the recovery point. If other timelines are `unreadable`, they may have the same time.
+fn choose<'a>(
+    ranges: &'a [Range],
+    unreadable: &[Unreadable],
+    point: &RecoveryPoint,
+) -> Result<&'a Range, RestoreError> {
+    let describe = |ranges: &[&Range]| ranges.iter().map(|range| range.describe()).collect::<Vec<_>>().join("\n");
+    let all = describe(&ranges.iter().collect::<Vec<_>>());
+    let why = unreadable.iter().map(|timeline| format!("\n{}", timeline.why)).collect::<String>();
+    let may_have = |other: &&Unreadable| matches!(point, RecoveryPoint::Time { timeline: None, time } if other.written + CLOCK_SKEW_MAX >= *time);
+    let unreadable: Vec<&str> = unreadable.iter().filter(may_have).map(|timeline| &*timeline.why).collect();
+    if !unreadable.is_empty() {
+        let unreadable = unreadable.join("\n");
+        return Err(match &*all {
+            "" => RestoreError::NotFound(unreadable),
+            _ => RestoreError::Ambiguous(format!(
+                "{unreadable}\nIt may have this time too; choose a timeline, as in LINE/TIME:\n{all}"
+            )),
+        });
+    }
+    match &ranges::meant(ranges, point)[..] {
+        [range] => Ok(range),
+        [] if all.is_empty() => Err(RestoreError::NotFound(format!("there is no log archive that can be read{why}"))),
+        [] => Err(RestoreError::NotFound(format!(
+            "the log archive doesn't have this recovery point. It has:\n{all}{why}"
+        ))),
+        found => Err(RestoreError::Ambiguous(format!(
+            "this recovery point may refer to several timelines; choose one, as in LINE/TIME or LINE/INDEX:\n{}",
+            describe(found)
+        ))),
+    }
+}
+
+/// A database as of a recovery point.
+#[derive(Debug)]
+pub struct Restored {
+    pub path: PathBuf,
+    pub(crate) timeline: String,
+    /// The last entry that it contains, and when that was proposed, as Unix time.
+    pub index: u64,
+    pub(crate) time: Duration,
+}
+
+/// Restores `point` from the archive beside the backups at `location`. Works in `directory`, which is empty or doesn't exist
+/// yet. Reports progress to `on_progress`, and adds the number of bytes that came from the store to `received`.
+pub async fn restore(
+    world: &World,
+    location: &Location,
+    point: &RecoveryPoint,
+    directory: &Path,
+    received: &mut u64,
+    on_progress: OnProgress<'_>,
+) -> Result<Restored, RestoreError> {
+    let bucket = location.open(&Http::new(world)?)?.into();
+    Replaying { world, bucket: &bucket, directory, received, on_progress }.restore(location, point).await
+}
+
+/// Replays each timeline from its second newest base backup to the newest, and compares the two. If they are equal, records this in the
+/// archive. Works in `directory`, which is empty.
+pub fn prove<'a>(
+    world: &'a World,
+    location: &'a Location,
+    directory: &'a Path,
+    on_progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<(), RestoreError>> {
+    Box::pin(async move {
+        let (bucket, ranges, unreadable) = ranges(world, location).await?;
+        let bucket: Arc<dyn Bucket> = bucket.into();
+        let mut failed: Vec<String> = unreadable.into_iter().map(|timeline| timeline.why).collect();
+        for Range { timeline, .. } in &ranges {
+            let name = &timeline.name;
+            let [.., before, (index, newest)] = &timeline.bases[..] else {
+                on_progress(&format!("timeline {name} has only one base backup, so there is nothing to compare yet"));
+                continue;
+            };
+            if timeline.proofs.iter().any(|(proved, _)| proved == index) {
+                on_progress(&format!("timeline {name} was proved before"));
+                continue;
+            }
+            let directory = directory.join(name);
+            let proving = async {
+                let base = timelines::describe(&*bucket, &before.1.name).await?;
+                if let Some(why) =
+                    replay::fingerprint_warning(world, &base).unwrap_or_else(|error| Some(error.to_string()))
+                {
+                    on_progress(&format!("timeline {name} is left out, because its replay may differ: {why}"));
+                    return Ok(());
+                }
+                // What follows the last change may not be archived yet.
+                let end = timelines::describe(&*bucket, &newest.name).await?.changed;
+                let mut replaying =
+                    Replaying { world, bucket: &bucket, directory: &directory, received: &mut 0, on_progress };
+                let replayed = replaying.replay(timeline, std::slice::from_ref(before), end).await?;
+                let copy = directory.join("newest.sqlite");
+                fetch(world, &*bucket, &newest.name, Some(&copy), &mut 0).await?;
+                if !replay::are_equal(world, [replayed.path, copy]).await? {
+                    let why = format!("the replay up to entry {index} differs from {}", newest.name);
+                    return Err(RestoreError::damaged(why));
+                }
+                let text = format!("A replay from {} up to here had the same result.\n", before.1.name);
+                let proof = timelines::proof_name(&timeline.directory, *index);
+                put(&*bucket, &proof, &Labels::new(), Condition::None, text.into()).await?;
+                on_progress(&format!("timeline {name} is proved up to entry {index}"));
+                Ok(())
+            };
+            let proved: Result<(), RestoreError> = proving.await;
+            failed.extend(proved.err().map(|why| format!("timeline {name} can't be proved: {why}")));
+            // What can't be removed now goes with the whole directory.
+            let _ = remove_all(&*world.disk, &directory);
+        }
+        if failed.is_empty() { Ok(()) } else { Err(RestoreError::Unproved(failed)) }
+    })
+}
+
+/// The context of a restore; see [`restore`].
+pub(crate) struct Replaying<'a> {
+    pub world: &'a World,
+    pub bucket: &'a Arc<dyn Bucket>,
+    pub directory: &'a Path,
+    pub received: &'a mut u64,
+    pub on_progress: OnProgress<'a>,
+}
+
+impl Replaying<'_> {
+    /// Restores `point` from the archive beside the backups at `location`.
+    pub(crate) async fn restore(
+        &mut self,
+        location: &Location,
+        point: &RecoveryPoint,
+    ) -> Result<Restored, RestoreError> {
+        let mut timelines = timelines::list(&**self.bucket, &timelines::root(location)).await?;
+        // If the recovery point names its timeline, the objects of the others don't matter.
+        if let RecoveryPoint::Entry { timeline: name, .. } | RecoveryPoint::Time { timeline: Some(name), .. } = point
+            && timelines.iter().any(|timeline| timeline.name == *name)
+        {
+            timelines.retain(|timeline| timeline.name == *name);
+        }
+        let (ranges, unreadable) = ranges_of(&**self.bucket, timelines).await?;
+        let Range { timeline, last, .. } = choose(&ranges, &unreadable, point)?;
+        self.run(timeline, &timeline.bases, *last, point).await
+    }
+
+    /// Restores the state after the entry at `index` from one of `bases`, and reads nothing that comes after that entry.
+    pub(crate) async fn replay(
+        &mut self,
+        timeline: &Timeline,
+        bases: &[Indexed],
+        index: u64,
+    ) -> Result<Restored, RestoreError> {
+        let point = RecoveryPoint::Entry { timeline: timeline.name.clone(), index };
+        self.run(timeline, bases, (index, Duration::MAX), &point).await
+    }
+
+    /// Returns those of `bases` that have nothing from after `point`, and the earliest time of what follows. `end`: see [`before`].
+    async fn bases_before<'a>(
+        &mut self,
+        bases: &'a [Indexed],
+        end: Duration,
+        point: &RecoveryPoint,
+    ) -> Result<(Vec<&'a str>, Duration), RestoreError> {
+        let time = match point {
+            RecoveryPoint::Time { time, .. } => *time,
+            RecoveryPoint::Entry { index, .. } => {
+                let before = bases.iter().filter(|(base, _)| base <= index);
+                return Ok((before.map(|(_, base)| &*base.name).collect(), end));
+            }
+        };
+        let mut found = Vec::new();
+        let mut failure = None;
+        for bases in bases.chunks(BATCH_SIZE) {
+            let described =
+                join_all(bases.iter().map(|(_, base)| timelines::describe(&**self.bucket, &base.name))).await;
+            for ((_, object), base) in bases.iter().zip(described) {
+                match base {
+                    Ok(base) => found.push((base, &*object.name)),
+                    Err(error) if error.affects_one_object() => failure = Some(unread(error)),
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        let later = before(&mut found, (end, self.world.clock.unix_now()), time);
+        match failure {
+            Some(why) if found.is_empty() => Err(why),
+            _ => Ok((found.into_iter().map(|(_, name)| name).collect(), later)),
+        }
+    }
+
+    /// Downloads the newest of the base backups with these `names`. Skips those that are damaged, in cold storage, or just removed by
+    /// the leader: an older one and more entries give the same result. Also returns why the newest one was skipped, if it was.
+    async fn fetch_base(
+        &mut self,
+        timeline: &Timeline,
+        names: &[&str],
+    ) -> Result<(BaseBackup, PathBuf, Option<RestoreError>), RestoreError> {
+        let mut failure = None;
+        for name in names.iter().rev() {
+            let file = self.directory.join("base.sqlite");
+            let error = match timelines::describe(&**self.bucket, name).await {
+                Ok(base) => {
+                    let difference = replay::fingerprint_warning(self.world, &base);
+                    if let Some(difference) = difference.map_err(|error| RestoreError::Incompatible(error.into()))? {
+                        (self.on_progress)(&difference);
+                    }
+                    (self.on_progress)(&format!("restoring from {name}"));
+                    match fetch(self.world, &**self.bucket, name, Some(&file), self.received).await {
+                        Ok(_) => return Ok((base, file, failure)),
+                        // The base backup existed just now, and `keep` removes the older ones first.
+                        Err(error @ Error::Store(objects::Error::Missing(_))) => return Err(unread(error)),
+                        Err(error) => error,
+                    }
+                }
+                Err(error) => error,
+            };
+            if !error.affects_one_object() {
+                return Err(error.into());
+            }
+            (self.on_progress)(&error.to_string());
+            failure.get_or_insert(unread(error));
+            // The file may not exist. If it can't be removed, the next download reports that.
+            let _ = self.world.disk.remove(&file);
+        }
+        Err(match failure {
+            Some(failure) => failure,
+            None if timeline.bases.is_empty() => RestoreError::damaged(timelines::no_base(&timeline.directory)),
+            None => RestoreError::NotFound("the timeline has no base backup before this recovery point".into()),
+        })
+    }
+
+    /// Applies the entries of `timeline` that follow the last one of `bases` before `point`, up to there. The last entry of the
+    /// timeline has the index and the time `end`.
+    async fn run(
+        &mut self,
+        timeline: &Timeline,
+        bases: &[Indexed],
+        end: (u64, Duration),
+        point: &RecoveryPoint,
+    ) -> Result<Restored, RestoreError> {
+        self.world.disk.create_dir(self.directory)?;
+        let (names, later) = self.bases_before(bases, end.1, point).await?;
+        let (base, file, skipped) = self.fetch_base(timeline, &names).await?;
+        let replay = Replay::begin(self.world, self.directory, file, &base).await?;
+        let mut state = Replayed { replay, timeline, point, later, last: (base.index, base.time), next: None };
+        self.apply_log(&mut state, end.0).await.map_err(|error| match skipped {
+            Some(first) => RestoreError::context(format!("{first}; and from an older base backup"), error),
+            None => error,
+        })?;
+        let Replayed { replay, last: (index, time), next, .. } = state;
+        let path = replay.finish().await?;
+        (self.on_progress)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
+        if let Some((index, time)) = next {
+            (self.on_progress)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
+        }
+        Ok(Restored { path, timeline: timeline.name.clone(), index, time })
+    }
+
+    /// Applies entries until the recovery point is reached, or the entry at `end`.
+    async fn apply_log(&mut self, state: &mut Replayed<'_>, end: u64) -> Result<(), RestoreError> {
+        let Replayed { timeline, point, last: (base, _), .. } = *state;
+        if base >= end {
+            return Ok(());
+        }
+        let mut listing = timeline.segments(&**self.bucket, base + 1);
+        let first = timelines::segment_at(&mut listing, base + 1).await?;
+        // The entry after the recovery point is read too, to report its time.
+        let upto = if let RecoveryPoint::Entry { index, .. } = point { end.min(index + 1) } else { end };
+        let listing = listing.try_take_while(move |(first, _)| ready(Ok(*first <= upto)));
+        let mut segments =
+            Prefetch::new(self.bucket, stream::iter(first.map(|first| Ok((0, first)))).chain(listing).boxed());
+        let mut expected = base + 1;
+        while state.next.is_none() && state.last.0 < end {
+            // Then the next segment would only give the time of the next entry, so it may be missing or damaged.
+            let has_all = match point {
+                RecoveryPoint::Entry { index, .. } => *index == state.last.0,
+                RecoveryPoint::Time { time, .. } => *time == state.last.1,
+            };
+            let mut segment = match segments.next().await? {
+                Some(((first, _), Ok(segment))) if first <= expected => segment,
+                Some((_, Err(error))) if has_all && error.affects_one_object() => break,
+                Some(((first, _), Err(error))) if first <= expected => return Err(unread(error)),
+                _ if has_all => break,
+                _ => return Err(gap(&timelines::missing(&timeline.directory, expected))),
+            };
+            let before = state.last;
+            // The whole segment is read, because its checksum comes last.
+            loop {
+                let entry = match segment.next().await {
+                    Ok(Some(entry)) => entry,
+                    Ok(None) => break,
+                    Err(error) if has_all && state.last == before && error.affects_one_object() => return Ok(()),
+                    Err(error) => return Err(error.into()),
+                };
+                expected = entry.index + 1;
+                *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
+                if state.take(entry).await? && state.last.0.is_multiple_of(ENTRIES_PER_REPORT) {
+                    let (index, time) = state.last;
+                    (self.on_progress)(&format!("applied log entry {index} of {}", rfc3339(Some(time))));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A database that is being replayed up to a recovery point.
+struct Replayed<'a> {
+    replay: Replay,
+    timeline: &'a Timeline,
+    point: &'a RecoveryPoint,
+    /// See [`before`].
+    later: Duration,
+    /// Index and time of the last entry that was applied, and of the first one after the recovery point.
+    last: (u64, Duration),
+    next: Option<(u64, Duration)>,
+}
+
+impl Replayed<'_> {
+    /// Applies an entry, unless it is in the base backup or after the recovery point. Returns whether it did.
+    async fn take(&mut self, entry: Archived) -> Result<bool, RestoreError> {
+        if entry.index <= self.last.0 || self.next.is_some() {
+            return Ok(false);
+        }
+        if entry.index != self.last.0 + 1 {
+            return Err(gap(&format!("log entry {} is missing", self.last.0 + 1)));
+        }
+        let time = entry.time().unwrap_or(self.last.1);
+        if !is_after(&entry, time, self.point) {
+            self.last = (entry.index, time);
+            self.replay.apply(entry).await?;
+            return Ok(true);
+        }
+        if matches!(self.point, RecoveryPoint::Time { .. }) && time.saturating_sub(self.later) > CLOCK_SKEW_MAX {
+            return Err(RestoreError::Ambiguous(format!(
+                "the clock of a leader was wrong: log entry {} is of {}, and later ones are of {}. So a time isn't enough here; \
+                 choose an entry, from {}/{} on",
+                entry.index,
+                rfc3339(Some(time)),
+                rfc3339(Some(self.later)),
+                self.timeline.name,
+                self.last.0
+            )));
+        }
+        self.next = Some((entry.index, time));
+        Ok(false)
+    }
+}
+
+/// Removes the base backups that contain something from after `time`, and returns the earliest time of what follows the remaining ones.
+/// `bases` has the oldest one first, and `end` is the time of the timeline's last entry.
+///
+/// A leader's clock may have been wrong, so times can go backwards. A time before the timeline's first or after its last one is
+/// certainly wrong, and is ignored. But the clock may still be behind, so any time before `now` is possible.
+fn before<T>(bases: &mut Vec<(BaseBackup, T)>, (end, now): (Duration, Duration), time: Duration) -> Duration {
+    let possible = bases.first().map_or(end, |(first, _)| first.time)..=end;
+    let has_later = |(base, _): &(BaseBackup, T)| base.latest > time && base.latest <= end.max(now);
+    let sound = bases.iter().position(has_later).unwrap_or(bases.len());
+    let count = bases[..sound].iter().rposition(|(base, _)| base.time <= time).map_or(0, |newest| newest + 1);
+    let following = bases.drain(count..).map(|(base, _)| base.time).filter(|time| possible.contains(time));
+    let later = following.min().unwrap_or(end);
+    bases.retain(|(base, _)| base.time <= time);
+    later
+}
+
+fn gap(why: &str) -> RestoreError {
+    RestoreError::damaged(format!("the log archive is damaged: {why}"))
+}
+
+/// Returns the error for an object that was listed, but can't be read.
+fn unread(error: Error) -> RestoreError {
+    match error {
+        Error::Store(missing @ objects::Error::Missing(_)) => RestoreError::Removed(missing),
+        error => error.into(),
+    }
+}
+
+fn is_after(entry: &Archived, time: Duration, point: &RecoveryPoint) -> bool {
+    match point {
+        RecoveryPoint::Time { time: wanted, .. } => time > *wanted,
+        RecoveryPoint::Entry { index, .. } => entry.index > *index,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_say_whether_another_request_may_succeed() {
+        let wanted = RecoveryPoint::Entry { timeline: "a".into(), index: 7 };
+        assert!(matches!(choose(&[], &[], &wanted), Err(RestoreError::NotFound(_))));
+        assert!(matches!(unread(Error::Store(objects::Error::Missing("x".into()))), RestoreError::Removed(_)));
+        assert!(matches!(unread(Error::Damaged("x".into())), RestoreError::Read(Error::Damaged(_))));
+    }
+
+    /// A clock that was wrong never lets a restore begin with what came later.
+    #[test]
+    fn bases_before_a_time() {
+        // The clock is put back from 100 to 50, and later from 100 to 150.
+        let behind = [(80, 80), (50, 100), (75, 75), (98, 98), (150, 150)];
+        check(&behind, 160, 90, (&[80], 98));
+        check(&behind, 160, 99, (&[80], 98));
+        check(&behind, 160, 155, (&[80, 50, 75, 98, 150], 160));
+        // Nobody has noticed yet.
+        check(&behind[..3], 96, 90, (&[80], 96));
+        // From 30 to 80, and later from 95 to 45.
+        let ahead = [(0, 0), (80, 80), (45, 95), (69, 69), (93, 93), (117, 117)];
+        check(&ahead, 126, 70, (&[0], 45));
+        check(&ahead, 126, 94, (&[0, 80], 45));
+        check(&ahead, 126, 100, (&[0, 80, 45, 69, 93], 117));
+        // From 30 to 1000, and later from 1015 to 45.
+        let far_ahead = [(0, 0), (1000, 1000), (45, 1015), (69, 69), (93, 93)];
+        check(&far_ahead, 126, 40, (&[0], 45));
+        check(&far_ahead, 126, 70, (&[0, 45, 69], 93));
+
+        /// The time of each base backup, and the latest one since the base backup before.
+        #[track_caller]
+        fn check(bases: &[(u64, u64)], end: u64, time: u64, (want, later): (&[u64], u64)) {
+            let hours = |hours| Duration::from_secs(hours * 3600);
+            let base = |&(time, latest)| {
+                let mut base = BaseBackup::default();
+                (base.time, base.latest) = (hours(time), hours(latest));
+                (base, ())
+            };
+            let mut bases: Vec<_> = bases.iter().map(base).collect();
+            assert_eq!(before(&mut bases, (hours(end), hours(200)), hours(time)), hours(later), "{time}");
+            let found: Vec<u64> = bases.iter().map(|(base, ())| base.time.as_secs() / 3600).collect();
+            assert_eq!(found, want, "{time}");
+        }
+    }
+}

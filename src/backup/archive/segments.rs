@@ -1,0 +1,115 @@
+//! Uploads the log segments.
+
+use std::io::{self, Write};
+use std::mem;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flate2::write::GzEncoder;
+use futures::StreamExt;
+
+use super::archiver::{Archiver, Position, SEGMENT_BYTES};
+use super::timelines;
+use crate::failure::Failure;
+use crate::publish::PendingObject;
+use crate::publisher::QUORUM_TIMEOUT;
+use rqlite_base::world::Lane;
+use rqlite_net::objects::{self, Bucket, Labels};
+use rqlite_store::archive::Archived;
+
+/// Bytes that are sent at once.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// The cluster records the archive's progress after this many segments, and at the end. Until then, it keeps the log.
+const SEGMENTS_PER_REPORT: u32 = 16;
+
+impl Archiver {
+    /// Uploads the entries up to `upto`, which has a command, and records the progress in the cluster.
+    pub(super) async fn upload_log(&self, bucket: &dyn Bucket, at: &mut Position, upto: u64) -> Result<(), Failure> {
+        let mut segments = 0;
+        while at.next <= upto {
+            let (last, latest) = self.upload_segment(bucket, at, upto).await?;
+            at.segment = Some(at.next);
+            at.number = at.number.wrapping_add(1);
+            (at.next, at.time, at.latest) = (last.index + 1, last.time().unwrap_or(at.time), at.latest.max(latest));
+            segments += 1;
+            if segments % SEGMENTS_PER_REPORT == 0 || at.next > upto {
+                self.store.archive().set_archived(None, at.next - 1).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Uploads as many entries as fit into a segment. Returns the last one, and the latest time of any.
+    async fn upload_segment(
+        &self,
+        bucket: &dyn Bucket,
+        at: &Position,
+        upto: u64,
+    ) -> Result<(Archived, Duration), Failure> {
+        let name = timelines::segment_name(&at.directory, at.next);
+        let mut entries = self.store.archive().archived(at.next, upto).await;
+        let mut upload = self.create(bucket, &name, Labels::new(), SEGMENT_BYTES as u64).await?;
+        let lane = Lane::start(&*self.world.lanes, "archive", timelines::segment_encoder(at.number));
+        let written = async {
+            let mut buffer = Vec::new();
+            let mut bytes = 0;
+            let mut last = None;
+            let mut latest = Duration::ZERO;
+            // Every command has a random seed. So if a segment ends with a command, no other log has the same last entry.
+            let mut is_complete = false;
+            while !is_complete && let Some(entry) = entries.next().await {
+                let entry = entry?;
+                let head = entry.head(self.store.log().outcome(entry.index));
+                let command = entry.command.as_deref().unwrap_or_default();
+                for piece in [&head[..]].into_iter().chain(command.chunks(CHUNK_BYTES)) {
+                    buffer.extend_from_slice(piece);
+                    bytes += piece.len();
+                    if buffer.len() >= CHUNK_BYTES {
+                        let buffer = mem::take(&mut buffer);
+                        upload.push(lane.call(move |gzip| compress(gzip, &buffer)).await?).await?;
+                    }
+                }
+                is_complete = entry.command.is_some() && bytes >= SEGMENT_BYTES;
+                latest = latest.max(entry.time().unwrap_or_default());
+                last = Some(entry);
+            }
+            let rest = lane.call(move |gzip| {
+                gzip.write_all(&buffer)?;
+                gzip.try_finish()?;
+                compress(gzip, &[])
+            });
+            upload.push(rest.await?).await?;
+            self.confirm_leadership().await?;
+            let missing = || io::Error::other(format!("log entry {} isn't there any more", at.next));
+            Ok::<_, Failure>((last.ok_or_else(missing)?, latest))
+        };
+        let written = written.await;
+        upload.finish(written).await
+    }
+
+    /// Begins to write an object that must not exist yet.
+    pub(super) async fn create<'a>(
+        &self,
+        bucket: &'a dyn Bucket,
+        name: &str,
+        labels: Labels,
+        size: u64,
+    ) -> Result<PendingObject<'a>, Failure> {
+        if bucket.head(name).await?.is_some() {
+            return Err(objects::Error::Changed.into());
+        }
+        Ok(PendingObject::begin(bucket, name, labels, None, self.capabilities(), size).await?)
+    }
+
+    /// Fails if another node leads by now.
+    async fn confirm_leadership(&self) -> Result<(), Failure> {
+        Ok(self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
+    }
+}
+
+/// Compresses `bytes`, and returns what that adds to the output.
+fn compress(gzip: &mut GzEncoder<Vec<u8>>, bytes: &[u8]) -> io::Result<Bytes> {
+    gzip.write_all(bytes)?;
+    Ok(Bytes::from(mem::take(gzip.get_mut())))
+}

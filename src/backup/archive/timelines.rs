@@ -1,0 +1,364 @@
+//! The objects of the archive: their names, and how they are read.
+
+use std::fmt::Display;
+use std::io::Write;
+use std::mem;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flate2::read::GzDecoder;
+use flate2::write::{GzEncoder, MultiGzDecoder};
+use flate2::{Compression, GzBuilder};
+use futures::future::ready;
+use futures::stream::{BoxStream, Peekable};
+use futures::{StreamExt, TryStreamExt};
+
+use crate::fetch::Error;
+use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
+use rqlite_net::objects::{self, Bucket, Content, ListedObject, Listing, Location};
+use rqlite_store::archive::{Archived, BaseBackup, Decoder};
+use rqlite_store::writes::{Outcome, READ_BYTES_MAX};
+
+/// Marks our data in the header of a gzip file.
+const GZIP_FIELD_ID: [u8; 2] = *b"rq";
+
+/// Most bytes of a base backup that are read to find its header.
+const HEADER_BYTES_MAX: usize = 1 << 20;
+
+/// Compressed bytes that are inflated at once if large commands are truncated. They can become a thousand times as many.
+const INFLATE_BYTES: usize = 4 << 10;
+
+/// An object, and the index in its name.
+pub type Indexed = (u64, ListedObject);
+
+/// Segments, oldest first.
+pub type Segments = Peekable<BoxStream<'static, Result<Indexed, objects::Error>>>;
+
+/// The last entry of a segment or a base backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LastEntry {
+    pub term: u64,
+    pub index: u64,
+    /// When it, or the last entry before it with a command, was proposed, as Unix time.
+    pub time: Duration,
+}
+
+/// One unbroken sequence of base backups and log segments. It may have millions of segments, so these are listed on demand.
+#[derive(Clone, Debug)]
+pub struct Timeline {
+    /// The prefix of all its objects. It ends with a slash.
+    pub(crate) directory: String,
+    pub name: String,
+    /// Oldest first.
+    pub bases: Vec<Indexed>,
+    /// Markers of the base backups that a replay has reproduced.
+    pub(crate) proofs: Vec<Indexed>,
+}
+
+/// Returns the directory of the archive that belongs to the backups at `location`.
+pub fn root(location: &Location) -> String {
+    root_of(location.name())
+}
+
+/// Returns the directory of the archive that belongs to the backups with this name.
+pub(crate) fn root_of(name: &str) -> String {
+    format!("{name}.history/")
+}
+
+/// Returns the directory of a timeline.
+pub(crate) fn directory(location: &Location, cluster: &str, timeline: &str) -> String {
+    format!("{}{cluster}/{timeline}/", root(location))
+}
+
+pub(crate) fn base_name(directory: &str, index: u64) -> String {
+    format!("{directory}base/{index:020}.sqlite.gz")
+}
+
+pub(crate) fn segment_name(directory: &str, first: u64) -> String {
+    format!("{directory}log/{first:020}.gz")
+}
+
+/// Returns the message for a missing segment that begins at `first`.
+pub(crate) fn missing(directory: &str, first: u64) -> String {
+    format!("{}, with the log from entry {first} on, is missing", segment_name(directory, first))
+}
+
+/// Returns the message for a timeline without a base backup.
+pub(crate) fn no_base(directory: &str) -> String {
+    format!("the base backup in {directory}base/ is missing")
+}
+
+/// Returns the name of the object that says that the base backup at `index` was proved.
+pub(crate) fn proof_name(directory: &str, index: u64) -> String {
+    format!("{directory}proof/{index:020}.txt")
+}
+
+/// Returns all timelines below `directory`.
+pub async fn list(bucket: &dyn Bucket, directory: &str) -> Result<Vec<Timeline>, Error> {
+    let mut timelines = Vec::new();
+    let mut after = String::new();
+    loop {
+        let found = bucket.list_under(directory, &after);
+        let found =
+            found.try_filter_map(|listed| ready(Ok(parse(&listed.name).map(|(timeline, ..)| timeline.to_string()))));
+        let Some(timeline) = Box::pin(found).try_next().await? else { return Ok(timelines) };
+        // `0` sorts right after the slash, so this skips the whole timeline.
+        after = format!("{}0", timeline.trim_end_matches('/'));
+        timelines.push(Timeline::open(bucket, &timeline).await?);
+    }
+}
+
+/// Returns the last segment that begins at or before `index`, and consumes all segments up to it.
+pub async fn segment_at(segments: &mut Segments, index: u64) -> Result<Option<ListedObject>, Error> {
+    let mut found = None;
+    let is_behind = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|(first, _)| *first > index);
+    while let Some(next) = Pin::new(&mut *segments).next_if(|next| !is_behind(next)).await {
+        found = Some(next?.1);
+    }
+    Ok(found)
+}
+
+/// Splits the name of an object into the directory of its timeline, its kind and its index.
+fn parse(name: &str) -> Option<(&str, &str, u64)> {
+    let (rest, file) = name.rsplit_once('/')?;
+    let at = rest.rfind('/')? + 1;
+    let (timeline, kind) = rest.split_at(at);
+    let index = match kind {
+        "base" => file.strip_suffix(".sqlite.gz")?,
+        "log" => file.strip_suffix(".gz")?,
+        "proof" => file.strip_suffix(".txt")?,
+        _ => return None,
+    };
+    Some((timeline, kind, index.parse().ok().filter(|_| index.len() == 20)?))
+}
+
+impl Timeline {
+    /// Looks up the timeline in `directory`. One that doesn't exist has no base backups.
+    pub(crate) async fn open(bucket: &dyn Bucket, directory: &str) -> Result<Self, Error> {
+        let name = directory.trim_end_matches('/').rsplit('/').next().unwrap_or_default().into();
+        let bases = indexed(bucket.list_under(&format!("{directory}base/"), "")).try_collect().await?;
+        let proofs = indexed(bucket.list_under(&format!("{directory}proof/"), "")).try_collect().await?;
+        Ok(Self { directory: directory.into(), name, bases, proofs })
+    }
+
+    /// Returns the segments that have the entries from `index` on. Some others may come before them.
+    pub fn segments(&self, bucket: &dyn Bucket, index: u64) -> Segments {
+        // A segment is closed before each base backup is uploaded. So an entry after two base backups is in a segment that begins after
+        // the older one.
+        let before = self.bases.iter().rev().filter(|(base, _)| *base < index).nth(1).map_or(0, |(base, _)| *base);
+        let listed = bucket.list_under(&format!("{}log/", self.directory), &segment_name(&self.directory, before));
+        indexed(listed).peekable()
+    }
+
+    /// Returns at least the segments since the second newest base backup.
+    pub(crate) async fn newest_segments(&self, bucket: &dyn Bucket) -> Result<Vec<Indexed>, Error> {
+        Ok(self.segments(bucket, u64::MAX).try_collect().await?)
+    }
+
+    /// Describes the oldest base backup that can be read. The leader may have removed some since the timeline was opened.
+    pub(crate) async fn beginning(&self, bucket: &dyn Bucket) -> Result<BaseBackup, Error> {
+        let mut found = Err(Error::Damaged(no_base(&self.directory)));
+        for (_, base) in &self.bases {
+            found = describe(bucket, &base.name).await;
+            if !found.as_ref().is_err_and(Error::affects_one_object) {
+                break;
+            }
+        }
+        found
+    }
+
+    /// Returns the time up to which the timeline was proved.
+    pub(crate) async fn proved(&self, bucket: &dyn Bucket) -> Option<Duration> {
+        let (proved, _) = self.proofs.last()?;
+        let (_, base) = self.bases.iter().find(|(base, _)| base == proved)?;
+        Some(describe(bucket, &base.name).await.ok()?.time)
+    }
+}
+
+fn indexed(listing: Listing) -> BoxStream<'static, Result<Indexed, objects::Error>> {
+    let indexed = |listed: ListedObject| {
+        let index = parse(&listed.name).map(|(.., index)| index);
+        ready(Ok(index.map(|index| (index, listed))))
+    };
+    listing.try_filter_map(indexed).boxed()
+}
+
+/// Returns the first bytes of a base backup: an empty gzip file with the description in its header. The database follows as a
+/// second gzip file, and programs that unpack both see only the database.
+pub(crate) fn head(base: &BaseBackup) -> Vec<u8> {
+    encoder(&base.encode()).finish().expect("writing to memory can't fail")
+}
+
+/// Returns the encoder for a segment. `number` is one higher than that of the segment before (see [`super::spans`]).
+pub(crate) fn segment_encoder(number: u64) -> GzEncoder<Vec<u8>> {
+    encoder(&number.to_le_bytes())
+}
+
+fn encoder(description: &[u8]) -> GzEncoder<Vec<u8>> {
+    let field = [&GZIP_FIELD_ID[..], &(description.len() as u16).to_le_bytes(), description].concat();
+    GzBuilder::new().extra(field).write(Vec::new(), Compression::fast())
+}
+
+/// Reads the description of a base backup.
+pub(crate) async fn describe(bucket: &dyn Bucket, name: &str) -> Result<BaseBackup, Error> {
+    let description = read_header(bucket, name).await?.ok_or_else(|| damaged(name, &"its header isn't ours"))?;
+    BaseBackup::decode(&description).map_err(|why| damaged(name, &why))
+}
+
+/// Reads the number of a segment. Older versions gave none.
+pub(crate) async fn number(bucket: &dyn Bucket, name: &str) -> Result<Option<u64>, Error> {
+    Ok(read_header(bucket, name).await?.and_then(|number| Some(u64::from_le_bytes(*number.first_chunk()?))))
+}
+
+/// Returns our data in the gzip header of an object, if it has any.
+async fn read_header(bucket: &dyn Bucket, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    let unread = |error| Error::from(error).naming(name);
+    let (_, mut content) = bucket.read(name).await.map_err(unread)?;
+    let mut bytes = Vec::new();
+    while bytes.len() < HEADER_BYTES_MAX {
+        let Some(more) = content.next().await else { break };
+        bytes.extend_from_slice(&more.map_err(unread)?);
+        if is_encrypted(&bytes) {
+            return Err(damaged(name, &NO_KEY));
+        }
+        if let Some(header) = GzDecoder::new(&bytes[..]).header() {
+            let description = header.extra().and_then(|field| field.strip_prefix(&GZIP_FIELD_ID[..])?.get(2..));
+            return Ok(description.map(<[u8]>::to_vec));
+        }
+    }
+    Err(damaged(name, &"it has no header"))
+}
+
+fn damaged(name: &str, why: &dyn Display) -> Error {
+    Error::Damaged(format!("{name} is damaged: {why}"))
+}
+
+/// Reads the entries of a segment.
+pub(crate) struct SegmentReader {
+    name: String,
+    content: Content,
+    /// Downloaded bytes that aren't decompressed yet, and how many of them are decompressed at once.
+    compressed: Bytes,
+    step_bytes: usize,
+    /// `None` after the end.
+    gunzip: Option<MultiGzDecoder<Vec<u8>>>,
+    decoder: Decoder,
+}
+
+impl SegmentReader {
+    pub(crate) async fn open(bucket: &dyn Bucket, name: &str) -> Result<Self, Error> {
+        let (_, content) = bucket.read(name).await.map_err(|error| Error::from(error).naming(name))?;
+        Ok(Self::new(name, content))
+    }
+
+    pub(crate) fn new(name: &str, content: Content) -> Self {
+        let gunzip = Some(MultiGzDecoder::new(Vec::new()));
+        Self {
+            name: name.into(),
+            content,
+            compressed: Bytes::new(),
+            step_bytes: usize::MAX,
+            gunzip,
+            decoder: Decoder::default(),
+        }
+    }
+
+    /// Makes the reader truncate large commands, so that it needs little memory.
+    pub(crate) fn truncating(self) -> Self {
+        Self { step_bytes: INFLATE_BYTES, decoder: Decoder::cutting(READ_BYTES_MAX), ..self }
+    }
+
+    pub(crate) fn outcome(&self) -> Outcome {
+        self.decoder.outcome()
+    }
+
+    /// Reads the whole segment, and returns its last entry. `before` is that of an earlier segment.
+    pub(crate) async fn last(mut self, before: Option<LastEntry>) -> Result<LastEntry, Error> {
+        let mut last = None;
+        while let Some(entry) = self.next().await? {
+            let time = entry.time().or(last.or(before).map(|last: LastEntry| last.time)).unwrap_or_default();
+            last = Some(LastEntry { term: entry.term, index: entry.index, time });
+        }
+        last.ok_or_else(|| damaged(&self.name, &"it is empty"))
+    }
+
+    /// Returns the next entry, or `None` at the end.
+    pub(crate) async fn next(&mut self) -> Result<Option<Archived>, Error> {
+        let name = &self.name;
+        let damaged = |why: &dyn Display| damaged(name, why);
+        loop {
+            if let Some(entry) = self.decoder.take().map_err(|why| damaged(&why))? {
+                return Ok(Some(entry));
+            }
+            let Some(mut gunzip) = self.gunzip.take() else {
+                return if self.decoder.is_empty() { Ok(None) } else { Err(damaged(&"its last entry isn't complete")) };
+            };
+            if self.compressed.is_empty() {
+                let Some(bytes) = self.content.next().await else {
+                    self.decoder.push(&gunzip.finish().map_err(|why| damaged(&why))?);
+                    continue;
+                };
+                self.compressed = bytes.map_err(|error| Error::from(error).naming(name))?;
+            }
+            let bytes = self.compressed.split_to(self.compressed.len().min(self.step_bytes));
+            gunzip.write_all(&bytes).map_err(|why| damaged(if is_encrypted(&bytes) { &NO_KEY } else { &why }))?;
+            self.decoder.push(&mem::take(gunzip.get_mut()));
+            self.gunzip = Some(gunzip);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rqlite_base::world::Open;
+    use rqlite_net::objects::folder::Folder;
+    use rqlite_os as os;
+
+    /// A timeline may have a million segments, and only those that are needed are listed.
+    #[tokio::test]
+    async fn segments_are_found_from_the_base_backup_before() {
+        let (root, world) = (tempfile::tempdir().unwrap(), os::world());
+        let create = |name: String| {
+            let path = root.path().join(name);
+            world.disk.create_dir(path.parent().unwrap()).unwrap();
+            world.disk.open(&path, Open::CreateNew).unwrap();
+        };
+        for timeline in ["h/c1/l1/", "h/c1/l2/", "h/c1.copy/l1/"] {
+            (0..4).for_each(|base| create(base_name(timeline, base * 1000)));
+            (0..4000).step_by(10).for_each(|first| create(segment_name(timeline, first + 1)));
+            create(proof_name(timeline, 3000));
+        }
+        create("h/c1/notes.txt".into());
+        let bucket = Folder::open(&world, root.path());
+
+        let timelines = list(&bucket, "h/").await.unwrap();
+        let names = timelines
+            .iter()
+            .map(|timeline| (&*timeline.directory, &*timeline.name, timeline.bases.len(), timeline.proofs.len()));
+        assert!(names.eq([("h/c1.copy/l1/", "l1", 4, 1), ("h/c1/l1/", "l1", 4, 1), ("h/c1/l2/", "l2", 4, 1)]));
+        for (index, begins, found) in [(0, 1, None), (5, 1, Some(1)), (1001, 1, Some(1001)), (2017, 1001, Some(2011))] {
+            let segments: Vec<Indexed> = timelines[2].segments(&bucket, index).try_collect().await.unwrap();
+            assert_eq!((segments[0].0, segments.last().unwrap().0), (begins, 3991), "{index}");
+            let segment = segment_at(&mut timelines[2].segments(&bucket, index), index).await.unwrap();
+            let want = found.map(|first| segment_name("h/c1/l2/", first));
+            assert_eq!(segment.map(|segment| segment.name), want, "{index}");
+        }
+        assert_eq!(timelines[2].newest_segments(&bucket).await.unwrap().len(), 200);
+    }
+
+    #[test]
+    fn names_are_read_as_they_are_written() {
+        let directory = "a/db.gz.history/c1/l1/";
+        assert_eq!(base_name(directory, 17), "a/db.gz.history/c1/l1/base/00000000000000000017.sqlite.gz");
+        assert_eq!(parse(&base_name(directory, 17)), Some((directory, "base", 17)));
+        assert_eq!(parse(&segment_name(directory, 18)), Some((directory, "log", 18)));
+        assert_eq!(parse(&proof_name(directory, 17)), Some((directory, "proof", 17)));
+        for other in
+            ["x", "a/b", "a/base/17.sqlite.gz", "a/log/00000000000000000017.sqlite.gz", "a/b/00000000000000000017.gz"]
+        {
+            assert_eq!(parse(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! Chooses the backup prefix of this cluster, so that no cluster overwrites the backups of another one that is still running.
+//!
+//! While a cluster makes backups, its leader periodically rewrites a small object beside them: the *ownership heartbeat*. A cluster
+//! that finds another one's heartbeat watches the prefix for a while:
+//!
+//! ```text
+//! no heartbeat, or our own ───────────────────► `NAME` is ours
+//! another's ─┬─ a new heartbeat or backup ────► `NAME.CLUSTER` is ours, for ever
+//!            └─ nothing new for some time ────► that cluster is lost, and this one takes over `NAME`
+//! ```
+//!
+//! Times of different machines are never compared here, because clocks may be wrong. A cluster that was only down for longer comes back
+//! and finds its prefix taken. So the cluster that replaces its last backup keeps a copy (`upload`).
+//!
+//! A node that runs from a copied disk has the same cluster id as its original, so it can't get a prefix of its own. It makes no
+//! backups while that twin is running.
+
+use std::time::Duration;
+
+use futures::stream;
+use tokio::time::Instant;
+
+use super::failure::Failure;
+use super::identity::{CLUSTER, TIME};
+use super::publish::{Capabilities, publish, sweep};
+use rqlite_base::go;
+use rqlite_base::world::World;
+use rqlite_net::objects::{Bucket, Error, Labels, ObjectInfo, has_time, split};
+
+/// The heartbeat is rewritten as often as backups are made, within these limits.
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// A cluster counts as lost if its heartbeat stays the same for this long. That is several times [`HEARTBEAT_INTERVAL_MAX`], and longer
+/// than a restart or a short outage.
+pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5 * 60);
+
+/// Number of changes of a heartbeat that prove that its writer is running. Requests of a dead process may still change it once or
+/// twice.
+const CHANGES_TO_PROVE_ALIVE: u32 = 3;
+
+/// Label of a heartbeat: the name of the process, and a random number that differs each time.
+const NONCE: &str = "rqlite-sign";
+
+/// Label of a heartbeat: the timeline that the leader writes. If two copies of a disk have run side by side, a recovery takes this one.
+pub(crate) const TIMELINE: &str = "rqlite-line";
+
+/// Returns how often the heartbeat is rewritten if a backup is made in each `interval`.
+pub(crate) fn heartbeat_interval(interval: Duration) -> Duration {
+    interval.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX)
+}
+
+/// The backup prefix of this cluster, and the search for it.
+#[derive(Default)]
+pub(crate) struct BackupPrefix {
+    /// The name, once it is known.
+    name: Option<String>,
+    /// The heartbeat that was found under that name.
+    found: Option<ObjectInfo>,
+    watched: Option<Watched>,
+    /// Whether this leader has left a heartbeat there.
+    is_claimed: bool,
+}
+
+/// The heartbeat and the newest backup of another process.
+struct Watched {
+    labels: Labels,
+    backup: Option<String>,
+    changes: u32,
+    unchanged_since: Instant,
+}
+
+/// Returns the name of the heartbeat beside the backups of `name`.
+///
+/// The heartbeat has a directory of its own. If the store is a file system, one file holds the labels of all objects in a directory.
+/// Not every file system has the locks that protect this file, and heartbeats are written often.
+pub(crate) fn heartbeat_name(name: &str) -> String {
+    format!("{name}.owner/sign")
+}
+
+/// Returns the metadata of a heartbeat or a backup.
+pub(crate) async fn head_if_allowed(bucket: &dyn Bucket, name: &str) -> Result<Option<ObjectInfo>, Error> {
+    match bucket.head(name).await {
+        // The account may not read, or the object doesn't exist: S3 gives the same answer to accounts that may not list objects.
+        Err(Error::Forbidden(_)) => Ok(None),
+        found => found,
+    }
+}
+
+/// Returns what changes with each backup of `name`: the version of the object, or the last name if each backup has its own.
+async fn newest(bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error> {
+    if let Some(backup) = head_if_allowed(bucket, name).await? {
+        return Ok(Some(backup.version));
+    }
+    match bucket.names(split(name).0).await {
+        // The account may not list objects.
+        Err(Error::Forbidden(_)) => Ok(None),
+        names => Ok(names?.into_iter().rfind(|found| has_time(name, found))),
+    }
+}
+
+impl BackupPrefix {
+    /// Returns the prefix for the backups of `cluster`, if the settings say `name`. Returns `None` as long as another cluster may still
+    /// be using `name`.
+    pub(crate) async fn find(
+        &mut self,
+        bucket: &dyn Bucket,
+        name: &str,
+        cluster: &str,
+    ) -> Result<Option<String>, Error> {
+        if self.name.is_some() {
+            return Ok(self.name.clone());
+        }
+        let own = format!("{name}.{cluster}");
+        let ours = head_if_allowed(bucket, &heartbeat_name(&own)).await?;
+        let there = head_if_allowed(bucket, &heartbeat_name(name)).await?;
+        if ours.is_some() {
+            return Ok(self.choose(own, ours));
+        }
+        let is_other = |heartbeat: &&ObjectInfo| heartbeat.labels.get(CLUSTER).is_some_and(|other| other != cluster);
+        let Some(heartbeat) = there.as_ref().filter(is_other) else { return Ok(self.choose(name.into(), there)) };
+        if head_if_allowed(bucket, &own).await?.is_some() {
+            tracing::warn!(
+                "another cluster considered this one lost and copied its last backup to {own}, so its backups go there from now on"
+            );
+            return Ok(self.choose(own, None));
+        }
+        let other = &heartbeat.labels[CLUSTER];
+        // A leader that runs an older version writes no heartbeats, but it makes backups.
+        let (changes, silent) = self.watch(&heartbeat.labels, newest(bucket, name).await?);
+        if changes > 0 {
+            tracing::warn!(
+                "cluster {other} makes backups to {name}, so those of this cluster go to {own}; to restore one of them, use that name"
+            );
+            return Ok(self.choose(own, None));
+        }
+        if silent < LOST_AFTER {
+            return Ok(None);
+        }
+        let silent = go::Duration::from_std(silent);
+        tracing::info!("cluster {other} has written no heartbeat for {silent}, so this cluster may take over {name}");
+        Ok(self.choose(name.into(), there))
+    }
+
+    fn choose(&mut self, name: String, found: Option<ObjectInfo>) -> Option<String> {
+        (self.name, self.found) = (Some(name), found);
+        self.name.clone()
+    }
+
+    /// Returns how often another process's heartbeat and newest backup have changed, and for how long they haven't.
+    fn watch(&mut self, heartbeat: &Labels, backup: Option<String>) -> (u32, Duration) {
+        let new = |changes| Watched {
+            labels: heartbeat.clone(),
+            backup: backup.clone(),
+            changes,
+            unchanged_since: Instant::now(),
+        };
+        let watched = self.watched.get_or_insert_with(|| new(0));
+        if watched.labels != *heartbeat || backup.is_some() && watched.backup != backup {
+            *watched = new(watched.changes + 1);
+        }
+        (watched.changes, watched.unchanged_since.elapsed())
+    }
+
+    /// Fails while a twin may be running: a node with a copy of this node's disk, or with the original. The heartbeat of this node's
+    /// previous process looks the same, but has stopped changing. `interval` is the [`heartbeat_interval`].
+    pub(crate) async fn wait_for_twin(
+        &mut self,
+        bucket: &dyn Bucket,
+        heartbeat: &Heartbeat,
+        interval: Duration,
+    ) -> Result<(), Failure> {
+        if self.is_claimed {
+            return Ok(());
+        }
+        let there = head_if_allowed(bucket, &heartbeat_name(&heartbeat.name)).await.map_err(Failure::Head)?;
+        let Some(there) = there.filter(|there| heartbeat.is_from_twin(&there.labels)) else { return Ok(()) };
+        let (changes, silent) = self.watch(&there.labels, None);
+        self.found = Some(there);
+        if silent >= interval * 2 {
+            return Ok(());
+        }
+        Err(if changes >= CHANGES_TO_PROVE_ALIVE { Failure::Twin(heartbeat.name.clone()) } else { Failure::Early })
+    }
+
+    /// Writes the first heartbeat of this leader. If two clusters take over the prefix of the same lost cluster, one of them fails.
+    pub(crate) async fn claim(
+        &mut self,
+        bucket: &dyn Bucket,
+        heartbeat: &Heartbeat,
+        capabilities: Capabilities,
+    ) -> Result<(), Error> {
+        if self.is_claimed {
+            return Ok(());
+        }
+        sweep(bucket, split(&heartbeat_name(&heartbeat.name)).0, heartbeat.world.clock.unix_now()).await;
+        let claimed = heartbeat.write(bucket, self.found.clone(), capabilities).await;
+        match claimed {
+            Err(Error::Changed) => *self = Self::default(),
+            _ => self.is_claimed = claimed.is_ok(),
+        }
+        claimed
+    }
+}
+
+/// The content of an ownership heartbeat.
+#[derive(Clone)]
+pub(crate) struct Heartbeat {
+    pub world: World,
+    /// The backup prefix.
+    pub name: String,
+    pub cluster: String,
+    /// Random name of this process.
+    pub process: String,
+    /// See [`TIMELINE`].
+    pub timeline: Option<String>,
+}
+
+impl Heartbeat {
+    /// Rewrites the heartbeat. Returns false if another cluster has taken the prefix.
+    pub(crate) async fn renew(&self, bucket: &dyn Bucket) -> Result<bool, Error> {
+        let found = head_if_allowed(bucket, &heartbeat_name(&self.name)).await?;
+        if found.is_some_and(|found| found.labels.get(CLUSTER).is_some_and(|other| *other != self.cluster)) {
+            return Ok(false);
+        }
+        // The heartbeat was just checked, so another comparison isn't worth a request.
+        self.write(bucket, None, Capabilities { is_conditional: false, may_read: false }).await?;
+        Ok(true)
+    }
+
+    /// Whether another process with the same cluster id has written the heartbeat `there`.
+    fn is_from_twin(&self, there: &Labels) -> bool {
+        let is_ours = there.get(NONCE).is_some_and(|heartbeat| heartbeat.starts_with(&self.process));
+        there.get(CLUSTER) == Some(&self.cluster) && !is_ours
+    }
+
+    async fn write(
+        &self,
+        bucket: &dyn Bucket,
+        before: Option<ObjectInfo>,
+        capabilities: Capabilities,
+    ) -> Result<(), Error> {
+        let Self { world, name, cluster, process, timeline } = self;
+        let heartbeat = format!("{process}{:016x}", world.entropy.next_u64());
+        let labels =
+            [(CLUSTER, cluster.clone()), (NONCE, heartbeat), (TIME, go::time::rfc3339(Some(world.clock.unix_now())))]
+                .into_iter()
+                .chain(timeline.clone().map(|timeline| (TIMELINE, timeline)));
+        let labels: Labels = labels.map(|(name, value)| (name.into(), value)).collect();
+        let text = format!(
+            "Cluster {cluster} makes backups to {name}. It rewrites this heartbeat periodically, so that no other cluster takes \
+             over that prefix while it is running.\n"
+        );
+        let size = text.len() as u64;
+        let content = stream::iter([Ok(text.into())]);
+        match publish(bucket, &heartbeat_name(name), labels, before, capabilities, size, content).await {
+            // The account may only write the backups.
+            Err(Error::Forbidden(_)) => Ok(()),
+            written => written.map(drop),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+    use rqlite_net::objects::folder::Folder;
+    use rqlite_net::objects::{Condition, put};
+    use rqlite_os as os;
+
+    fn heartbeat(process: &str) -> Heartbeat {
+        Heartbeat {
+            world: os::world(),
+            name: "db".into(),
+            cluster: "production".into(),
+            process: process.into(),
+            timeline: None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_outage_costs_no_cluster_its_prefix() {
+        let directory = tempfile::tempdir().unwrap();
+        let bucket = Folder::open(&os::world(), directory.path());
+        assert_eq!(heartbeat("1").renew(&bucket).await, Ok(true));
+
+        let mut prefix = BackupPrefix::default();
+        assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(None));
+        advance(Duration::from_secs(200)).await;
+        assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(None));
+        advance(Duration::from_secs(100)).await;
+        assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(Some("db".into())));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copied_disk_never_takes_the_prefix_of_its_original() {
+        let directory = tempfile::tempdir().unwrap();
+        let (bucket, interval) = (Folder::open(&os::world(), directory.path()), HEARTBEAT_INTERVAL_MIN);
+        let (original, copy) = (heartbeat("1"), heartbeat("2"));
+        let mut prefix = BackupPrefix::default();
+        for _ in 0..=CHANGES_TO_PROVE_ALIVE {
+            assert_eq!(original.renew(&bucket).await, Ok(true));
+            assert_eq!(prefix.find(&bucket, "db", "production").await, Ok(Some("db".into())));
+            let early = prefix.wait_for_twin(&bucket, &copy, interval).await;
+            let changes = prefix.watched.as_ref().unwrap().changes;
+            assert_eq!(matches!(early, Err(Failure::Early)), changes < CHANGES_TO_PROVE_ALIVE, "{early:?}");
+        }
+        assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Twin(_))));
+
+        // The original is lost. It would know its own heartbeat.
+        let mut prefix = BackupPrefix::default();
+        assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Early)));
+        assert!(BackupPrefix::default().wait_for_twin(&bucket, &original, interval).await.is_ok());
+        advance(interval * 2).await;
+        assert!(prefix.wait_for_twin(&bucket, &copy, interval).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_new_backup_shows_that_a_cluster_is_running() {
+        for backups in [["db", "db"], ["20261122215447_db", "20261122215448_db"]] {
+            let directory = tempfile::tempdir().unwrap();
+            let bucket = Folder::open(&os::world(), directory.path());
+            assert_eq!(heartbeat("1").renew(&bucket).await, Ok(true));
+
+            let mut prefix = BackupPrefix::default();
+            for (backup, found) in backups.into_iter().zip([None, Some("db.copy".to_string())]) {
+                put(&bucket, backup, &Labels::new(), Condition::None, "content".into()).await.unwrap();
+                assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(found));
+            }
+        }
+    }
+}

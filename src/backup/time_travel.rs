@@ -1,0 +1,279 @@
+//! Time-travel queries: restores recovery points to copies beside the database, and caches these for a while. Files that a client has
+//! opened are cached in the same way.
+//!
+//! ```text
+//! get ─► known? ─┬─ yes ► wait until it is restored ───────────────────────┬─► PastDatabase ─► 10 minutes without a read ─► removed
+//!                └─ no ─► which entry? ─┬─ since the last checkpoint ► log ─┤
+//!                                       └─ older ► archive ─────────────────┘
+//! ```
+//!
+//! The live database is not involved. Recovery points are restored one at a time, because each restore keeps a processor busy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::archive::archiver::{Archiver, has_begun};
+use super::archive::ranges::{Range, ranges};
+use super::archive::restore::{RecoveryPoint, Restored, restore};
+use super::error::Cause;
+use rqlite_base::world::{World, spawn};
+use rqlite_net::objects::Location;
+use rqlite_storage::db::temporary::TemporaryDirectory;
+use rqlite_store::Store;
+use rqlite_store::time_travel::{self, DatabaseCopy};
+use rqlite_store::writes::AppliedEnd;
+
+/// Number of copies at the same time.
+const COPIES_MAX: usize = 3;
+
+/// A copy that nobody has read for this long is removed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How often to check for idle copies, and for a full disk.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Longest wait until the archive has the last writes. It usually takes one upload interval.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Why there is no copy.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Error {
+    /// The copy will be there later.
+    #[error("the database as it was is being restored ({0}); ask again, or set a longer timeout")]
+    Preparing(String),
+    #[error("too many recovery points are being restored; ask again later")]
+    Busy,
+    #[error("{0}")]
+    Unknown(String),
+    #[error("cannot restore this recovery point: {0}")]
+    Failed(#[source] Arc<dyn std::error::Error + Send + Sync>),
+}
+
+fn failed(error: impl Into<Cause>) -> Error {
+    Error::Failed(error.into().into())
+}
+
+/// The cached copies of one node.
+#[derive(Default)]
+pub struct TimeTravelCache {
+    cached: Mutex<Vec<CachedCopy>>,
+    /// Held by the restore that runs now.
+    restore_lock: tokio::sync::Mutex<()>,
+}
+
+struct CachedCopy {
+    point: RecoveryPoint,
+    /// When it was last asked for.
+    used: Instant,
+    state: watch::Receiver<CopyState>,
+}
+
+#[derive(Clone)]
+enum CopyState {
+    /// The text describes the progress.
+    Preparing(String),
+    Done(Result<Arc<DatabaseCopy>, Error>),
+}
+
+impl TimeTravelCache {
+    /// Returns the database as of `point`, and restores it first if it isn't cached. The restore continues if it takes longer than
+    /// `wait_max`.
+    pub async fn get(
+        self: &Arc<Self>,
+        archiver: &Archiver,
+        point: RecoveryPoint,
+        wait_max: Duration,
+    ) -> Result<Arc<DatabaseCopy>, Error> {
+        let mut state = self.state(archiver, point)?;
+        let done = timeout(wait_max, state.wait_for(|state| matches!(state, CopyState::Done(_)))).await;
+        if done.is_ok_and(|state| state.is_err()) {
+            return Err(failed("the node is stopping"));
+        }
+        let cached = state.borrow().clone();
+        match cached {
+            CopyState::Done(copy) => copy,
+            CopyState::Preparing(progress) => Err(Error::Preparing(progress)),
+        }
+    }
+
+    /// Caches the copy of a file like that of a recovery point.
+    pub fn hold(self: &Arc<Self>, store: &Store, copy: DatabaseCopy) -> Result<(), Error> {
+        let point = RecoveryPoint::Entry { timeline: copy.point.timeline.clone(), index: copy.point.index };
+        let state = add(&mut self.cached(), &point, CopyState::Done(Ok(Arc::new(copy))))?;
+        spawn(self.clone().evict_when_idle(store.clone(), point, state));
+        Ok(())
+    }
+
+    /// Returns the copy of a file.
+    pub fn held(&self, point: &RecoveryPoint) -> Result<Arc<DatabaseCopy>, Error> {
+        match used(&mut self.cached(), point).map(|state| state.borrow().clone()) {
+            Some(CopyState::Done(copy)) => copy,
+            _ => Err(Error::Unknown(
+                "this file isn't open any more: nobody has used it for ten minutes, its space was needed, or another node leads".into(),
+            )),
+        }
+    }
+
+    fn cached(&self) -> MutexGuard<'_, Vec<CachedCopy>> {
+        self.cached.lock()
+    }
+
+    /// Returns the state of the copy for `point`, and starts its restore if there is none.
+    fn state(self: &Arc<Self>, archiver: &Archiver, point: RecoveryPoint) -> Result<watch::Receiver<CopyState>, Error> {
+        let mut cached = self.cached();
+        // After a failure, the next request tries again.
+        cached.retain(|copy| !matches!(&*copy.state.borrow(), CopyState::Done(Err(_))));
+        if let Some(state) = used(&mut cached, &point) {
+            return Ok(state);
+        }
+        let sender = add(&mut cached, &point, CopyState::Preparing("it begins".into()))?;
+        let state = sender.subscribe();
+        let Archiver { world, store, location, .. } = archiver;
+        let source = CopySource { world: world.clone(), store: store.clone(), location: location.clone() };
+        spawn(self.clone().make(source, point, sender));
+        Ok(state)
+    }
+
+    /// Restores a copy, and caches it.
+    async fn make(self: Arc<Self>, source: CopySource, point: RecoveryPoint, state: watch::Sender<CopyState>) {
+        let copy = {
+            let _restoring = self.restore_lock.lock().await;
+            source.copy(&point, &state).await
+        };
+        if let Err(error @ Error::Failed(_)) = &copy {
+            tracing::warn!("a time-travel query has failed: {error}");
+        }
+        let has_failed = copy.is_err();
+        state.send_replace(CopyState::Done(copy.map(Arc::new)));
+        if !has_failed {
+            self.evict_when_idle(source.store, point, state).await;
+        }
+    }
+
+    /// Evicts a copy when it is idle, or the disk is short of space.
+    async fn evict_when_idle(self: Arc<Self>, store: Store, point: RecoveryPoint, state: watch::Sender<CopyState>) {
+        loop {
+            tokio::select! {
+                biased;
+                // The copy was evicted.
+                () = state.closed() => return,
+                () = sleep(EVICTION_INTERVAL) => {}
+            }
+            let is_short = store.free_space().is_short_of_space();
+            self.cached().retain(|copy| copy.point != point || (copy.used.elapsed() < IDLE_TIMEOUT && !is_short));
+        }
+    }
+}
+
+/// Returns the state of the copy for `point`, if there is one, and notes that it was asked for.
+fn used(cached: &mut [CachedCopy], point: &RecoveryPoint) -> Option<watch::Receiver<CopyState>> {
+    let found = cached.iter_mut().find(|copy| copy.point == *point)?;
+    found.used = Instant::now();
+    Some(found.state.clone())
+}
+
+/// Adds a copy. If there are too many, evicts the least recently used one.
+fn add(
+    cached: &mut Vec<CachedCopy>,
+    point: &RecoveryPoint,
+    state: CopyState,
+) -> Result<watch::Sender<CopyState>, Error> {
+    if cached.len() >= COPIES_MAX {
+        let done = cached.iter().enumerate().filter(|(_, copy)| matches!(&*copy.state.borrow(), CopyState::Done(_)));
+        let (oldest, _) = done.min_by_key(|(_, copy)| copy.used).ok_or(Error::Busy)?;
+        cached.remove(oldest);
+    }
+    let (sender, state) = watch::channel(state);
+    cached.push(CachedCopy { point: point.clone(), used: Instant::now(), state });
+    Ok(sender)
+}
+
+/// Where copies come from.
+struct CopySource {
+    world: World,
+    store: Store,
+    location: Location,
+}
+
+impl CopySource {
+    async fn copy(&self, point: &RecoveryPoint, state: &watch::Sender<CopyState>) -> Result<DatabaseCopy, Error> {
+        self.store.free_space().ensure_space_for_copy().map_err(failed)?;
+        let AppliedEnd { timeline, .. } = self.store.log().applied_end();
+        let index = match point {
+            RecoveryPoint::Time { timeline: None, time } => self.store.log().entry_at(*time).await.map_err(failed)?,
+            RecoveryPoint::Entry { timeline: wanted, index } if *wanted == timeline => Some(*index),
+            _ => None,
+        };
+        // Before the archive has begun, a recovery point would be gone with the next checkpoint.
+        if let Some(index) = index.filter(|_| has_begun(&timeline)) {
+            match self.store.time_travel().restore_recent(&timeline, index).await {
+                Ok(Some(copy)) => return Ok(copy),
+                Ok(None) => {}
+                Err(error) => tracing::debug!("cannot restore log entry {index} without the log archive: {error}"),
+            }
+        }
+        let point = self.find(point, &timeline, index).await?;
+        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
+        let on_progress = &mut |message: &str| drop(state.send_replace(CopyState::Preparing(message.into())));
+        let restored = restore(&self.world, &self.location, &point, directory.path(), &mut 0, on_progress).await;
+        let Restored { path, timeline, index, time } = restored.map_err(failed)?;
+        self.store
+            .time_travel()
+            .open_copy(directory, &path, time_travel::RestoredPoint { timeline, index, time: Some(time) })
+            .map_err(failed)
+    }
+
+    /// Returns a recovery point with the same state in this cluster's own timelines; other clusters may use the same location. `index`
+    /// is the entry of the recovery point, if it is known to be in the current `timeline`.
+    async fn find(&self, wanted: &RecoveryPoint, timeline: &str, index: Option<u64>) -> Result<RecoveryPoint, Error> {
+        let mut candidates = vec![wanted.clone()];
+        // The last writes may not be in the archive yet. A time is only known there once something was written after it.
+        if let Some(index) = index {
+            let Some(index) = self.store.archive().wait_until_archived(index, ARCHIVE_TIMEOUT).await else {
+                return Err(failed("the log archive doesn't have the last writes yet"));
+            };
+            candidates.insert(0, RecoveryPoint::Entry { timeline: timeline.into(), index });
+        }
+        let (_, ranges, _) = ranges(&self.world, &self.location).await.map_err(failed)?;
+        let own = own(&ranges, timeline);
+        for candidate in &candidates {
+            if let Some(range) = own.iter().find(|range| range.has(candidate)) {
+                return Ok(match candidate {
+                    RecoveryPoint::Time { time, .. } => {
+                        RecoveryPoint::Time { timeline: Some(range.timeline.name.clone()), time: *time }
+                    }
+                    entry @ RecoveryPoint::Entry { .. } => entry.clone(),
+                });
+            }
+            // The first base backup of a timeline may contain entries after its last change. They all have the same state.
+            if let RecoveryPoint::Entry { timeline, index } = candidate
+                && let Some(range) = own.iter().find(|range| range.timeline.name == *timeline)
+                && (range.base.changed..range.first.0).contains(index)
+            {
+                return Ok(RecoveryPoint::Entry { timeline: timeline.clone(), index: range.first.0 });
+            }
+        }
+        if own.is_empty() {
+            return Err(Error::Unknown("the log archive has only just begun".into()));
+        }
+        let points: Vec<String> = own.iter().map(|range| range.describe()).collect();
+        Err(Error::Unknown(format!("the log archive doesn't have this recovery point. It has:\n{}", points.join("\n"))))
+    }
+}
+
+/// Returns the timeline `name` and its predecessors, the newest first.
+fn own<'a>(ranges: &'a [Range], name: &str) -> Vec<&'a Range> {
+    let mut own = Vec::<&Range>::new();
+    let mut name = name;
+    while let Some(range) = ranges.iter().find(|range| range.timeline.name == name)
+        && own.len() < ranges.len()
+    {
+        own.push(range);
+        name = &range.base.previous.0;
+    }
+    own
+}

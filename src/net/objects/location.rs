@@ -1,0 +1,104 @@
+//! Where backups are stored, as the `sub` section of a configuration file says.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::encrypted::{Encrypted, Keys};
+use super::folder::Folder;
+use super::gcs::{self, Gcs};
+use super::s3::{self, S3};
+use super::{Bucket, Error, Http};
+
+/// A location in an object store: the store, and the name of one object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    S3(s3::Settings),
+    Gcs(gcs::Settings),
+    Folder {
+        directory: PathBuf,
+        name: String,
+    },
+    /// Another location, whose objects are encrypted.
+    Encrypted(Box<Location>, Keys),
+}
+
+impl Location {
+    /// Returns the object's name.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::S3(settings) => &settings.path,
+            Self::Gcs(settings) => &settings.name,
+            Self::Folder { name, .. } => name,
+            Self::Encrypted(inner, _) => inner.name(),
+        }
+    }
+
+    /// Returns the same location without encryption.
+    pub fn unencrypted(&self) -> &Self {
+        if let Self::Encrypted(inner, _) = self { inner } else { self }
+    }
+
+    /// Returns the location for a restore, which gives up when the store has been unavailable for `timeout`.
+    pub fn for_restore(self, timeout: Duration) -> Self {
+        let restore_timeout = Some(timeout);
+        match self {
+            Self::S3(settings) => Self::S3(s3::Settings { restore_timeout, ..settings }),
+            Self::Gcs(settings) => Self::Gcs(gcs::Settings { restore_timeout, ..settings }),
+            Self::Folder { .. } => self,
+            Self::Encrypted(inner, keys) => Self::Encrypted(Box::new(inner.for_restore(timeout)), keys),
+        }
+    }
+
+    /// Opens the store. Settings and credentials that come from the environment or from other files are read again each
+    /// time.
+    pub fn open(&self, http: &Http) -> Result<Box<dyn Bucket>, Error> {
+        Ok(match self {
+            Self::S3(settings) => Box::new(S3::open(http, settings)?),
+            Self::Gcs(settings) => Box::new(Gcs::open(http, settings)?),
+            Self::Folder { directory, .. } => Box::new(Folder::open(http.world(), directory)),
+            Self::Encrypted(inner, keys) => {
+                Box::new(Encrypted::new(http.world().disk.clone(), inner.open(http)?, keys))
+            }
+        })
+    }
+
+    /// Checks the settings before the first backup. Also creates the directory, if backups go to one.
+    pub fn prepare(&self, http: &Http) -> Result<(), Error> {
+        match self {
+            Self::Folder { directory, .. } => Folder::prepare(&*http.world().disk, directory),
+            Self::Encrypted(inner, keys) => {
+                inner.prepare(http)?;
+                Encrypted::new(http.world().disk.clone(), inner.open(http)?, keys).check()
+            }
+            _ => self.open(http).map(drop),
+        }
+    }
+
+    /// Returns rqlite's name for the label that holds the index of a backup.
+    pub fn index_label(&self) -> &'static str {
+        match self {
+            Self::S3(_) => "x-rqlite-auto-backup-id",
+            Self::Gcs(_) => "rqlite-auto-backup-id",
+            Self::Folder { .. } => "id",
+            Self::Encrypted(inner, _) => inner.index_label(),
+        }
+    }
+}
+
+/// Formats the location as rqlite does in /status and in the log.
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::S3(s3::Settings { endpoint, bucket, path, .. }) if endpoint.is_empty() => {
+                write!(f, "s3://{bucket}/{path}")
+            }
+            Self::S3(s3::Settings { endpoint, bucket, path, .. }) => {
+                write!(f, "{}/{bucket}/{path}", endpoint.shown())
+            }
+            Self::Gcs(gcs::Settings { bucket, name, .. }) => write!(f, "gs://{bucket}/{name}"),
+            Self::Folder { directory, name } => write!(f, "dir:{}, file:{name}", directory.display()),
+            Self::Encrypted(inner, _) => write!(f, "{inner}"),
+        }
+    }
+}

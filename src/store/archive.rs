@@ -1,0 +1,297 @@
+//! What the log archive (`backup/archive`) takes from the leader: the log as it was applied, and now and then the whole
+//! database. The cluster remembers how far the archive has got, so that every voter keeps the log from there on.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt, stream};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::Error;
+use super::backup::{self, Backup, Backups, DatabaseState, Options};
+use super::consistency::Consistency;
+use super::proposer::Proposer;
+use super::role::Leadership;
+use rqlite_base::version;
+use rqlite_raft::Raft;
+use rqlite_raft::applied::Applied;
+use rqlite_raft::convert::{self, log_id};
+use rqlite_raft::observed::Observed;
+use rqlite_raft::types::proto;
+use rqlite_storage::command::{Kind, Settings};
+use rqlite_storage::db::backup::Format;
+
+pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
+
+/// How often a boot or a stop checks whether the archive is complete.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a time-travel query checks whether the archive has an entry.
+const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Pause before the end of the archive is proposed again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What there is to archive, and how far the archive has got.
+#[derive(Clone, Debug)]
+pub struct ArchiveProgress {
+    pub cluster_id: String,
+    /// The timeline that this database continues; empty if there is none.
+    pub timeline: String,
+    /// Index of the last archived entry, as far as the cluster knows.
+    pub archived: u64,
+    /// Index of the last entry that changed the database.
+    pub changed: u64,
+    /// Index of the entry that required another SQLite. A timeline that began before it ends there.
+    pub fingerprint_since: u64,
+    /// Indexes of the entries that an operator wants skipped.
+    pub skipped: Vec<u64>,
+}
+
+/// Describes a base backup in the archive.
+#[derive(Clone, Debug, Default)]
+pub struct BaseBackup {
+    /// The last entry that the file contains.
+    pub term: u64,
+    pub index: u64,
+    /// Index of the last entry that changed the database.
+    pub changed: u64,
+    /// The timeline that this database continues.
+    pub timeline: String,
+    /// When that entry, or the last one before it with a command, was proposed, as time since 1970.
+    pub time: Duration,
+    /// Fingerprint of the SQLite that applies what follows.
+    pub fingerprint: String,
+    /// See [`ArchiveProgress::fingerprint_since`].
+    pub fingerprint_since: u64,
+    /// Release of rqlited that made the file.
+    pub version: String,
+    /// The previous timeline, and the index of its last entry that this one shares. Empty if there is none.
+    pub previous: (String, u64),
+    /// The latest time of an entry since the previous base backup. If a clock was wrong, later entries have earlier times.
+    pub latest: Duration,
+    pub(crate) applied: Applied,
+}
+
+/// Why the description of a base backup can't be used.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidDescription {
+    #[error("{0}")]
+    Encoding(#[from] prost::DecodeError),
+    #[error("{0}")]
+    State(#[from] convert::Error),
+    #[error("it has no replicated state")]
+    NoState,
+    #[error("nothing was applied yet")]
+    NothingApplied,
+}
+
+impl BaseBackup {
+    /// Encodes the description for the archive.
+    pub fn encode(&self) -> Vec<u8> {
+        let message = proto::Base {
+            applied: Some((&self.applied).into()),
+            version: self.version.clone(),
+            previous: self.previous.0.clone(),
+            previous_end: self.previous.1,
+            latest_ms: self.latest.as_millis() as u64,
+        };
+        message.encode_to_vec()
+    }
+
+    /// Decodes what [`BaseBackup::encode`] returned.
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidDescription> {
+        let message = proto::Base::decode(bytes)?;
+        let applied = Applied::try_from(message.applied.ok_or(InvalidDescription::NoState)?)?;
+        let base = Self::new(applied, message.version).ok_or(InvalidDescription::NothingApplied)?;
+        let latest = base.latest.max(Duration::from_millis(message.latest_ms));
+        Ok(Self { previous: (message.previous, message.previous_end), latest, ..base })
+    }
+
+    /// Returns which state of which cluster the file holds.
+    pub fn state(&self) -> Option<DatabaseState> {
+        backup::state(&self.applied)
+    }
+
+    /// Returns what the cluster's database was loaded from; empty if it began without a load.
+    pub fn origin(&self) -> &str {
+        &self.applied.loaded_sha256
+    }
+
+    /// Whether the entries after this base backup still have the effect that they had when it was made.
+    pub fn fits(&self, progress: &ArchiveProgress) -> bool {
+        self.fingerprint_since == progress.fingerprint_since && self.applied.skipped == progress.skipped
+    }
+
+    /// Returns `None` if nothing was applied yet.
+    pub(crate) fn new(applied: Applied, version: String) -> Option<Self> {
+        let last = applied.last_applied?;
+        Some(Self {
+            term: last.leader_id.term,
+            index: last.index,
+            changed: applied.last_change.map_or(0, |id| id.index),
+            timeline: applied.timeline.clone(),
+            time: Duration::from_millis(applied.time_ms),
+            fingerprint: applied.fingerprint.clone(),
+            fingerprint_since: applied.fingerprint_since,
+            version,
+            previous: Default::default(),
+            latest: Duration::from_millis(applied.time_ms),
+            applied,
+        })
+    }
+}
+
+/// The store's side of the log archive: what the archiver reads, and how far it has got.
+pub struct Archive {
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) backups: Arc<Backups>,
+    /// Notified while somebody waits for the archive.
+    pub(crate) archive_wanted: Notify,
+}
+
+impl Archive {
+    /// Returns what there is to archive. Fails if this node doesn't lead.
+    pub async fn archive_progress(&self, timeout: Duration) -> Result<ArchiveProgress, Error> {
+        self.consistency.read_index(timeout).await?;
+        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
+        Ok(ArchiveProgress {
+            timeline: applied.timeline,
+            archived: applied.archived,
+            changed: applied.last_change.map_or(0, |id| id.index),
+            fingerprint_since: applied.fingerprint_since,
+            skipped: applied.skipped,
+            cluster_id: applied.cluster_id,
+        })
+    }
+
+    /// Returns the applied entries `from..=upto`, as the archive has them. Other voters are asked for what this node's log doesn't
+    /// have any more. An entry that they don't have either, or that a boot has discarded, is an error.
+    pub async fn archived(
+        &self,
+        from: u64,
+        upto: u64,
+    ) -> impl Stream<Item = io::Result<Archived>> + Send + Unpin + use<> {
+        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
+        let discarded = applied.discarded_by_boot.filter(|void| void.index >= from);
+        let error =
+            discarded.map(|void| Err(io::Error::other(format!("/boot has discarded entries up to {}", void.index))));
+        // After the error, nothing follows.
+        let upto = if error.is_some() { 0 } else { upto };
+        let skipped: Arc<[u64]> = applied.skipped.into();
+        let purged = self.raft.state().purged().unwrap_or(log_id(0, 0));
+        let here = self.raft.log.archived(from.max(purged.index + 1), upto, skipped.clone());
+        let elsewhere = self.raft.fetch_entries(from, upto, purged);
+        let elsewhere = elsewhere.map(move |entry| entry.map(|entry| Archived::of(entry, &skipped)));
+        stream::iter(error).chain(elsewhere).chain(here)
+    }
+
+    /// Whether this node's log, or another voter's, has the entry at `index` that was proposed in `term`.
+    pub async fn has_entry(&self, term: u64, index: u64) -> bool {
+        let purged = self.raft.state().purged();
+        let is_there = |entry: io::Result<Archived>| entry.is_ok_and(|entry| entry.term == term);
+        purged == Some(log_id(term, index)) || self.archived(index, index).await.next().await.is_some_and(is_there)
+    }
+
+    /// Waits until the archive has everything that was written before the call, if there is one. After the timeout, the archive
+    /// lacks the last entries.
+    pub(crate) async fn wait_for_archive(&self, timeout: Duration) {
+        let observed = || self.observed.lock();
+        let wanted = observed().last_change.map_or(0, |id| id.index);
+        let began = Instant::now();
+        let archived = || {
+            let observed = observed();
+            if observed.timeline.is_empty() { wanted } else { observed.archived }
+        };
+        while archived() < wanted {
+            if began.elapsed() >= timeout {
+                let first = archived() + 1;
+                tracing::warn!(
+                    "the log archive will lack the log entries {first} to {wanted}: they could not be uploaded in time"
+                );
+                break;
+            }
+            self.archive_wanted.notify_one();
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns how many bytes of commands this process has applied.
+    pub fn command_bytes(&self) -> u64 {
+        self.observed.lock().command_bytes
+    }
+
+    /// Waits until somebody waits for the archive.
+    pub async fn archive_wanted(&self) {
+        self.archive_wanted.notified().await;
+    }
+
+    /// Tells the cluster how far the archive has got. `timeline` is the one that this database now continues, if that has
+    /// changed; if it is empty, nobody writes an archive any more. Returns the index of the entry that says so.
+    pub async fn set_archived(&self, timeline: Option<String>, archived: u64) -> Result<u64, Error> {
+        let settings = Settings { line: timeline, archived: Some(archived), ..Settings::default() };
+        Ok(self.proposer.propose(Kind::Settings(settings)).await?.index)
+    }
+
+    /// Notes whether this node's settings ask for an archive, after they have changed. If nobody writes it any more, the cluster must
+    /// not keep its log for it.
+    pub async fn set_archives(&self, archives: bool) {
+        self.options.archives.store(archives, Ordering::Relaxed);
+        let has_timeline = || !self.observed.lock().timeline.is_empty();
+        while !archives && self.leadership.is_leader() && has_timeline() {
+            let settings = Settings { line: Some(String::new()), ..Settings::default() };
+            match self.proposer.propose(Kind::Settings(settings)).await {
+                Ok(_) => tracing::info!(
+                    "the log archive ends here: the configuration file of -auto-backup asks for none any more"
+                ),
+                Err(_) => sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Starts to read the leader's whole database for the archive. The caller adds what only the archive knows.
+    pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, Backup), Error> {
+        let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
+        let (backup, applied) = self.backups.backup_with_state(options).await?;
+        let version = format!("{} (commit {})", version::RELEASE, version::COMMIT);
+        let base = BaseBackup::new(applied, version).ok_or(Error::NotReady)?;
+        Ok((base, backup))
+    }
+
+    /// Waits until the archive has everything that has changed the database up to the entry at `index`. Returns the last entry that
+    /// it then needs for this state, or `None` if that takes longer than `timeout`.
+    pub async fn wait_until_archived(&self, index: u64, timeout: Duration) -> Option<u64> {
+        let began = Instant::now();
+        loop {
+            let (changed, archived) = {
+                let observed = self.observed.lock();
+                (observed.last_change.map_or(0, |id| id.index), observed.archived)
+            };
+            let wanted = index.min(changed);
+            if archived >= wanted {
+                return Some(wanted);
+            }
+            if began.elapsed() >= timeout {
+                return None;
+            }
+            // Only a leader uploads. Another node has to wait for it.
+            self.archive_wanted.notify_one();
+            sleep(QUERY_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Makes the archiver upload now instead of after its interval.
+    pub(crate) fn wake(&self) {
+        self.archive_wanted.notify_one();
+    }
+}

@@ -1,0 +1,377 @@
+//! Changes the SQLite of a running cluster, while its nodes are restarted one by one with another version.
+//!
+//! All voters must compute the same, so the cluster requires one SQLite, and nodes with another one pass over entries with
+//! SQL (`raft/machine/passed_over`). When most voters have the new one, the leader writes an entry that says so: what comes
+//! before it belongs to the old SQLite, what follows to the new one. Until a node with the new SQLite has taken over the
+//! leader's database, nothing can be written.
+//!
+//! If all nodes were killed, and come back with the new version, nobody can apply the end of the log with the old SQLite any
+//! more. Then the leader applies it with the new one, and the others take over its database.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::archive::Archive;
+use super::checkpoint::{Checkpointer, Purge};
+use super::members::{Member, Members};
+use super::proposer::Proposer;
+use super::replay::extensions;
+use super::role::Leadership;
+use super::{Error, Store};
+use rqlite_base::format_version::LATEST;
+use rqlite_base::world::World;
+use rqlite_raft::Raft;
+use rqlite_raft::observed::Observed;
+use rqlite_storage::command::{Kind, Recompute, Settings};
+
+/// How often a leader checks the versions of the others.
+const LEADER_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often a follower checks whether others lack its database.
+const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a voter may take to take over leadership.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a node that stops waits for the last entries of its log.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a leader that can't apply the log waits for members that it hasn't heard: one of them may be able to.
+const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long that leader waits for members that have another SQLite, and may send their database.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Another node, as far as this leader knows.
+#[derive(Clone, Debug)]
+struct MemberStatus {
+    id: String,
+    /// Fingerprint of its SQLite, as it last reported.
+    fingerprint: Option<String>,
+    /// Whether it has passed over entries, and so lacks the current database. `None`: it hasn't said so lately.
+    is_waiting: Option<bool>,
+    /// Whether it was chosen to apply what nobody else can.
+    is_chosen: bool,
+}
+
+impl MemberStatus {
+    /// Whether this node can't help a leader whose SQLite fingerprint is `ours`, and that has waited for the time `stuck`.
+    fn cannot_help(&self, ours: &str, stuck: Duration) -> bool {
+        match self.is_waiting {
+            None => stuck > SILENT_MEMBER_TIMEOUT,
+            // This is a node without a vote. It sends its database only if it has another SQLite than the others (`follow`).
+            Some(false) => self.fingerprint.as_deref() == Some(ours),
+            Some(true) if self.fingerprint.as_deref() == Some(ours) => !self.is_chosen,
+            Some(true) => stuck > DATABASE_TIMEOUT,
+        }
+    }
+}
+
+/// What a leader does about the cluster's SQLite.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Action {
+    /// The cluster requires this SQLite from now on.
+    Require(String),
+    /// Another voter can lead, but this one can't.
+    HandOver(String),
+    /// No member can apply the log with the SQLite that it belongs to, so this node uses its own.
+    Recompute,
+}
+
+/// Decides for a leader whose SQLite fingerprint is `ours`. `agreed` is the one that the log requires at its end. `stuck`: for how long this
+/// leader has lacked the current database; `None` if it has it.
+fn decide(
+    ours: &str,
+    agreed: &str,
+    stuck: Option<Duration>,
+    voters: &[MemberStatus],
+    replicas: &[MemberStatus],
+) -> Option<Action> {
+    let mut ready = voters.iter().filter(|voter| voter.is_waiting == Some(false));
+    if let Some(stuck) = stuck {
+        if let Some(voter) = ready.next() {
+            return Some(Action::HandOver(voter.id.clone()));
+        }
+        // A node without a vote can't lead. But it sends its database to the others once they have the cluster's SQLite.
+        let can_send =
+            |replica: &MemberStatus| replica.is_waiting == Some(false) && replica.fingerprint.as_deref() != Some(ours);
+        if replicas.iter().any(can_send) && agreed != ours {
+            return Some(Action::Require(ours.into()));
+        }
+        let is_alone = voters.iter().chain(replicas).all(|other| other.cannot_help(ours, stuck));
+        return is_alone.then_some(Action::Recompute);
+    }
+    let mut counts = BTreeMap::from([(ours, 1)]);
+    for fingerprint in voters.iter().filter_map(|voter| voter.fingerprint.as_deref()) {
+        *counts.entry(fingerprint).or_insert(0) += 1;
+    }
+    let most = counts
+        .into_iter()
+        .find(|(_, count)| count * 2 > voters.len() + 1)
+        .map_or(agreed, |(fingerprint, _)| fingerprint);
+    if most != agreed {
+        return Some(Action::Require(most.into()));
+    }
+    let able = ready.find(|voter| voter.fingerprint.as_deref() == Some(agreed)).filter(|_| ours != agreed);
+    able.map(|voter| Action::HandOver(voter.id.clone()))
+}
+
+/// Changes the cluster's SQLite when most voters have another one, and sends the database to nodes that lack it. Never returns.
+pub fn watch(store: Store) -> BoxFuture<'static, ()> {
+    Box::pin(async move { store.sqlite_upgrade().watch().await })
+}
+
+/// Moves the cluster to the SQLite that most voters have.
+pub struct SqliteUpgrade {
+    pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) checkpointer: Arc<Checkpointer>,
+    pub(crate) archive: Arc<Archive>,
+}
+
+impl SqliteUpgrade {
+    /// Waits until the whole log is applied, if other nodes have another SQLite. The next start may be with theirs, which
+    /// can't apply what is in the log now.
+    pub(crate) async fn finish_log(&self) {
+        let ours = self.members.identity().fingerprint();
+        if self
+            .members
+            .list()
+            .iter()
+            .any(|member| self.members.hello(&member.id).is_some_and(|hello| hello.engine != ours))
+        {
+            let last = self.raft.log.last().map(|last| last.index);
+            let _ = self.raft.wait_applied(last, APPLY_TIMEOUT).await;
+        }
+    }
+
+    /// Whether this node leads, but can't answer for nodes with another SQLite, or soon no longer can.
+    pub fn is_outvoted(&self) -> bool {
+        let (ours, (agreed, is_waiting), (voters, replicas)) =
+            (self.members.identity().fingerprint(), self.agreed(), self.others());
+        let stuck = is_waiting.then_some(Duration::ZERO);
+        let required = match decide(ours, &agreed, stuck, &voters, &replicas) {
+            Some(Action::Require(fingerprint)) => fingerprint,
+            _ => agreed,
+        };
+        self.leadership.is_leader() && (is_waiting || required != ours)
+    }
+
+    async fn watch(&self) {
+        let mut stuck_since = None;
+        let mut has_logged = false;
+        loop {
+            let is_leader = self.leadership.is_leader();
+            sleep(if is_leader { LEADER_INTERVAL } else { FOLLOWER_INTERVAL }).await;
+            if self.observed.lock().is_waiting && self.raft.machine.call(|machine| machine.missing()).await.is_some() {
+                // This node was chosen to apply what nobody else can.
+                let _ = self.raft.catch_up().await;
+            }
+            stuck_since = stuck_since.filter(|_| is_leader && self.observed.lock().is_waiting);
+            if is_leader && self.observed.lock().is_waiting {
+                stuck_since.get_or_insert_with(Instant::now);
+            }
+            let stuck = stuck_since.map(|since| since.elapsed());
+            has_logged &= stuck.is_some();
+            let checked = if is_leader { self.lead(stuck, &mut has_logged).await } else { self.follow().await };
+            if let Err(error) = checked {
+                tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
+            }
+        }
+    }
+
+    /// Requires another SQLite if most voters have it, hands over leadership if another voter can lead and this one can't, and
+    /// gives others the database that they lack. `has_logged`: whether the log says that only the operator can help.
+    async fn lead(&self, stuck: Option<Duration>, has_logged: &mut bool) -> Result<(), Error> {
+        let (agreed, _) = self.agreed();
+        if agreed.is_empty() {
+            // A new leader proposes it with the other settings.
+            return Ok(());
+        }
+        let (voters, replicas) = self.others();
+        match decide(self.members.identity().fingerprint(), &agreed, stuck, &voters, &replicas) {
+            // A load that is on its way could not be completed.
+            Some(Action::Require(_)) if self.raft.machine.call(|machine| machine.open_load()).await.is_some() => {
+                return Ok(());
+            }
+            Some(Action::Require(fingerprint)) => {
+                tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
+                let settings = Settings { engine: Some(fingerprint), ..Settings::default() };
+                self.proposer.propose(Kind::Settings(settings)).await?;
+                self.world.chaos.reached("engines: changed");
+                self.archive.wake();
+                return Ok(());
+            }
+            Some(Action::HandOver(to)) => {
+                tracing::info!("handing leadership to node {to}, which has the SQLite that the cluster requires");
+                if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
+                    tracing::warn!("node {to} did not take over leadership: {error}");
+                }
+                return Ok(());
+            }
+            // Writes that need the functions of an extension would fail without it, although clients were told that they succeeded.
+            Some(Action::Recompute) if self.has_other_extensions() => {
+                if !std::mem::replace(has_logged, true) {
+                    tracing::error!(
+                        "no node can apply the log, because it was written with other SQLite extensions; start all nodes with the \
+                         -extensions-path that they had before, and change it once /readyz?sync answers 200"
+                    );
+                }
+                return Ok(());
+            }
+            Some(Action::Recompute) => {
+                let fingerprint = self.members.identity().fingerprint().into();
+                let instance = self.options.node.instance.clone();
+                let recompute = Recompute { engine: fingerprint, instance, level: LATEST };
+                self.proposer.propose(Kind::Recompute(recompute)).await?;
+                return Ok(());
+            }
+            None => {}
+        }
+        let needs = |node: &MemberStatus| node.is_waiting == Some(true) && node.fingerprint.as_ref() == Some(&agreed);
+        let nodes = voters.into_iter().chain(replicas).filter(needs);
+        self.share(nodes.map(|node| node.id).collect()).await
+    }
+
+    /// Returns the SQLite that the log requires at its end, and whether this node has passed over entries.
+    fn agreed(&self) -> (String, bool) {
+        let observed = self.observed.lock();
+        (observed.required_fingerprint.clone(), observed.is_waiting)
+    }
+
+    /// Whether the next entries that this node has to apply belong to other extensions than it has.
+    fn has_other_extensions(&self) -> bool {
+        let observed = self.observed.lock();
+        extensions(&observed.fingerprint) != extensions(self.members.identity().fingerprint())
+    }
+
+    /// Returns the other voters, and then the nodes without a vote.
+    fn others(&self) -> (Vec<MemberStatus>, Vec<MemberStatus>) {
+        let others = self.members.others();
+        let (voters, replicas): (Vec<Member>, Vec<Member>) = others.partition(|member| member.is_voter);
+        let chosen = self.observed.lock().chosen_instance.clone();
+        let other = |member: Member| {
+            let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
+            let fingerprint = self.members.hello(&member.id).map(|hello| hello.engine);
+            let is_waiting = self.raft.network.reports.of(&member.id).map(|report| report.is_waiting);
+            MemberStatus { id: member.id, fingerprint, is_waiting, is_chosen }
+        };
+        (voters.into_iter().map(other).collect(), replicas.into_iter().map(other).collect())
+    }
+
+    /// Gives others the database as of the change, if only nodes with the old SQLite have it, and none of them leads.
+    async fn follow(&self) -> Result<(), Error> {
+        let (agreed, _) = self.agreed();
+        if agreed.is_empty() || agreed == self.members.identity().fingerprint() {
+            return Ok(());
+        }
+        let has_it = |id: &str| self.members.hello(id).is_some_and(|hello| hello.engine == agreed);
+        self.share(self.members.list().into_iter().map(|member| member.id).filter(|id| has_it(id)).collect()).await
+    }
+
+    /// Sends this node's database to the first of `nodes` that needs it and can take it.
+    async fn share(&self, nodes: Vec<String>) -> Result<(), Error> {
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        // The last checkpoint may be older than the change.
+        self.checkpointer.run(Purge::Window).await;
+        let mut last = Ok(());
+        for node in nodes {
+            last = self.raft.share_database(&node).await;
+            if last.is_ok() {
+                break;
+            }
+        }
+        Ok(last?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sqlite_of_most_voters_is_required() {
+        let require = |fingerprint: &str| Some(Action::Require(fingerprint.into()));
+        let hand_over = |id: &str| Some(Action::HandOver(id.into()));
+        check("new", "old", &[], require("new"));
+        check("old", "old", &["old", "old"], None);
+        check("old", "old", &["new waits", "old"], None);
+        check("old", "old", &["new waits", ""], None);
+        check("old", "old", &["new waits", "new waits"], require("new"));
+        check("new", "old", &["new", "?"], require("new"));
+        // Neither version has a majority.
+        check("old", "old", &["new waits", "new waits", "old"], None);
+        // The change is made, and this leader still has the old version.
+        check("old", "new", &["new waits", "new waits"], None);
+        check("old", "new", &["new waits", "new"], hand_over("2"));
+        // A leader with the new version, before the change.
+        check("new", "old", &["old waits", "old"], hand_over("2"));
+
+        /// Each voter is described by its fingerprint, and whether it waits.
+        #[track_caller]
+        fn check(ours: &str, agreed: &str, voters: &[&str], want: Option<Action>) {
+            assert_eq!(decide(ours, agreed, None, &others(voters), &[]), want);
+        }
+    }
+
+    /// What a leader does that can't apply the log.
+    #[test]
+    fn only_a_leader_whom_nobody_can_help_recomputes() {
+        let hand_over = |id: &str| Some(Action::HandOver(id.into()));
+        let recompute = Some(Action::Recompute);
+        check(0, &[], &[], recompute.clone());
+        check(0, &["new waits", "old"], &[], hand_over("2"));
+        check(0, &["new waits", "new waits"], &[], recompute.clone());
+        // One that is away may have the database.
+        check(1, &["new waits", "?"], &[], None);
+        check(31, &["new waits", "?"], &[], recompute.clone());
+        // One that has the old version may send it.
+        check(31, &["new waits", "old waits"], &[], None);
+        check(301, &["new waits", "old waits"], &[], recompute.clone());
+        // One that was chosen already does the work, unless it is gone.
+        check(301, &["new waits", "new chosen"], &[], None);
+        check(0, &["new waits"], &["old"], Some(Action::Require("new".into())));
+        // One without a vote that has the new version, too, never sends its database.
+        check(0, &["new waits"], &["new"], recompute.clone());
+        check(0, &["new waits"], &["new waits"], recompute);
+
+        #[track_caller]
+        fn check(stuck: u64, voters: &[&str], replicas: &[&str], want: Option<Action>) {
+            let stuck = Some(Duration::from_secs(stuck));
+            assert_eq!(decide("new", "old", stuck, &others(voters), &others(replicas)), want);
+        }
+    }
+
+    #[test]
+    fn a_fingerprint_tells_its_extensions() {
+        assert_eq!(extensions("source options 75f17c54 rules 1"), None);
+        assert_eq!(extensions("source options 75f17c54 rules 1 extensions 0badcafe"), Some("0badcafe"));
+    }
+
+    /// Nodes that are described by their fingerprint, and whether they wait. Nothing is known of `?`.
+    fn others(texts: &[&str]) -> Vec<MemberStatus> {
+        let other = |(at, text): (usize, &&str)| {
+            let (fingerprint, state) = text.split_once(' ').unwrap_or((text, ""));
+            let is_known = !fingerprint.is_empty() && fingerprint != "?";
+            MemberStatus {
+                id: (at + 1).to_string(),
+                fingerprint: is_known.then(|| fingerprint.into()),
+                is_waiting: is_known.then_some(!state.is_empty()),
+                is_chosen: state == "chosen",
+            }
+        };
+        texts.iter().enumerate().map(other).collect()
+    }
+}

@@ -1,0 +1,120 @@
+//! Time-travel queries: read-only copies of the database at a recovery point, each with readers of its own.
+
+mod open;
+mod recent;
+pub mod undo;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Error;
+use super::archive::Archive;
+use super::backup::Backups;
+use super::consistency::{Consistency, ReadBasis};
+use super::execute::check_pragmas;
+use super::fatal::Fatal;
+use super::free_space::FreeSpace;
+use super::query::{Query, Reads};
+use super::temporaries::Temporaries;
+use super::upload::Uploads;
+use super::writes::AppliedLog;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{Lane, World};
+use rqlite_raft::machine::Machine;
+use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::query::QueryOptions;
+use rqlite_storage::db::read_memory::Limits;
+use rqlite_storage::db::readers::{CurrentDatabase, PoolLimits, Readers};
+use rqlite_storage::db::temporary::TemporaryDirectory;
+
+/// Number of reads of a copy at the same time, and the part of the memory for reads that they may hold.
+const READERS: usize = 4;
+const MEMORY_PART: u64 = 8;
+
+/// Stands for the timeline of a copy that comes from a file.
+pub const FILE: &str = "file";
+
+/// A copy of the database as it was. Its files are removed when it is dropped.
+pub struct DatabaseCopy {
+    pub point: RestoredPoint,
+    file: PathBuf,
+    readers: Readers,
+    metrics: Arc<Metrics>,
+    _directory: TemporaryDirectory,
+}
+
+/// The recovery point of a copy.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RestoredPoint {
+    /// The timeline that it comes from, or [`FILE`].
+    pub timeline: String,
+    /// The last entry that it contains, and when that was proposed, as time since 1970. A file has a random number instead, and
+    /// may have no time.
+    pub index: u64,
+    pub time: Option<Duration>,
+}
+
+impl RestoredPoint {
+    /// Returns the recovery point as the parameter `at` takes it.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.timeline, self.index)
+    }
+}
+
+/// Opens read-only copies of the database.
+pub struct TimeTravel {
+    pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) machine: Lane<Machine>,
+    pub(crate) fatal: Fatal,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) temporaries: Arc<Temporaries>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) archive: Arc<Archive>,
+    pub(crate) log: Arc<AppliedLog>,
+    pub(crate) uploads: Arc<Uploads>,
+}
+
+impl TimeTravel {
+    /// Opens the database at `file`, which is in `directory`. Nobody else uses it.
+    pub fn open_copy(
+        &self,
+        directory: TemporaryDirectory,
+        file: &Path,
+        moment: RestoredPoint,
+    ) -> Result<DatabaseCopy, Error> {
+        let paths = Paths::new(directory.path());
+        // Readers look for this name.
+        let disk = &self.world.disk;
+        let renamed = disk.create_dir(&paths.directory()).and_then(|()| disk.rename(file, &paths.main(0)));
+        renamed.map_err(Error::io("renaming the copy of the database"))?;
+        let PoolLimits { memory: Limits { together, alone }, .. } = self.options.readers;
+        let memory = Limits { together: together / MEMORY_PART, alone: alone / MEMORY_PART };
+        let bounds = PoolLimits { readers: READERS, memory, ..self.options.readers };
+        let readers = Readers::new(&self.world, &paths, Arc::new(CurrentDatabase::new(0)), bounds);
+        Ok(DatabaseCopy {
+            point: moment,
+            file: paths.main(0),
+            readers,
+            metrics: self.metrics.clone(),
+            _directory: directory,
+        })
+    }
+}
+
+impl DatabaseCopy {
+    /// Starts a read. Its consistency level makes no difference.
+    pub async fn query(&self, query: Query) -> Result<Reads, Error> {
+        check_pragmas(&query.statements)?;
+        let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
+        let metrics = self.metrics.clone();
+        let options = QueryOptions { transaction: query.transaction, deadline, metrics, ..QueryOptions::default() };
+        let reading = self.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
+        Ok(Reads { reading, basis: ReadBasis::Own })
+    }
+}

@@ -1,0 +1,99 @@
+//! Opens a file read-only instead of loading it. It can then be queried, compared and restored like a recovery point.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use super::{DatabaseCopy, FILE, RestoredPoint, TimeTravel};
+use crate::Error;
+use rqlite_base::world::{Lane, spawn};
+use rqlite_raft::machine::Pinned;
+use rqlite_storage::command::LoadContent;
+use rqlite_storage::db::check;
+use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_storage::db::value::StatementResult;
+
+/// How long a copy of the database may wait for a quorum, and for an open load to end.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Files have random numbers below this one, which people may have to type.
+const NUMBERS: u64 = 1_000_000_000;
+
+impl TimeTravel {
+    /// Opens the file in `body`. SQL text stands for the database that it makes of an empty one. The arguments are those of
+    /// [`crate::load::Loads::load_encoded`].
+    pub async fn open_upload<S, E>(
+        self: &Arc<Self>,
+        body: S,
+        announced: Option<u64>,
+        encoding: Option<String>,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<(DatabaseCopy, Vec<String>), Error>
+    where
+        S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
+    {
+        let permit = Arc::new(permit);
+        let file = self.temporaries.file("upload");
+        let received = self.uploads.receive(body, announced, file.path().into()).await?;
+        let received = received.ok_or_else(|| Error::InvalidData("the file is empty".into()))?;
+        let (file, received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
+        if received.content == LoadContent::Database {
+            return self.open_file(file, None, permit).await;
+        }
+        let time_travel = self.clone();
+        // Nothing can interrupt the text, so the permit is held even if the client disconnects.
+        let building = spawn(async move {
+            let (built, _, executed) = time_travel.uploads.build(file.path(), &received).await?;
+            match executed.results.into_iter().next() {
+                Some(StatementResult::Error(error)) => Err(Error::InvalidData(error.message)),
+                _ => time_travel.open_file(built, None, permit).await,
+            }
+        });
+        building.await.map_err(|_| Error::Stopped("the node is stopping".into()))?
+    }
+
+    /// Opens a copy of the database as it is now. Only the leader can do this.
+    pub async fn open_present(&self) -> Result<DatabaseCopy, Error> {
+        self.free_space.ensure_space_for_copy()?;
+        let time = self.world.clock.unix_now();
+        let deadline = Instant::now() + TIMEOUT;
+        self.consistency.read_index(TIMEOUT).await?;
+        let (Pinned { pin, .. }, _, _running) = self.backups.pin_main_file(deadline).await?;
+        let disk = self.world.disk.clone();
+        let file = self.temporaries.file("backup");
+        let copy = move |(): &mut ()| pin.copy_to(&*disk, file.path()).map(|()| file);
+        let copied = Lane::background(&*self.world.lanes, "backup", ()).call(copy).await;
+        self.keep_file(copied.map_err(Error::io("copying the database"))?, Some(time))
+    }
+
+    /// Checks and opens a database file. It has the state of `time`, if that is known. `permit` is held until the work has ended.
+    /// Also returns the warnings of the check.
+    pub async fn open_file(
+        &self,
+        file: TemporaryFile,
+        time: Option<Duration>,
+        permit: impl Clone + Send + 'static,
+    ) -> Result<(DatabaseCopy, Vec<String>), Error> {
+        let warnings = self.uploads.check_and_rebuild(file.path(), permit.clone()).await?.warnings;
+        let disk = self.world.disk.clone();
+        let prepare = move |(): &mut ()| {
+            let _permit = permit;
+            check::prepare(&*disk, file.path()).map(|()| file)
+        };
+        let prepared = Lane::background(&*self.world.lanes, "check", ()).call(prepare).await;
+        Ok((self.keep_file(prepared.map_err(Error::database("preparing the file to open"))?, time)?, warnings))
+    }
+
+    fn keep_file(&self, file: TemporaryFile, time: Option<Duration>) -> Result<DatabaseCopy, Error> {
+        let directory = self.temporaries.directory();
+        self.open_copy(
+            directory,
+            file.path(),
+            RestoredPoint { timeline: FILE.into(), index: self.world.entropy.next_u64() % NUMBERS, time },
+        )
+    }
+}

@@ -1,0 +1,91 @@
+//! Another version of SQLite may compute other results from the same entry. So a node whose SQLite isn't the cluster's
+//! applies only entries that run no SQL, and passes over all others (`docs/design/hazards.md#h16`).
+
+use rqlite::command::{Command, Kind, LoadContent, Recompute, Settings};
+use rqlite::db::fingerprint;
+use rqlite::format_version::LATEST;
+
+use crate::node::{Node, executed, request, show};
+
+fn settings(engine: &str) -> Command {
+    let settings = Settings { engine: Some(engine.into()), ..Settings::default() };
+    Command { kind: Some(Kind::Settings(settings)), ..request(&[]) }
+}
+
+#[test]
+fn a_node_with_another_sqlite_skips_what_it_would_compute_differently() {
+    let mut node = Node::new();
+    node.apply(settings(&fingerprint::sqlite_fingerprint()));
+    node.run("CREATE TABLE t(v)");
+    node.apply(settings("another"));
+    // Settings run no SQL, so this entry applies.
+    node.apply(settings("yet another"));
+    let last = node.machine().applied().last_applied;
+    node.apply(request(&["INSERT INTO t VALUES (1)"]));
+    // The database doesn't contain that entry, and so must not contain any later one.
+    node.apply(settings(&fingerprint::sqlite_fingerprint()));
+    node.apply(request(&["INSERT INTO t VALUES (2)"]));
+    assert_eq!(node.value("SELECT count(*) FROM t"), "0");
+    assert_eq!(node.machine().applied().last_applied, last);
+    assert!(node.machine().observed().lock().is_waiting);
+}
+
+#[test]
+fn a_command_that_isn_t_known_stops_the_node() {
+    let mut node = Node::new();
+    let fault = node.try_apply(Command { kind: None, ..request(&[]) }).unwrap_err();
+    assert!(fault.0.contains("this version of rqlited doesn't know its command"), "{}", fault.0);
+}
+
+/// Version 0.1.0 let clients write to the tables behind virtual tables. What it has acknowledged must have the same result if a
+/// newer version applies it again; only later writes are refused.
+#[test]
+fn writes_to_shadow_tables_succeed_only_in_entries_of_old_rules() {
+    const WRITES: [&str; 3] =
+        ["UPDATE f_content SET c0 = 'changed'", "INSERT INTO r_rowid VALUES (7, 7)", "DROP TABLE f_idx"];
+    let ours = fingerprint::sqlite_fingerprint();
+    let old = format!("{} rules 6", ours.split_once(" rules ").unwrap().0);
+    let tables = [
+        "CREATE VIRTUAL TABLE f USING fts5(x)",
+        "CREATE VIRTUAL TABLE r USING rtree(id, a, b)",
+        "INSERT INTO f VALUES ('one')",
+    ];
+    let instance = "this node";
+
+    let mut node = Node::new();
+    node.machine().set_instance(instance);
+    node.apply(request(&tables));
+    for write in WRITES {
+        let answer = node.run(write);
+        assert!(answer.contains("may not be"), "{write}: {answer}");
+    }
+    assert_eq!(node.run("INSERT INTO f VALUES ('two')"), "2/1");
+
+    // A node that was chosen to apply what only an older version could (`docs/design/format-versions.md`).
+    let mut node = Node::new();
+    node.machine().set_instance(instance);
+    node.apply(request(&tables));
+    node.apply(settings(&old));
+    node.apply(request(&WRITES[..1]));
+    assert_eq!(node.value("SELECT c0 FROM f_content"), "one", "this node may not apply the entry yet");
+    let recompute = Recompute { engine: ours, instance: instance.into(), level: LATEST };
+    node.apply(Command { kind: Some(Kind::Recompute(recompute)), ..request(&[]) });
+    node.apply_missing();
+    assert_eq!(node.value("SELECT c0 FROM f_content"), "changed");
+    assert!(node.run(WRITES[0]).contains("may not be modified"));
+}
+
+/// A dump of a virtual table writes to its shadow tables. It says so first, and is checked at the end.
+#[test]
+fn only_a_dump_may_write_to_shadow_tables() {
+    let load = |text: &str| {
+        let mut node = Node::new();
+        node.apply(request(&["CREATE VIRTUAL TABLE f USING fts5(x)", "INSERT INTO f VALUES ('one')"]));
+        let loaded = node.try_load(text.into(), LoadContent::Sql, None).unwrap();
+        // What a load has allowed ends with it.
+        assert!(node.run("DELETE FROM f_data").contains("may not be modified"));
+        show(&executed(loaded))
+    };
+    assert_eq!(load("UPDATE f_content SET c0 = 'x'"), "table f_content may not be modified");
+    assert_eq!(load("PRAGMA writable_schema=ON; UPDATE f_content SET c0 = 'one'; PRAGMA writable_schema=OFF"), "1/1");
+}

@@ -1,0 +1,122 @@
+//! An overlay shows the state as of when it was opened, and what was written in it; nobody else notices it.
+
+use std::time::Instant;
+
+use rqlite::command::Limits;
+use rqlite::db::entry;
+use rqlite::raft::machine::Checkpoint;
+
+use crate::client::{Client, overlay};
+use crate::node::{Node, TIME_MS};
+
+fn node() -> Node {
+    let mut node = Node::new();
+    node.run("CREATE TABLE t(id INTEGER PRIMARY KEY, v UNIQUE)");
+    node.run("INSERT INTO t(v) VALUES (1), (2)");
+    node
+}
+
+#[test]
+fn it_keeps_its_state_and_its_writes_to_itself() {
+    let mut node = node();
+    // A part of the state is in the main file, and a part in the WAL.
+    node.checkpoint();
+    node.run("INSERT INTO t(v) VALUES (3)");
+    let (mut one, mut other) = (Client::begin(&mut node), Client::begin(&mut node));
+    assert_eq!(one.run("SELECT group_concat(v) FROM t"), "[1,2,3]");
+    assert_eq!(one.run("UPDATE t SET v = v * 10"), "3");
+    node.run("DELETE FROM t");
+    node.run("INSERT INTO t(v) VALUES ('new')");
+    assert_eq!(one.run("SELECT group_concat(v) FROM t"), "[10,20,30]");
+    assert_eq!(other.run("SELECT group_concat(v) FROM t"), "[1,2,3]");
+    assert_eq!(node.value("SELECT group_concat(v) FROM t"), "new");
+    drop(one);
+    assert_eq!(other.run("INSERT INTO t(v) VALUES (4) RETURNING id"), "[4]");
+}
+
+/// Nothing that a client may do in a transaction is missing.
+#[test]
+fn everything_works_in_it() {
+    let mut node = node();
+    node.run(
+        "CREATE TRIGGER tr AFTER INSERT ON t WHEN new.v = 'log' BEGIN INSERT INTO t(v) VALUES (total_changes()); END",
+    );
+    node.run("CREATE VIRTUAL TABLE f USING fts5(x)");
+    let mut client = Client::begin(&mut node);
+    for (sql, want) in [
+        ("INSERT INTO t(v) VALUES ('log')", "1"),
+        ("INSERT INTO t(v) VALUES (1)", "UNIQUE constraint failed: t.v"),
+        ("SELECT last_insert_rowid(), changes(), total_changes()", "[3,0,2]"),
+        ("SAVEPOINT s", "0"),
+        ("CREATE TABLE u(a DEFAULT CURRENT_TIMESTAMP, b AUTOINCREMENT)", "near \"AUTOINCREMENT\": syntax error"),
+        ("CREATE TABLE u(a DEFAULT CURRENT_TIMESTAMP)", "0"),
+        ("INSERT INTO u DEFAULT VALUES RETURNING a", "[2026-01-01 00:00:00]"),
+        ("ALTER TABLE u ADD COLUMN b", "0"),
+        ("SELECT * FROM u", "[2026-01-01 00:00:00,NULL]"),
+        ("INSERT INTO f VALUES ('some words'), ('other words')", "2"),
+        ("SELECT rowid FROM f('some')", "[1]"),
+        ("ROLLBACK TO s", "0"),
+        ("SELECT count(*) FROM f", "[0]"),
+        ("SELECT * FROM u", "no such table: u"),
+        ("ATTACH 'other' AS o", "not authorized: a cluster has one database"),
+        ("VACUUM", "cannot VACUUM from within a transaction"),
+        ("SELECT count(*) FROM t", "[4]"),
+    ] {
+        let found = client.run(sql);
+        // Other statements return no rows, or the number of an earlier one.
+        let is_counted = ["INSERT", "SELECT"].iter().any(|first| sql.starts_with(first));
+        let is_done = !is_counted && want == "0" && (found == "[]" || found.parse::<u32>().is_ok());
+        assert!(found == want || is_done, "{sql}: {found}");
+    }
+    assert!(!client.overlay.is_rolled_back());
+    client.run("INSERT OR ROLLBACK INTO t(v) VALUES (1)");
+    assert!(client.overlay.is_rolled_back());
+}
+
+#[test]
+fn its_memory_is_limited() {
+    let mut node = node();
+    let mut client = Client::begin(&mut node);
+    let fill = "INSERT INTO t(v) WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 1000) \
+                SELECT hex(randomblob(2000)) || n FROM n";
+    let results: Vec<_> = (0..40).map(|_| client.run(fill)).take_while(|result| result == "1000").collect();
+    // Each statement takes about 8 MB.
+    assert!((4..20).contains(&results.len()), "{}", results.len());
+    assert_eq!(node.value("SELECT count(*) FROM t"), "2");
+}
+
+/// An overlay is an old state, which holds back a checkpoint until the overlay is closed. Writes go on meanwhile.
+#[test]
+fn a_checkpoint_goes_on_after_it() {
+    let mut node = node();
+    let mut client = Client::begin(&mut node);
+    node.run("INSERT INTO t(v) VALUES (3)");
+    assert_eq!(node.machine().checkpoint().unwrap(), Checkpoint::Busy);
+    node.run("INSERT INTO t(v) VALUES (4)");
+    assert_eq!(client.run("SELECT count(*) FROM t"), "[2]");
+    drop(client);
+    node.checkpoint();
+    assert_eq!(node.value("SELECT count(*) FROM t"), "4");
+}
+
+/// Opening one takes a few hundred microseconds, whatever the size of the database.
+#[test]
+fn it_opens_at_once() {
+    let mut node = node();
+    node.run(
+        "CREATE TABLE large AS WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 20000) \
+              SELECT n, hex(randomblob(500)) AS v FROM n",
+    );
+    let mut times: Vec<_> = (0..101)
+        .map(|_| {
+            let began = Instant::now();
+            let mut overlay = overlay(&mut node);
+            let read = || overlay.run(0, "SELECT v FROM t WHERE id = 1", &[], &Limits::default());
+            entry::scope(TIME_MS, &[], read).unwrap();
+            began.elapsed()
+        })
+        .collect();
+    times.sort();
+    println!("a view opens and reads a row in {:?}; the slowest of 101 took {:?}", times[50], times[100]);
+    assert!(times[50].as_millis() < 50);
+}

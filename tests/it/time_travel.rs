@@ -1,0 +1,140 @@
+//! `/db/query?at=`: reads of the database as it was.
+
+use harness::cluster::Cluster;
+use harness::node::{Answer, Node, get};
+use harness::wait::eventually;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::archive::{config_file, configure, now, start, wait_for_archive};
+
+/// Runs a query at a recovery point.
+fn query(node: &Node, at: &str, sql: &str) -> Answer {
+    node.post(&format!("/db/query?at={}", at.replace('+', "%2B")), json!([sql]).to_string())
+}
+
+/// The value that a query returns at a recovery point.
+#[track_caller]
+fn value(node: &Node, at: &str, sql: &str) -> Value {
+    let answer = query(node, at, sql);
+    assert!(answer.is_success(), "{at}: {}", answer.text());
+    answer.json()["results"][0]["values"][0][0].clone()
+}
+
+/// The copies that a node has now.
+fn copies(node: &Node) -> usize {
+    let names = std::fs::read_dir(node.data_dir.join("tmp")).unwrap().map(|entry| entry.unwrap().file_name());
+    names.filter(|name| name.to_str().unwrap().starts_with("restore-")).count()
+}
+
+const COUNT: &str = "SELECT count(*) FROM t";
+
+/// A node with a log archive, three rows that were there once, and the recovery points before and after they were deleted.
+fn mistaken(directory: &TempDir) -> (Node, String, String) {
+    let node = start(directory);
+    node.execute("CREATE TABLE t(a)");
+    wait_for_archive(&node);
+    node.execute("INSERT INTO t VALUES(1), (2), (3)");
+    let before = now();
+    node.execute("DELETE FROM t");
+    let after = now();
+    node.execute("INSERT INTO t VALUES(4)");
+    (node, before, after)
+}
+
+#[test]
+fn a_query_sees_the_database_as_it_was() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut node, before, after) = mistaken(&directory);
+    assert_eq!(value(&node, &before, COUNT), 3);
+    assert_eq!(value(&node, &after, COUNT), 0);
+    assert_eq!(value(&node, &now(), COUNT), 1);
+    let answer = get(&node, &format!("/db/query?q=SELECT+a+FROM+t&associative&at={before}"));
+    assert_eq!(answer.json()["results"][0]["rows"], json!([{"a": 1}, {"a": 2}, {"a": 3}]));
+
+    // The list of writes names the recovery point before each of them.
+    let deleted = get(&node, "/db/log?text=delete").json()["writes"][0].clone();
+    assert_eq!(value(&node, deleted["before"].as_str().unwrap(), COUNT), 3);
+
+    // Nobody can change the past, or the present through it.
+    let refused = query(&node, &before, "DELETE FROM t");
+    assert!(refused.text().contains("attempt to change database via query operation"), "{}", refused.text());
+    assert_eq!(node.query(COUNT), [json!([1])]);
+
+    // Three copies are enough, and a start removes what a crash has left.
+    eventually("only three copies are there", || copies(&node) == 3);
+    node.kill();
+    node.start();
+    assert_eq!(copies(&node), 0);
+    assert_eq!(value(&node, &before, COUNT), 3);
+}
+
+#[test]
+fn recovery_points_that_nobody_knows_are_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, ..) = mistaken(&directory);
+    for (at, why) in [
+        ("noon", "at: noon is neither a time"),
+        ("2999-01-01T00:00:00Z", "at: this time is in the future"),
+        ("2001-01-01T00:00:00Z", "the log archive doesn't have this recovery point. It has:\nline "),
+        ("other/7", "the log archive doesn't have this recovery point. It has:\nline "),
+    ] {
+        let answer = query(&node, at, COUNT);
+        assert!(answer.status == 400 && answer.text().starts_with(why), "{at}: {} {}", answer.status, answer.text());
+    }
+    let without = Node::started(&[]);
+    let answer = query(&without, &now(), "SELECT 1");
+    assert!(answer.status == 400 && answer.text().starts_with("point-in-time recovery is off"), "{}", answer.text());
+}
+
+/// Who doesn't want to wait gets the progress, and the answer later.
+#[test]
+fn a_recovery_point_is_restored_while_nobody_waits() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, before, _) = mistaken(&directory);
+    let ask = || node.post(&format!("/db/query?timeout=1ns&at={before}"), json!([COUNT]).to_string());
+    let first = ask();
+    assert_eq!(first.status, 503, "{}", first.text());
+    assert!(first.text().starts_with("the database as it was is being restored ("), "{}", first.text());
+    eventually("the moment is restored", || ask().status == 200);
+}
+
+#[test]
+fn a_node_that_does_not_know_the_log_archive_asks_the_leader() {
+    let directory = tempfile::tempdir().unwrap();
+    configure(&directory, "50ms");
+    let mut cluster = Cluster::form_with(1, &["-auto-backup", &config_file(&directory)]);
+    cluster.nodes[0].execute("CREATE TABLE t(a)");
+    wait_for_archive(&cluster.nodes[0]);
+    cluster.nodes[0].execute("INSERT INTO t VALUES(1)");
+    let before = now();
+    cluster.nodes[0].execute("DELETE FROM t");
+    cluster.join(&["-raft-non-voter"]);
+    assert_eq!(value(&cluster.nodes[1], &before, COUNT), 1);
+    assert_eq!(copies(&cluster.nodes[1]), 0);
+}
+
+#[test]
+fn a_recovery_point_since_the_last_checkpoint_needs_no_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = start(&directory);
+    node.execute("CREATE TABLE t(a)");
+    wait_for_archive(&node);
+    // Each backup makes a checkpoint.
+    eventually("there is a backup", || get(&node, "/status?key=auto_backups.last_index").json() != "0");
+    node.execute("INSERT INTO t VALUES(1)");
+    let recent = now();
+    node.execute("INSERT INTO t VALUES(2)");
+    let older = now();
+    node.execute("DELETE FROM t");
+    wait_for_archive(&node);
+    // The objects are still there, so the log archive goes on, but none of them can be read.
+    let archive = directory.path().join("backups/db.gz.history");
+    let spoil = "find \"$0\" -path '*/base/*.gz' -exec truncate -s 20 {} +";
+    assert!(std::process::Command::new("sh").args(["-c", spoil]).arg(archive).status().unwrap().success());
+
+    let count = |at: &str| get(&node, &format!("/db/query?at={at}&q=SELECT+count(*)+FROM+t"));
+    assert_eq!(count(&recent).json()["results"][0]["values"][0][0], 1);
+    assert_eq!(node.post("/snapshot", "").status, 200);
+    assert!(!count(&older).is_success());
+}
