@@ -330,9 +330,53 @@ fn keep(value: &Value, timestamp: bool) -> Result<Keep, Cause> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     const S3: &str = r#""sub":{"bucket":"b","path":"/p/db.gz","access_key_id":"k","secret_access_key":"s"}"#;
+
+    /// Returns the keys and defaults in a section of the reference.
+    fn documented(heading: &str) -> Vec<(&'static str, &'static str)> {
+        let page = include_str!("../../docs/reference/backup-settings.md");
+        let section = page.split("\n#").find(|section| section.starts_with(&format!("# {heading}\n"))).unwrap();
+        let rows = section.lines().filter_map(|row| match row.split('|').map(str::trim).collect::<Vec<_>>()[..] {
+            [.., keys, default, _, ""] if keys.starts_with('`') => Some((keys, default)),
+            _ => None,
+        });
+        rows.flat_map(|(keys, default)| keys.split(", ").map(move |key| (key.trim_matches('`'), default))).collect()
+    }
+
+    #[test]
+    fn the_reference_lists_exactly_the_keys_that_are_accepted() {
+        let keys = |headings: &[&str]| -> BTreeSet<String> {
+            headings.iter().flat_map(|heading| documented(heading)).map(|(key, _)| key.into()).collect()
+        };
+        let fields = |prefix: &str, debug: String| -> Vec<String> {
+            let names = debug.lines().filter_map(|line| Some(line.split_once(':')?.0.trim()));
+            names.map(|name| format!("{prefix}{}", name.replace("kind", "type"))).collect()
+        };
+        let file = fields("", format!("{:#?}", File::default()));
+        let history = fields("history.", format!("{:#?}", History::default()));
+        assert_eq!(keys(&["Settings for backups", "Settings for restores"]), file.into_iter().chain(history).collect());
+        assert_eq!(keys(&["Stores"]), SUB_FIELDS.map(String::from).into());
+    }
+
+    #[test]
+    fn a_documented_default_changes_nothing() {
+        let plain = serde_json::json!({"type": "file", "sub": {"dir": "/d", "name": "n"}, "history": {}});
+        let parsed =
+            |file: &Value| (parse_backup(&file.to_string()).unwrap(), parse_restore(&file.to_string()).unwrap());
+        let mut checked = 0;
+        for (key, default) in ["Settings for backups", "Settings for restores"].into_iter().flat_map(documented) {
+            let Ok(default) = serde_json::from_str::<Value>(default.trim_matches('`')) else { continue };
+            let mut file = plain.clone();
+            *key.split('.').fold(&mut file, |value, key| &mut value[key]) = default;
+            assert_eq!(parsed(&file), parsed(&plain), "{key}");
+            checked += 1;
+        }
+        assert_eq!(checked, 10);
+    }
 
     #[test]
     fn a_backup_file_is_parsed() {

@@ -155,9 +155,9 @@ pub fn form<'a>(
 fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {
     let (id, Node { raft_addr, http_addr, instance, .. }) = store.members().node();
     let voter = options.voter;
-    let engine = store.members().identity().fingerprint().into();
+    let fingerprint = store.members().identity().fingerprint().into();
     let run = store.members().identity().hello().run;
-    let join = Join { id, raft_addr, http_addr, voter, engine, is_empty: !has_peers, instance, run };
+    let join = Join { id, raft_addr, http_addr, voter, fingerprint, is_empty: !has_peers, instance, run };
     Joining { join, attempts: options.join_attempts, interval: options.join_interval, logged: Default::default() }
 }
 

@@ -127,8 +127,8 @@ impl ClusterService {
         if let Err(error) = self.store.members().resolve(&join.raft_addr).await {
             return failed(&format!("failed to resolve {}: {error}", join.raft_addr));
         }
-        let proto::Join { id, raft_addr, http_addr, voter, engine, is_empty, instance, run } = join;
-        let joiner = Joiner { id, raft_addr, http_addr, voter, fingerprint: engine, is_empty, instance, run };
+        let proto::Join { id, raft_addr, http_addr, voter, fingerprint, is_empty, instance, run } = join;
+        let joiner = Joiner { id, raft_addr, http_addr, voter, fingerprint, is_empty, instance, run };
         let joined = self.store.members().join(&joiner, MEMBERSHIP_TIMEOUT).await;
         let Joiner { id, raft_addr, .. } = &joiner;
         match &joined {

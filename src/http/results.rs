@@ -56,14 +56,14 @@ pub(crate) async fn read(
     slow: Option<SlowLog>,
 ) -> Result<Response, Failure> {
     let index = reads.index();
-    let grounds = reads.basis;
+    let basis = reads.basis;
     let render = Render::with_slow_log(call.params.results, slow).with_memory(reads.reading.memory.clone());
     let first = ResultSource::Reading(reads.reading, held).next(render).await;
     if first.render.refusal() == Some(Refusal::Busy) {
         return Err(Failure::TooBusy);
     }
     // One check is enough: rows that are read later can't show an older state of the database.
-    call.store()?.confirm_lease(grounds).await?;
+    call.store()?.confirm_lease(basis).await?;
     respond(call, first, index)
 }
 

@@ -66,7 +66,7 @@ impl Identity {
 
     /// Returns the fingerprint of this node's SQLite and its options.
     pub fn fingerprint(&self) -> &str {
-        &self.node.engine
+        &self.node.fingerprint
     }
 
     /// Whether `hello` is from another process that uses this node's id. This process may call itself.
@@ -200,7 +200,7 @@ pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
 /// Fails if `node` is too old for the cluster that `member` belongs to.
 fn check_format_version(member: &Hello, node: &Hello) -> Result<(), String> {
     // A probe has no node id.
-    if node.node_id.is_empty() || member.cluster_level <= format_version::named(node.level) {
+    if node.node_id.is_empty() || member.cluster_level <= format_version::named(node.format_version) {
         return Ok(());
     }
     Err(format!(
@@ -257,10 +257,10 @@ mod tests {
 
     #[test]
     fn a_node_that_is_too_old_learns_which_version_it_needs() {
-        let member = Hello { level: 3, cluster_level: 3, cluster_release: "0.3.0".into(), ..hello("a", "") };
-        assert_eq!(check(&member, &Hello { level: 3, ..hello("", "") }), Ok(()));
+        let member = Hello { format_version: 3, cluster_level: 3, cluster_release: "0.3.0".into(), ..hello("a", "") };
+        assert_eq!(check(&member, &Hello { format_version: 3, ..hello("", "") }), Ok(()));
         for old in [hello("a", ""), hello("", "")] {
-            let refusal = check(&member, &Hello { level: 2, ..old.clone() }).unwrap_err();
+            let refusal = check(&member, &Hello { format_version: 2, ..old.clone() }).unwrap_err();
             assert_eq!(check(&old, &member), Err(refusal.clone()));
             let want = "node n2 runs a version of rqlited that is too old for this cluster, which needs version 0.3.0 or later";
             assert_eq!(refusal, want);

@@ -85,7 +85,7 @@ impl From<&Applied> for proto::Applied {
             membership: Some((&applied.membership).into()),
             foreign_keys: applied.foreign_keys,
             foreign_keys_default: applied.foreign_keys_default,
-            engine: applied.fingerprint.clone(),
+            fingerprint: applied.fingerprint.clone(),
             engine_since: applied.fingerprint_since,
             cluster_id: applied.cluster_id.clone(),
             incarnation: applied.incarnation.clone(),
@@ -99,9 +99,9 @@ impl From<&Applied> for proto::Applied {
             changes: applied.changes,
             delivered: applied.delivered,
             time_ms: applied.time_ms,
-            line: applied.timeline.clone(),
+            timeline: applied.timeline.clone(),
             archived: applied.archived,
-            level: applied.format_version,
+            format_version: applied.format_version,
             release: format_version::release(applied.format_version).into(),
             statement_bytes: applied.statement_bytes,
             digest: applied.digest.map_or_else(Default::default, |digest| digest.to_vec().into()),
@@ -113,13 +113,13 @@ impl TryFrom<proto::Applied> for Applied {
     type Error = convert::Error;
 
     fn try_from(message: proto::Applied) -> Result<Self, convert::Error> {
-        format_version::check(message.level, &message.release)?;
+        format_version::check(message.format_version, &message.release)?;
         Ok(Self {
             last_applied: message.last_applied.as_ref().map(Into::into),
             membership: message.membership.unwrap_or_default().try_into()?,
             foreign_keys: message.foreign_keys,
             foreign_keys_default: message.foreign_keys_default,
-            fingerprint: message.engine,
+            fingerprint: message.fingerprint,
             fingerprint_since: message.engine_since,
             cluster_id: message.cluster_id,
             incarnation: message.incarnation,
@@ -133,9 +133,9 @@ impl TryFrom<proto::Applied> for Applied {
             changes: message.changes,
             delivered: message.delivered,
             time_ms: message.time_ms,
-            timeline: message.line,
+            timeline: message.timeline,
             archived: message.archived,
-            format_version: format_version::named(message.level),
+            format_version: format_version::named(message.format_version),
             statement_bytes: message.statement_bytes,
             digest: message.digest.as_ref().try_into().ok(),
         })

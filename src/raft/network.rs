@@ -334,7 +334,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         };
         let Answer::Append(answer) = answer else { return Err(unexpected()) };
         let digest = answer.digest.as_ref().and_then(IndexedDigest::read);
-        let report = Report { free_bytes: answer.room, is_waiting: answer.is_waiting, digest };
+        let report = Report { free_bytes: answer.free_bytes, is_waiting: answer.is_waiting, digest };
         self.network.reports.record(&self.target.id, report);
         let answer = AppendEntriesResponse::from(answer);
         let acknowledgements = &self.network.acknowledgements;

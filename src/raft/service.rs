@@ -178,7 +178,7 @@ impl RaftService {
                 }
                 let commit_index = request.leader_commit.map_or(0, |id| id.index);
                 let mut answer = proto::AppendAnswer::from(self.append(request).await?);
-                answer.room = (self.free_bytes)();
+                answer.free_bytes = (self.free_bytes)();
                 answer.is_waiting = self.observed.lock().is_waiting;
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
                     // An older version doesn't say.

@@ -91,14 +91,15 @@ pub(crate) async fn dump(session: &mut Session, argument: Option<&str>) -> Resul
 
 /// Prints a dump to where results go, as sqlite3 does.
 async fn show_dump(session: &mut Session) -> Result<(), Error> {
-    let mut file = tempfile::tempfile()?;
+    let failed = |error| Error::file("write a temporary file in", &std::env::temp_dir())(error);
+    let mut file = crate::source_file::temporary()?;
     let mut lines = 0;
     let write = |chunk: &[u8]| {
         lines += chunk.iter().filter(|byte| **byte == b'\n').count();
-        Ok(file.write_all(chunk)?)
+        file.write_all(chunk).map_err(failed)
     };
     download(session, &dump_path(&[]), BackupKind::Dump, write).await?;
-    file.rewind()?;
+    file.rewind().map_err(failed)?;
     session.write(lines, |out| Ok(io::copy(&mut file, out).map(drop)?))
 }
 

@@ -239,7 +239,7 @@ impl Archive {
     /// Tells the cluster how far the archive has got. `timeline` is the one that this database now continues, if that has
     /// changed; if it is empty, nobody writes an archive any more. Returns the index of the entry that says so.
     pub async fn set_archived(&self, timeline: Option<String>, archived: u64) -> Result<u64, Error> {
-        let settings = Settings { line: timeline, archived: Some(archived), ..Settings::default() };
+        let settings = Settings { timeline, archived: Some(archived), ..Settings::default() };
         Ok(self.proposer.propose(Kind::Settings(settings)).await?.index)
     }
 
@@ -249,7 +249,7 @@ impl Archive {
         self.options.archives.store(archives, Ordering::Relaxed);
         let has_timeline = || !self.observed.lock().timeline.is_empty();
         while !archives && self.leadership.is_leader() && has_timeline() {
-            let settings = Settings { line: Some(String::new()), ..Settings::default() };
+            let settings = Settings { timeline: Some(String::new()), ..Settings::default() };
             match self.proposer.propose(Kind::Settings(settings)).await {
                 Ok(_) => tracing::info!(
                     "the log archive ends here: the configuration file of -auto-backup asks for none any more"

@@ -295,7 +295,7 @@ impl Backup {
         }
     }
 
-    /// Finds the size if it isn't known, by making the whole backup once and counting its bytes. Unlike a temporary file, this also
+    /// Finds the size if it isn't known, by making the entire backup once and counting its bytes. Unlike a temporary file, this also
     /// works on a full disk. To be called before [`Backup::next`].
     pub async fn measure(&mut self) -> Result<(), Error> {
         if self.size.is_some() {

@@ -44,7 +44,8 @@ impl FormatVersion {
 
     /// Returns the highest format version that all members support, if the cluster's is lower.
     pub(crate) fn next(&self) -> Option<u32> {
-        let known = |id: &str| self.members.introduction(id).map_or(FIRST, |hello| format_version::named(hello.level));
+        let known =
+            |id: &str| self.members.introduction(id).map_or(FIRST, |hello| format_version::named(hello.format_version));
         // A leader that is being removed isn't among the members.
         let next = self.members.list().iter().map(|member| known(&member.id)).min()?.min(LATEST);
         (next > self.current()).then_some(next)

@@ -97,13 +97,13 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     if applied.fingerprint.is_empty() {
         let fingerprint = parts.members.identity().fingerprint().to_string();
         tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
-        settings.engine = Some(fingerprint);
+        settings.fingerprint = Some(fingerprint);
     }
     if !applied.timeline.is_empty() && !parts.options.archives.load(Ordering::Relaxed) {
         tracing::warn!(
             "the log archive ends here: the configuration file of -auto-backup on this node doesn't ask for one"
         );
-        settings.line = Some(String::new());
+        settings.timeline = Some(String::new());
     }
     if settings.foreign_keys_default.is_none() && applied.foreign_keys_default && !applied.foreign_keys {
         tracing::warn!(

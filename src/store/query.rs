@@ -45,11 +45,11 @@ impl Store {
     pub async fn query(&self, query: Query) -> Result<Reads, Error> {
         check_pragmas(&query.statements)?;
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
-        let grounds = self.parts.consistency.wait_until_readable(query.level, query.linearizable_timeout).await?;
+        let basis = self.parts.consistency.wait_until_readable(query.level, query.linearizable_timeout).await?;
         let metrics = self.parts.metrics.clone();
         let options = QueryOptions { transaction: query.transaction, deadline, metrics, ..QueryOptions::default() };
         let reading = self.parts.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
-        Ok(Reads { reading, basis: grounds })
+        Ok(Reads { reading, basis })
     }
 
     /// Checks that the rows read so far may be sent: the read lease may have expired since the read began.

@@ -75,7 +75,7 @@ impl ClusterSettings {
         let agreed = self.agreed_foreign_keys();
         let foreign_keys = self.decide_foreign_keys(agreed);
         let settings = Settings {
-            level,
+            format_version: level,
             foreign_keys_default: (foreign_keys != agreed.unwrap_or(false)).then_some(foreign_keys),
             statement_bytes: self.next_statement_bytes(level.unwrap_or(self.format_version.current())),
             ..Settings::default()
@@ -132,7 +132,7 @@ impl ClusterSettings {
         if settings == Settings::default() {
             return Ok(());
         }
-        let Settings { level, foreign_keys_default, .. } = settings.clone();
+        let Settings { format_version: level, foreign_keys_default, .. } = settings.clone();
         self.proposer.propose(Kind::Settings(settings)).await?;
         if let Some(level) = level {
             tracing::info!(

@@ -148,7 +148,7 @@ impl SqliteUpgrade {
             .members
             .list()
             .iter()
-            .any(|member| self.members.hello(&member.id).is_some_and(|hello| hello.engine != ours))
+            .any(|member| self.members.hello(&member.id).is_some_and(|hello| hello.fingerprint != ours))
         {
             let last = self.raft.log.last().map(|last| last.index);
             let _ = self.raft.wait_applied(last, APPLY_TIMEOUT).await;
@@ -206,7 +206,7 @@ impl SqliteUpgrade {
             }
             Some(Action::Require(fingerprint)) => {
                 tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
-                let settings = Settings { engine: Some(fingerprint), ..Settings::default() };
+                let settings = Settings { fingerprint: Some(fingerprint), ..Settings::default() };
                 self.proposer.propose(Kind::Settings(settings)).await?;
                 self.world.chaos.reached("engines: changed");
                 self.archive.wake();
@@ -232,7 +232,7 @@ impl SqliteUpgrade {
             Some(Action::Recompute) => {
                 let fingerprint = self.members.identity().fingerprint().into();
                 let instance = self.options.node.instance.clone();
-                let recompute = Recompute { engine: fingerprint, instance, level: LATEST };
+                let recompute = Recompute { fingerprint, instance, format_version: LATEST };
                 self.proposer.propose(Kind::Recompute(recompute)).await?;
                 return Ok(());
             }
@@ -262,7 +262,7 @@ impl SqliteUpgrade {
         let chosen = self.observed.lock().chosen_instance.clone();
         let other = |member: Member| {
             let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
-            let fingerprint = self.members.hello(&member.id).map(|hello| hello.engine);
+            let fingerprint = self.members.hello(&member.id).map(|hello| hello.fingerprint);
             let is_waiting = self.raft.network.reports.of(&member.id).map(|report| report.is_waiting);
             MemberStatus { id: member.id, fingerprint, is_waiting, is_chosen }
         };
@@ -275,7 +275,7 @@ impl SqliteUpgrade {
         if agreed.is_empty() || agreed == self.members.identity().fingerprint() {
             return Ok(());
         }
-        let has_it = |id: &str| self.members.hello(id).is_some_and(|hello| hello.engine == agreed);
+        let has_it = |id: &str| self.members.hello(id).is_some_and(|hello| hello.fingerprint == agreed);
         self.share(self.members.list().into_iter().map(|member| member.id).filter(|id| has_it(id)).collect()).await
     }
 

@@ -150,7 +150,7 @@ impl Parts {
         })
     }
 
-    async fn sqlite_status(&self, foreign_keys: bool, engine: &str) -> Value {
+    async fn sqlite_status(&self, foreign_keys: bool, fingerprint: &str) -> Value {
         let generation = self.readers.generation();
         let main = self.paths.main(generation);
         let wal = self.paths.wal(generation);
@@ -172,7 +172,7 @@ impl Parts {
             "wal_size": size(disk, &wal),
             "last_modified": rfc3339(modified.map(std::time::Duration::from_nanos)),
             "generation": generation,
-            "engine": engine,
+            "engine": fingerprint,
             "extensions": extensions::names(),
             "compile_options": fingerprint::compile_options(),
             "mem_stats": pages,

@@ -86,7 +86,7 @@ impl TimeTravel {
         &self,
         directory: TemporaryDirectory,
         file: &Path,
-        moment: RestoredPoint,
+        point: RestoredPoint,
     ) -> Result<DatabaseCopy, Error> {
         let paths = Paths::new(directory.path());
         // Readers look for this name.
@@ -97,13 +97,7 @@ impl TimeTravel {
         let memory = Limits { together: together / MEMORY_PART, alone: alone / MEMORY_PART };
         let bounds = PoolLimits { readers: READERS, memory, ..self.options.readers };
         let readers = Readers::new(&self.world, &paths, Arc::new(CurrentDatabase::new(0)), bounds);
-        Ok(DatabaseCopy {
-            point: moment,
-            file: paths.main(0),
-            readers,
-            metrics: self.metrics.clone(),
-            _directory: directory,
-        })
+        Ok(DatabaseCopy { point, file: paths.main(0), readers, metrics: self.metrics.clone(), _directory: directory })
     }
 }
 

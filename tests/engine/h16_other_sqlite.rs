@@ -7,8 +7,8 @@ use rqlite::format_version::LATEST;
 
 use crate::node::{Node, executed, request, show};
 
-fn settings(engine: &str) -> Command {
-    let settings = Settings { engine: Some(engine.into()), ..Settings::default() };
+fn settings(fingerprint: &str) -> Command {
+    let settings = Settings { fingerprint: Some(fingerprint.into()), ..Settings::default() };
     Command { kind: Some(Kind::Settings(settings)), ..request(&[]) }
 }
 
@@ -68,7 +68,7 @@ fn writes_to_shadow_tables_succeed_only_in_entries_of_old_rules() {
     node.apply(settings(&old));
     node.apply(request(&WRITES[..1]));
     assert_eq!(node.value("SELECT c0 FROM f_content"), "one", "this node may not apply the entry yet");
-    let recompute = Recompute { engine: ours, instance: instance.into(), level: LATEST };
+    let recompute = Recompute { fingerprint: ours, instance: instance.into(), format_version: LATEST };
     node.apply(Command { kind: Some(Kind::Recompute(recompute)), ..request(&[]) });
     node.apply_missing();
     assert_eq!(node.value("SELECT c0 FROM f_content"), "changed");

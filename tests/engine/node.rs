@@ -145,7 +145,7 @@ impl Node {
 
     /// Lets the node keep a digest of its results from now on (`docs/design/attestation.md`).
     pub fn begin_digest(&mut self) {
-        let settings = Settings { level: Some(LATEST), ..Settings::default() };
+        let settings = Settings { format_version: Some(LATEST), ..Settings::default() };
         self.apply(Command { kind: Some(Kind::Settings(settings)), ..Command::default() });
     }
 

@@ -170,7 +170,7 @@ fn no_more_is_lost_than_the_drill_has_said() {
             };
             (1..).take_while(|_| !is_over.load(Ordering::Relaxed)).filter_map(write).collect::<Vec<_>>()
         });
-        eventually("the log archive is ahead of the whole backup", || {
+        eventually("the log archive is ahead of the full backup", || {
             let backups = cluster.nodes[cluster.leader(0)].status("auto_backups");
             let whole: u64 = backups["last_index"].as_str().unwrap().parse().unwrap();
             whole > 0 && backups["history"]["index"].as_u64().unwrap() > whole + 20

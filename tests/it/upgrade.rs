@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::extensions;
 
-fn engine(node: &Node) -> String {
+fn fingerprint(node: &Node) -> String {
     get(node, "/status?key=store.sqlite3.engine").text()
 }
 
@@ -44,7 +44,7 @@ fn nodes_are_restarted_one_by_one_with_another_sqlite() {
     let extension = extensions::build(built.path());
     let mut cluster = Cluster::form(3);
     cluster.nodes[0].execute("CREATE TABLE t(v INTEGER PRIMARY KEY)");
-    let before = engine(&cluster.nodes[0]);
+    let before = fingerprint(&cluster.nodes[0]);
 
     let targets: Vec<_> = cluster.nodes.iter().map(|node| (node.agent(), node.url("/db/execute"))).collect();
     let (is_over, written) = (AtomicBool::new(false), Mutex::new((Vec::new(), Instant::now(), Duration::ZERO)));
@@ -84,7 +84,7 @@ fn nodes_are_restarted_one_by_one_with_another_sqlite() {
     println!("{} writes were acknowledged. The longest time without one was {longest:?}", values.len());
     for node in &cluster.nodes {
         eventually("the node has everything", || get(node, "/readyz?sync").status == 200);
-        assert_ne!(engine(node), before, "{}", node.log());
+        assert_ne!(fingerprint(node), before, "{}", node.log());
         let found = get(node, "/db/query?level=none&q=SELECT+v+FROM+t+ORDER+BY+v").json();
         let found: Vec<usize> = serde_json::from_value(found["results"][0]["values"].clone())
             .map(|rows: Vec<[usize; 1]>| rows.into_iter().map(|[value]| value).collect())

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rqlite::backup::archive::ranges::{self, Range, ranges};
 use rqlite::backup::archive::restore::{self, RecoveryPoint};
+use rqlite::backup::archive::timelines;
 use rqlite::backup::config;
 use rqlite::world::{Look, Open, World};
 

@@ -51,12 +51,12 @@ pub async fn run_orders(machines: Vec<Machine>, shared: Shared) {
 }
 
 fn incompatible_join() -> Join {
-    Join { id: "n9".into(), raft_addr: "n1:9".into(), voter: true, engine: "another".into(), ..Join::default() }
+    Join { id: "n9".into(), raft_addr: "n1:9".into(), voter: true, fingerprint: "another".into(), ..Join::default() }
 }
 
 fn client(shared: &Shared) -> Client {
     let net = SimNet::new("operator", &shared.network, shared.trace.clone());
-    let hello = Hello { node_id: "operator".into(), level: LATEST, ..Hello::default() };
+    let hello = Hello { node_id: "operator".into(), format_version: LATEST, ..Hello::default() };
     let identity = Arc::new(Identity::new(hello, Arc::new(Cluster::default())));
     Client::new(peer::Client::new(Arc::new(net), identity, Arc::default(), CALL_TIMEOUT), None)
 }

@@ -44,6 +44,7 @@ mod read_gate;
 mod reads_after_restart;
 mod recorded_changes;
 mod restartable_cluster;
+mod role_waits;
 mod round_trips;
 mod scenarios;
 mod shared_store;

@@ -27,7 +27,7 @@ use sim::world::lanes::SimLanes;
 use sim::world::vfs::{self, Registered};
 use tokio::sync::Semaphore;
 
-const DATA: &str = "/data";
+pub const DATA: &str = "/data";
 
 /// More spool space than any test needs.
 pub const PLENTY: u64 = 1 << 30;

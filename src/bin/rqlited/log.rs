@@ -124,7 +124,7 @@ mod tests {
         for (target, path) in [
             ("rqlite_store", "rqlite::store"),
             ("rqlite_raft::log::start", "rqlite::raft::log::start"),
-            ("rqlite_backup::history::gaps", "rqlite::auto::history::gaps"),
+            ("rqlite_backup::archive::gaps", "rqlite::auto::history::gaps"),
             ("rqlite_cluster::form", "rqlite::cluster::form"),
             ("rqlite_cluster::cdc::deliver", "rqlite::cdc::deliver"),
             ("rqlite_storage::db::lease", "rqlite::db::lease"),

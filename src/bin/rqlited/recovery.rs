@@ -99,7 +99,7 @@ pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
 /// Prints the recovery points that can be restored, the oldest first.
 async fn show_restorable(world: &World, location: &Location) -> Result<(), Cause> {
     let bucket: Arc<dyn Bucket> = location.open(&Http::new(world)?)?.into();
-    let timelines = timelines::list(&*bucket, &lines::root(location)).await?;
+    let timelines = timelines::list(&*bucket, &timelines::root(location)).await?;
     let mut found = Vec::new();
     for timeline in &timelines {
         let restorable = Restorable::find(world, &bucket, timeline).await?;

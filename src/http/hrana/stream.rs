@@ -324,9 +324,9 @@ async fn autocommit(
     }
     match store.on_behalf_of(author(call)).request(query(call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
         Requested::Reads(reads) => {
-            let grounds = reads.basis;
+            let basis = reads.basis;
             let read = rows::read(reads.reading, want_rows, results).await;
-            store.confirm_lease(grounds).await?;
+            store.confirm_lease(basis).await?;
             read
         }
         Requested::Logged(executed, _) => match (executed.error, executed.results.into_iter().next()) {

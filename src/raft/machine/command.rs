@@ -138,10 +138,10 @@ impl Machine {
         if let Some(id) = settings.cluster_id {
             self.applied.cluster_id = id;
         }
-        if let Some(engine) = settings.engine {
-            self.require_fingerprint(log_id, engine)?;
+        if let Some(fingerprint) = settings.fingerprint {
+            self.require_fingerprint(log_id, fingerprint)?;
         }
-        if let Some(level) = settings.level {
+        if let Some(level) = settings.format_version {
             self.raise_format_version(level)?;
         }
         if let Some(on) = settings.foreign_keys_default {
@@ -156,7 +156,7 @@ impl Machine {
                 .map_or(Ok(()), |capture| capture.queue(|queue| queue.remove_delivered(self.applied.delivered)));
             removed.map_err(Fault::io("cannot remove changes that are delivered"))?;
         }
-        if let Some(line) = settings.line {
+        if let Some(line) = settings.timeline {
             self.applied.timeline = line;
         }
         if let Some(bytes) = settings.statement_bytes {
@@ -203,8 +203,8 @@ impl Machine {
     /// Only the chosen node comes here, after it has applied the entries before this one
     /// ([`passed_over`](super::passed_over)).
     fn recompute(&mut self, log_id: LogId, recompute: Recompute) -> Result<Response, Fault> {
-        self.require_fingerprint(log_id, recompute.engine)?;
-        self.raise_format_version(recompute.level)?;
+        self.require_fingerprint(log_id, recompute.fingerprint)?;
+        self.raise_format_version(recompute.format_version)?;
         self.cluster.set(self.applied.cluster_info());
         Ok(Response::Done)
     }

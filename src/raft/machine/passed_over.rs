@@ -102,8 +102,8 @@ impl Machine {
     fn track_fingerprint(&mut self, entries: &[(Entry, bool)]) {
         for (entry, _) in entries {
             match kind(entry) {
-                Some(Kind::Settings(Settings { engine: Some(engine), .. })) => {
-                    self.passed_over.as_mut().expect("entries are being passed over").required = engine;
+                Some(Kind::Settings(Settings { fingerprint: Some(fingerprint), .. })) => {
+                    self.passed_over.as_mut().expect("entries are being passed over").required = fingerprint;
                 }
                 Some(Kind::Recompute(recompute)) => self.choose(entry.log_id.index, recompute),
                 _ => {}
@@ -114,12 +114,12 @@ impl Machine {
 
     /// Begins to apply the entries up to `index` with this node's SQLite, if `recompute` chooses this node.
     fn choose(&mut self, index: u64, recompute: Recompute) {
-        self.cluster.raise_format_version(recompute.level);
+        self.cluster.raise_format_version(recompute.format_version);
         let is_chosen = self.is_chosen(&recompute);
         let first = self.last_index().map_or(0, |index| index + 1);
         let passed_over = self.passed_over.as_mut().expect("entries are being passed over");
         passed_over.phase = if is_chosen { Phase::CatchingUp } else { Phase::Waiting };
-        (passed_over.required, passed_over.chosen) = (recompute.engine, recompute.instance);
+        (passed_over.required, passed_over.chosen) = (recompute.fingerprint, recompute.instance);
         if is_chosen {
             self.recomputes_until = index;
             self.world.chaos.reached("engines: entries recomputed");
@@ -135,7 +135,7 @@ impl Machine {
     /// Whether `recompute` chooses this node. Only a replay of the log archive has no instance name. It has no other
     /// database to take over, so it is always chosen.
     fn is_chosen(&self, recompute: &Recompute) -> bool {
-        self.instance.is_empty() || recompute.instance == self.instance && recompute.engine == self.fingerprint
+        self.instance.is_empty() || recompute.instance == self.instance && recompute.fingerprint == self.fingerprint
     }
 
     /// Whether this node computes the same from an entry as the others. Entries without SQL are the same everywhere. A load
@@ -231,11 +231,15 @@ mod tests {
     fn a_node_that_is_chosen_after_another_applies_everything() {
         let (mut machine, _directory) = machine();
         machine.set_instance("ours");
-        let engine = machine.fingerprint.clone();
+        let fingerprint = machine.fingerprint.clone();
         let choose = |instance: &str| {
-            Kind::Recompute(Recompute { engine: engine.clone(), instance: instance.into(), ..Recompute::default() })
+            Kind::Recompute(Recompute {
+                fingerprint: fingerprint.clone(),
+                instance: instance.into(),
+                ..Recompute::default()
+            })
         };
-        let old = Settings { engine: Some("old".into()), ..Settings::default() };
+        let old = Settings { fingerprint: Some("old".into()), ..Settings::default() };
         let kinds = [
             Kind::Settings(old),
             execute("CREATE TABLE t(v)"),
@@ -255,8 +259,8 @@ mod tests {
     #[test]
     fn a_replay_goes_on_after_a_choice() {
         let (mut machine, _directory) = machine();
-        let (engine, instance) = (machine.fingerprint.clone(), "a node".into());
-        let recompute = Kind::Recompute(Recompute { engine, instance, ..Recompute::default() });
+        let (fingerprint, instance) = (machine.fingerprint.clone(), "a node".into());
+        let recompute = Kind::Recompute(Recompute { fingerprint, instance, ..Recompute::default() });
         assert_eq!(machine.apply(entry(1, recompute), false).unwrap(), Response::Done);
         assert!(matches!(machine.apply(entry(2, execute("CREATE TABLE t(v)")), false), Ok(Response::Executed(_))));
     }

@@ -90,7 +90,7 @@ impl Producer {
         }
     }
 
-    /// Reads the whole backup once, before the first piece is sent, and returns its checksum and size.
+    /// Reads the entire backup once, before the first piece is sent, and returns its checksum and size.
     pub fn digest(&mut self) -> io::Result<BackupDigest> {
         let mut sha256 = Sha256::new();
         let mut size = 0;

@@ -225,7 +225,7 @@ impl Database {
     pub(super) fn write_state(&mut self, state: DbState) -> Result<(), Fault> {
         assert!(state.main_file.is_some(), "db.state describes no main file, so a start would delete the database");
         assert!(state.generation >= self.state.generation, "db.state goes back to an older database file");
-        assert!(state.level >= self.state.level, "db.state goes back to an older format version");
+        assert!(state.format_version >= self.state.format_version, "db.state goes back to an older format version");
         state::write(self.disk(), &self.paths.state(), &state).map_err(Fault::io("writing db.state"))?;
         self.state = state;
         Ok(())

@@ -167,10 +167,14 @@ impl Database {
 
     /// Records that reading the data directory requires format version `level` from now on.
     pub fn raise_format_version(&mut self, level: u32) -> Result<(), Fault> {
-        if level <= format_version::named(self.state.level) {
+        if level <= format_version::named(self.state.format_version) {
             return Ok(());
         }
-        self.write_state(DbState { level, release: format_version::release(level).into(), ..self.state.clone() })
+        self.write_state(DbState {
+            format_version: level,
+            release: format_version::release(level).into(),
+            ..self.state.clone()
+        })
     }
 
     /// Returns the number of the current file.

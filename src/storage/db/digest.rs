@@ -24,7 +24,7 @@ const HEADER: [&str; 4] = ["application_id", "auto_vacuum", "encoding", "user_ve
 const ROWID_NUMBER: i64 = -1;
 
 /// Computes the digest of the database as `connection` sees it. If others write to the database meanwhile, a read
-/// transaction must be open. The authorizer must be off (see [`super::connection::Connection::look`]).
+/// transaction must be open. The authorizer must be off (see [`super::connection::Connection::inspect`]).
 ///
 /// This reads the whole database once, table by table in the order of their keys, with one row at a time in memory.
 pub fn digest(connection: &Connection) -> Result<[u8; 32], SqlError> {

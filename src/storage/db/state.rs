@@ -56,7 +56,7 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<DbState>, Error> {
 pub(crate) fn write(disk: &dyn Disk, path: &Path, state: &DbState) -> io::Result<()> {
     let body = state.encode_to_vec();
     let mut bytes = MAGIC.to_vec();
-    bytes.extend_from_slice(&format_version::named(state.level).to_le_bytes());
+    bytes.extend_from_slice(&format_version::named(state.format_version).to_le_bytes());
     bytes.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
     bytes.extend_from_slice(&body);
     replace_small(disk, path, &bytes)

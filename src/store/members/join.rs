@@ -75,7 +75,8 @@ impl Members {
             return Err(Error::OtherFingerprint { ours, theirs: joiner.fingerprint.clone() });
         }
         // The format version may have risen since the node connected.
-        let known = self.hello(&joiner.id).map_or(format_version::FIRST, |hello| format_version::named(hello.level));
+        let known =
+            self.hello(&joiner.id).map_or(format_version::FIRST, |hello| format_version::named(hello.format_version));
         let required = format_version::named(self.observed.lock().format_version);
         if known < required {
             return Err(Error::TooOld(format_version::release(required)));

@@ -181,7 +181,7 @@ impl Cluster {
         let status = self.members.nodes[at].wait();
         let log = self.members.nodes[at].log();
         // Older versions have different words for it.
-        let says_why = ["newer", "this program knows levels up to"].iter().any(|why| log[before..].contains(why));
+        let says_why = ["newer", "this program knows"].iter().any(|why| log[before..].contains(why));
         assert!(!status.success() && says_why, "the log must say why\n{}", &log[before..]);
         eprintln!("  {}", log.trim_end().lines().last().unwrap_or_default());
         self.start(at, current);

@@ -25,7 +25,7 @@ impl Metadata {
         let Applied {
             foreign_keys,
             foreign_keys_default,
-            fingerprint: engine,
+            fingerprint: fingerprint,
             cluster_id,
             last_change,
             loaded_sha256,
@@ -36,7 +36,7 @@ impl Metadata {
             incarnation: applied.incarnation.clone(),
             members: applied.recovered.is_none().then(|| format!("{:?}", applied.membership)),
             others: format!(
-                "foreign keys {foreign_keys} (default {foreign_keys_default}), SQLite {engine}, cluster {cluster_id}, last \
+                "foreign keys {foreign_keys} (default {foreign_keys_default}), SQLite {fingerprint}, cluster {cluster_id}, last \
                  change {last_change:?}, loaded {loaded_sha256}, load {open_load:?}, digest {digest:02x?}"
             ),
         }

@@ -67,7 +67,7 @@ impl Log {
         setup::initialize(&paths.temporary());
         let machine = Machine::open(&os::world(), &paths, Default::default()).unwrap();
         let mut log = Self { machine, index: 0 };
-        let settings = Settings { level: Some(level), ..Settings::default() };
+        let settings = Settings { format_version: Some(level), ..Settings::default() };
         log.apply(&[Kind::Settings(settings), execute("CREATE TABLE foo(id INTEGER PRIMARY KEY, name TEXT)")]);
         log
     }
