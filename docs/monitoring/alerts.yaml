@@ -28,7 +28,7 @@ groups:
       - alert: RqliteHistoryStopped
         expr: rqlite_history_age_seconds > 600
         annotations:
-          summary: "The last {{ $value | humanizeDuration }} can't be restored moment by moment"
+          summary: "The log archive lacks the last {{ $value | humanizeDuration }} of writes"
           description: "/status?key=auto_backups.history on {{ $labels.instance }} says why."
       - alert: RqliteHistoryHasGap
         expr: delta(rqlite_history_gaps[1h]) > 0

@@ -475,7 +475,7 @@ mod tests {
         let wrong = parse_restore(&format!(r#"{{"type":"s3","at":"noon",{S3}}}"#));
         assert_eq!(
             wrong.unwrap_err().to_string(),
-            "at: noon is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX"
+            "at: noon is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX"
         );
     }
 }

@@ -15,7 +15,7 @@ use super::connection::Handshake;
 use super::{Connection, Error, Hello, Identity, Peers, Purpose, identity};
 use rqlite_base::world::Net;
 
-/// An older idle connection isn't reused. The other side closes it after [`super::server::IDLE`].
+/// An older idle connection isn't reused. The other side closes it after [`super::server::IDLE_TIMEOUT`].
 const REUSE_AGE_MAX: Duration = Duration::from_secs(25);
 
 /// Maximum number of idle connections to one node.

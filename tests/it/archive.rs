@@ -200,7 +200,7 @@ fn a_time_that_a_wrong_clock_makes_unclear_is_refused() {
     assert_eq!(restored(&directory, entry, "entry.db"), [1]);
 }
 
-/// The ends of all timelines, as `LINE/INDEX`.
+/// The ends of all timelines, as `TIMELINE/INDEX`.
 fn ends(directory: &TempDir) -> Vec<String> {
     let shown = rqlited(&["-history", &config_file(directory)]);
     let shown = String::from_utf8(shown.stdout).unwrap();
@@ -258,7 +258,7 @@ fn a_node_that_was_set_back_never_mixes_two_timelines() {
     assert_eq!(restored_ends(&directory), [vec![1, 2], vec![1, 3, 4]]);
     let why = refused(&directory, &time);
     assert!(
-        why.starts_with("this recovery point may refer to several timelines; choose one, as in LINE/TIME"),
+        why.starts_with("this recovery point may refer to several timelines; choose one, as in TIMELINE/TIME"),
         "{why}"
     );
     let status = get(&node, "/status?key=auto_backups.history").json();
@@ -714,7 +714,7 @@ fn what_is_not_in_the_log_archive_is_refused() {
     let _node = begin(&directory);
     let file = directory.path().join("new.db").display().to_string();
     for (at, want) in [
-        ("2020-01-01", "2020-01-01 is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX\n"),
+        ("2020-01-01", "2020-01-01 is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX\n"),
         ("2020-01-01T00:00:00Z", "the log archive doesn't have this recovery point. It has:\nline "),
         ("2100-01-01T00:00:00Z", "the log archive doesn't have this recovery point. It has:\nline "),
         ("x/7", "the log archive doesn't have this recovery point. It has:\nline "),

@@ -98,7 +98,7 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
     assert!(new.log().contains("db.gz is damaged: it is encrypted, and decrypt_with isn't set"), "{}", new.log());
 }
 
-/// The last recovery point of the only timeline, as `LINE/INDEX`.
+/// The last recovery point of the only timeline, as `TIMELINE/INDEX`.
 fn last_recovery_point(config: &str) -> String {
     let shown = run(programs::rqlited(), &["-history", config]);
     let shown = String::from_utf8(shown.stdout).unwrap();

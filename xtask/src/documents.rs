@@ -134,7 +134,7 @@ fn every_cited_source_file_exists() {
 #[test]
 fn source_paths_are_distinguished_from_others() {
     let line =
-        "`db/check`, `log.rs` and `src/raft/`, not db/wal, `tmp/`, `LINE/INDEX`, `raft/peers.json` or `text/plain`";
+        "`db/check`, `log.rs` and `src/raft/`, not db/wal, `tmp/`, `TIMELINE/INDEX`, `raft/peers.json` or `text/plain`";
     assert_eq!(cited_sources(line), ["db/check", "log.rs", "src/raft"]);
     let file = "src/storage/db/check.rs";
     assert!(["db/check", "check.rs", "storage/db", file].iter().all(|cited| is_meant(file, cited)));

@@ -121,7 +121,7 @@ impl Faults for StoreFaults {
             Outcome::ReplyLost => "uploads: answer lost",
             Outcome::Stale => "uploads: old answer",
             Outcome::Never => {
-                // After the first base backup has failed, the leader pauses for as long as that took (`FIRST_REST`).
+                // After the first base backup has failed, the leader pauses for as long as that took (`FIRST_BACKOFF_FACTOR`).
                 let pauses = if key.contains("/base/") { FIRST_BACKOFF_FACTOR } else { 0 };
                 let mut until = self.waiting_until.lock();
                 *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + pauses)).max(*until);

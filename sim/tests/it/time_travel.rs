@@ -268,7 +268,7 @@ impl Story {
         assert_eq!(found, self.rows, "after {after}");
     }
 
-    /// Returns the entry of the write `n`, as `LINE/INDEX`. `None`: it is in the log more than once, and one of them has failed.
+    /// Returns the entry of the write `n`, as `TIMELINE/INDEX`. `None`: it is in the log more than once, and one of them has failed.
     async fn find(&mut self, n: u64) -> Option<String> {
         let path = format!("/db/log?text=INSERT%20INTO%20done%20VALUES({n})");
         let found = self.node().wait_for("the log", async |client| answer(client, Method::GET, &path).await).await;

@@ -2,9 +2,9 @@
 //! can be restored as of any log entry.
 //!
 //! ```text
-//! NAME.history/CLUSTER/LINE/base/INDEX.sqlite.gz    the database after entry INDEX, with the replicated state as metadata
-//! NAME.history/CLUSTER/LINE/log/FIRST.gz            applied entries from FIRST on
-//! NAME.history/CLUSTER/LINE/proof/INDEX.txt         a replay up to INDEX was equal to the base backup there
+//! NAME.history/CLUSTER/TIMELINE/base/INDEX.sqlite.gz    the database after entry INDEX, with the replicated state as metadata
+//! NAME.history/CLUSTER/TIMELINE/log/FIRST.gz            applied entries from FIRST on
+//! NAME.history/CLUSTER/TIMELINE/proof/INDEX.txt         a replay up to INDEX was equal to the base backup there
 //! ```
 //!
 //! A *timeline* is one unbroken sequence of base backups and log segments. Applying an entry is deterministic, so a base backup and the

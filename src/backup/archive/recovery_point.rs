@@ -20,7 +20,7 @@ pub enum RecoveryPoint {
 impl FromStr for RecoveryPoint {
     type Err = String;
 
-    /// Parses a time of RFC 3339, which is UTC if it has no offset, `LINE/TIME` or `LINE/INDEX`.
+    /// Parses a time of RFC 3339, which is UTC if it has no offset, `TIMELINE/TIME` or `TIMELINE/INDEX`.
     fn from_str(text: &str) -> Result<Self, String> {
         let (timeline, text) =
             text.split_once('/').map_or((None, text), |(timeline, text)| (Some(timeline.to_string()), text));
@@ -32,7 +32,7 @@ impl FromStr for RecoveryPoint {
         let time =
             DateTime::parse_from_rfc3339(text).map(|time| time.to_utc()).or_else(|_| plain().map(|it| it.and_utc()));
         let time =
-            time.map_err(|_| format!("{text} is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX"))?;
+            time.map_err(|_| format!("{text} is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX"))?;
         let since_1970 = time.signed_duration_since(DateTime::UNIX_EPOCH).to_std();
         since_1970.map(|time| Self::Time { timeline, time }).map_err(|_| format!("{text} is before 1970"))
     }
@@ -52,8 +52,8 @@ mod tests {
         check("2026-12-21T15:03:00+01:00", time(1_797_861_780_000));
         check("abc/17", Ok(RecoveryPoint::Entry { timeline: "abc".into(), index: 17 }));
         check("abc/2026-12-21T14:03:00Z", in_timeline(Some("abc".into()), 1_797_861_780_000));
-        check("abc/x", Err("x is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
-        check("noon", Err("noon is neither a time such as 2026-12-21T14:03:00Z, nor LINE/INDEX".into()));
+        check("abc/x", Err("x is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX".into()));
+        check("noon", Err("noon is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX".into()));
         check("1969-12-21T14:03:00Z", Err("1969-12-21T14:03:00Z is before 1970".into()));
 
         #[track_caller]

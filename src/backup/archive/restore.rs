@@ -47,7 +47,7 @@ fn choose<'a>(
         return Err(match &*all {
             "" => RestoreError::NotFound(unreadable),
             _ => RestoreError::Ambiguous(format!(
-                "{unreadable}\nIt may have this time too; choose a timeline, as in LINE/TIME:\n{all}"
+                "{unreadable}\nIt may have this time too; choose a timeline, as in TIMELINE/TIME:\n{all}"
             )),
         });
     }
@@ -58,7 +58,7 @@ fn choose<'a>(
             "the log archive doesn't have this recovery point. It has:\n{all}{why}"
         ))),
         found => Err(RestoreError::Ambiguous(format!(
-            "this recovery point may refer to several timelines; choose one, as in LINE/TIME or LINE/INDEX:\n{}",
+            "this recovery point may refer to several timelines; choose one, as in TIMELINE/TIME or TIMELINE/INDEX:\n{}",
             describe(found)
         ))),
     }

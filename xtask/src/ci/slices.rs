@@ -107,7 +107,7 @@ pub const SLICES: &[Slice] = &[
         steps: &[Step {
             name: "in S3 and in a directory",
             minutes: 18,
-            work: Work::Tests(&["moments_are_right_after_many_kills"], Release, TIMED),
+            work: Work::Tests(&["recovery_points_are_right_after_many_kills"], Release, TIMED),
         }],
     },
     Slice {
