@@ -261,6 +261,7 @@ mod tests {
                         Value::Text(text) => String::from_utf8_lossy(text).into_owned(),
                         value => format!("{value:?}"),
                     },
+                    StatementResult::Error(error) => format!("Error({:?})", error.message),
                     result => format!("{result:?}"),
                 });
             }

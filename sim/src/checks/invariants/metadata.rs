@@ -25,7 +25,7 @@ impl Metadata {
         let Applied {
             foreign_keys,
             foreign_keys_default,
-            fingerprint: fingerprint,
+            fingerprint,
             cluster_id,
             last_change,
             loaded_sha256,
