@@ -1,7 +1,6 @@
 //! GET and POST /db/query?at=: time-travel queries.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -12,6 +11,8 @@ use super::{proxy, query, readyz, results};
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::Error;
 use rqlite_store::time_travel::{DatabaseCopy, FILE};
+
+const BEHIND: &str = "this node doesn't have the latest writes yet; retry later";
 
 pub(crate) const ROUTE: Route = Route {
     path: "/db/query/past",
@@ -76,18 +77,42 @@ pub(crate) async fn database_at(call: &Call, point: RecoveryPoint) -> Result<Arc
     let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()) else {
         return Err(Failure::invalid("point-in-time recovery is off; set `history` in the file of -auto-backup"));
     };
-    if let RecoveryPoint::Time { time, .. } = &point {
-        catch_up(call, *time).await?;
+    let end = call.store()?.log().applied_end();
+    match &point {
+        RecoveryPoint::Time { time, .. } if end.time.is_none_or(|last| last <= *time) => catch_up(call).await?,
+        RecoveryPoint::Entry { timeline, index } if *index >= end.next => {
+            ensure_applied(call, timeline, *index).await?
+        }
+        _ => {}
     }
     Ok(call.api.time_travel.get(archiver, point, call.params.timeout.to_std()).await?)
 }
 
-/// Waits until this node has applied every write up to the Unix time `time`.
-async fn catch_up(call: &Call, time: Duration) -> Result<(), Failure> {
+/// Waits until this node has applied the entry at `index`, which is after its last write. Refuses an entry that the cluster doesn't
+/// have yet, because its state is still open. The log archive decides about entries of other timelines.
+async fn ensure_applied(call: &Call, timeline: &str, index: u64) -> Result<(), Failure> {
+    catch_up(call).await?;
     let store = call.store()?;
-    if store.log().applied_end().time.is_some_and(|last| last > time) {
+    let end = store.log().applied_end();
+    if timeline != end.timeline || index < end.next {
         return Ok(());
     }
+    let last = store.consistency().acknowledged_index();
+    if index > last {
+        return Err(Failure::invalid(format!(
+            "at: there is no entry {index} in the log, which ends at {timeline}/{last}"
+        )));
+    }
+    if store.consistency().catch_up(index, call.params.timeout.to_std()).await {
+        Ok(())
+    } else {
+        Err(Failure::RetryLater(cause(BEHIND)))
+    }
+}
+
+/// Waits until this node has applied every write that was acknowledged before the call.
+async fn catch_up(call: &Call) -> Result<(), Failure> {
+    let store = call.store()?;
     let timeout = call.params.timeout.to_std();
     let retry = |why: &str| Err(Failure::RetryLater(cause(why)));
     // A node that has just started knows no leader yet.
@@ -98,7 +123,7 @@ async fn catch_up(call: &Call, time: Duration) -> Result<(), Failure> {
     }
     match readyz::describe(call, store).await {
         Ok(leader) if store.consistency().catch_up(leader.commit_index, timeout).await => Ok(()),
-        Ok(_) => retry("this node doesn't have the latest writes yet; retry later"),
+        Ok(_) => retry(BEHIND),
         Err(error) => retry(&format!("cannot ask the leader whether this node has the latest writes: {error}")),
     }
 }

@@ -87,6 +87,31 @@ fn recovery_points_that_nobody_knows_are_refused() {
     assert!(answer.status == 400 && answer.text().starts_with("point-in-time recovery is off"), "{}", answer.text());
 }
 
+#[test]
+fn an_entry_after_the_end_of_the_log_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    configure(&directory, "50ms");
+    let cluster = Cluster::form_with(2, &["-auto-backup", &config_file(&directory)]);
+    let leader = &cluster.nodes[cluster.leader(0)];
+    leader.execute("CREATE TABLE t(a)");
+    wait_for_archive(leader);
+    let timeline = get(leader, "/status?key=auto_backups.history.line").json();
+    let at = |index: u64| format!("{}/{index}", timeline.as_str().unwrap());
+    // The follower may not have applied a write that was just acknowledged.
+    for count in 1..=5 {
+        let written = leader.post("/db/execute?raft_index", json!(["INSERT INTO t VALUES(1)"]).to_string()).json();
+        assert_eq!(value(cluster.follower(), &at(written["raft_index"].as_u64().unwrap()), COUNT), count);
+    }
+    let at = at(500);
+    for node in &cluster.nodes {
+        let compared = get(node, &format!("/db/compare?at={at}"));
+        for answer in [query(node, &at, COUNT), compared, node.post(&format!("/db/restore?at={at}"), "")] {
+            let why = answer.text();
+            assert!(answer.status == 400 && why.starts_with("at: there is no entry 500 in the log"), "{why}");
+        }
+    }
+}
+
 /// Who doesn't want to wait gets the progress, and the answer later.
 #[test]
 fn a_recovery_point_is_restored_while_nobody_waits() {
