@@ -30,14 +30,14 @@ pub enum RestoreError {
     /// Several states fit the request, so the operator has to choose one.
     #[error("{0}")]
     Ambiguous(String),
-    /// The timelines that could not be proved, each with its reason.
+    /// The timelines that could not be verified, each with its reason.
     #[error("{}", .0.join("\n"))]
     Unproved(Vec<String>),
     #[error("{context}: {source}")]
     Context { context: String, source: Box<Self> },
     /// The newest state can't be recovered, but the store has older ones.
     #[error(
-        "{source}\nIf that can't be repaired, choose an older state, in the configuration file or with -at:\n  {}",
+        "{source}\nIf that can't be repaired, choose an older state, in the configuration file or with -restore-from and -at:\n  {}",
         alternatives.join("\n  ")
     )]
     WithAlternatives { source: Box<Self>, alternatives: Vec<String> },

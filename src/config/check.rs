@@ -1,9 +1,10 @@
-//! The checks that rqlite makes before it starts, in the same order and with the same messages.
+//! The checks that rqlite makes before it starts, in the same order and with the same messages, and those of the flags that it lacks.
 //!
 //! One is made later: whether extension paths exist ([`crate::extensions`]).
 
 use std::net::IpAddr;
 
+use super::flags::FLAGS;
 use super::{Arguments, Error, Timing, non_empty};
 use rqlite_base::go::{Duration, split_host_port};
 
@@ -16,6 +17,33 @@ pub(crate) struct Addresses {
     pub http_adv: String,
     pub raft_addr: String,
     pub raft_adv: String,
+}
+
+/// The flags that make the program do one task instead of running a node.
+const TASKS: [&str; 5] = ["auto-backup-test", "history", "restore-from", "drill", "hash-password"];
+
+/// Refuses a flag that rqlite doesn't have where it would have no effect. A task ignores rqlite's flags and a data directory, because
+/// the container's entrypoint always adds them.
+pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
+    let own = FLAGS.iter().filter(|flag| flag.help.ends_with("Not in rqlite"));
+    let set: Vec<&str> =
+        own.filter(|flag| args.value(flag.name) != flag.default.value()).map(|flag| flag.name).collect();
+    // An empty -at is most likely a variable that wasn't set.
+    let advice =
+        if args.has("auto-restore") { "; for -auto-restore, set \"at\" in its configuration file" } else { "" };
+    refuse(args.0.given("at").is_some() && !args.has("restore-from"), format!("-at needs -restore-from{advice}"))?;
+    refuse(args.flag("prove") && !args.has("history"), "-prove needs -history")?;
+
+    let Some(task) = TASKS.into_iter().find(|task| set.contains(task)) else { return Ok(()) };
+    for name in set {
+        refuse(![task, "at", "prove"].contains(&name), format!("-{name} cannot be used with -{task}"))?;
+    }
+    if let [first, rest @ ..] = args.0.positionals.as_slice()
+        && let Some(flag) = rest.iter().find(|argument| argument.starts_with('-'))
+    {
+        return Err(Error::Fatal(format!("{flag} comes after {first}, which ends the flags")));
+    }
+    Ok(())
 }
 
 /// Checks the timeouts after which dead nodes are removed. An explicit zero is an error, although zero is the default.

@@ -181,6 +181,10 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
         return exit(0, version::line() + "\n");
     }
 
+    if let Err(error) = check::mode(&args) {
+        return exit(1, format!("{error}\n"));
+    }
+
     if args.has("auto-backup-test") {
         return Outcome::TestBackup(absolute(cwd, args.text("auto-backup-test")));
     }
@@ -708,6 +712,22 @@ mod tests {
         check("-restore-from /c new.db", error);
         let show = Outcome::ShowHistory { config: config.into(), prove: true, extensions };
         assert_eq!(outcome("-history /c -prove -extensions-path /x"), show);
+    }
+
+    #[test]
+    fn a_flag_that_would_have_no_effect_is_refused() {
+        let error = "fatal: -at needs -restore-from; for -auto-restore, set \"at\" in its configuration file";
+        check("-auto-restore c -at a/8 d", error);
+        check("-auto-restore c -at= d", error);
+        check("-drill c -at a/8", "fatal: -at needs -restore-from");
+        check("-prove d", "fatal: -prove needs -history");
+        check("-drill c -prove", "fatal: -prove needs -history");
+        check("-history c -drill c", "fatal: -drill cannot be used with -history");
+        check("-restore-from c -at a/8 -skip-entry 7 f", "fatal: -skip-entry cannot be used with -restore-from");
+        check("-history c d -prove", "fatal: -prove comes after d, which ends the flags");
+        config("-prove=false -history= d");
+        // The container's entrypoint adds these.
+        assert_eq!(outcome("-http-addr=:4001 -node-id=1 -fk -hash-password d"), Outcome::HashPassword);
     }
 
     #[test]
