@@ -55,7 +55,7 @@ pub struct Restore {
 
 impl Restore {
     /// Returns when the cluster has started, with the backup or without it. An error means that the restore has failed
-    /// and the settings forbid this node to continueout the backup.
+    /// and the settings forbid this node to continue without the backup.
     pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let location = &self.settings.location;
@@ -196,11 +196,12 @@ impl Restore {
             if bytes > furthest {
                 (furthest, advanced, backoff) = (bytes, Instant::now(), BACKOFF_MIN);
             }
-            if advanced.elapsed() + backoff >= self.settings.timeout {
+            let left = self.settings.timeout.saturating_sub(advanced.elapsed());
+            if left.is_zero() {
                 return Err(error);
             }
             tracing::warn!("auto-restore: {error}; trying again");
-            sleep(backoff).await;
+            sleep(backoff.min(left)).await;
             backoff *= 2;
         }
     }

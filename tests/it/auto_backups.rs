@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::{Duration, Instant};
 
 use bucket::server::{ACCESS_KEY, S3, SECRET_KEY};
 use bucket::{Faults, Object, Outcome};
@@ -323,6 +324,7 @@ fn s33_a_cluster_without_its_backup_doesn_t_begin_unless_it_may() {
     let restore = json!({"timeout": "1s"});
     let config = write_config(directory.path(), "restore.json", &store.config(NAME, restore));
     let mut node = Node::new(directory.path(), &["-auto-restore", &config, "-auto-backup", &config]);
+    let began = Instant::now();
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
     let says_why = |line: &str| {
@@ -331,6 +333,7 @@ fn s33_a_cluster_without_its_backup_doesn_t_begin_unless_it_may() {
             && line.contains("404 Not Found: NoSuchKey")
     };
     assert!(node.log().lines().any(says_why), "{}", node.log());
+    assert!(began.elapsed() >= Duration::from_secs(1), "the download is retried for the whole timeout");
 
     // The next start tries again.
     store.objects.put("backups", NAME, "SQLite format is what this text is about", Default::default());
