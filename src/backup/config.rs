@@ -202,7 +202,9 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
     let location = encrypted(location(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
     let is_daily = file.interval.is_null() && !file.history.is_null();
     let interval = if is_daily { Some(DAY) } else { duration(&file.interval)? };
-    let interval = interval.filter(|interval| !interval.is_zero()).ok_or("invalid interval")?;
+    let why = if file.interval.is_null() { "set interval, history, or both" } else { "it must be greater than 0" };
+    // The text begins like rqlite's.
+    let interval = interval.filter(|interval| !interval.is_zero()).ok_or(format!("invalid interval: {why}"))?;
     Ok(Backup {
         location,
         interval,
@@ -280,7 +282,9 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
             }
             Ok(Location::Folder { directory: dir.into(), name })
         }
-        _ => Err("unsupported storage type".into()),
+        // The texts begin like rqlite's.
+        "" => Err("unsupported storage type: type is missing; use s3, gcs or file".into()),
+        _ => Err(format!("unsupported storage type {kind:?}; use s3, gcs or file").into()),
     }
 }
 
@@ -413,12 +417,12 @@ mod tests {
         check("not json", "invalid character 'o' in literal null (expecting 'u')");
         check("[]", "expected a JSON object");
         check(r#"{"version":2}"#, "invalid version");
-        check(r#"{"version":1}"#, "unsupported storage type");
-        check(r#"{"type":"ftp","interval":"1s"}"#, "unsupported storage type");
-        check(&s3(r#""interval":"0s""#), "invalid interval");
-        check(&s3(r#""interval":"-1s""#), "invalid interval");
-        check(&s3(r#""version":1"#), "invalid interval");
-        check(&s3(r#""interval":"0s","history":{}"#), "invalid interval");
+        check(r#"{"version":1}"#, "unsupported storage type: type is missing; use s3, gcs or file");
+        check(r#"{"type":"ftp","interval":"1s"}"#, r#"unsupported storage type "ftp"; use s3, gcs or file"#);
+        check(&s3(r#""interval":"0s""#), "invalid interval: it must be greater than 0");
+        check(&s3(r#""interval":"-1s""#), "invalid interval: it must be greater than 0");
+        check(&s3(r#""version":1"#), "invalid interval: set interval, history, or both");
+        check(&s3(r#""interval":"0s","history":{}"#), "invalid interval: it must be greater than 0");
         check(&s3(r#""interval":"xx""#), "time: invalid duration \"xx\"");
         check(&s3(r#""interval":"1s","keep":3"#), "keep needs timestamp: without it there is only one backup");
         check(

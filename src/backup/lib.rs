@@ -19,6 +19,7 @@ mod error;
 mod failure;
 mod fetch;
 mod identity;
+pub mod place;
 pub mod probe;
 pub mod recovery;
 pub mod restore;
@@ -74,7 +75,8 @@ impl Auto {
         let restore = restore.map(|path| config::restore(world, path)).transpose().map_err(Error::Restore)?;
         let http = Http::new(world).map_err(Error::Client)?;
         if let Some(backup) = &backup {
-            backup.location.prepare(&http).map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
+            let prepared = place::prepare(world, &http, &backup.location);
+            prepared.map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
         }
         if let Some(restore) = &restore {
             restore.location.open(&http).map_err(config::invalid(config::RESTORE_FILE)).map_err(Error::Restore)?;

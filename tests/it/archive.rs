@@ -678,6 +678,42 @@ fn a_replay_needs_two_base_backups() {
 }
 
 #[test]
+fn a_store_or_a_file_that_can_not_be_used_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    configure(&directory, "50ms");
+    let config = config_file(&directory);
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let (store, file) = (path("backups"), path("new.db"));
+    let check = |arguments: &[&str], want: &str| {
+        let output = rqlited(arguments);
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.code() == Some(1) && said.contains(want), "{arguments:?}: {said}");
+    };
+    let check_archive = |want: &str| {
+        check(&["-history", &config], want);
+        check(&["-restore-from", &config, "-at", "a/11", &file], want);
+    };
+
+    let missing = format!("the store's directory {store} doesn't exist");
+    check_archive(&missing);
+    check(&["-drill", &config], &missing);
+
+    std::fs::write(&store, "").unwrap();
+    let is_file = format!("sub.dir must be a directory, but {store} is a file");
+    check_archive(&is_file);
+    check(&["-auto-backup-test", &config], &is_file);
+
+    std::fs::remove_file(&store).unwrap();
+    std::fs::create_dir(&store).unwrap();
+    check_archive(&format!("there is no log archive in {store}/db.gz.history/"));
+
+    let nowhere = path("no/x.json");
+    let want = format!("cannot write {nowhere}: its directory doesn't exist\n");
+    check(&["-restore-from", &config, "-at", "latest", &nowhere], &want);
+    check(&["-drill", &config, &nowhere], &want);
+}
+
+#[test]
 fn a_damaged_end_leaves_the_rest() {
     let directory = tempfile::tempdir().unwrap();
     let node = begin(&directory);

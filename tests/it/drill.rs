@@ -112,7 +112,7 @@ fn a_drill_finds_what_is_damaged_or_missing() {
     fs::remove_file(&segments[segments.len() - 2]).unwrap();
     let (output, said) = drill(&directory, &[]);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("FAILED  backup: there is no dir:") && said.contains("FAILED  history: "), "{said}");
+    assert!(said.contains("FAILED  backup: there is no full backup /") && said.contains("FAILED  history: "), "{said}");
     assert!(
         said.contains(" is missing\n") && said.contains("result  nothing can be recovered from the store"),
         "{said}"
@@ -126,14 +126,14 @@ fn a_drill_fails_without_backups() {
     fs::create_dir(directory.path().join("backups")).unwrap();
     let (output, said) = drill(&directory, &[]);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(
-        said.starts_with("FAILED  backup: there is no dir:") && said.contains("\nFAILED  history: there is none\n"),
-        "{said}"
-    );
+    let backup = directory.path().join("backups/db.gz").display().to_string();
+    let no_archive = format!("FAILED  history: there is no log archive of this cluster beside {backup}\n");
+    assert!(said.starts_with(&format!("FAILED  backup: there is no full backup {backup}\n{no_archive}")), "{said}");
 
     fs::write(config_file(&directory), "{}").unwrap();
     let (output, said) = drill(&directory, &["report.json"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("FAILED  settings: failed to parse ") && said.contains("unsupported storage type"), "{said}");
+    assert!(said.contains("\nresult  the store was not checked, "), "{said}");
     assert!(fs::read_to_string(directory.path().join("report.json")).unwrap().contains("\"ok\": false"));
 }

@@ -106,7 +106,7 @@ impl Restorable {
 
 fn describe_content(timeline: &Timeline, log_bytes: u64, proved: Option<Duration>) -> String {
     let size = friendly(timeline.bases.iter().map(|(_, base)| base.size).sum());
-    let proved = proved.map_or("not proved yet".into(), |time| format!("proved up to {}", rfc3339(Some(time))));
+    let proved = proved.map_or("not verified yet".into(), |time| format!("verified up to {}", rfc3339(Some(time))));
     let log = friendly(log_bytes);
     format!("base backups: {} ({size}); log: {log}; {proved}; in {}", timeline.bases.len(), timeline.directory)
 }

@@ -15,6 +15,7 @@ pub use super::recovery_point::RecoveryPoint;
 use super::timelines::{self, Indexed, Timeline};
 use crate::error::RestoreError;
 use crate::fetch::{Error, fetch};
+use crate::place;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::remove_all;
@@ -107,7 +108,7 @@ pub fn prove<'a>(
                 continue;
             };
             if timeline.proofs.iter().any(|(proved, _)| proved == index) {
-                on_progress(&format!("timeline {name} was proved before"));
+                on_progress(&format!("timeline {name} was verified before"));
                 continue;
             }
             let directory = directory.join(name);
@@ -133,11 +134,11 @@ pub fn prove<'a>(
                 let text = format!("A replay from {} up to here had the same result.\n", before.1.name);
                 let proof = timelines::proof_name(&timeline.directory, *index);
                 put(&*bucket, &proof, &Labels::new(), Condition::None, text.into()).await?;
-                on_progress(&format!("timeline {name} is proved up to entry {index}"));
+                on_progress(&format!("timeline {name} is verified up to entry {index}"));
                 Ok(())
             };
             let proved: Result<(), RestoreError> = proving.await;
-            failed.extend(proved.err().map(|why| format!("timeline {name} can't be proved: {why}")));
+            failed.extend(proved.err().map(|why| format!("timeline {name} can't be verified: {why}")));
             // What can't be removed now goes with the whole directory.
             let _ = remove_all(&*world.disk, &directory);
         }
@@ -162,6 +163,9 @@ impl Replaying<'_> {
         point: &RecoveryPoint,
     ) -> Result<Restored, RestoreError> {
         let mut timelines = timelines::list(&**self.bucket, &timelines::root(location)).await?;
+        if timelines.is_empty() {
+            return Err(place::no_archive(location));
+        }
         // If the recovery point names its timeline, the objects of the others don't matter.
         if let RecoveryPoint::Entry { timeline: name, .. } | RecoveryPoint::Time { timeline: Some(name), .. } = point
             && timelines.iter().any(|timeline| timeline.name == *name)

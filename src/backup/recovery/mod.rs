@@ -18,21 +18,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 
 use super::archive::restorable::Restorable;
 use super::archive::restore::{OnProgress, RecoveryPoint, Replaying, Restored};
 use super::config::Restore;
 use super::error::RestoreError;
-use super::fetch::fetch;
+use super::fetch::{self, fetch};
 use super::identity::{self, Origin};
+use super::place;
 pub use super::target::{RecoverySource, Target};
 use full_backup::FullBackup;
 use newest::Newest;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::remove_all;
-use rqlite_net::objects::{Bucket, Http};
+use rqlite_net::objects::{self, Bucket, Http, Location};
 use tail::TimelineEnd;
 
 /// A database that was recovered.
@@ -60,7 +62,7 @@ pub fn recover<'a>(
     received: &'a mut u64,
     on_progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
-    Box::pin(async move {
+    let recovering = async move {
         let bucket: Arc<dyn Bucket> = settings.location.open(http)?.into();
         let mut recovery = Replaying { world, bucket: &bucket, directory, received, on_progress };
         let only = match &settings.at {
@@ -75,7 +77,11 @@ pub fn recover<'a>(
         let newest = Newest::find(&*bucket, settings, &mut *recovery.on_progress).await?;
         let Newest { backup, tail, .. } = &newest;
         let recovered = match (only.unwrap_or(newest.source), tail) {
-            (RecoverySource::Archive, None) => return Err(RestoreError::NotFound("there is none".into())),
+            (RecoverySource::Archive, None) => {
+                let why =
+                    format!("there is no log archive of this cluster beside {}", place::of_backup(&settings.location));
+                return Err(RestoreError::NotFound(why));
+            }
             (RecoverySource::Archive, Some(tail)) => from_timeline(&mut recovery, tail).await?,
             (RecoverySource::Backup, _) => match (from_backup(&mut recovery, settings, backup.as_ref()).await, tail) {
                 (Err(why), Some(tail)) if newest.are_equal => {
@@ -90,7 +96,8 @@ pub fn recover<'a>(
         let sha256 = backup.as_ref().and_then(FullBackup::sha256).unwrap_or_default();
         let origin = tail.as_ref().map(|tail| Origin { sha256, end: Some((tail.timeline.name.clone(), tail.end())) });
         Ok(Recovered { origin, warnings: newest.warnings, ..recovered })
-    })
+    };
+    Box::pin(recovering.map_err(|error| place::explain(world, &settings.location, error)))
 }
 
 /// Whether the store has a log archive that a recovery would consider.
@@ -161,7 +168,8 @@ async fn from_backup(
     backup: Option<&FullBackup>,
 ) -> Result<Recovered, RestoreError> {
     let Restore { location, latest, cluster, .. } = settings;
-    let missing = |which: &str| Err(RestoreError::NotFound(format!("there is no {location} {which}")));
+    let no_backup = format!("there is no full backup {}", place::of_backup(location));
+    let missing = |which: &str| Err(RestoreError::NotFound(format!("{no_backup} {which}")));
     let name = match backup {
         Some(backup) => &backup.name,
         None if !cluster.is_empty() => return missing(&format!("of cluster {cluster}")),
@@ -175,9 +183,13 @@ async fn from_backup(
     recovery.world.disk.create_dir(recovery.directory)?;
     let path = recovery.directory.join("backup.sqlite");
     let fetched = fetch(recovery.world, &**recovery.bucket, name, Some(&path), recovery.received).await;
-    let labels = fetched.map_err(|error| match backup {
-        Some(_) => error.into(),
-        None => RestoreError::context(format!("there is no {location}"), error),
+    let labels = fetched.map_err(|error| match (backup, location.unencrypted(), error) {
+        (Some(_), _, error) => error.into(),
+        // A directory's error would only repeat this.
+        (None, Location::Folder { .. }, fetch::Error::Store(objects::Error::Missing(_))) => {
+            RestoreError::NotFound(no_backup)
+        }
+        (None, _, error) => RestoreError::context(no_backup, error),
     })?;
     let state = format!("{name}, {}", identity::describe(location, &labels));
     let until = identity::time(&labels);

@@ -23,7 +23,7 @@ pub fn run(config: &Path, reports: &[PathBuf], extensions: &[PathBuf]) -> ExitCo
         let report = recovery::work_in(&directory, drilling).await?;
         recovery::print(&report.summary());
         for file in reports {
-            write(&report, file).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+            write(&report, file).map_err(|error| recovery::cannot_write(file, &error))?;
         }
         if report.is_ok() { Ok(()) } else { Err("the drill has failed".into()) }
     })

@@ -1,6 +1,7 @@
 //! `-history` and `-restore-from`: list the recovery points of a database, and restore one to a file.
 
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
@@ -11,7 +12,7 @@ use futures::future;
 use rqlite::backup::archive::restorable::Restorable;
 use rqlite::backup::archive::{restore, timelines};
 use rqlite::backup::recovery::{self, RecoverySource};
-use rqlite::backup::{Cause, config};
+use rqlite::backup::{Cause, RestoreError, config, place};
 use rqlite::db::check::{CheckError, check};
 use rqlite::db::setup;
 use rqlite::objects::{Bucket, Http, Location};
@@ -73,6 +74,17 @@ pub fn print(text: &str) {
     println!("{}", escape::screen(text));
 }
 
+/// Describes why a temporary file can't be made beside `file`. The error's own text has the temporary name, which means nothing to
+/// an operator.
+pub fn cannot_write(file: &Path, error: &io::Error) -> String {
+    let text = error.to_string();
+    let why = match error.kind() {
+        io::ErrorKind::NotFound => "its directory doesn't exist",
+        _ => text.split(" at path ").next().unwrap_or_default(),
+    };
+    format!("cannot write {}: {why}", file.display())
+}
+
 /// Prepares SQLite. `directory` is for its temporary files and the extensions.
 pub fn prepare_sqlite(world: &World, paths: &[PathBuf], directory: &Path) -> Result<(), Cause> {
     setup::initialize(directory);
@@ -91,13 +103,13 @@ pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
             prepare_sqlite(world, extensions, directory.path())?;
             proved = work_in(&directory, restore::prove(world, &location, directory.path(), &mut print)).await;
         }
-        show_restorable(world, &location).await?;
+        show_restorable(world, &location).await.map_err(|error| place::explain(world, &location, error))?;
         Ok(proved??)
     })
 }
 
 /// Prints the recovery points that can be restored, the oldest first.
-async fn show_restorable(world: &World, location: &Location) -> Result<(), Cause> {
+async fn show_restorable(world: &World, location: &Location) -> Result<(), RestoreError> {
     let bucket: Arc<dyn Bucket> = location.open(&Http::new(world)?)?.into();
     let timelines = timelines::list(&*bucket, &timelines::root(location)).await?;
     let mut found = Vec::new();
@@ -119,9 +131,13 @@ async fn show_restorable(world: &World, location: &Location) -> Result<(), Cause
         }
     }
     if timelines.is_empty() {
-        return Err("there is no log archive".into());
+        return Err(place::no_archive(location));
     }
-    if found.is_empty() { Err("there is no log archive that can be read".into()) } else { Ok(()) }
+    if found.is_empty() {
+        Err(RestoreError::NotFound("there is no log archive that can be read".into()))
+    } else {
+        Ok(())
+    }
 }
 
 pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> ExitCode {
@@ -134,7 +150,8 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
         let http = Http::new(world)?;
         // On the same disk, so that the result can be renamed.
         let directory = file.parent().ok_or("a file has a directory")?;
-        let directory = tempfile::Builder::new().prefix(".restore-").tempdir_in(directory)?;
+        let directory = tempfile::Builder::new().prefix(".restore-").tempdir_in(directory);
+        let directory = directory.map_err(|error| cannot_write(file, &error))?;
         prepare_sqlite(world, extensions, directory.path())?;
         let recovering = async {
             match recovery::recover(world, &http, &settings, &directory.path().join("db"), &mut 0, &mut print).await {

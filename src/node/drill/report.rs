@@ -90,6 +90,9 @@ impl Report {
             Err(why) if self.checks.iter().any(|check| check.recovery.is_some()) => {
                 return format!("result  a recovery fails: {why}");
             }
+            Err(_) if self.checks.iter().any(|check| check.name == "settings") => {
+                return "result  the store was not checked, because the settings can't be used".into();
+            }
             // A check has given the reason. Advice follows it in further lines.
             Err(why) => {
                 let advice = why.split_once('\n').map(|(_, advice)| format!(" with these settings\n{advice}"));

@@ -1,0 +1,57 @@
+//! Names a store in messages, and says what is wrong with its directory.
+
+use std::io::ErrorKind;
+
+use super::error::RestoreError;
+use super::fetch;
+use rqlite_base::world::World;
+use rqlite_net::objects::{Error, Http, Location};
+
+/// Returns the path or the URL of the full backup.
+pub(crate) fn of_backup(location: &Location) -> String {
+    match location.unencrypted() {
+        Location::Folder { directory, name } => directory.join(name).display().to_string(),
+        other => other.to_string(),
+    }
+}
+
+/// Returns the error for a store without a log archive.
+pub fn no_archive(location: &Location) -> RestoreError {
+    RestoreError::NotFound(format!(
+        "there is no log archive in {}",
+        super::archive::timelines::root_of(&of_backup(location))
+    ))
+}
+
+/// Prepares the store for backups; see [`Location::prepare`].
+pub fn prepare(world: &World, http: &Http, location: &Location) -> Result<(), Error> {
+    location.prepare(http).map_err(|error| match is_directory(world, location) {
+        Some((path, Ok(false))) => Error::Failed(not_a_directory(&path)),
+        _ => error,
+    })
+}
+
+/// Makes a failure to read from the store name its cause. Otherwise a volume that isn't mounted looks like a store without backups.
+pub fn explain(world: &World, location: &Location, error: RestoreError) -> RestoreError {
+    match (is_directory(world, location), error) {
+        (Some((path, Ok(false))), _) => RestoreError::NotFound(not_a_directory(&path)),
+        (Some((path, Err(ErrorKind::NotFound))), _) => RestoreError::NotFound(format!(
+            "the store's directory {path} doesn't exist; check sub.dir, and that its volume is mounted"
+        )),
+        (_, RestoreError::Read(error @ fetch::Error::Store(_))) if !error.to_string().contains(location.name()) => {
+            RestoreError::context(format!("cannot read from {}", of_backup(location)), error)
+        }
+        (_, error) => error,
+    }
+}
+
+/// Returns the path of a store in the file system, and whether a directory is there.
+fn is_directory(world: &World, location: &Location) -> Option<(String, Result<bool, ErrorKind>)> {
+    let Location::Folder { directory, .. } = location.unencrypted() else { return None };
+    let found = world.disk.stat(directory).map(|stat| stat.is_dir).map_err(|error| error.kind());
+    Some((directory.display().to_string(), found))
+}
+
+fn not_a_directory(path: &str) -> String {
+    format!("sub.dir must be a directory, but {path} is a file")
+}
