@@ -2,6 +2,7 @@
 //!
 //! Source: `docs/reference/server.md`.
 
+use std::env::consts::DLL_SUFFIX;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,11 @@ pub enum Error {
     Missing(PathBuf),
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
+    #[error(
+        "-extensions-path has a file that isn't a loadable library: {0}; it must be a shared library for this machine, and \
+         the libraries that it needs must be installed (see `ldd`)"
+    )]
+    NotLoadable(String),
     #[error(transparent)]
     Sqlite(#[from] SqlError),
 }
@@ -55,9 +61,22 @@ pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path
         return Ok(());
     }
     setup::initialize(temporary);
-    extensions::load(&files, crc32c)?;
+    extensions::load(&files, crc32c).map_err(|error| explain(error, &files))?;
     tracing::info!("loaded these SQLite extensions: {}", extensions::names().join(", "));
     Ok(())
+}
+
+/// If a file can't be loaded, SQLite appends `.so` to its name, tries again, and reports only that this other file is missing.
+fn explain(error: SqlError, files: &[PathBuf]) -> Error {
+    let text = error.to_string();
+    let was_retried = |file: &&PathBuf| {
+        let other = format!("{}{DLL_SUFFIX}", file.display());
+        text.contains(&other) && !files.contains(&other.into())
+    };
+    match files.iter().find(was_retried).and_then(|file| file.file_name()) {
+        Some(name) => Error::NotLoadable(name.to_string_lossy().into()),
+        None => Error::Sqlite(error),
+    }
 }
 
 /// Copies the files of a directory or an archive, or a single file.

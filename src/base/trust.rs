@@ -1,5 +1,7 @@
 //! Reads certificates, and decides which servers a client trusts. Both the server and the shell use this.
 
+use std::fmt::Display;
+use std::io;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -8,8 +10,10 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature,
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, InvalidMessage, RootCertStore,
+    SignatureScheme,
 };
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
@@ -26,6 +30,16 @@ pub enum CertificatesError {
     Tls(#[from] Error),
     #[error("{0}")]
     Verifier(#[from] VerifierBuilderError),
+    /// `origin` names the file or the setting at fault.
+    #[error("{source} ({origin})")]
+    In { origin: String, source: Box<Self> },
+}
+
+impl CertificatesError {
+    /// Adds the name of the file or the setting at fault.
+    pub fn within(self, origin: impl Display) -> Self {
+        Self::In { origin: origin.to_string(), source: Box::new(self) }
+    }
 }
 
 /// A certificate chain and its private key.
@@ -39,6 +53,23 @@ impl Identity {
     pub fn parse(certificate: &[u8], key: &[u8]) -> Result<Self, CertificatesError> {
         let key = PrivateKeyDer::from_pem_slice(key).map_err(CertificatesError::NoKey)?;
         Ok(Self { chain: certificates(certificate)?, key })
+    }
+
+    /// Does the same, and checks that the two belong together. Errors name the origin of the part at fault.
+    pub fn parse_from(
+        certificate: &[u8],
+        certificate_origin: impl Display,
+        key: &[u8],
+        key_origin: impl Display,
+    ) -> Result<Self, CertificatesError> {
+        let identity = Self::parse(certificate, key).map_err(|error| match error {
+            CertificatesError::NoKey(_) => error.within(&key_origin),
+            _ => error.within(&certificate_origin),
+        })?;
+        CertifiedKey::from_der(identity.chain.clone(), identity.key.clone_key(), &provider()).map_err(|error| {
+            CertificatesError::Tls(error).within(format!("certificate {certificate_origin}, key {key_origin}"))
+        })?;
+        Ok(identity)
     }
 }
 
@@ -85,7 +116,31 @@ pub fn roots(trusted: &[CertificateDer<'static>]) -> RootCertStore {
 pub fn describe(error: &Error) -> String {
     match error {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => "tls: private key does not match public key".into(),
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            format!("{error} (it isn't signed by a trusted authority)")
+        }
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the other side doesn't use TLS".into(),
         other => other.to_string(),
+    }
+}
+
+/// Gives the error of a handshake the text of [`describe`].
+pub fn described(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(inner) => io::Error::new(error.kind(), describe(inner)),
+        None => error,
+    }
+}
+
+/// Corrects the reason why a self-signed certificate is refused. webpki objects that it may sign others before it looks for
+/// the issuer, although such a certificate is accepted here once it is trusted.
+pub fn refusal(certificate: &CertificateDer<'_>, error: Error) -> Error {
+    let is_self_signed = || parsed(certificate).is_ok_and(|parsed| parsed.subject() == parsed.issuer());
+    match error {
+        Error::InvalidCertificate(CertificateError::Other(_)) if is_self_signed() => {
+            CertificateError::UnknownIssuer.into()
+        }
+        other => other,
     }
 }
 
@@ -147,7 +202,9 @@ impl ServerCertVerifier for ServerVerifier {
             return Ok(ServerCertVerified::assertion());
         }
         match &self.signed {
-            Some(signed) => signed.verify_server_cert(certificate, chain, name, ocsp, now),
+            Some(signed) => signed
+                .verify_server_cert(certificate, chain, name, ocsp, now)
+                .map_err(|error| refusal(certificate, error)),
             None => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
         }
     }

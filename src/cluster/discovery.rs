@@ -46,13 +46,14 @@ pub struct Options {
     pub port: u64,
 }
 
-/// Why discovery can't start. The texts are rqlite's.
+/// Why discovery can't start. The texts begin with rqlite's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("failed to read discovery config: {0}")]
-    Read(#[from] io::Error),
-    #[error("failed to parse discovery config: {0}")]
-    Parse(#[from] ConfigError),
+    #[error("failed to read discovery config: {source} (-disco-config {})", file.display())]
+    Read { file: PathBuf, source: io::Error },
+    /// `origin` is the flag, with the file if it names one.
+    #[error("failed to parse discovery config: {source} ({origin})")]
+    Parse { origin: String, source: ConfigError },
 }
 
 /// Finds the addresses of other nodes.
@@ -98,7 +99,16 @@ impl Discovery {
 
     /// Creates the discovery that `options` describe.
     pub(crate) fn new(world: &World, options: &Options) -> Result<Self, Error> {
-        let text = go::expand(&read(world, options)?, |name| world.host.env(name));
+        let file = options.file.reveal();
+        let (text, origin) = match read(world, options).map_err(|source| Error::Read { file: file.clone(), source })? {
+            Some(text) => (text, format!("-disco-config {}", file.display())),
+            None => (options.config.reveal().clone(), "-disco-config".into()),
+        };
+        Self::configured(world, options, &text).map_err(|source| Error::Parse { origin, source })
+    }
+
+    fn configured(world: &World, options: &Options, text: &str) -> Result<Self, ConfigError> {
+        let text = go::expand(text, |name| world.host.env(name));
         let settings = if text.trim().is_empty() { "{}" } else { &text };
         let dns = || parse::<Config>(settings).map_err(ConfigError::Json);
         let or_default = |text: String| if text.is_empty() { "rqlite".into() } else { text };
@@ -189,18 +199,23 @@ impl Discovery {
     }
 }
 
-/// Returns the value of `-disco-config`, or the content of the file that it names.
-fn read(world: &World, options: &Options) -> io::Result<String> {
+/// Returns the content of the file that `-disco-config` names; `None` if the value is the configuration itself.
+fn read(world: &World, options: &Options) -> io::Result<Option<String>> {
     let file = options.file.reveal();
+    let value = options.config.reveal().trim();
+    // Errors show a path. Whatever resembles JSON may hold a token, even if it is malformed.
+    let is_path = !value.is_empty() && !value.contains(['{', '$', '"', ':', '=']);
     match world.disk.stat(file) {
         Ok(stat) if !stat.is_dir && !options.config.is_empty() => {
             if stat.size > CONFIG_BYTES_MAX {
-                return Err(io::Error::other(format!("{}: the file is too large", file.display())));
+                return Err(io::Error::other("the file is too large"));
             }
             let bytes = read_small(&*world.disk, file)?.unwrap_or_default();
-            String::from_utf8(bytes).map_err(io::Error::other)
+            String::from_utf8(bytes).map(Some).map_err(io::Error::other)
         }
-        _ => Ok(options.config.reveal().clone()),
+        Ok(_) if is_path => Err(io::ErrorKind::IsADirectory.into()),
+        Err(error) if is_path => Err(error),
+        _ => Ok(None),
     }
 }
 

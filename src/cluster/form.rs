@@ -53,6 +53,9 @@ pub enum Error {
     OnlyNode,
     #[error("failed to join cluster: {0}")]
     Join(#[from] join::Failed),
+    /// The text begins with rqlite's, which says the same twice.
+    #[error("failed to join cluster: {source} {summary}")]
+    GaveUp { source: join::Failed, summary: String },
     #[error(transparent)]
     Boot(#[from] bootstrap::Failed),
     #[error(transparent)]
@@ -136,7 +139,10 @@ pub fn form<'a>(
             {
                 return Ok(());
             }
-            return Ok(joined?);
+            return joined.map_err(|source| match source {
+                join::Failed::InUse(_) => Error::Join(source),
+                _ => Error::GaveUp { source, summary: joining.summary(&options.join) },
+            });
         }
         if has_peers {
             return Ok(());

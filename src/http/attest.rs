@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::error::cause;
 use super::{proxy, response};
+use rqlite_store::attest::Failed;
 
 /// How long a comparison may take if the client sets no `timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -26,7 +28,7 @@ pub(crate) const ROUTE: Route = Route {
     }),
 };
 
-/// Responds when all nodes have been compared, or at the timeout.
+/// Responds when all nodes have been compared, when one of them is unreachable, or at the timeout.
 pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     if let Some(response) = proxy::forward(&call, Bytes::new()).await? {
         return Ok(response);
@@ -35,6 +37,10 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     store
         .attester()
         .attest(if call.params.has_timeout { call.params.timeout.to_std() } else { DEFAULT_TIMEOUT })
-        .await?;
+        .await
+        .map_err(|error| match error {
+            Failed::Store(error) => error.into(),
+            Failed::Unreachable(_) => Failure::Internal(cause(error)),
+        })?;
     Ok(response::ok(response::JSON, format!("{}\n", store.attester().attestation_status())))
 }

@@ -23,6 +23,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tower_service::Service;
 
+use rqlite_base::trust::described;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::runtime::Executor;
 use rqlite_base::world::{Net, Stream, World};
@@ -152,7 +153,7 @@ impl Service<Uri> for Connector {
                 }
                 let name = server_name.unwrap_or_else(|| host.trim_matches(['[', ']']).into());
                 let name = ServerName::try_from(name).map_err(io::Error::other)?;
-                Ok(Box::new(tls.connect(name, stream).await?) as Box<dyn Stream>)
+                Ok(Box::new(tls.connect(name, stream).await.map_err(described)?) as Box<dyn Stream>)
             };
             let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer"));
             let stream = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| Err(timed_out()))?;

@@ -188,6 +188,20 @@ pub(crate) struct Response {
     timeout: Option<Duration>,
 }
 
+/// A response with an error status, and the server's own text.
+pub(crate) struct Refusal {
+    pub status: StatusCode,
+    text: String,
+}
+
+impl Refusal {
+    /// Returns an error whose message is `prefix`, the status, and the server's own text after `separator`.
+    pub(crate) fn into_error(self, prefix: &str, separator: &str) -> Error {
+        let separator = if self.text.is_empty() { "" } else { separator };
+        Error::Response(format!("{prefix} {}{separator}{}", status_line(self.status), self.text))
+    }
+}
+
 impl Client {
     /// Errors: a file of a certificate or key can't be used.
     pub(crate) fn new(options: &Options) -> Result<Client, Error> {
@@ -246,14 +260,14 @@ impl Client {
         Err(Error::NoHost)
     }
 
-    /// Returns the whole body of a response with status 200. For any other status, returns `Ok(Err(status))`.
-    pub(crate) async fn fetch(&mut self, request: Request) -> Result<Result<Bytes, StatusCode>, Error> {
+    /// Returns the whole body of a response with status 200. For any other status, returns `Ok(Err(_))`.
+    pub(crate) async fn fetch(&mut self, request: Request) -> Result<Result<Bytes, Refusal>, Error> {
         let response = self.send(request).await?;
         if response.status == StatusCode::UNAUTHORIZED {
             return Err(Error::Unauthorized);
         }
         if response.status != StatusCode::OK {
-            return Ok(Err(response.status));
+            return Ok(Err(response.into_refusal().await));
         }
         Ok(Ok(response.collect().await?))
     }
@@ -351,12 +365,13 @@ impl Response {
         Ok(serde_json::from_slice(&self.collect().await?)?)
     }
 
-    /// Returns an error whose message is `prefix`, the status, and the server's own text after `separator`.
+    /// See [`Refusal::into_error`].
     pub(crate) async fn into_error(self, prefix: &str, separator: &str) -> Error {
-        let status = status_line(self.status);
-        let text = self.error_text().await;
-        let separator = if text.is_empty() { "" } else { separator };
-        Error::Response(format!("{prefix} {status}{separator}{text}"))
+        self.into_refusal().await.into_error(prefix, separator)
+    }
+
+    async fn into_refusal(self) -> Refusal {
+        Refusal { status: self.status, text: self.error_text().await }
     }
 
     /// Returns the text of an error response.
@@ -389,11 +404,14 @@ pub(crate) fn status_line(status: StatusCode) -> String {
 fn tls_config(tls: &Tls) -> Result<ClientConfig, Error> {
     let read = |path: &Path| std::fs::read(path).map_err(Error::file("open", path));
     let trusted = match &tls.authorities {
-        Some(path) => trust::certificates(&read(path)?).map_err(invalid)?,
+        Some(path) => trust::certificates(&read(path)?).map_err(|error| invalid(error.within(path.display())))?,
         None => rustls_native_certs::load_native_certs().certs,
     };
     let identity = match &tls.identity {
-        Some((certificate, key)) => Some(Identity::parse(&read(certificate)?, &read(key)?).map_err(invalid)?),
+        Some((certificate, key)) => {
+            let identity = Identity::parse_from(&read(certificate)?, certificate.display(), &read(key)?, key.display());
+            Some(identity.map_err(invalid)?)
+        }
         None => None,
     };
     trust::client(trusted, tls.insecure, identity).map_err(invalid)

@@ -47,7 +47,7 @@ pub(crate) enum Error {
     /// A certificate or a key can't be used.
     #[error(transparent)]
     TlsConfig(Cause),
-    #[error(transparent)]
+    #[error("{}", handshake_failure(.0))]
     TlsHandshake(rustls::Error),
     #[error("connection lost: {}", root_cause(.0))]
     ConnectionLost(#[source] hyper_util::client::legacy::Error),
@@ -111,6 +111,16 @@ impl Error {
 pub(crate) fn with_outcome(text: String, outcome: &str) -> String {
     let text = text.replace(RETRY_ADVICE, "");
     if text.contains("nothing was written") { text } else { format!("{text}; {outcome}") }
+}
+
+/// Says why a TLS handshake failed, and which flag may help.
+fn handshake_failure(error: &rustls::Error) -> String {
+    let advice = match error {
+        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => "; try -s http",
+        rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer) => "; name the authority with -c",
+        _ => "",
+    };
+    format!("{}{advice}", rqlite_base::trust::describe(error))
 }
 
 /// Returns the text of the innermost cause, which names the actual reason.

@@ -39,6 +39,15 @@ const INSPECT_BYTES: u32 = 2 << 20;
 /// After each piece, the inspection pauses this many times as long as the piece took, so that writes go on.
 const PAUSE_FACTOR: u32 = 9;
 
+/// Why the nodes could not be compared on demand.
+#[derive(Debug, thiserror::Error)]
+pub enum Failed {
+    #[error("cannot compare all nodes: no answer from node {0}; start it or remove it, then try again")]
+    Unreachable(String),
+    #[error(transparent)]
+    Store(#[from] Error),
+}
+
 /// What the digests of the nodes say.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
@@ -112,12 +121,19 @@ impl Attester {
     }
 
     /// Compares the whole content of all nodes. To be called on the leader. After `limit`, returns what is known by then.
-    pub async fn attest(&self, limit: Duration) -> Result<Findings, Error> {
+    pub async fn attest(&self, limit: Duration) -> Result<Findings, Failed> {
+        let began = Instant::now();
         let attested = async {
             let last = self.inspect().await?;
             while !self.note_inspection(last) && self.attestation().findings().different.is_empty() {
                 if !self.leadership.is_leader() {
-                    return Err(Error::LeadershipLost);
+                    return Err(Error::LeadershipLost.into());
+                }
+                let silent = self.members.others().map(|member| member.id);
+                let silent: Vec<_> = silent.filter(|id| self.raft.network.reports.of(id).is_none()).collect();
+                // A new leader hasn't heard from all nodes yet.
+                if !silent.is_empty() && began.elapsed() > ANSWER_TIMEOUT {
+                    return Err(Failed::Unreachable(silent.join(", ")));
                 }
                 sleep(COMPARE_INTERVAL / 4).await;
             }

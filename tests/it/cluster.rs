@@ -205,6 +205,19 @@ fn a_node_removes_itself_when_it_is_stopped() {
     assert_eq!(write(&cluster.nodes[0], 1)["results"][0]["rows_affected"], 1);
 }
 
+#[test]
+fn attestation_names_a_node_that_is_down() {
+    let mut cluster = Cluster::form(3);
+    let leader = cluster.leader(0);
+    eventually("the nodes can be compared", || cluster.nodes[leader].post("/attest", "").status == 200);
+    let down = &mut cluster.nodes[(leader + 1) % 3];
+    let id = down.status("store.node_id");
+    down.kill();
+    let answer = cluster.nodes[(leader + 2) % 3].post("/attest", "");
+    assert_eq!(answer.status, 500, "{}", answer.text());
+    assert!(answer.text().contains(&format!("no answer from node {};", id.as_str().unwrap())), "{}", answer.text());
+}
+
 /// It runs in parts, and writes get their turn in between. SQLite's own VACUUM would let none through.
 #[test]
 fn a_vacuum_lets_other_writes_through() {

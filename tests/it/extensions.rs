@@ -79,6 +79,9 @@ fn what_is_no_extension_is_refused_with_its_name() {
     let missing = directory.path().join("nothing.so");
     assert!(refusal(&missing).contains(&format!("extension path does not exist: {}", missing.display())));
     assert!(refusal(&path).contains("text.so"), "{}", refusal(&path));
+    let junk = directory.path().join("junk");
+    fs::write(&junk, "no library").unwrap();
+    assert!(refusal(&junk).contains("isn't a loadable library: junk;"), "{}", refusal(&junk));
 }
 
 #[test]

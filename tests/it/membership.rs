@@ -352,6 +352,27 @@ fn nodes_find_each_other_by_dns() {
     assert_eq!(voters(&nodes[0]).len(), 3);
 }
 
+#[test]
+fn errors_name_the_discovery_file_but_no_token() {
+    let directory = tempfile::tempdir().unwrap();
+    let refusal = |config: &str| {
+        let mut node = Node::temporary(&["-disco-mode=dns", "-bootstrap-expect", "1", "-disco-config", config]);
+        node.spawn();
+        assert_eq!(node.wait().code(), Some(1));
+        node.log()
+    };
+    let file = directory.path().join("disco.json").display().to_string();
+    let log = refusal(&file);
+    assert!(log.contains("failed to read discovery config: No such file"), "{log}");
+    assert!(log.contains(&format!("(-disco-config {file})")), "{log}");
+    std::fs::write(&file, "{").unwrap();
+    let log = refusal(&file);
+    assert!(log.contains(&format!("unexpected end of JSON input (-disco-config {file})")), "{log}");
+    let log = refusal("token:geheim");
+    let error = log.lines().last().unwrap();
+    assert!(error.ends_with("(-disco-config)") && !error.contains("geheim"), "{log}");
+}
+
 /// The system looks the name up. The port is the node's own, unless the file gives another one.
 #[test]
 fn a_name_is_looked_up() {

@@ -236,15 +236,56 @@ fn nodes_can_share_a_certificate_that_signs_itself() {
     cluster.follower().execute("CREATE TABLE t (a)");
 }
 
+/// `openssl req -x509` makes certificates that sign themselves and may sign others.
+#[test]
+fn a_failed_join_ends_with_the_reason() {
+    let (authority, directory) = (Authority::new(), tempfile::tempdir().unwrap());
+    let own = Pair { certificate: authority.file().into(), key: directory.path().join("ca.key") };
+    fs::write(&own.key, authority.issuer.key().serialize_pem()).unwrap();
+    let member = Node::started(&own.flags("node").each_ref().map(String::as_str));
+    let other = Authority::new();
+    let mut node = node(directory.path(), 2);
+    node.add_flags(&other.issue("node").flags("node").each_ref().map(String::as_str));
+    node.add_flags(&["-node-ca-cert", &other.file(), "-join", &member.raft(), "-join-attempts", "1"]);
+    node.spawn();
+    assert_eq!(node.wait().code(), Some(1));
+    let log = node.log();
+    let last = log.lines().last().unwrap();
+    assert!(last.contains(&format!("failed to join cluster after 1 attempt; via {}: ", member.raft())), "{log}");
+    assert!(last.ends_with("(it isn't signed by a trusted authority)"), "{log}");
+}
+
+#[test]
+fn the_shell_names_a_port_without_tls() {
+    let node = Node::started(&[]);
+    let mut command = Command::new(programs::rqlite());
+    let output =
+        command.args(["-s", "https", "-p", node.port(), "SELECT 1"]).env_remove("RQLITE_HOST").output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("the other side doesn't use TLS; try -s http"), "{said}");
+}
+
 #[test]
 fn a_node_with_unusable_certificates_does_not_start() {
     let authority = Authority::new();
     let (one, other) = (authority.issue("one"), authority.issue("other"));
     let mixed = Pair { certificate: one.certificate.clone(), key: other.key };
+    let junk = authority.directory.path().join("junk");
+    fs::write(&junk, "junk").unwrap();
+    let no_pem = |part: &str| format!("tls: failed to find any PEM data in {part} input ({})", junk.display());
+    check(&Pair { certificate: junk.clone(), key: one.key.clone() }, "http", &no_pem("certificate"));
+    check(&Pair { certificate: one.certificate.clone(), key: junk.clone() }, "node", &no_pem("key"));
+    let mut node = Node::temporary(&one.flags("node").each_ref().map(String::as_str));
+    node.add_flags(&["-node-ca-cert", junk.to_str().unwrap()]);
+    node.spawn();
+    assert_eq!(node.wait().code(), Some(1));
+    assert!(node.log().contains(&no_pem("certificate")), "{}", node.log());
+
     let missing = Pair { certificate: "/nonexistent".into(), key: one.key };
-    let mismatch = "tls: private key does not match public key";
+    let files = format!("certificate {}, key {}", mixed.certificate.display(), mixed.key.display());
+    let mismatch = format!("tls: private key does not match public key ({files})");
     check(&mixed, "http", &format!("failed to start HTTP server: {mismatch}"));
-    check(&mixed, "node", mismatch);
+    check(&mixed, "node", &mismatch);
     check(&missing, "http", "failed to start HTTP server: open /nonexistent: no such file or directory");
     check(&missing, "node", "open /nonexistent: no such file or directory");
 

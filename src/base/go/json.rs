@@ -168,7 +168,7 @@ pub fn duration(value: &Value) -> Result<Option<Duration>, ConfigError> {
     }
 }
 
-/// Returns Go's message for `error`, which `serde_json` reported for `text`.
+/// Returns Go's message for `error`, which `serde_json` reported for `text`. Beyond the first line, the position follows.
 pub fn syntax_error(text: &str, error: &serde_json::Error) -> String {
     let line: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let at = line + error.column().saturating_sub(1);
@@ -191,7 +191,10 @@ pub fn syntax_error(text: &str, error: &serde_json::Error) -> String {
             None => return said,
         }
     };
-    format!("invalid character {found:?} {place}")
+    match error.line() {
+        1 => format!("invalid character {found:?} {place}"),
+        line => format!("invalid character {found:?} {place} at line {line} column {}", error.column()),
+    }
 }
 
 #[cfg(test)]
@@ -247,7 +250,7 @@ mod tests {
         check("{\"a\": trap}", "invalid character 'a' in literal true (expecting 'u')");
         check("", "unexpected end of JSON input");
         check("{\"a\": 1", "unexpected end of JSON input");
-        check("{\n  a: 1}", "invalid character 'a' looking for beginning of object key string");
+        check("{\n  a: 1}", "invalid character 'a' looking for beginning of object key string at line 2 column 3");
         check("{\"a\": }", "invalid character '}' looking for beginning of value");
         check("{\"a\" 1}", "invalid character '1' after object key");
         check("{\"a\": 1 2}", "invalid character '2' after object key:value pair");

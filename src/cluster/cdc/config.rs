@@ -104,6 +104,8 @@ pub enum Error {
     Url { url: String, source: address::Error },
     #[error("failed to create sink: {0}")]
     Tls(#[from] tls::Error),
+    #[error("{source} (-cdc-config {file})")]
+    In { file: String, source: Box<Self> },
 }
 
 /// Reads the settings. `given` is the value of `-cdc-config`.
@@ -113,6 +115,7 @@ pub(crate) fn read(world: &World, given: &str) -> Result<Settings, Error> {
     }
     let text = reload::content(&*world.disk, Path::new(given))?;
     from_json(&String::from_utf8_lossy(&text))
+        .map_err(|error| Error::In { file: given.into(), source: Box::new(error) })
 }
 
 fn from_json(text: &str) -> Result<Settings, Error> {
@@ -213,6 +216,12 @@ mod tests {
         assert_eq!(
             missing.to_string(),
             "failed to create CDC config: open /nowhere/cdc.json: no such file or directory"
+        );
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let empty = file.path().to_str().unwrap();
+        assert_eq!(
+            read(&os::world(), empty).unwrap_err().to_string(),
+            format!("failed to create CDC config: unexpected end of JSON input (-cdc-config {empty})")
         );
 
         #[track_caller]

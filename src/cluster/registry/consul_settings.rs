@@ -180,13 +180,17 @@ impl Tls {
     }
 
     pub(crate) fn client(&self, world: &World) -> Result<ClientConfig, ConfigError> {
-        let pem = |text: &Secret, file: &Option<PathBuf>| match (text.is_empty(), file) {
-            (false, _) => STANDARD.decode(text.reveal()).map(Some).map_err(ConfigError::Base64),
-            (true, Some(file)) => Ok(Some(reload::content(&*world.disk, file)?)),
+        // Returns the PEM text, and the name of the field or the file that it comes from.
+        let pem = |field: &'static str, text: &Secret, file: &Option<PathBuf>| match (text.is_empty(), file) {
+            (false, _) => match STANDARD.decode(text.reveal()) {
+                Ok(pem) => Ok(Some((pem, field.to_string()))),
+                Err(source) => Err(ConfigError::Base64 { field, source }),
+            },
+            (true, Some(file)) => Ok(Some((reload::content(&*world.disk, file)?, file.display().to_string()))),
             (true, None) => Ok(None),
         };
-        let trusted = match (pem(&self.ca_pem, &self.ca_file)?, &self.ca_path) {
-            (Some(pem), _) => trust::certificates(&pem)?,
+        let trusted = match (pem("ca_pem", &self.ca_pem, &self.ca_file)?, &self.ca_path) {
+            (Some((pem, origin)), _) => trust::certificates(&pem).map_err(|error| error.within(origin))?,
             (None, Some(directory)) => {
                 let found = authorities(world, directory, DEPTH_MAX)?;
                 if found.is_empty() {
@@ -197,14 +201,17 @@ impl Tls {
             }
             (None, None) => world.host.authorities(),
         };
-        let identity = match (pem(&self.cert_pem, &self.cert_file)?, pem(&self.key_pem, &self.key_file)?) {
-            (Some(certificate), Some(key)) => Some(Identity::parse(&certificate, &key)?),
-            (None, None) => None,
-            _ => {
-                let text = "a client certificate for Consul needs its key, and a key its certificate";
-                return Err(ConfigError::Invalid(text.into()));
-            }
-        };
+        let identity =
+            match (pem("cert_pem", &self.cert_pem, &self.cert_file)?, pem("key_pem", &self.key_pem, &self.key_file)?) {
+                (Some((certificate, origin)), Some((key, key_origin))) => {
+                    Some(Identity::parse_from(&certificate, origin, &key, key_origin)?)
+                }
+                (None, None) => None,
+                _ => {
+                    let text = "a client certificate for Consul needs its key, and a key its certificate";
+                    return Err(ConfigError::Invalid(text.into()));
+                }
+            };
         Ok(trust::client(trusted, self.insecure_skip_verify, identity)?)
     }
 }

@@ -23,8 +23,8 @@ pub enum ConfigError {
     Read(#[from] ReadError),
     #[error("{}: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
-    #[error(transparent)]
-    Base64(#[from] base64::DecodeError),
+    #[error("{field} isn't base64: {source}")]
+    Base64 { field: &'static str, source: base64::DecodeError },
     #[error(transparent)]
     Certificates(#[from] CertificatesError),
 }

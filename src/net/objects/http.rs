@@ -61,7 +61,7 @@ impl Http {
     pub fn new(world: &World) -> Result<Self, Error> {
         let trusted = match world.host.env("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) {
             Some(path) => tls::read_authorities(world, Path::new(&path))
-                .map_err(|error| Error::Failed(format!("AWS_CA_BUNDLE={path}: {error}")))?,
+                .map_err(|error| Error::Failed(format!("AWS_CA_BUNDLE: {error}")))?,
             None => world.host.authorities(),
         };
         let config = trust::client(trusted, false, None).map_err(|error| Error::Failed(error.to_string()))?;

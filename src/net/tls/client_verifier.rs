@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use rqlite_base::trust::{common_names, is_valid_at};
+use rqlite_base::trust::{common_names, is_valid_at, refusal};
 
 /// Accepts certificates that one of `trusted` has signed, and those in `trusted` themselves.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let is_trusted = self.trusted.iter().any(|one| one == certificate) && is_valid_at(certificate, now)?;
         if !is_trusted {
-            self.signed.verify_client_cert(certificate, chain, now)?;
+            self.signed.verify_client_cert(certificate, chain, now).map_err(|error| refusal(certificate, error))?;
         }
         match &self.common_name {
             Some(wanted) if !common_names(certificate)?.contains(wanted) => {

@@ -79,12 +79,13 @@ pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, Error
 
 /// Reads the certificate authorities in a PEM file.
 pub fn read_authorities(world: &World, path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    Ok(trust::certificates(&reload::content(&*world.disk, path)?)?)
+    Ok(trust::certificates(&reload::content(&*world.disk, path)?).map_err(|error| error.within(path.display()))?)
 }
 
 /// Reads a client certificate and its key from PEM files.
 pub fn read_identity(world: &World, certificate: &Path, key: &Path) -> Result<Identity, Error> {
-    Ok(Identity::parse(&reload::content(&*world.disk, certificate)?, &reload::content(&*world.disk, key)?)?)
+    let read = |path| reload::content(&*world.disk, path);
+    Ok(Identity::parse_from(&read(certificate)?, certificate.display(), &read(key)?, key.display())?)
 }
 
 /// `contents` holds the certificate, the key and, optionally, the authorities that replace those of the `system`.
@@ -93,12 +94,19 @@ fn configs(
     contents: &[Vec<u8>],
     system: &[CertificateDer<'static>],
 ) -> Result<Configs, CertificatesError> {
-    let trusted = contents.get(2).map_or_else(|| Ok(system.to_vec()), |bundle| trust::certificates(bundle))?;
-    let Identity { chain, key } = Identity::parse(&contents[0], &contents[1])?;
+    let in_authorities = |error: CertificatesError| match &options.authorities {
+        Some(path) => error.within(path.display()),
+        None => error.within("the authorities that this machine trusts"),
+    };
+    let trusted = contents.get(2).map_or_else(|| Ok(system.to_vec()), |bundle| trust::certificates(bundle));
+    let trusted = trusted.map_err(in_authorities)?;
+    let Identity { chain, key } =
+        Identity::parse_from(&contents[0], options.certificate.display(), &contents[1], options.key.display())?;
     let mut clients: Arc<dyn ClientCertVerifier> = Arc::new(NoClientAuth);
     if options.verify_client {
         let roots = Arc::new(trust::roots(&trusted));
-        let signed = WebPkiClientVerifier::builder_with_provider(roots, trust::provider()).build()?;
+        let signed = WebPkiClientVerifier::builder_with_provider(roots, trust::provider()).build();
+        let signed = signed.map_err(|error| in_authorities(error.into()))?;
         clients =
             Arc::new(ClientVerifier { signed, trusted: trusted.clone(), common_name: options.common_name.clone() });
     }

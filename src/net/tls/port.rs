@@ -19,6 +19,7 @@ use super::Configs;
 use crate::log_limit::LogLimiter;
 use rqlite_base::go::split_host_port;
 use rqlite_base::reload::Reloaded;
+use rqlite_base::trust::described;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Listener, Net, Stream};
 
@@ -93,7 +94,7 @@ async fn handshake(stream: Box<dyn Stream>, config: Arc<ServerConfig>, answer: &
             Ok(stream) => Ok(Box::new(stream)),
             Err((error, stream)) => {
                 linger(stream).await;
-                Err(error)
+                Err(described(error))
             }
         },
         Some(_) => {
@@ -229,6 +230,6 @@ fn explain(error: io::Error) -> io::Error {
         io::ErrorKind::UnexpectedEof => {
             io::Error::new(error.kind(), "the other node ended the TLS handshake; does it use TLS (-node-cert)?")
         }
-        _ => error,
+        _ => described(error),
     }
 }
