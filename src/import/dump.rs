@@ -63,6 +63,8 @@ pub struct TextSummary {
     pub skipped: u64,
     /// Whether there are zero bytes between words, where SQLite would stop reading.
     pub has_zeros: bool,
+    /// Whether there are byte-order marks or vertical tabs that would hide the end of a statement when the text is applied.
+    pub has_odd_blanks: bool,
     /// Whether lines end with a bare carriage return, so that SQLite would take the text after a comment for a part of it.
     pub has_only_returns: bool,
     /// Whether the pragma that switches off foreign keys has to come first (see [`super::foreign_keys`]).
@@ -76,7 +78,7 @@ pub struct TextSummary {
 impl TextSummary {
     /// Whether SQLite can run the text as it is.
     pub fn is_clean(&self) -> bool {
-        self.skipped == 0 && !self.has_zeros && !self.has_only_returns && !self.has_late_pragma
+        self.skipped == 0 && !self.has_zeros && !self.has_odd_blanks && !self.has_only_returns && !self.has_late_pragma
     }
 }
 
@@ -100,12 +102,13 @@ impl Default for Options {
 
 /// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it.
 pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>) -> Result<TextSummary, Error> {
-    let mut splitter = Splitter::default();
+    let mut splitter = Splitter::for_input();
     let mut lines = 0;
     let mut cleaner = Cleaner {
         out,
         content: TextSummary::default(),
         lines: 0,
+        last_line: 0,
         origin: None,
         foreign_keys_check: PragmaCheck::new(options.has_foreign_keys),
         has_late_pragma: options.has_late_pragma,
@@ -127,6 +130,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         splitter.push(&chunk);
         while let Some(statement) = splitter.next_statement() {
             cleaner.add(statement)?;
+            cleaner.check_split(&splitter)?;
         }
         if splitter.pending() > options.length_max {
             let length = options.length_max >> 20;
@@ -140,6 +144,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
     let hides_statement = comment.is_some_and(|comment| comment.contains(&b';')) && !has_only_returns;
     if let Some(statement) = splitter.finish() {
         cleaner.add(statement)?;
+        cleaner.check_split(&splitter)?;
     } else if hides_statement {
         return Err(Error::unusable(
             "the SQL text is a single line, and a comment in it hides the rest; if curl sends it, use --data-binary instead \
@@ -148,7 +153,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
     }
     let has_late_pragma = cleaner.foreign_keys_check.must_begin_with_pragma()?;
     let content = TextSummary { has_only_returns, has_late_pragma, ..cleaner.content };
-    if content == TextSummary::default() {
+    if content.statements == 0 && content.skipped == 0 && !has_only_returns {
         return Err(Error::unusable("the SQL text has no statement"));
     }
     Ok(content)
@@ -160,6 +165,8 @@ struct Cleaner<'a> {
     content: TextSummary,
     /// Number of line breaks before the current statement.
     lines: usize,
+    /// The line in which the last statement begins.
+    last_line: usize,
     /// The database that the text's first comment names.
     origin: Option<Origin>,
     foreign_keys_check: PragmaCheck,
@@ -180,6 +187,17 @@ impl Cleaner<'_> {
         self.add_without_zeros(&cleared)
     }
 
+    /// Makes sure that the nodes will cut the last statement where `splitter` has. Otherwise they would silently skip statements.
+    fn check_split(&mut self, splitter: &Splitter) -> Result<(), Error> {
+        self.content.has_odd_blanks = splitter.has_replaced_blanks();
+        if splitter.has_misleading_parameter() {
+            let why =
+                "a parameter has punctuation in its name, which hides where the statement ends; write NULL instead";
+            return Err(Error::unusable(format!("line {}: {why}", self.last_line)));
+        }
+        Ok(())
+    }
+
     /// Returns the line in which the next statement begins.
     fn line(&self, statement: &str) -> usize {
         self.lines + 1 + statement[..start(statement)].matches('\n').count()
@@ -192,6 +210,7 @@ impl Cleaner<'_> {
                 self.origin = Origin::named(&text);
             }
             let line = self.line(&text);
+            self.last_line = line;
             let mut is_skipped = false;
             match action_for(&text, self.origin) {
                 Action::Nothing => {}
@@ -304,7 +323,7 @@ mod tests {
             "PRAGMA foreign_keys=OFF;\nALTER TABLE a ADD b;\nDROP TABLE c;"
         });
         check("SELECT 1", "SELECT 1");
-        check("CREATE TABLE t(a);\0\nINSERT INTO t VALUES(1);\0", "CREATE TABLE t(a); \nINSERT INTO t VALUES(1); ");
+        check("CREATE TABLE t(a);\0\nINSERT INTO t VALUES(1);\0", "CREATE TABLE t(a); \nINSERT INTO t VALUES(1);");
         check("INSERT INTO t VALUES('a\rb');", "INSERT INTO t VALUES('a\rb');");
     }
 

@@ -21,19 +21,30 @@ pub(crate) struct PragmaCheck {
     late: Option<usize>,
     /// The line of the first statement that may need foreign keys.
     needs_them: Option<usize>,
+    /// The line of the first pragma whose value a load would read differently than SQLite.
+    misread: Option<usize>,
 }
 
 impl PragmaCheck {
     /// `are_enforced`: whether the cluster enforces foreign keys.
     pub(crate) fn new(are_enforced: bool) -> PragmaCheck {
-        PragmaCheck { are_enforced, are_wanted: are_enforced, is_beginning: true, late: None, needs_them: None }
+        PragmaCheck {
+            are_enforced,
+            are_wanted: are_enforced,
+            is_beginning: true,
+            late: None,
+            needs_them: None,
+            misread: None,
+        }
     }
 
     pub(crate) fn add(&mut self, line: usize, statement: &str) {
-        if let Some(is_on) = switched_to(statement) {
+        if let Some(value) = Pragma::assigned(statement, "foreign_keys") {
+            let is_on = is_on(&value);
             self.are_wanted = is_on;
             if self.is_beginning {
                 self.are_enforced = is_on;
+                self.misread = self.misread.or((is_on != is_on_in_load(&value)).then_some(line));
             } else if self.are_enforced && !is_on {
                 self.late.get_or_insert(line);
             }
@@ -52,6 +63,11 @@ impl PragmaCheck {
 
     /// Whether the pragma has to move to the beginning of the text.
     pub(crate) fn must_begin_with_pragma(&self) -> Result<bool, Error> {
+        if let Some(line) = self.misread {
+            return Err(Error::unusable(format!(
+                "line {line}: a load can't use this value of PRAGMA foreign_keys; write ON"
+            )));
+        }
         match (self.late, self.needs_them) {
             (None, _) => Ok(false),
             (Some(_), None) => Ok(true),
@@ -71,7 +87,18 @@ pub fn switched_to(statement: &str) -> Option<bool> {
 /// Whether a flag is on after a pragma has set it to `value`.
 ///
 /// Source: SQLite's `sqlite3GetBoolean`.
-pub fn is_on(value: &str) -> bool {
+fn is_on(value: &str) -> bool {
+    let (digits, radix) = match value.as_bytes() {
+        [b'0', b'x' | b'X', ..] => (&value[2..], 16),
+        [b'0'..=b'9', ..] => (value, 10),
+        _ => return is_on_in_load(value),
+    };
+    let end = digits.find(|digit: char| !digit.is_digit(radix)).unwrap_or(digits.len());
+    i32::from_str_radix(&digits[..end], radix).is_ok_and(|number| number != 0)
+}
+
+/// The same for a load that is applied from the log, so it must never change. Unlike SQLite, it takes `256` and `0x1` for off.
+pub fn is_on_in_load(value: &str) -> bool {
     let digits = value.bytes().take_while(u8::is_ascii_digit).count();
     match digits {
         0 => ["on", "yes", "true"].iter().any(|on| value.eq_ignore_ascii_case(on)),

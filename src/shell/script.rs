@@ -13,12 +13,17 @@ use rqlite_base::sql::{Class, Pragma, Splitter, classify};
 use rqlite_import::dump::{self, Action};
 use rqlite_import::stray_characters;
 
-#[derive(Default)]
 pub(crate) struct Script {
     splitter: Splitter,
     transaction: Option<Transaction>,
     /// Where the current statement begins. `None`: it is typed.
     pub position: Option<Position>,
+}
+
+impl Default for Script {
+    fn default() -> Self {
+        Script { splitter: Splitter::for_input(), transaction: None, position: None }
+    }
 }
 
 impl Script {
@@ -42,7 +47,7 @@ impl Script {
     /// Adds a line with its line break.
     pub(crate) fn push(&mut self, line: &str) -> Result<(), Error> {
         if self.splitter.pending() + line.len() > LENGTH_MAX {
-            self.splitter = Splitter::default();
+            self.splitter = Splitter::for_input();
             return Err(Error::TooLong("statement"));
         }
         self.splitter.push(line.as_bytes());
@@ -51,7 +56,7 @@ impl Script {
 
     /// Discards the unfinished statement, and all text after it.
     pub(crate) fn drop_statement(&mut self) {
-        self.splitter = Splitter::default();
+        self.splitter = Splitter::for_input();
     }
 
     /// Returns what can run after the lines so far.
@@ -149,6 +154,9 @@ mod tests {
         check("DELETE FROM users\nWHERE id = 1;", "Statement(\"DELETE FROM users\\nWHERE id = 1;\")");
         check("a; b;\nc", "Statement(\"a;\") Statement(\"b;\") | Statement(\"c\")");
         check(" -- nothing\n;;", "");
+        check("a;\n\u{feff}CREATE TRIGGER r BEGIN b;\nEND;\nc $d(';);\n", {
+            r#"Statement("a;") Statement("CREATE TRIGGER r BEGIN b;\nEND;") Statement("c $d(';);")"#
+        });
         check("CREATE TRIGGER r AFTER INSERT ON t BEGIN\nDELETE FROM u;\nEND", {
             "| Statement(\"CREATE TRIGGER r AFTER INSERT ON t BEGIN\\nDELETE FROM u;\\nEND\")"
         });

@@ -45,7 +45,8 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
         }
         Runnable::Transaction(statements) => {
             let statements = without_no_ops(session, statements)?;
-            if statements.is_empty() {
+            // SQLite ignores this pragma in a transaction, but a node would run a lone one outside of it.
+            if statements.is_empty() || matches!(&statements[..], [only] if switched_to(only).is_some()) {
                 return Ok(());
             }
             (statements, true)

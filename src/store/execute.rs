@@ -2,11 +2,10 @@
 
 mod vacuum;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use regex_lite::Regex;
 
 use self::vacuum::Vacuums;
 use super::consistency::Consistency;
@@ -15,6 +14,7 @@ use super::free_space::FreeSpace;
 use super::proposer::Proposer;
 use super::{Error, Store};
 use rqlite_base::metrics::Metrics;
+use rqlite_base::sql::Pragma;
 use rqlite_base::world::{Lane, World};
 use rqlite_raft::machine::{Machine, Response};
 use rqlite_raft::observed::Observed;
@@ -81,27 +81,15 @@ pub fn check_pragmas(statements: &Statements) -> Result<(), Error> {
     statements.texts().try_for_each(check_pragma)
 }
 
-/// Refuses a text that begins with such a pragma, as rqlite does. SQLite's authorizer refuses what these patterns miss.
+/// Refuses a text that begins with such a pragma, as rqlite does. Later in a text, SQLite's authorizer refuses it.
 ///
-/// Quirk:  the patterns are rqlite's, which a comment or another spelling gets past. So this doesn't ask `sql::classify`.
 /// Source: rqlite `db/db_common.go` `BreakingPragmas`; `docs/reference/http.md`.
 pub(crate) fn check_pragma(sql: &str) -> Result<(), Error> {
-    static PATTERNS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
-        [
-            r"(?i)^\s*PRAGMA\s+(\w+\.)?journal_mode\s*=",
-            r"(?i)^\s*PRAGMA\s+wal_autocheckpoint\s*=",
-            r"(?i)^\s*PRAGMA\s+(\w+\.)?wal_checkpoint",
-            r"(?i)^\s*PRAGMA\s+(\w+\.)?synchronous\s*=",
-            r"(?i)^\s*PRAGMA\s+(\w+\.)?query_only\s*=",
-        ]
-        .map(|pattern| Regex::new(pattern).expect("the pattern is valid"))
-        .into()
-    });
-    // A batch has many texts, and few of them are pragmas. So the first word is checked before the slower patterns.
-    let is_pragma = sql.trim_start().get(..6).is_some_and(|start| start.eq_ignore_ascii_case("pragma"));
-    if is_pragma && PATTERNS.iter().any(|pattern| pattern.is_match(sql)) {
-        Err(Error::DisallowedPragma)
-    } else {
-        Ok(())
+    let Some((name, has_argument)) = Pragma::named(sql) else { return Ok(()) };
+    match (name.as_str(), has_argument) {
+        ("journal_mode" | "wal_autocheckpoint" | "synchronous" | "query_only", true) | ("wal_checkpoint", _) => {
+            Err(Error::DisallowedPragma)
+        }
+        _ => Ok(()),
     }
 }

@@ -11,7 +11,7 @@ use ureq::http::Response;
 /// Cases that we answer differently on purpose, and how. All but one are marked `free` in the file, because no client
 /// relies on what rqlite answers.
 const DIFFERENT: &[(&str, &str)] = &[
-    ("pragma-disallowed-hidden-by-comment-passes-check", "the authorizer refuses what the pattern misses"),
+    ("pragma-disallowed-hidden-by-comment-passes-check", "a pragma is refused in any spelling"),
     ("returning-execute-newline-not-detected", "RETURNING is known from the prepared statement"),
     // This one isn't `free` in the file. `noparse` switches off rqlite's rewriting of SQL, which we don't have.
     ("returning-execute-noparse", "RETURNING is known from the prepared statement"),
@@ -57,6 +57,21 @@ fn answers_are_those_of_rqlite() {
     let node = Node::started(&[]);
     let same = replay("single", Asked { leader: &node, follower: None });
     assert!(same >= 280, "only {same} exchanges were compared");
+}
+
+#[test]
+fn a_disallowed_pragma_fails_the_request_in_any_spelling() {
+    let node = Node::started(&[]);
+    for pragma in [
+        "PRAGMA journal_mode(DELETE)",
+        "PRAGMA journal_mode=?",
+        "/**/PRAGMA \"synchronous\"=0",
+        ";;PRAGMA main.wal_autocheckpoint=1",
+        "\u{feff}PRAGMA [wal_checkpoint]",
+    ] {
+        let answer = node.post("/db/execute", json!([pragma, "CREATE TABLE t(a)"]).to_string());
+        assert_eq!(answer.text(), r#"{"results":[],"error":"disallowed pragma"}"#, "{pragma}");
+    }
 }
 
 /// As in Go's `net/http`: if there is no body, the answer to HEAD has no Content-Length, and the answer to any other

@@ -73,6 +73,34 @@ fn texts_as_tools_and_people_save_them() {
     }
 }
 
+/// The nodes cut a text as `sqlite3_complete` does, which differs from SQLite's parser.
+#[test]
+fn no_spelling_hides_a_statement() {
+    let node = Node::started(&["-fk"]);
+    node.execute("CREATE TABLE t(a)");
+    let load =
+        |text: &str| node.post("/db/load", format!("DELETE FROM t;\n{text}\nINSERT INTO t VALUES(1), (2);")).text();
+    let trigger = "CREATE TRIGGER r AFTER UPDATE ON t BEGIN SELECT 1; END ;";
+    for blank in ["\u{feff}", " \u{b}"] {
+        for word in ["CREATE", "TRIGGER", "END", ";"] {
+            let text = trigger.replace(&format!(" {word}"), word).replace(word, &format!(" {blank}{word}"));
+            let answer = load(&text);
+            assert!(answer.contains(r#""rows_affected":2"#), "{text:?}: {answer}");
+            node.execute("DROP TRIGGER r");
+        }
+    }
+    let answer = load("SELECT $a(';);");
+    assert!(answer.contains("line 2: a parameter has punctuation in its name"), "{answer}");
+    for (text, want) in [
+        ("PRAGMA foreign_keys=256; DELETE FROM t;", "line 1: a load can't use this value"),
+        ("VACUUM;", "only what a load skips: VACUUM"),
+    ] {
+        let answer = node.post("/db/load", text);
+        assert!(answer.status == 400 && answer.text().contains(want), "{}", answer.text());
+    }
+    assert_eq!(node.query("SELECT count(*) FROM t")[0].to_string(), "[2]");
+}
+
 /// Migration tools rebuild a table with foreign keys switched off. SQLite ignores that in a transaction, so it is refused.
 #[test]
 fn a_rebuild_never_deletes_rows_of_other_tables() {
@@ -112,6 +140,21 @@ fn a_rebuild_never_deletes_rows_of_other_tables() {
     let answer = node.post("/db/load", late.replace("ALTER TABLE posts ADD title", "DELETE FROM users WHERE id = 7"));
     assert!(answer.status == 400 && answer.text().contains("line 2: PRAGMA foreign_keys=OFF has no effect here"));
     assert_eq!(state(&node).0, "[2]");
+}
+
+#[test]
+fn a_script_cannot_switch_foreign_keys_in_a_transaction() {
+    let node = Node::started(&["-fk"]);
+    let directory = tempfile::tempdir().unwrap();
+    let script = ".mode csv\nBEGIN; PRAGMA foreign_keys=OFF; COMMIT;\nPRAGMA foreign_keys;";
+    std::fs::write(directory.path().join("script.sql"), script).unwrap();
+    let shell = std::process::Command::new(harness::programs::rqlite())
+        .args(["-H", "127.0.0.1", "-p", node.port(), ".read script.sql"])
+        .current_dir(directory.path())
+        .env("HOME", directory.path())
+        .output()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&shell.stdout).lines().last(), Some("1"));
 }
 
 /// The console sends a file as it is. The node that gets it needn't lead.

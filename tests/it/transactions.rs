@@ -59,6 +59,21 @@ impl Stream {
 }
 
 #[test]
+fn what_follows_the_semicolon_hides_no_result() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(v)");
+    let mut stream = Stream::new(&node);
+    for begin in ["SELECT 1", "BEGIN"] {
+        stream.run(begin).unwrap();
+        for end in [";;", "; -- comment", ";\u{feff}"] {
+            for sql in ["SELECT 7", "INSERT INTO t VALUES(7) RETURNING v"] {
+                assert_eq!(stream.run(&format!("{sql}{end}")).unwrap(), [[json!("7")]], "{sql}{end}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_transaction_reads_decides_and_writes() {
     let node = Node::started(&["-fk"]);
     node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v UNIQUE)");

@@ -54,16 +54,25 @@ impl Class {
 }
 
 impl Pragma {
-    /// Returns the value that the first statement of `sql` gives the pragma `name`. Most pragmas have their effect as soon as they
-    /// are prepared, so this counts one after `EXPLAIN` too.
+    /// Returns the value that the first statement of `sql` gives the pragma `name`.
     pub fn assigned(sql: &str, name: &str) -> Option<String> {
-        let mut statement = first_statement(sql);
-        if statement.take("EXPLAIN") && statement.take("QUERY") {
-            statement.take("PLAN");
-        }
-        let pragma = statement.take("PRAGMA").then(|| statement.pragma())??;
+        let pragma = first_pragma(sql)?.pragma()?;
         pragma.value.filter(|_| pragma.name == name)
     }
+
+    /// Returns the name of the pragma that begins `sql`, and whether it has an argument, even an invalid one.
+    pub fn named(sql: &str) -> Option<(String, bool)> {
+        first_pragma(sql)?.pragma_name()
+    }
+}
+
+/// Returns the words after `PRAGMA`. Most pragmas have their effect as soon as they are prepared, so one after `EXPLAIN` counts too.
+fn first_pragma(sql: &str) -> Option<Parser<impl Iterator<Item = Token<'_>>>> {
+    let mut statement = first_statement(sql);
+    if statement.take("EXPLAIN") && statement.take("QUERY") {
+        statement.take("PLAN");
+    }
+    statement.take("PRAGMA").then_some(statement)
 }
 
 /// Returns the class of the first statement in `sql`. It reads no more of the text than that needs.
@@ -146,9 +155,15 @@ impl<'a, I: Iterator<Item = Token<'a>>> Parser<I> {
         self.0.next().is_none()
     }
 
-    fn pragma(&mut self) -> Option<Pragma> {
+    /// Also returns whether an argument follows.
+    fn pragma_name(&mut self) -> Option<(String, bool)> {
         let name = self.name_in_schema()?.to_ascii_lowercase();
-        if !(self.take("=") || self.take("==") || self.take("(")) {
+        Some((name, self.take("=") || self.take("==") || self.take("(")))
+    }
+
+    fn pragma(&mut self) -> Option<Pragma> {
+        let (name, has_argument) = self.pragma_name()?;
+        if !has_argument {
             return Some(Pragma { name, value: None });
         }
         self.take("+");

@@ -5,7 +5,7 @@
 //!
 //! Source: SQLite 3.54.1 `src/complete.c`, states and table.
 
-use super::token::{TokenKind, first_piece, tokens};
+use super::token::{BYTE_ORDER_MARK, TokenKind, first_piece, first_token, tokens};
 
 /// Returns the statements of a text, each with the blanks before it and its semicolon. Empty ones are left out.
 pub fn statements(text: &str) -> impl Iterator<Item = &str> {
@@ -28,8 +28,8 @@ pub fn statements(text: &str) -> impl Iterator<Item = &str> {
 
 /// Splits SQL text that arrives in pieces, and keeps its state between them.
 ///
-/// Loads are applied with it, so it must always cut a text at the same places: exactly where `sqlite3_complete` does, which knows
-/// neither byte-order marks nor parameters.
+/// Loads are applied with the default one, so it must always cut a text at the same places: exactly where `sqlite3_complete` does,
+/// which knows neither byte-order marks, nor vertical tabs, nor parameters. [`Splitter::for_input`] knows them.
 #[derive(Default)]
 pub struct Splitter {
     buffer: Vec<u8>,
@@ -38,6 +38,9 @@ pub struct Splitter {
     /// Offset in `buffer` up to which the text was parsed.
     seen: usize,
     position: Position,
+    is_for_input: bool,
+    has_replaced_blanks: bool,
+    has_misleading_parameter: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -67,6 +70,22 @@ enum Symbol {
 }
 
 impl Splitter {
+    /// Returns a splitter for a user's text, which cuts where SQLite's parser does. It writes spaces over the blanks that would
+    /// mislead the default splitter. A zero byte counts as a space, and the caller has to replace it.
+    pub fn for_input() -> Splitter {
+        Splitter { is_for_input: true, ..Splitter::default() }
+    }
+
+    /// Whether the statements so far differ from the text that was pushed.
+    pub fn has_replaced_blanks(&self) -> bool {
+        self.has_replaced_blanks
+    }
+
+    /// Whether there was a parameter such as `$a(';)`, in which the default splitter may see a semicolon, a quote or a comment.
+    pub fn has_misleading_parameter(&self) -> bool {
+        self.has_misleading_parameter
+    }
+
     /// Appends text.
     pub fn push(&mut self, text: &[u8]) {
         self.buffer.drain(..self.start);
@@ -104,7 +123,7 @@ impl Splitter {
     pub fn next_statement(&mut self) -> Option<&[u8]> {
         let from = self.start;
         loop {
-            let (kind, length) = first_piece(&self.buffer[self.seen..])?;
+            let (kind, length) = self.next_piece()?;
             if self.advance(kind, length?) {
                 self.position = Position::Invalid;
                 self.start = self.seen;
@@ -116,15 +135,42 @@ impl Splitter {
     /// Returns what is left after the last semicolon when the text has ended. `None`: only white space and comments are
     /// left.
     pub fn finish(&mut self) -> Option<&[u8]> {
-        while let Some((kind, length)) = first_piece(&self.buffer[self.seen..]) {
+        while let Some((kind, length)) = self.next_piece() {
             self.advance(kind, length.unwrap_or(self.buffer.len() - self.seen));
         }
         (self.position != Position::Invalid).then_some(&self.buffer[self.start..])
     }
 
+    /// Returns the kind and the length of the next token. The length is `None` if more text could continue it.
+    fn next_piece(&self) -> Option<(TokenKind, Option<usize>)> {
+        let (before, text) = self.buffer.split_at(self.seen);
+        match text {
+            _ if !self.is_for_input => first_piece(text),
+            _ if text.starts_with(BYTE_ORDER_MARK) => Some((TokenKind::Space, Some(BYTE_ORDER_MARK.len()))),
+            [0, ..] => Some((TokenKind::Space, Some(1))),
+            [0x0b, ..] if matches!(before, [.., 0 | b' ' | 9..=13]) => Some((TokenKind::Space, Some(1))),
+            [b':' | b'@' | b'#' | b'$', ..] => {
+                let (kind, length) = first_token(text)?;
+                Some((kind, Some(length).filter(|_| !matches!(text[length..], [] | [b':']))))
+            }
+            _ => first_piece(text),
+        }
+    }
+
     /// Moves past the next token. Returns true at the end of a statement.
     fn advance(&mut self, kind: TokenKind, length: usize) -> bool {
-        let next = self.position.after(Symbol::of(kind, &self.buffer[self.seen..self.seen + length]));
+        let text = &mut self.buffer[self.seen..self.seen + length];
+        // Elsewhere no keyword matters, and SQLite may store the text in the schema.
+        let awaits_keyword = !matches!(self.position, Position::Normal | Position::Trigger);
+        match kind {
+            TokenKind::Space if awaits_keyword && (text == BYTE_ORDER_MARK || text == b"\x0b") => {
+                text.fill(b' ');
+                self.has_replaced_blanks = true;
+            }
+            TokenKind::Parameter => self.has_misleading_parameter |= text.iter().any(|byte| b";'\"`[-/".contains(byte)),
+            _ => {}
+        }
+        let next = self.position.after(Symbol::of(kind, text));
         self.seen += length;
         self.position = next.unwrap_or(self.position);
         next.is_none()
@@ -180,8 +226,7 @@ mod tests {
     use super::*;
 
     /// Splits `text`, which is passed in pieces of `size` bytes.
-    fn cut(text: &str, size: usize) -> Vec<String> {
-        let mut splitter = Splitter::default();
+    fn cut(splitter: &mut Splitter, text: &str, size: usize) -> Vec<String> {
         let mut statements = Vec::new();
         for piece in text.as_bytes().chunks(size) {
             splitter.push(piece);
@@ -212,13 +257,36 @@ mod tests {
         #[track_caller]
         fn check(text: &str, want: &[&str]) {
             for size in [1, 2, 3, 1000] {
-                assert_eq!(cut(text, size), want, "in pieces of {size}");
+                assert_eq!(cut(&mut Splitter::default(), text, size), want, "in pieces of {size}");
             }
             assert!(statements(text).eq(want.iter().copied().filter(|statement| *statement != ";")));
         }
     }
 
     proptest! {
+        /// A user's text is cut where the tokenizer says, and the default splitter cuts the result at the same places.
+        #[test]
+        fn both_splitters_agree_on_what_was_read(
+            words in prop::collection::vec(
+                prop::sample::select(vec![
+                    "create trigger ", "create ", "trigger ", "end", ";", ";end;", "'", "--", "\n", " ", "\u{feff}", " \u{b}",
+                    "$a(", "@a::b(", ")",
+                ]),
+                0..20,
+            ),
+            size in 1usize..9,
+        ) {
+            let text = words.concat();
+            let mut splitter = Splitter::for_input();
+            let got = cut(&mut splitter, &text, size);
+            let is_empty = |statement: &str| statements(statement).next().is_none();
+            let lengths = got.iter().filter(|statement| !is_empty(statement)).map(String::len);
+            prop_assert!(lengths.eq(statements(&text).map(str::len)), "{:?}", got);
+            if !splitter.has_misleading_parameter() {
+                prop_assert_eq!(cut(&mut Splitter::default(), &got.concat(), size), got);
+            }
+        }
+
         /// Each statement ends at the first place where `sqlite3_complete` returns true, however the text is cut into
         /// pieces.
         #[test]
@@ -244,7 +312,7 @@ mod tests {
                 want.push(rest[..end].to_owned());
                 rest = &rest[end..];
             }
-            let got = cut(&text, size);
+            let got = cut(&mut Splitter::default(), &text, size);
             prop_assert_eq!(&got[..want.len()], &want[..]);
             prop_assert!(got.len() <= want.len() + 1);
         }

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 /// SQLite takes it for white space wherever a token can begin.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token<'a> {
@@ -80,7 +80,7 @@ pub fn words(text: &str) -> impl Iterator<Item = Token<'_>> + Clone {
     tokens(text).filter(|token| !token.is_blank())
 }
 
-fn first_token(text: &[u8]) -> Option<(TokenKind, usize)> {
+pub(super) fn first_token(text: &[u8]) -> Option<(TokenKind, usize)> {
     Some(match *text {
         _ if text.starts_with(BYTE_ORDER_MARK) => (TokenKind::Space, BYTE_ORDER_MARK.len()),
         [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (TokenKind::Number, number_length(text)),

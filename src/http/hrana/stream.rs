@@ -123,12 +123,20 @@ impl Stream {
 
     async fn execute(&mut self, call: &Call, statement: Statement) -> Outcome<Rows> {
         let Statement { text, args, named_args, want_rows } = statement;
-        let sql = self.text(text)?;
-        if sql::statements(&sql).count() > 1 {
+        let mut sql = self.text(text)?;
+        let (first, second) = {
+            let mut statements = sql::statements(&sql);
+            (statements.next(), statements.next())
+        };
+        if second.is_some() {
             return Err(Error {
                 message: "only one statement may be sent at once".into(),
                 code: "SQL_MANY_STATEMENTS",
             });
+        }
+        // As in `/db/request`, a comment or a semicolon after the statement would replace its result with an empty one.
+        if let Some(first) = first.filter(|first| first.len() < sql.len()) {
+            sql = first.to_owned();
         }
         let parameters = rows::parameters(args, named_args);
         self.run(call, sql, parameters, if want_rows == Some(false) { WantRows::No } else { WantRows::Yes }).await

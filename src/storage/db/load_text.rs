@@ -30,7 +30,7 @@ use super::writer::{OPTIMIZE, Writer};
 use crate::command::Limits;
 use rqlite_base::sql::Splitter;
 use rqlite_base::world::{Disk, File, Open};
-use rqlite_import::foreign_keys::is_on;
+use rqlite_import::foreign_keys::is_on_in_load;
 use rqlite_import::own_dump::TextEncoding;
 
 /// Number of bytes read at a time. For a longer statement, the pieces grow with its length.
@@ -219,7 +219,7 @@ impl Script<'_> {
         if let Some(value) = self.writer.connection.authorizer.take_foreign_keys()
             && self.is_preamble
         {
-            self.writer.set_foreign_keys(is_on(&value))?;
+            self.writer.set_foreign_keys(is_on_in_load(&value))?;
         }
         self.writer.begin_recording();
         let connection = &self.writer.connection;
@@ -262,4 +262,20 @@ fn read(text: &dyn File, buffer: &mut [u8], offset: u64) -> Result<(), Failure> 
         return Err(fault(io::ErrorKind::UnexpectedEof.into()).into());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rqlite_import::foreign_keys::switched_to;
+
+    #[test]
+    fn the_leader_reads_the_pragma_as_sqlite_does() {
+        let connection = rusqlite::Connection::open_in_memory().unwrap();
+        for value in "0 1 256 -1 +2 0.5 1.5 0x0 0x100 0x80000000 2147483648 '1x' '0x' on YES off full".split(' ') {
+            let pragma = format!("PRAGMA foreign_keys={value}");
+            connection.execute_batch(&pragma).unwrap();
+            let is_on = connection.query_row("PRAGMA foreign_keys", [], |row| row.get(0)).unwrap();
+            assert_eq!(switched_to(&pragma), Some(is_on), "{value}");
+        }
+    }
 }

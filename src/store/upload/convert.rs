@@ -145,9 +145,10 @@ impl Converter {
         }
         let content = dump::clean(Utf8::new(FileReader::new(&*text)?, found), options, None)?;
         if content.statements == 0 && !content.has_only_returns {
-            // There are only pragmas without an effect. rqlite refuses some of them.
+            // Every statement was skipped. rqlite refuses some of these pragmas.
             check_pragma(&String::from_utf8_lossy(&head)).map_err(Failure::Other)?;
-            return Err(ImportError::Unusable("the SQL text has only pragmas, which have no effect here".into()).into());
+            let why = "the SQL text has only what a load skips: VACUUM, or settings that have no effect here";
+            return Err(ImportError::Unusable(why.into()).into());
         }
         let TextSummary { has_only_returns, has_late_pragma, text_encoding, depends_on_encoding, .. } = content;
         let text_encoding = text_encoding.unwrap_or_default();
