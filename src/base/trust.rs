@@ -10,7 +10,6 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature,
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, InvalidMessage, RootCertStore,
     SignatureScheme,
@@ -55,21 +54,17 @@ impl Identity {
         Ok(Self { chain: certificates(certificate)?, key })
     }
 
-    /// Does the same, and checks that the two belong together. Errors name the origin of the part at fault.
+    /// Does the same. Errors name the origin of the part at fault.
     pub fn parse_from(
         certificate: &[u8],
         certificate_origin: impl Display,
         key: &[u8],
         key_origin: impl Display,
     ) -> Result<Self, CertificatesError> {
-        let identity = Self::parse(certificate, key).map_err(|error| match error {
-            CertificatesError::NoKey(_) => error.within(&key_origin),
-            _ => error.within(&certificate_origin),
-        })?;
-        CertifiedKey::from_der(identity.chain.clone(), identity.key.clone_key(), &provider()).map_err(|error| {
-            CertificatesError::Tls(error).within(format!("certificate {certificate_origin}, key {key_origin}"))
-        })?;
-        Ok(identity)
+        Self::parse(certificate, key).map_err(|error| match error {
+            CertificatesError::NoKey(_) => error.within(key_origin),
+            _ => error.within(certificate_origin),
+        })
     }
 }
 

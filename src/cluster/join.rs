@@ -86,14 +86,6 @@ impl Joining {
         Err(failed)
     }
 
-    /// Says how often [`Joining::run`] has tried, and why the last attempt failed at each of `addresses`.
-    pub(crate) fn summary(&self, addresses: &[String]) -> String {
-        let logged = self.logged.0.lock();
-        let reasons = addresses.iter().filter_map(|address| Some(format!("; via {address}: {}", logged.get(address)?)));
-        let plural = if self.attempts == 1 { "" } else { "s" };
-        format!("after {} attempt{plural}{}", self.attempts, reasons.collect::<String>())
-    }
-
     /// Tries to join through each of `addresses` once, until one attempt succeeds. Returns whether one did.
     ///
     /// Errors: [`Failed::InUse`].
@@ -118,9 +110,9 @@ impl Joining {
                     if !is_unreachable(&error) {
                         round = RoundOutcome::Refused;
                     }
-                    let reason = format!("{error}{hint}");
-                    if self.logged.is_new(address, &reason) {
-                        tracing::warn!("failed to join via node at {address}: {reason}");
+                    let text = format!("failed to join via node at {address}: {error}{hint}");
+                    if self.logged.is_new(address, &text) {
+                        tracing::warn!("{text}");
                     }
                 }
             }

@@ -188,20 +188,6 @@ pub(crate) struct Response {
     timeout: Option<Duration>,
 }
 
-/// A response with an error status, and the server's own text.
-pub(crate) struct Refusal {
-    pub status: StatusCode,
-    text: String,
-}
-
-impl Refusal {
-    /// Returns an error whose message is `prefix`, the status, and the server's own text after `separator`.
-    pub(crate) fn into_error(self, prefix: &str, separator: &str) -> Error {
-        let separator = if self.text.is_empty() { "" } else { separator };
-        Error::Response(format!("{prefix} {}{separator}{}", status_line(self.status), self.text))
-    }
-}
-
 impl Client {
     /// Errors: a file of a certificate or key can't be used.
     pub(crate) fn new(options: &Options) -> Result<Client, Error> {
@@ -260,14 +246,14 @@ impl Client {
         Err(Error::NoHost)
     }
 
-    /// Returns the whole body of a response with status 200. For any other status, returns `Ok(Err(_))`.
-    pub(crate) async fn fetch(&mut self, request: Request) -> Result<Result<Bytes, Refusal>, Error> {
+    /// Returns the whole body of a response with status 200. For any other status, returns `Ok(Err(status))`.
+    pub(crate) async fn fetch(&mut self, request: Request) -> Result<Result<Bytes, StatusCode>, Error> {
         let response = self.send(request).await?;
         if response.status == StatusCode::UNAUTHORIZED {
             return Err(Error::Unauthorized);
         }
         if response.status != StatusCode::OK {
-            return Ok(Err(response.into_refusal().await));
+            return Ok(Err(response.status));
         }
         Ok(Ok(response.collect().await?))
     }
@@ -365,13 +351,12 @@ impl Response {
         Ok(serde_json::from_slice(&self.collect().await?)?)
     }
 
-    /// See [`Refusal::into_error`].
+    /// Returns an error whose message is `prefix`, the status, and the server's own text after `separator`.
     pub(crate) async fn into_error(self, prefix: &str, separator: &str) -> Error {
-        self.into_refusal().await.into_error(prefix, separator)
-    }
-
-    async fn into_refusal(self) -> Refusal {
-        Refusal { status: self.status, text: self.error_text().await }
+        let status = status_line(self.status);
+        let text = self.error_text().await;
+        let separator = if text.is_empty() { "" } else { separator };
+        Error::Response(format!("{prefix} {status}{separator}{text}"))
     }
 
     /// Returns the text of an error response.

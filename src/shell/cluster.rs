@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 
-use super::client::{Refusal, Request};
+use super::client::{Request, status_line};
 use super::error::Error;
 use super::session::Session;
 use super::tree::Tree;
@@ -42,8 +42,8 @@ pub(crate) async fn ready(session: &mut Session, _argument: Option<&str>) -> Res
 pub(crate) async fn extensions(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let body = match session.client.fetch(Request::get("status?key=extensions")).await? {
         Ok(body) => body,
-        Err(Refusal { status: StatusCode::NOT_FOUND, .. }) => return Ok(()),
-        Err(refusal) => return Err(responded_with(refusal)),
+        Err(StatusCode::NOT_FOUND) => return Ok(()),
+        Err(status) => return Err(responded_with(status)),
     };
     let tree = parse(&body)?;
     let names = tree.get("names").or_else(|| tree.get("extensions")?.get("names"));
@@ -71,8 +71,8 @@ pub(crate) async fn snapshot(session: &mut Session, argument: Option<&str>) -> R
     let logs = argument.unwrap_or("0");
     let count: u64 = logs.parse().map_err(|_| Error::Usage(format!("invalid trailing logs value: {logs}")))?;
     match session.client.fetch(Request::post(format!("snapshot?trailing_logs={count}"))).await? {
-        Ok(_) | Err(Refusal { status: StatusCode::NO_CONTENT, .. }) => Ok(()),
-        Err(refusal) => Err(responded(refusal)),
+        Ok(_) | Err(StatusCode::NO_CONTENT) => Ok(()),
+        Err(status) => Err(responded(status)),
     }
 }
 
@@ -123,10 +123,10 @@ fn id_json(id: &str) -> String {
 }
 
 /// Quirk: as in rqlite, some commands print a colon here and some don't.
-fn responded_with(refusal: Refusal) -> Error {
-    refusal.into_error("server responded with:", ", ")
+fn responded_with(status: StatusCode) -> Error {
+    Error::Response(format!("server responded with: {}", status_line(status)))
 }
 
-pub(crate) fn responded(refusal: Refusal) -> Error {
-    refusal.into_error("server responded with", ": ")
+pub(crate) fn responded(status: StatusCode) -> Error {
+    Error::Response(format!("server responded with {}", status_line(status)))
 }

@@ -52,10 +52,8 @@ pub(crate) async fn boot(session: &mut Session, argument: Option<&str>) -> Resul
     let name = names::only(name);
     let upload = match Upload::open(Path::new(&name)).await {
         Ok(upload) if upload.is_database => upload,
-        Ok(_) => return Err(Error::Usage(format!("{name} is not a valid SQLite file"))),
-        // The text begins with rqlite's.
-        Err(error @ (Error::File { .. } | Error::Input(_) | Error::Output(_))) => {
-            return Err(Error::Usage(format!("{name} is not a valid SQLite file: {error}")));
+        Ok(_) | Err(Error::File { .. } | Error::Input(_) | Error::Output(_)) => {
+            return Err(Error::Usage(format!("{name} is not a valid SQLite file")));
         }
         Err(error) => return Err(error),
     };

@@ -245,9 +245,8 @@ fn hash_of(typed: &str) -> String {
 #[test]
 fn a_node_with_an_unusable_auth_file_does_not_start() {
     check(None, "open FILE: no such file or directory");
-    check(Some(""), "EOF: the file is empty (-auth FILE)");
-    check(Some("["), "unexpected EOF (-auth FILE)");
-    check(Some("[\n }"), "invalid character '}' looking for beginning of value at line 2 column 2 (-auth FILE)");
+    check(Some(""), "EOF");
+    check(Some("["), "unexpected EOF");
 
     #[track_caller]
     fn check(text: Option<&str>, want: &str) {

@@ -74,6 +74,8 @@ fn start(directory: &Path, pair: &Pair, flags: &[&str]) -> Node {
     node.add_flags(&pair.flags("http").each_ref().map(String::as_str));
     node.spawn();
     eventually("the node serves HTTPS", || node.log().contains("node HTTP API available at https://"));
+    // That line doesn't wait for the election.
+    eventually("the node leads", || node.log().contains("is now Leader"));
     node
 }
 
@@ -238,7 +240,7 @@ fn nodes_can_share_a_certificate_that_signs_itself() {
 
 /// `openssl req -x509` makes certificates that sign themselves and may sign others.
 #[test]
-fn a_failed_join_ends_with_the_reason() {
+fn a_failed_join_names_an_untrusted_certificate() {
     let (authority, directory) = (Authority::new(), tempfile::tempdir().unwrap());
     let own = Pair { certificate: authority.file().into(), key: directory.path().join("ca.key") };
     fs::write(&own.key, authority.issuer.key().serialize_pem()).unwrap();
@@ -250,9 +252,8 @@ fn a_failed_join_ends_with_the_reason() {
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
     let log = node.log();
-    let last = log.lines().last().unwrap();
-    assert!(last.contains(&format!("failed to join cluster after 1 attempt; via {}: ", member.raft())), "{log}");
-    assert!(last.ends_with("(it isn't signed by a trusted authority)"), "{log}");
+    let warning = log.lines().find(|line| line.contains("failed to join via node at")).expect(&log);
+    assert!(warning.ends_with("(it isn't signed by a trusted authority)"), "{log}");
 }
 
 #[test]
@@ -282,10 +283,9 @@ fn a_node_with_unusable_certificates_does_not_start() {
     assert!(node.log().contains(&no_pem("certificate")), "{}", node.log());
 
     let missing = Pair { certificate: "/nonexistent".into(), key: one.key };
-    let files = format!("certificate {}, key {}", mixed.certificate.display(), mixed.key.display());
-    let mismatch = format!("tls: private key does not match public key ({files})");
+    let mismatch = "tls: private key does not match public key";
     check(&mixed, "http", &format!("failed to start HTTP server: {mismatch}"));
-    check(&mixed, "node", &mismatch);
+    check(&mixed, "node", mismatch);
     check(&missing, "http", "failed to start HTTP server: open /nonexistent: no such file or directory");
     check(&missing, "node", "open /nonexistent: no such file or directory");
 

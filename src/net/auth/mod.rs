@@ -115,10 +115,7 @@ impl Auth {
         world.entropy.fill(&mut key);
         let cache = Arc::new(PasswordCache::new(key));
         let parse = move |contents: &[Vec<u8>]| Users::parse(&contents[0], &cache);
-        let users = Reloaded::read(&*world.disk, vec![path.into()], parse).map_err(|error| match error {
-            users::Error::Read(_) => error,
-            _ => users::Error::In { file: path.into(), source: Box::new(error) },
-        })?;
+        let users = Reloaded::read(&*world.disk, vec![path.into()], parse)?;
         spawn(users.clone().watch(world.clone()));
         let authenticator = Authenticator { users, hash_queue: HashQueue::new(world), throttle: Arc::default() };
         Ok(Self { authenticator: Some(authenticator), metrics })

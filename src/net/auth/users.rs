@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::Deserialize;
@@ -52,8 +51,6 @@ pub enum Error {
     Json(#[from] ConfigError),
     #[error("password hash of user {username:?}: {source}")]
     Hash { username: String, source: hash::Error },
-    #[error("{source} (-auth {})", file.display())]
-    In { file: PathBuf, source: Box<Self> },
 }
 
 impl Users {
@@ -162,10 +159,10 @@ fn permission(username: &str, name: &str) -> Option<Permission> {
     permission.ok()
 }
 
-/// Gives an error in the file a text that begins with rqlite's.
+/// Gives an error in the file the text that it has in rqlite.
 fn syntax_error(text: &str, source: serde_json::Error) -> ConfigError {
     let message = match () {
-        () if text.trim().is_empty() => "EOF: the file is empty".into(),
+        () if text.trim().is_empty() => "EOF".into(),
         () if source.is_eof() => "unexpected EOF".into(),
         () => json::syntax_error(text, &source),
     };
