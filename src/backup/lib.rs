@@ -19,10 +19,10 @@ mod error;
 mod failure;
 mod fetch;
 mod identity;
-pub mod place;
 pub mod probe;
 pub mod recovery;
 pub mod restore;
+pub mod store_errors;
 mod target;
 pub mod time_travel;
 
@@ -75,7 +75,7 @@ impl Auto {
         let restore = restore.map(|path| config::restore(world, path)).transpose().map_err(Error::Restore)?;
         let http = Http::new(world).map_err(Error::Client)?;
         if let Some(backup) = &backup {
-            let prepared = place::prepare(world, &http, &backup.location);
+            let prepared = store_errors::prepare(world, &http, &backup.location);
             prepared.map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
         }
         if let Some(restore) = &restore {

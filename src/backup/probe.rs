@@ -65,7 +65,7 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
     let location = &settings.location;
     on_progress(&format!("ok      {} is valid: {location}", path.display()));
     let http = Http::new(world)?;
-    super::place::prepare(world, &http, location)?;
+    super::store_errors::prepare(world, &http, location)?;
     let mut bucket = location.open(&http)?;
     let probe = probe_name(location);
     let labels = Labels::from([("rqlite-probe".into(), "1".into())]);

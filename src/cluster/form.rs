@@ -53,9 +53,6 @@ pub enum Error {
     OnlyNode,
     #[error("failed to join cluster: {0}")]
     Join(#[from] join::Failed),
-    /// The text begins with rqlite's, which says the same twice.
-    #[error("failed to join cluster: {source} {summary}")]
-    GaveUp { source: join::Failed, summary: String },
     #[error(transparent)]
     Boot(#[from] bootstrap::Failed),
     #[error(transparent)]
@@ -113,8 +110,8 @@ pub fn form<'a>(
                 tracing::info!("preexisting node configuration detected, not registering with discovery service");
                 let (registry, store, client) = (registry.clone(), store.clone(), client.clone());
                 spawn(async move { registry.join_again(&store, &client, &joining).await });
-            } else {
-                registry.register(store, client, &joining).await?;
+            } else if registry.register(store, client, &joining).await? {
+                form_alone(store).await?;
             }
             let store = store.clone();
             spawn(async move { registry.report_leader(&store).await });
@@ -139,10 +136,7 @@ pub fn form<'a>(
             {
                 return Ok(());
             }
-            return joined.map_err(|source| match source {
-                join::Failed::InUse(_) => Error::Join(source),
-                _ => Error::GaveUp { source, summary: joining.summary(&options.join) },
-            });
+            return Ok(joined?);
         }
         if has_peers {
             return Ok(());
@@ -153,9 +147,13 @@ pub fn form<'a>(
         if options.expect > 1 {
             tracing::warn!("`-bootstrap-expect` has no effect without `-join`, so this node doesn't wait for others");
         }
-        tracing::info!("forming a new cluster, which has only this node so far");
-        Ok(store.members().bootstrap(BTreeMap::from([store.members().node()])).await?)
+        form_alone(store).await
     })
+}
+
+async fn form_alone(store: &Store) -> Result<(), Error> {
+    tracing::info!("forming a new cluster, which has only this node so far");
+    Ok(store.members().bootstrap(BTreeMap::from([store.members().node()])).await?)
 }
 
 fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {

@@ -11,7 +11,6 @@ mod error;
 mod etcd;
 mod http;
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
@@ -24,7 +23,6 @@ pub use self::error::ConfigError;
 use self::error::ServiceError;
 use self::etcd::Etcd;
 use super::client::Client;
-use super::form::Error;
 use super::join::{Failed, Joining};
 use super::wait;
 use rqlite_base::go;
@@ -110,9 +108,10 @@ impl Registry {
         }
     }
 
-    /// Makes a new node part of a cluster: that of the leader which the key names, or a new one. Tries until it
-    /// succeeds.
-    pub(crate) async fn register(&self, store: &Store, client: &Client, joining: &Joining) -> Result<(), Error> {
+    /// Joins the cluster of the leader that the key names, or creates the key. Tries until it succeeds.
+    ///
+    /// Returns whether this node has created the key, and so has to form the cluster.
+    pub(crate) async fn register(&self, store: &Store, client: &Client, joining: &Joining) -> Result<bool, Failed> {
         let ours = leader(store);
         let mut backoff = Backoff::default();
         let mut lost_race = false;
@@ -127,7 +126,7 @@ impl Registry {
                         sleep(Duration::from_secs(1)).await;
                         continue;
                     }
-                    joined => return Ok(joined?),
+                    joined => return joined.map(|()| false),
                 },
                 Ok(None) if joining.join.voter => match self.create(&ours).await {
                     Ok(true) => break,
@@ -147,8 +146,7 @@ impl Registry {
             let delay = self.next_delay(&mut backoff, result);
             sleep(delay + delay.mul_f64((store.random() % 1000) as f64 / 1000.0)).await;
         }
-        tracing::info!("forming a new cluster, which has only this node so far");
-        Ok(store.members().bootstrap(BTreeMap::from([store.members().node()])).await?)
+        Ok(true)
     }
 
     /// Lets a node that has data join again if it has no leader: it may have left its cluster when it was stopped.

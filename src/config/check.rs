@@ -22,21 +22,19 @@ pub(crate) struct Addresses {
 /// The flags that make the program do one task instead of running a node.
 const TASKS: [&str; 5] = ["auto-backup-test", "history", "restore-from", "drill", "hash-password"];
 
-/// Refuses a flag that rqlite doesn't have where it would have no effect. A task ignores rqlite's flags and a data directory, because
-/// the container's entrypoint always adds them.
+/// Refuses a flag that asks for another result than the program would give. A task ignores a node's other flags and its data directory,
+/// because scripts and the container's entrypoint pass them along.
 pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
-    let own = FLAGS.iter().filter(|flag| flag.help.ends_with("Not in rqlite"));
-    let set: Vec<&str> =
-        own.filter(|flag| args.value(flag.name) != flag.default.value()).map(|flag| flag.name).collect();
+    let is_set = |name: &&str| FLAGS.iter().any(|flag| flag.name == *name && args.value(name) != flag.default.value());
     // An empty -at is most likely a variable that wasn't set.
     let advice =
         if args.has("auto-restore") { "; for -auto-restore, set \"at\" in its configuration file" } else { "" };
     refuse(args.0.given("at").is_some() && !args.has("restore-from"), format!("-at needs -restore-from{advice}"))?;
     refuse(args.flag("prove") && !args.has("history"), "-prove needs -history")?;
 
-    let Some(task) = TASKS.into_iter().find(|task| set.contains(task)) else { return Ok(()) };
-    for name in set {
-        refuse(![task, "at", "prove"].contains(&name), format!("-{name} cannot be used with -{task}"))?;
+    let Some(task) = TASKS.into_iter().find(is_set) else { return Ok(()) };
+    for name in TASKS.into_iter().chain(["skip-entry"]).filter(is_set) {
+        refuse(name != task, format!("-{name} cannot be used with -{task}"))?;
     }
     if let [first, rest @ ..] = args.0.positionals.as_slice()
         && let Some(flag) = rest.iter().find(|argument| argument.starts_with('-'))

@@ -727,7 +727,7 @@ mod tests {
         check("-history c d -prove", "fatal: -prove comes after d, which ends the flags");
         config("-prove=false -history= d");
         // The container's entrypoint adds these.
-        assert_eq!(outcome("-http-addr=:4001 -node-id=1 -fk -hash-password d"), Outcome::HashPassword);
+        assert_eq!(outcome("-http-addr=:4001 -node-id=1 -log-format=json -hash-password d"), Outcome::HashPassword);
     }
 
     #[test]

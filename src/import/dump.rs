@@ -109,6 +109,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         content: TextSummary::default(),
         lines: 0,
         last_line: 0,
+        second_splitter: None,
         origin: None,
         foreign_keys_check: PragmaCheck::new(options.has_foreign_keys),
         has_late_pragma: options.has_late_pragma,
@@ -132,7 +133,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
             cleaner.add(statement)?;
             cleaner.check_split(&splitter)?;
         }
-        if splitter.pending() > options.length_max {
+        if splitter.pending().max(cleaner.second_splitter.as_ref().map_or(0, Splitter::pending)) > options.length_max {
             let length = options.length_max >> 20;
             return Err(Error::unusable(format!("the SQL text has a statement of more than {length} MiB")));
         }
@@ -151,6 +152,9 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
              of -d, which removes line breaks",
         ));
     }
+    if let Some(rest) = cleaner.second_splitter.take().as_mut().and_then(Splitter::finish) {
+        cleaner.write(rest)?;
+    }
     let has_late_pragma = cleaner.foreign_keys_check.must_begin_with_pragma()?;
     let content = TextSummary { has_only_returns, has_late_pragma, ..cleaner.content };
     if content.statements == 0 && content.skipped == 0 && !has_only_returns {
@@ -167,6 +171,8 @@ struct Cleaner<'a> {
     lines: usize,
     /// The line in which the last statement begins.
     last_line: usize,
+    /// Cuts the output again once there was a shell's setting, which hides the beginning of a trigger from the first splitter.
+    second_splitter: Option<Splitter>,
     /// The database that the text's first comment names.
     origin: Option<Origin>,
     foreign_keys_check: PragmaCheck,
@@ -228,6 +234,7 @@ impl Cleaner<'_> {
                 Action::SkipLines(count) => {
                     self.content.skipped += 1;
                     self.lines += count;
+                    self.second_splitter.get_or_insert_with(Splitter::for_input);
                     let end = memchr::memchr_iter(b'\n', statement).nth(count - 1).expect("these lines are there");
                     statement = &statement[end + 1..];
                     continue;
@@ -247,10 +254,13 @@ impl Cleaner<'_> {
     }
 
     fn write(&mut self, text: &[u8]) -> Result<(), Error> {
-        match &mut self.out {
-            Some(out) => out.write_all(text).map_err(Error::Write),
-            None => Ok(()),
+        let Some(out) = &mut self.out else { return Ok(()) };
+        let Some(splitter) = &mut self.second_splitter else { return out.write_all(text).map_err(Error::Write) };
+        splitter.push(text);
+        while let Some(statement) = splitter.next_statement() {
+            out.write_all(statement).map_err(Error::Write)?;
         }
+        Ok(())
     }
 }
 
@@ -323,6 +333,9 @@ mod tests {
             "PRAGMA foreign_keys=OFF;\nALTER TABLE a ADD b;\nDROP TABLE c;"
         });
         check("SELECT 1", "SELECT 1");
+        check(".mode csv\n\u{feff}CREATE TRIGGER g DELETE ON t BEGIN SELECT 1; END \u{feff};SELECT 2", {
+            "   CREATE TRIGGER g DELETE ON t BEGIN SELECT 1; END    ;SELECT 2"
+        });
         check("CREATE TABLE t(a);\0\nINSERT INTO t VALUES(1);\0", "CREATE TABLE t(a); \nINSERT INTO t VALUES(1);");
         check("INSERT INTO t VALUES('a\rb');", "INSERT INTO t VALUES('a\rb');");
     }

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::backup::backups::Backups;
 use crate::backup::config::{self, Backup};
-use crate::backup::{Cause, place};
+use crate::backup::{Cause, store_errors};
 use crate::metrics::Metrics;
 use crate::objects::Http;
 use crate::reload::Reloaded;
@@ -30,7 +30,7 @@ pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
 fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> {
     let backup = config::backup_in(world, path, content)?;
     let http = Http::new(world)?;
-    place::prepare(world, &http, &backup.location)?;
+    store_errors::prepare(world, &http, &backup.location)?;
     Ok((http, backup))
 }
 

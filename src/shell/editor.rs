@@ -126,7 +126,7 @@ impl Validator for EditorHelper {}
 /// Returns the prompt for the next line of an unfinished statement, which is as wide as the first prompt. If a quote or a
 /// comment is open, it shows how that began.
 fn continuation(prompt: &str, text: &str) -> String {
-    let mut splitter = Splitter::default();
+    let mut splitter = Splitter::for_input();
     splitter.push(text.as_bytes());
     while splitter.next_statement().is_some() {}
     let open = splitter.open_quote().map(String::from).unwrap_or_default();
@@ -134,7 +134,7 @@ fn continuation(prompt: &str, text: &str) -> String {
 }
 
 fn is_complete(text: &str) -> bool {
-    let mut splitter = Splitter::default();
+    let mut splitter = Splitter::for_input();
     for line in text.lines() {
         match command::parse(line, &splitter) {
             Line::Sql => {}

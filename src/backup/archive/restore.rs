@@ -15,7 +15,7 @@ pub use super::recovery_point::RecoveryPoint;
 use super::timelines::{self, Indexed, Timeline};
 use crate::error::RestoreError;
 use crate::fetch::{Error, fetch};
-use crate::place;
+use crate::store_errors;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::remove_all;
@@ -164,7 +164,7 @@ impl Replaying<'_> {
     ) -> Result<Restored, RestoreError> {
         let mut timelines = timelines::list(&**self.bucket, &timelines::root(location)).await?;
         if timelines.is_empty() {
-            return Err(place::no_archive(location));
+            return Err(store_errors::no_archive(location));
         }
         // If the recovery point names its timeline, the objects of the others don't matter.
         if let RecoveryPoint::Entry { timeline: name, .. } | RecoveryPoint::Time { timeline: Some(name), .. } = point

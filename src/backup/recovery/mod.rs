@@ -27,7 +27,7 @@ use super::config::Restore;
 use super::error::RestoreError;
 use super::fetch::{self, fetch};
 use super::identity::{self, Origin};
-use super::place;
+use super::store_errors;
 pub use super::target::{RecoverySource, Target};
 use full_backup::FullBackup;
 use newest::Newest;
@@ -78,8 +78,10 @@ pub fn recover<'a>(
         let Newest { backup, tail, .. } = &newest;
         let recovered = match (only.unwrap_or(newest.source), tail) {
             (RecoverySource::Archive, None) => {
-                let why =
-                    format!("there is no log archive of this cluster beside {}", place::of_backup(&settings.location));
+                let why = format!(
+                    "there is no log archive of this cluster beside {}",
+                    store_errors::backup_path(&settings.location)
+                );
                 return Err(RestoreError::NotFound(why));
             }
             (RecoverySource::Archive, Some(tail)) => from_timeline(&mut recovery, tail).await?,
@@ -97,7 +99,7 @@ pub fn recover<'a>(
         let origin = tail.as_ref().map(|tail| Origin { sha256, end: Some((tail.timeline.name.clone(), tail.end())) });
         Ok(Recovered { origin, warnings: newest.warnings, ..recovered })
     };
-    Box::pin(recovering.map_err(|error| place::explain(world, &settings.location, error)))
+    Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))
 }
 
 /// Whether the store has a log archive that a recovery would consider.
@@ -168,7 +170,7 @@ async fn from_backup(
     backup: Option<&FullBackup>,
 ) -> Result<Recovered, RestoreError> {
     let Restore { location, latest, cluster, .. } = settings;
-    let no_backup = format!("there is no full backup {}", place::of_backup(location));
+    let no_backup = format!("there is no full backup {}", store_errors::backup_path(location));
     let missing = |which: &str| Err(RestoreError::NotFound(format!("{no_backup} {which}")));
     let name = match backup {
         Some(backup) => &backup.name,

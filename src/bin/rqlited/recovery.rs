@@ -12,7 +12,7 @@ use futures::future;
 use rqlite::backup::archive::restorable::Restorable;
 use rqlite::backup::archive::{restore, timelines};
 use rqlite::backup::recovery::{self, RecoverySource};
-use rqlite::backup::{Cause, RestoreError, config, place};
+use rqlite::backup::{Cause, RestoreError, config, store_errors};
 use rqlite::db::check::{CheckError, check};
 use rqlite::db::setup;
 use rqlite::objects::{Bucket, Http, Location};
@@ -103,7 +103,7 @@ pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
             prepare_sqlite(world, extensions, directory.path())?;
             proved = work_in(&directory, restore::prove(world, &location, directory.path(), &mut print)).await;
         }
-        show_restorable(world, &location).await.map_err(|error| place::explain(world, &location, error))?;
+        show_restorable(world, &location).await.map_err(|error| store_errors::explain(world, &location, error))?;
         Ok(proved??)
     })
 }
@@ -131,7 +131,7 @@ async fn show_restorable(world: &World, location: &Location) -> Result<(), Resto
         }
     }
     if timelines.is_empty() {
-        return Err(place::no_archive(location));
+        return Err(store_errors::no_archive(location));
     }
     if found.is_empty() {
         Err(RestoreError::NotFound("there is no log archive that can be read".into()))

@@ -36,6 +36,7 @@ pub mod session;
 pub mod setup;
 mod shared;
 mod spool;
+mod sql_error;
 pub mod state;
 mod statement;
 pub mod temporary;
@@ -50,4 +51,4 @@ mod wal;
 mod write_lock;
 mod writer;
 
-pub use statement::SqlError;
+pub use sql_error::SqlError;

@@ -8,7 +8,7 @@ use rqlite_base::world::World;
 use rqlite_net::objects::{Error, Http, Location};
 
 /// Returns the path or the URL of the full backup.
-pub(crate) fn of_backup(location: &Location) -> String {
+pub(crate) fn backup_path(location: &Location) -> String {
     match location.unencrypted() {
         Location::Folder { directory, name } => directory.join(name).display().to_string(),
         other => other.to_string(),
@@ -19,7 +19,7 @@ pub(crate) fn of_backup(location: &Location) -> String {
 pub fn no_archive(location: &Location) -> RestoreError {
     RestoreError::NotFound(format!(
         "there is no log archive in {}",
-        super::archive::timelines::root_of(&of_backup(location))
+        super::archive::timelines::root_of(&backup_path(location))
     ))
 }
 
@@ -39,7 +39,7 @@ pub fn explain(world: &World, location: &Location, error: RestoreError) -> Resto
             "the store's directory {path} doesn't exist; check sub.dir, and that its volume is mounted"
         )),
         (_, RestoreError::Read(error @ fetch::Error::Store(_))) if !error.to_string().contains(location.name()) => {
-            RestoreError::context(format!("cannot read from {}", of_backup(location)), error)
+            RestoreError::context(format!("cannot read from {}", backup_path(location)), error)
         }
         (_, error) => error,
     }
