@@ -42,7 +42,8 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "h16_the_old_engine_fails_right_after_the_change",
         steps: &[
-            Wait(2_000), Upgrade(Named("n1")), Wait(4_000), Upgrade(Named("n2")), Until("engines: changed"),
+            Wait(2_000), Upgrade(Named("n1")), Until("engines: entries passed over"), Wait(4_000),
+            Upgrade(Named("n2")), Until("engines: changed"),
             Power(Named("n3")), Wait(5_000), Start(Same), TAKEN_OVER, WRITTEN, Wait(2_000), Upgrade(Same), Wait(4_000),
             WRITTEN, Kill(Everyone), Start(Everyone), Wait(2_000),
         ],
