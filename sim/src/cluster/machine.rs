@@ -82,8 +82,9 @@ struct ProcessState {
     /// Whether the process has the upgraded SQLite, and whether the next process will.
     is_upgraded: bool,
     is_to_be_upgraded: bool,
-    /// Whether the node applies entries that belong to another SQLite, because nobody else can.
-    is_recomputing: bool,
+    /// The end of the log when the process was chosen to recompute it. Up to there, the required SQLite may have changed several times.
+    recomputes_until: u64,
+    last_appended: u64,
     /// Whether an operator told the node to recover alone, although its cluster runs.
     is_recovering_alone: bool,
     /// SQL that will corrupt this node's database alone, and whether the database is corrupt.
@@ -142,7 +143,7 @@ impl Machine {
         let process = {
             let mut state = self.state();
             state.process += 1;
-            (state.is_upgraded, state.is_recomputing) = (state.is_to_be_upgraded, false);
+            (state.is_upgraded, state.recomputes_until) = (state.is_to_be_upgraded, 0);
             state.process
         };
         self.shared.history().begin(&self.name);

@@ -68,9 +68,8 @@ impl Observer for Machine {
         let mut state = self.state();
         if index > state.applied {
             let has_changed = metadata.last_change.is_some_and(|id| id.index == index);
-            state.is_recomputing &= fingerprints::is_upgraded(&metadata.fingerprint) != state.is_upgraded;
             // The database of another node may come from another SQLite.
-            if entry.origin == Origin::Applied && !state.is_recomputing {
+            if entry.origin == Origin::Applied && index > state.recomputes_until {
                 history.record_check(fingerprints::check(has_changed, state.is_upgraded, &metadata.fingerprint));
             }
             history.record_check(format_versions::check(self.known_format_version(&state), metadata.format_version));
@@ -87,7 +86,7 @@ impl Observer for Machine {
         history.reached.note(what);
         let mut state = self.state();
         if what == "engines: entries recomputed" {
-            state.is_recomputing = true;
+            state.recomputes_until = state.last_appended;
         } else if what == "snapshots: begun" {
             state.snapshots_begun += 1;
         } else if what == "snapshots: installed" {
@@ -102,6 +101,7 @@ impl Observer for Machine {
 
     fn appended(&self, index: u64, term: u64, previous_term: Option<u64>, payload: &[u8]) {
         let payload = fold(HASH_START, payload);
+        self.state().last_appended = index;
         self.shared.history().append(&self.name, Appended { index, term, previous_term, payload });
     }
 
