@@ -297,13 +297,18 @@ fn a_copy_with_a_longer_log_has_its_own_log_archive() {
     let elsewhere = tempfile::tempdir().unwrap();
     let mut other = Node::new(elsewhere.path(), &["-auto-backup", &config_file(&directory)]);
     copy(&node.data_dir, &other.data_dir);
-    // Nothing of this is uploaded yet.
+    // Nothing of this may be in the store, but a new leader uploads at once.
+    let store = directory.path().join("backups");
+    let saved = elsewhere.path().join("saved");
+    copy(&store, &saved);
     configure(&directory, "1h");
     node.start();
     for value in 1..6 {
         node.execute(&format!("INSERT INTO t VALUES({value})"));
     }
     node.kill();
+    std::fs::remove_dir_all(&store).unwrap();
+    copy(&saved, &store);
     configure(&directory, "50ms");
     other.start();
     other.execute("INSERT INTO t VALUES(10)");
