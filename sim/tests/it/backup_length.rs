@@ -1,4 +1,4 @@
-//! Finding the length of a backup before its first byte is sent, as a client with HTTP/1.0 needs it.
+//! Finding the length of a backup before its first byte is sent, as a client with HTTP/1.0 needs it. No backup ends short of its length.
 
 use std::io;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::stream;
 use rqlite::db::backup::Format;
 use rqlite::store::backup::Options;
+use sim::world::disk::{Counted, Error, Failure};
 
 use crate::single_store::{PLENTY, all, serve};
 
@@ -45,5 +46,22 @@ fn the_backup_of_an_older_leader_is_stored_whole_or_not_at_all() {
         assert_eq!(spool(piece()).await.err().map(|error| error.kind()), Some(io::ErrorKind::StorageFull));
         served.disk.set_capacity(None);
         served.wait_for("the files to be removed", || served.temporary_files().is_empty()).await;
+    });
+}
+
+/// A valid gzip file with half a database in it would pass every check of the client.
+#[test]
+fn a_compressed_backup_that_loses_its_file_fails() {
+    serve(PLENTY, |served| async move {
+        served.insert(1000).await;
+        let options =
+            Options { format: Format::Binary, compress: true, noleader: false, timeout: Duration::from_secs(30) };
+        let backup = served.store.backups().backup(options).await.unwrap();
+        let written = served.insert(50).await;
+        // The checkpoint has to move the rest of the backup to a spool file first.
+        let path = "tmp/lease-0".into();
+        served.disk.arm(Failure { counted: Counted::Writes, path, after: 0, error: Error::NoSpace });
+        assert!(served.checkpoint().await >= written);
+        assert!(all(backup).await.is_err());
     });
 }
