@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{body, error::Failure, params::Params};
+use super::{body, error::Failure, params::QueryString};
 
 #[test]
 fn requests_are_refused_as_by_rqlite() {
@@ -30,10 +30,10 @@ fn requests_are_refused_as_by_rqlite() {
 /// Parses the parameters and the statements of a request.
 fn read(request: &Value) -> Result<(), Failure> {
     let (path, query) = request["path"].as_str().map(|url| url.split_once('?').unwrap_or((url, ""))).unwrap();
-    let params = Params::parse(query)?;
+    let params = QueryString::parse(query)?;
 
     if request["method"] == "GET" {
-        if path == "/db/sql" && params.q.is_none() {
+        if path == "/db/sql" && !params.has("q") {
             return Err(Failure::QueryNotSpecified);
         }
         return Ok(());
@@ -42,7 +42,7 @@ fn read(request: &Value) -> Result<(), Failure> {
     let is_text = matches!(path, "/db/execute" | "/db/query") && body::is_text(content_type.as_bytes());
     // rqlite's queue accepts any body. Large bodies are missing in the file: it only describes them.
     let is_json = ["/db/execute", "/db/query", "/db/request", "/db/sql"].iter().any(|data| path.starts_with(data));
-    if is_text || !is_json || params.queue {
+    if is_text || !is_json || params.has("queue") {
         return Ok(());
     }
     if let Some(text) = request["body"].as_str() {
