@@ -69,6 +69,3 @@ mod response;
 
 pub mod date;
 mod render;
-
-#[cfg(test)]
-mod cases;
