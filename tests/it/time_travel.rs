@@ -101,13 +101,14 @@ fn requests_and_backups_see_the_database_as_it_was() {
     let (node, before, after) = mistaken(&directory);
     check_request_and_backups(&node, &before, 3);
     check_request_and_backups(&node, &after, 0);
-    let opened = node.post("/db/open", "CREATE TABLE t(a); INSERT INTO t VALUES(1), (2);").json();
-    check_request_and_backups(&node, opened["at"].as_str().unwrap(), 2);
+    let opened = node.post("/db/open", "CREATE TABLE t(a); INSERT INTO t VALUES(1), (2); CREATE TABLE u(a);").json();
+    let opened = opened["at"].as_str().unwrap();
+    check_request_and_backups(&node, opened, 2);
 
     // The present doesn't decide what can be read, and a write that it can't judge fails all the same.
     node.execute("DROP TABLE t");
     check_request_and_backups(&node, &before, 3);
-    let refused = node.post(&format!("/db/request?at={before}"), json!(["DELETE FROM t"]).to_string()).text();
+    let refused = node.post(&format!("/db/request?at={opened}"), json!(["DELETE FROM u"]).to_string()).text();
     assert!(refused.contains("attempt to change database via query operation"), "{refused}");
     assert_eq!(get(&node, "/db/backup?at=noon").status, 400);
 }
