@@ -125,6 +125,14 @@ impl Chaos for Kept {
     }
 }
 
+/// Describes the schema as a new connection reads it.
+fn read_schema(node: &mut Node) -> String {
+    node.inspect(|connection| {
+        connection.execute_batch("SELECT 1 FROM sqlite_schema").unwrap();
+        rusqlite::describe_schema(connection)
+    })
+}
+
 /// `?` is a table or a view that exists, `!` is an index that exists, and `#` is one of a few names. Many of them fail.
 const CHANGES: &[&str] = &[
     "CREATE TABLE #(a, b); INSERT INTO # VALUES (1, 1), (1, 2)",
@@ -190,7 +198,9 @@ const FIRST: &str = "CREATE TABLE IF NOT EXISTS first(a, b)";
 /// Returns one of the `patterns`, with names in it.
 fn change(node: &mut Node, random: &mut Random, patterns: &[&str]) -> String {
     let mut existing = |types: &str| {
-        let names = format!("FROM sqlite_schema WHERE type IN ({types}) AND name NOT LIKE 'sqlite%'");
+        // With an index on an expression of its table `_data`, FTS5 can recurse without end.
+        let usable = "name NOT GLOB 'sqlite_*' AND name NOT GLOB '*_data'";
+        let names = format!("FROM sqlite_schema WHERE type IN ({types}) AND {usable}");
         let offset = format!("{} % max(1, (SELECT count(*) {names}))", random.below(1_000));
         identifier(&node.value(&format!("SELECT coalesce((SELECT name {names} LIMIT 1 OFFSET {offset}), 'none')")))
     };
@@ -231,11 +241,7 @@ fn after_random_changes_the_writer_has_the_schema_that_a_start_reads() {
             } else {
                 node.apply(command(&sqls.iter().map(String::as_str).collect::<Vec<_>>(), random.percent(15)));
             }
-            let read = node.inspect(|connection| {
-                connection.execute_batch("SELECT 1 FROM sqlite_schema").unwrap();
-                rusqlite::describe_schema(connection)
-            });
-            let kept = kept.get();
+            let (kept, read) = (kept.get(), read_schema(&mut node));
             let difference = kept.lines().zip(read.lines()).find(|(kept, read)| kept != read);
             assert_eq!(difference, None, "seed {seed}: {sqls:?}");
             if random.percent(2) {
@@ -257,4 +263,18 @@ fn an_index_that_was_not_created_changes_no_estimate() {
         node.run(change);
         assert_eq!(kept.get(), before, "{change}");
     }
+}
+
+#[test]
+fn statistics_that_a_trigger_deletes_during_a_drop_are_forgotten() {
+    let (mut node, kept) = Kept::node();
+    node.apply(request(TABLES));
+    node.run(
+        "PRAGMA foreign_keys=1; CREATE TABLE parent(id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);
+         CREATE TABLE child(id REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1);
+         CREATE TRIGGER g AFTER DELETE ON child BEGIN DELETE FROM sqlite_stat1; END; ANALYZE",
+    );
+    node.run("DROP TABLE parent");
+    assert_eq!(node.value("SELECT count(*) FROM sqlite_stat1"), "0");
+    assert_eq!(kept.get(), read_schema(&mut node));
 }
