@@ -100,11 +100,26 @@ static void disconnectTable(sqlite3 *db, Table *pTab){
   pTab->tabFlags &= ~(TF_WithoutRowid|TF_NoVisibleRowid|TF_HasHidden|TF_OOOHidden);
 }
 
+/* Removes what views and virtual tables have kept since they were used. */
+static void forgetColumns(sqlite3 *db){
+  HashElem *k;
+  sqliteViewResetAll(db, 0);
+  for(k=sqliteHashFirst(&db->aDb[0].pSchema->tblHash); k; k=sqliteHashNext(k)){
+    Table *pTab = sqliteHashData(k);
+    if( IsView(pTab) ){
+      pTab->tabFlags &= ~COLFLAG_NOINSERT;
+      estimateTableWidth(pTab);
+    }
+    if( IsVirtual(pTab) ) disconnectTable(db, pTab);
+  }
+}
+
 /*
 ** Makes the schema in memory the same as if it had just been read. It must have been so before the last statements, and no
 ** table or index that remains may have gained or lost statistics. Returns false if the schema has to be read.
 **
-** isDisordered must be set if the statements may have dropped a table or a view, or have created sqlite_sequence.
+** isDisordered must be set if the statements may have dropped a table or a view, or have created sqlite_sequence or a virtual
+** table.
 */
 int rqlite_settle_schema(sqlite3 *db, int isDisordered){
   int isSettled;
@@ -113,15 +128,8 @@ int rqlite_settle_schema(sqlite3 *db, int isDisordered){
   isSettled = areRowsAppended(db) && DbHasProperty(db, 0, DB_SchemaLoaded) && (!isDisordered || orderTables(db));
   if( isSettled ){
     HashElem *k;
-    sqliteViewResetAll(db, 0);
-    for(k=sqliteHashFirst(&db->aDb[0].pSchema->tblHash); k; k=sqliteHashNext(k)){
-      Table *pTab = sqliteHashData(k);
-      if( IsView(pTab) ){
-        pTab->tabFlags &= ~COLFLAG_NOINSERT;
-        estimateTableWidth(pTab);
-      }
-      if( IsVirtual(pTab) ) disconnectTable(db, pTab);
-    }
+    /* A DROP clears the flag, but leaves some of this work undone. */
+    if( isDisordered || DbHasProperty(db, 0, DB_UnresetViews) ) forgetColumns(db);
     for(k=sqliteHashFirst(&db->aDb[0].pSchema->idxHash); k; k=sqliteHashNext(k)){
       Index *pIdx = sqliteHashData(k);
       if( !pIdx->hasStat1 ) sqlite3DefaultRowEst(pIdx);

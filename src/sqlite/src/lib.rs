@@ -83,7 +83,7 @@ pub unsafe fn changed_columns(db: *mut ffi::sqlite3) -> impl Iterator<Item = (St
 
 /// Makes the schema in memory the same as if it had just been read, if that is possible without reading it. `schema.c`
 /// says after which changes this may be used. `is_disordered`: they may have dropped a table or a view, or have created
-/// `sqlite_sequence`.
+/// `sqlite_sequence` or a virtual table.
 pub fn settle_schema(connection: &Connection, is_disordered: bool) -> bool {
     // SAFETY: the connection is open.
     unsafe { rqlite_settle_schema(connection.handle(), is_disordered.into()) != 0 }

@@ -75,7 +75,8 @@ fn compare(has_statistics: bool) {
         if has_statistics && n == 100 || changes_statistics {
             read(&warm);
         }
-        let is_disordered = ["DROP TABLE", "DROP VIEW", "AUTOINCREMENT"].iter().any(|words| sql.contains(words));
+        let is_disordered =
+            ["DROP TABLE", "DROP VIEW", "AUTOINCREMENT", "VIRTUAL"].iter().any(|words| sql.contains(words));
         assert!(sqlite::settle_schema(&warm, is_disordered), "{sql}");
         assert_eq!(sqlite::describe_schema(&warm), sqlite::describe_schema(&cold), "{n}: {sql}");
     }

@@ -16,7 +16,7 @@ use super::writer::Writer;
 const CHANGES: u32 = seen::SCHEMA | seen::STATISTICS | seen::OPTIMIZE;
 
 /// Kinds of statements that may leave the tables in another order than a start gives them. The module of a virtual table
-/// creates and drops tables that the authorizer doesn't see.
+/// creates tables that the authorizer doesn't see.
 const DISORDERS: u32 = seen::DROP_TABLE | seen::CREATE_SEQUENCE | seen::CREATE_VIRTUAL;
 
 /// The schema needn't be read again after a request with only these kinds of statements.
