@@ -197,6 +197,7 @@ async fn run_with(
         config: config.clone(),
         started: world.clock.unix_now(),
         bound: listener.local_addr().map_or_else(|_| config.http_addr.clone(), |address| address.to_string()),
+        served_by: config.http_adv.parse().ok(),
         auth,
         metrics,
         requests: Default::default(),

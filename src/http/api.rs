@@ -50,7 +50,7 @@ pub struct Route {
 }
 
 impl Route {
-    pub(crate) fn new<A: Arguments, H: Handler<A, ()>>(
+    pub(crate) fn new<A: Arguments, H: Handler<A, (), Future = BoxFuture<'static, Response>>>(
         methods: &'static [Method],
         path: &'static str,
         endpoint: Endpoint,
@@ -68,7 +68,7 @@ impl Route {
             is_strict: false,
             counter: None,
             about: None,
-            handler: Box::new(move |request| Box::pin(handler.clone().call(request, ()))),
+            handler: Box::new(move |request| handler.clone().call(request, ())),
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, stream};
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderName;
 
 use super::api::{Body, Call, Response};
 use super::error::Failure;
@@ -72,8 +72,12 @@ pub(crate) async fn read(
 /// Builds the response, beginning with its first chunk. It shows `raft_index` only if the client asked for that.
 fn respond(call: &Call, params: &Execution, first: Pending, raft_index: Option<u64>) -> Result<Response, Failure> {
     let raft_index = raft_index.filter(|_| params.raft_index).unwrap_or(0);
-    let began = call.began;
-    let trailer = move || Trailer { elapsed: began.elapsed(), raft_index, ..Trailer::default() };
+    let began = params.results.timings.then_some(call.began);
+    let trailer = move || Trailer {
+        elapsed: began.map_or(Duration::ZERO, |began| began.elapsed()),
+        raft_index,
+        ..Trailer::default()
+    };
     let mut response = if first.is_over() {
         response::finished(first.render.finish(trailer()))?
     } else {
@@ -108,8 +112,8 @@ pub(crate) async fn executed(
 
 /// Adds the header that names the node that answered.
 pub(crate) fn served_by(call: &Call, response: &mut Response) {
-    if let Ok(address) = HeaderValue::try_from(call.api.config.http_adv.as_str()) {
-        response.headers_mut().insert(SERVED_BY, address);
+    if let Some(address) = &call.api.served_by {
+        response.headers_mut().insert(SERVED_BY, address.clone());
     }
 }
 

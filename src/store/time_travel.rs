@@ -113,7 +113,7 @@ impl DatabaseCopy {
         check_pragmas(&query.statements)?;
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
         let metrics = self.metrics.clone();
-        let options = QueryOptions { transaction: query.transaction, deadline, metrics, ..QueryOptions::default() };
+        let options = QueryOptions::new(query.transaction, deadline, metrics);
         let reading = self.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
         Ok(Reads { reading, basis: ReadBasis::Own })
     }

@@ -4,7 +4,12 @@ use rqlite_base::go;
 
 /// Unescaped names and values, in the order of the URL.
 #[derive(Clone, Debug)]
-pub struct QueryString(Vec<(String, String)>);
+pub struct QueryString {
+    /// All of them, one after the other.
+    text: String,
+    /// For each pair: where its name begins, where its value begins, and where that ends.
+    pairs: Vec<[usize; 3]>,
+}
 
 /// Why a query string is refused. The client gets a plain 400 with this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,17 +34,22 @@ impl QueryString {
     /// Errors: the first that applies, in the order of [`Error`]'s variants, except that a semicolon is reported first.
     /// Source: rqlite `http/query_params.go` `NewQueryParams`, Go `net/url.ParseQuery`; v10, df4edc42.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let mut query = Self(Vec::new());
-        if text.is_empty() {
-            return Ok(query);
-        }
         if memchr::memchr(b';', text.as_bytes()).is_some() {
             return Err(Error::Semicolon);
         }
-        for pair in text.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            query.0.push((unescape(name)?, unescape(value)?));
+        let (mut rest, mut bytes, mut pairs) = (text.as_bytes(), Vec::with_capacity(text.len()), Vec::new());
+        while !rest.is_empty() {
+            let start = bytes.len();
+            let has_value = unescape(&mut rest, b'=', &mut bytes)?;
+            let middle = bytes.len();
+            if has_value {
+                unescape(&mut rest, b'&', &mut bytes)?;
+            }
+            if has_value || middle > start {
+                pairs.push([start, middle, bytes.len()]);
+            }
         }
+        let query = Self { text: String::from_utf8(bytes).expect("each part is UTF-8"), pairs };
         if query.has("freshness_strict") && !query.has("freshness") {
             return Err(Error::StrictWithoutFreshness);
         }
@@ -53,13 +63,15 @@ impl QueryString {
     }
 
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+        self.pairs.iter().map(|&[start, middle, end]| (&self.text[start..middle], &self.text[middle..end]))
     }
 
     /// Returns the first value of a parameter.
     #[inline]
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.pairs().find(|(key, _)| *key == name).map(|(_, value)| value)
+        let is_named =
+            |&&[start, middle, _]: &&[usize; 3]| middle - start == name.len() && self.text[start..middle] == *name;
+        self.pairs.iter().find(is_named).map(|&[_, middle, end]| &self.text[middle..end])
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
@@ -67,30 +79,43 @@ impl QueryString {
     }
 }
 
-/// Resolves percent escapes and `+`. In the result, bytes that aren't valid UTF-8 become U+FFFD.
-fn unescape(text: &str) -> Result<String, Error> {
-    if !text.bytes().any(|byte| matches!(byte, b'%' | b'+')) {
-        return Ok(text.into());
-    }
+/// Moves a name or a value from `rest` to `output`, and resolves percent escapes and `+`. Bytes that aren't valid UTF-8
+/// become U+FFFD. The part ends at `&` or `end`; returns whether it was `end`.
+fn unescape(rest: &mut &[u8], end: u8, output: &mut Vec<u8>) -> Result<bool, Error> {
     let digit = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [byte, after @ ..] = rest {
-        let (byte, length) = match (byte, after) {
-            (b'+', _) => (b' ', 1),
-            (b'%', [high, low, ..]) if let Some((high, low)) = digit(high).zip(digit(low)) => (high << 4 | low, 3),
-            (b'%', _) => return Err(Error::Escape(String::from_utf8_lossy(&rest[..rest.len().min(3)]).into_owned())),
-            (byte, _) => (*byte, 1),
+    let length = memchr::memchr2(b'&', end, rest).unwrap_or(rest.len());
+    let (mut part, after) = rest.split_at(length);
+    *rest = after.get(1..).unwrap_or_default();
+    let start = output.len();
+    while let [byte, after @ ..] = part {
+        let (byte, after) = match (byte, after) {
+            (b'+', _) => (b' ', after),
+            (b'%', [high, low, after @ ..]) if let Some((high, low)) = digit(high).zip(digit(low)) => {
+                (high << 4 | low, after)
+            }
+            (b'%', _) => return Err(Error::Escape(String::from_utf8_lossy(&part[..part.len().min(3)]).into_owned())),
+            _ => (*byte, after),
         };
-        bytes.push(byte);
-        rest = &rest[length..];
+        output.push(byte);
+        part = after;
     }
-    Ok(String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+    if !output[start..].is_ascii() {
+        let unescaped = output.split_off(start);
+        output.extend_from_slice(String::from_utf8_lossy(&unescaped).as_bytes());
+    }
+    Ok(after.first() == Some(&end))
 }
 
 #[cfg(test)]
 mod tests {
     use super::QueryString;
+
+    #[test]
+    fn names_and_values_are_unescaped_one_by_one() {
+        let query = QueryString::parse("&a&=&b=1=2&%63=%26+%3D&&d=%C3&%A9=%c3%a9&").unwrap();
+        let want = [("a", ""), ("", ""), ("b", "1=2"), ("c", "& ="), ("d", "\u{fffd}"), ("\u{fffd}", "é")];
+        assert_eq!(query.pairs().collect::<Vec<_>>(), want);
+    }
 
     #[test]
     fn errors_are_reported_in_rqlites_order() {
