@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, stream};
+use http_body_util::BodyExt;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::{StatusCode, Version};
 use prost::Message;
@@ -51,7 +52,7 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 pub(crate) const BATCH_MAX: usize = BODY_MAX + (64 << 20);
 
 /// The headers that are forwarded, with a request or with its answer.
-const HEADERS: [&str; 10] = [
+const HEADERS: [&str; 9] = [
     "accept",
     "content-type",
     "content-length",
@@ -59,7 +60,6 @@ const HEADERS: [&str; 10] = [
     "authorization",
     "retry-after",
     "x-request-id",
-    "x-rqlite-at",
     "x-rqlite-raft-index",
     "x-rqlite-served-by",
 ];
@@ -81,7 +81,6 @@ pub type Api = Arc<dyn Fn(Request) -> BoxFuture<'static, Result<Response, NotLea
 pub struct ClientAddress(pub IpAddr);
 
 /// Nothing was done, because the node at this address leads.
-#[derive(Clone)]
 pub struct NotLeader(pub String);
 
 impl Client {

@@ -8,7 +8,6 @@ use rpprof::protos::Message;
 use rpprof::{ProfilerGuard, ProfilerGuardBuilder};
 use rustfs_mimalloc_profiling::{MimallocConfig, Profiler};
 
-use super::allocator::Sampling;
 use rqlite_base::world::host::{Profile, Recording};
 
 /// How often a signal stops the process to look at what it does, for each second of processor time. It isn't a round number,
@@ -30,8 +29,7 @@ pub(crate) fn record(profile: Profile) -> Result<Box<dyn Recording>, String> {
                 live_heap_tracking: true,
                 ..MimallocConfig::default()
             };
-            let _sampling = Sampling::begin();
-            Box::new(Memory { profiler: Profiler::start(config).map_err(|error| error.to_string())?, _sampling })
+            Box::new(Memory(Profiler::start(config).map_err(|error| error.to_string())?))
         }
     })
 }
@@ -45,14 +43,11 @@ impl Recording for Cpu {
     }
 }
 
-struct Memory {
-    profiler: Profiler,
-    _sampling: Sampling,
-}
+struct Memory(Profiler);
 
 impl Recording for Memory {
     fn finish(mut self: Box<Self>) -> Result<Vec<u8>, String> {
-        Ok(compress(&self.profiler.report().map_err(|error| error.to_string())?))
+        Ok(compress(&self.0.report().map_err(|error| error.to_string())?))
     }
 }
 

@@ -28,6 +28,7 @@ pub mod stage;
 pub mod target;
 
 mod runtime;
+mod watch;
 
 #[cfg(test)]
 mod openraft_tests;

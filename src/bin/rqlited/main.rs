@@ -25,6 +25,7 @@ use rqlite::backup::probe;
 use rqlite::config::{self, Config, Outcome};
 use rqlite::world::{os, runtime};
 use rqlite::{escape, node, panics, secret, version};
+use rustfs_mimalloc_profiling::SamplingAllocator;
 use tokio::sync::watch;
 
 /// After a process has run for this long, the count of exits on a full disk is reset.
@@ -36,9 +37,8 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the end of the process waits for work that can't be interrupted. No acknowledged write depends on it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-// SAFETY: all values of `MiMalloc` use the same heap.
 #[global_allocator]
-static ALLOCATOR: os::ProfiledAllocator<MiMalloc> = unsafe { os::ProfiledAllocator::new(MiMalloc, MiMalloc) };
+static ALLOCATOR: SamplingAllocator<MiMalloc> = SamplingAllocator::with_allocator(MiMalloc);
 
 fn main() -> ExitCode {
     let given: Vec<OsString> = std::env::args_os().skip(1).collect();

@@ -36,8 +36,9 @@ pub struct Writer {
     pub(super) shared: Shared,
     /// `None`: changes of rows aren't recorded.
     pub(super) capture: Option<Capture>,
-    /// Whether each row of the planner's statistics is known to belong to a table or an index (`schema`).
-    pub(super) are_statistics_owned: bool,
+    /// Whether the schema can be normalised in memory after a change, instead of being reloaded (`schema`). False until a
+    /// request has reloaded it.
+    pub(super) is_schema_ordinary: bool,
     /// Page size of the database. 0: not known yet.
     page_size: u64,
     /// Number of pages of the database. 0: not known yet.
@@ -62,7 +63,7 @@ pub(super) struct Shared {
     pub(super) is_open: bool,
     /// The writer's counters as they were before the transaction.
     pub(super) before: Counters,
-    /// Whether requests may share a transaction in this database. `None`: not checked since its virtual tables may have changed.
+    /// Whether requests may share a transaction in this database. `None`: not checked since its schema changed.
     pub is_allowed: Option<bool>,
     /// Whether a fault has ended a request after some of its statements were committed.
     pub(super) is_partly_applied: bool,
@@ -88,7 +89,7 @@ impl Writer {
             counters: Counters::default(),
             shared: Shared::default(),
             capture: None,
-            are_statistics_owned: false,
+            is_schema_ordinary: false,
             page_size: 0,
             pages: 0,
             max_page_count: 0,
@@ -200,12 +201,12 @@ impl Writer {
                  PRAGMA writable_schema=0",
             )?;
         }
-        self.renew_schema(seen)?;
+        let is_ordinary = self.renew_schema(seen)?;
         if seen & MAKES_CACHE_STALE != 0 {
             self.connection.statements.clear();
-        }
-        if seen & (seen::CREATE_VIRTUAL | seen::UNUSUAL_SCHEMA | seen::WRITABLE_SCHEMA) != 0 {
-            self.shared.is_allowed = None;
+            if !is_ordinary {
+                self.shared.is_allowed = None;
+            }
         }
         Ok(())
     }
