@@ -25,11 +25,11 @@ use crate::db::database::Paths;
 use crate::db::readers::PoolLimits;
 use crate::descriptors::Shares;
 use crate::extensions;
-use crate::http::checks::{self, Clients};
+use crate::http::hour;
 use crate::http::memory::{self, Memory};
-use crate::http::serve::serve;
+use crate::http::routes::router;
+use crate::http::serve::{self, serve};
 use crate::http::state::{Api, Open};
-use crate::http::{ROUTES, hour};
 use crate::metrics::Metrics;
 use crate::otlp::Reporter;
 use crate::peer::server::{Server, Service};
@@ -197,6 +197,7 @@ async fn run_with(
         config: config.clone(),
         started: world.clock.unix_now(),
         bound: listener.local_addr().map_or_else(|_| config.http_addr.clone(), |address| address.to_string()),
+        served_by: config.http_adv.parse().ok(),
         auth,
         metrics,
         requests: Default::default(),
@@ -212,7 +213,7 @@ async fn run_with(
     });
     let serving = spawn(serve(
         listener,
-        Clients::new(&api, ROUTES),
+        router(&api),
         shares.connections,
         config.http_tls.is_some(),
         Box::pin(stop_requested(stop.clone())),
@@ -406,7 +407,7 @@ fn server(world: &World, store: &Store, client: &cluster::Client, config: &Confi
     let cluster = ClusterService {
         store: store.clone(),
         waiting,
-        api: checks::for_nodes(api, ROUTES),
+        api: serve::for_nodes(router(api)),
         auth: api.auth.clone(),
         metrics: api.metrics.clone(),
         batch_permits: Semaphore::new(BATCH_PERMITS),

@@ -8,6 +8,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
@@ -78,6 +79,8 @@ fn note(name: &str, times: &Histogram, took: Duration) {
 pub struct Times {
     /// Requests by endpoint, up to the beginning of the response.
     pub requests: Family<[(&'static str, &'static str); 1], Histogram>,
+    /// Handles of the histograms in `requests`. Searching them is faster than hashing an endpoint's name.
+    endpoints: RwLock<Vec<(&'static str, Histogram)>>,
     pub log_sync: Timer,
     pub apply: Timer,
     pub checkpoint_pause: Timer,
@@ -88,6 +91,7 @@ impl Default for Times {
         let requests = Family::new_with_constructor((|| Histogram::new(RANGES)) as fn() -> Histogram);
         Self {
             requests,
+            endpoints: RwLock::default(),
             log_sync: Timer::new("log sync"),
             apply: Timer::new("apply"),
             checkpoint_pause: Timer::new("checkpoint pause"),
@@ -98,7 +102,13 @@ impl Default for Times {
 impl Times {
     /// Notes that the response to a request that came then begins now.
     pub fn end_request(&self, endpoint: &'static str, came: Instant) {
-        note(endpoint, &self.requests.get_or_create(&[("endpoint", endpoint)]), came.elapsed());
+        let took = came.elapsed();
+        if let Some((_, times)) = self.endpoints.read().iter().find(|(name, _)| *name == endpoint) {
+            return note(endpoint, times, took);
+        }
+        let times = self.requests.get_or_create(&[("endpoint", endpoint)]).clone();
+        note(endpoint, &times, took);
+        self.endpoints.write().push((endpoint, times));
     }
 }
 

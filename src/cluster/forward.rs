@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, stream};
-use http_body_util::BodyExt;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::{StatusCode, Version};
 use prost::Message;
@@ -52,7 +51,7 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 pub(crate) const BATCH_MAX: usize = BODY_MAX + (64 << 20);
 
 /// The headers that are forwarded, with a request or with its answer.
-const HEADERS: [&str; 9] = [
+const HEADERS: [&str; 10] = [
     "accept",
     "content-type",
     "content-length",
@@ -60,6 +59,7 @@ const HEADERS: [&str; 9] = [
     "authorization",
     "retry-after",
     "x-request-id",
+    "x-rqlite-at",
     "x-rqlite-raft-index",
     "x-rqlite-served-by",
 ];
@@ -81,6 +81,7 @@ pub type Api = Arc<dyn Fn(Request) -> BoxFuture<'static, Result<Response, NotLea
 pub struct ClientAddress(pub IpAddr);
 
 /// Nothing was done, because the node at this address leads.
+#[derive(Clone)]
 pub struct NotLeader(pub String);
 
 impl Client {

@@ -1,21 +1,25 @@
-//! The parts of an endpoint: a handler from a checked request to a response, and its row in [`super::ROUTES`].
-//! Re-exports what both need.
+//! The parts of an endpoint: a handler, which takes a [`Call`] and its [`Params`], and its [`Route`] in the table.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-pub(crate) use hyper::Method;
+use axum::extract::FromRequestParts;
+use axum::handler::Handler;
+use axum::response::IntoResponse;
 use hyper::header::CONTENT_LENGTH;
-use hyper::{HeaderMap, Uri, Version};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Uri, Version};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use super::error::{Endpoint, Failure};
-use super::params::Params;
+use super::params::{Description, Parameters, QueryString};
 use super::state::{Api, Open};
 use rqlite_base::metrics::{Counter, Metrics};
 use rqlite_base::world::net::BoxFuture;
-pub(crate) use rqlite_cluster::body::{Body, Response};
+pub(crate) use rqlite_cluster::body::{Body, Request, Response};
 pub(crate) use rqlite_net::auth::Permission;
 use rqlite_net::auth::{Credentials, Denied};
 use rqlite_storage::command::Author;
@@ -23,29 +27,104 @@ use rqlite_store::Store;
 
 /// A row in the table of endpoints.
 pub struct Route {
-    /// The name of the endpoint in metrics, in the log and in `/openapi.json`.
+    /// The name of the endpoint in metrics and in the log. Except for a variant, it is also where it is served.
     pub path: &'static str,
-    /// Whether a request with this path and these parameters belongs here. The first route that matches is used.
-    pub(crate) matches: fn(&str, &Params) -> bool,
-    /// The kind of endpoint. Most new ones are of the kind [`Endpoint::Status`].
+    /// Further paths, in axum's syntax.
+    pub(crate) aliases: Vec<String>,
+    /// The route that takes the requests that have this parameter.
+    pub(crate) variant: Option<(&'static str, Box<Route>)>,
     pub(crate) endpoint: Endpoint,
     /// Allowed methods; empty means any.
     pub(crate) methods: &'static [Method],
     /// A client needs all of these permissions.
     pub(crate) permissions: &'static [Permission],
+    /// Those of the handler's [`Params`].
+    pub(crate) parameters: Vec<Description>,
+    /// Whether unknown, empty and repeated parameters are refused.
+    pub(crate) is_strict: bool,
     /// Counts the requests that pass all checks.
     pub(crate) counter: Option<fn(&Metrics) -> &Counter>,
-    /// The handler.
-    pub(crate) run: fn(Call, Body) -> BoxFuture<'static, Result<Response, Failure>>,
     /// The description for `/openapi.json`, if there is one.
     pub(crate) about: Option<About>,
+    pub(crate) handler: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
-/// What `/openapi.json` says about an endpoint, beside its path, methods and permissions.
+impl Route {
+    pub(crate) fn new<A: Arguments, H: Handler<A, (), Future = BoxFuture<'static, Response>>>(
+        methods: &'static [Method],
+        path: &'static str,
+        endpoint: Endpoint,
+        permissions: &'static [Permission],
+        handler: H,
+    ) -> Self {
+        Self {
+            path,
+            aliases: Vec::new(),
+            variant: None,
+            endpoint,
+            methods,
+            permissions,
+            parameters: A::Params::describe("", ""),
+            is_strict: false,
+            counter: None,
+            about: None,
+            handler: Box::new(move |request| handler.clone().call(request, ())),
+        }
+    }
+
+    pub(crate) fn alias(mut self, path: impl Into<String>) -> Self {
+        self.aliases.push(path.into());
+        self
+    }
+
+    /// Quirk: as in rqlite, the endpoint also takes every path that begins with its own.
+    pub(crate) fn prefix(self) -> Self {
+        let pattern = format!("{}{{*rest}}", self.path);
+        self.alias(pattern)
+    }
+
+    pub(crate) fn variant(self, parameter: &'static str, route: Route) -> Self {
+        Self { variant: Some((parameter, Box::new(route))), ..self }
+    }
+
+    pub(crate) fn strict(self) -> Self {
+        Self { is_strict: true, ..self }
+    }
+
+    pub(crate) fn count(self, counter: fn(&Metrics) -> &Counter) -> Self {
+        Self { counter: Some(counter), ..self }
+    }
+
+    pub(crate) fn about(self, summary: &'static str, body: Content, response: Content) -> Self {
+        Self { about: Some(About { summary, body, response }), ..self }
+    }
+
+    /// Returns this route, and its variant.
+    pub fn with_variant(&self) -> impl Iterator<Item = &Route> {
+        [self].into_iter().chain(self.variant.as_ref().map(|(_, route)| &**route))
+    }
+
+    pub(crate) fn takes(&self, name: &str) -> bool {
+        self.parameters.iter().any(|parameter| parameter.name == name)
+    }
+}
+
+/// The arguments of a handler, as axum names them.
+pub(crate) trait Arguments {
+    type Params: Parameters;
+}
+
+impl<M, P: Parameters> Arguments for (M, Call, Params<P>) {
+    type Params = P;
+}
+
+impl<M, P: Parameters> Arguments for (M, Call, Params<P>, Body) {
+    type Params = P;
+}
+
+/// What `/openapi.json` says about an endpoint, beside its path, methods, permissions and parameters.
 pub(crate) struct About {
     pub summary: &'static str,
-    /// Names from the list in `openapi`, with spaces between them.
-    pub parameters: &'static str,
     /// The request body, except with GET.
     pub body: Content,
     /// The response body with status 200.
@@ -56,47 +135,95 @@ pub(crate) struct About {
 #[derive(Clone, Copy)]
 pub(crate) enum Content {
     Nothing,
-    /// SQL statements with their parameters.
-    Statements,
-    /// A result for each statement.
-    Results,
-    /// The id of a node.
-    Node,
+    /// JSON with this schema of the file `openapi.json`.
+    Json(&'static str),
+    JsonLines,
     /// An SQLite file, or SQL text.
     Database,
     /// Like `Database`, but SQL text has the type `application/sql`.
     Backup,
-    /// Any other JSON object.
-    Json,
     Text,
     /// OpenMetrics, or Prometheus' text format.
     Metrics,
 }
 
-/// A request that has passed all checks, without its body.
+/// Extracts the parameters of an endpoint.
+pub(crate) struct Params<P>(pub P);
+
+impl<P: Parameters> FromRequestParts<()> for Params<P> {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, Infallible> {
+        Ok(Params(P::read("", &Call::of(parts).query)))
+    }
+}
+
+/// Extracts a request that has passed all checks, without its body. Clones share it, until one is changed.
 #[derive(Clone)]
-pub(crate) struct Call {
+pub(crate) struct Call(pub Arc<Checked>);
+
+#[derive(Clone)]
+pub(crate) struct Checked {
     pub api: Arc<Api>,
     pub route: &'static Route,
     /// The table of all endpoints.
-    pub routes: &'static [&'static Route],
+    pub routes: &'static [Route],
     pub method: Method,
     /// The client's version of HTTP. In a forwarded request, it only tells HTTP/1.0 from the later ones.
     pub version: Version,
-    /// Path and query string, as the client sent them.
     pub uri: Uri,
+    pub query: QueryString,
     pub headers: HeaderMap,
     /// Address of the client; `None` if a node of an older version forwarded the request.
     pub from: Option<IpAddr>,
     /// The user name and the password that the client has sent.
     pub credentials: Option<Credentials>,
-    pub params: Params,
     /// Whether another node forwarded the request for a client.
     pub is_forwarded: bool,
     pub began: Instant,
 }
 
+impl FromRequestParts<()> for Call {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, Infallible> {
+        Ok(Call::of(parts).clone())
+    }
+}
+
+impl Deref for Call {
+    type Target = Checked;
+
+    fn deref(&self) -> &Checked {
+        &self.0
+    }
+}
+
+impl DerefMut for Call {
+    fn deref_mut(&mut self) -> &mut Checked {
+        Arc::make_mut(&mut self.0)
+    }
+}
+
+/// The status and the text depend on the endpoint, so the response only carries the failure to `checks`.
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        let mut response = Response::default();
+        response.extensions_mut().insert(self);
+        response
+    }
+}
+
 impl Call {
+    fn of(parts: &Parts) -> &Call {
+        parts.extensions.get().expect("the checks run before every handler")
+    }
+
+    /// Returns the path and the query string. Some clients send a whole URL, and all do with HTTP/2.
+    pub(crate) fn target(&self) -> &str {
+        self.uri.path_and_query().map_or("/", |target| target.as_str())
+    }
+
     /// Returns the parts that need an open store, or [`Failure::NotOpen`].
     pub(crate) fn open(&self) -> Result<&Open, Failure> {
         self.api.open.get().ok_or(Failure::NotOpen)

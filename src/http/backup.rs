@@ -13,75 +13,123 @@ use hyper::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
 use hyper::{StatusCode, Version};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
-use super::params::{self, Params};
-use super::proxy;
-use super::response;
+use super::params::{Forwarding, Kind, parameters, value};
+use super::{proxy, response, time_travel};
+use rqlite_cluster::body::{of_length, pieces};
 use rqlite_storage::db::backup::Format;
 use rqlite_store::backup::{Backup, Options};
 
 /// The response header with the log index of the backup: it holds exactly the state after that entry.
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-rqlite-raft-index");
 
+/// The response header with the recovery point of a backup of the past.
+const AT: HeaderName = HeaderName::from_static("x-rqlite-at");
+
 /// After this long without a response, proxies and clients begin to give up.
 const SLOW_START: Duration = Duration::from_secs(25);
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/backup",
-    matches: |path, _| path.starts_with("/db/backup"),
-    endpoint: Endpoint::Backup,
-    methods: &[Method::GET],
-    permissions: &[Permission::Backup],
-    counter: Some(|metrics| &metrics.http.backups),
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Downloads the database",
-        parameters: "fmt tables vacuum compress noleader redirect timeout",
-        body: Content::Nothing,
-        response: Content::Backup,
-    }),
-};
+parameters! {
+    pub(crate) struct Wanted {
+        /// The format of the backup. By default it is an SQLite file in WAL mode.
+        fmt: Fmt,
+        /// The tables in an SQL backup, with commas between them. By default it has all.
+        tables: Option<String>,
+        /// Vacuums the backup.
+        vacuum: bool,
+        /// Compresses the backup with gzip.
+        compress: bool,
+        /// This node answers, even if it doesn't lead.
+        noleader: bool,
+        forwarding: Forwarding,
+    }
+}
 
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
-    let params = &call.params;
-    let format = format(params)?;
-    if !params.noleader
-        && let Some(response) = proxy::forward(&call, Bytes::new()).await?
-    {
+parameters! {
+    pub(crate) struct Past {
+        /// A recovery point: a time, `TIMELINE/INDEX`, or a name from `/db/open`. Needs the permission `history`.
+        at: Option<String>,
+        wanted: Wanted,
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Fmt {
+    Binary,
+    Sql,
+    /// A database file whose header says that it uses a rollback journal, not WAL mode.
+    Delete,
+}
+
+value!(Fmt, Kind::OneOf(&["sql", "delete"]), |text| match text {
+    Some(text) if text.eq_ignore_ascii_case("sql") => Fmt::Sql,
+    Some(text) if text.eq_ignore_ascii_case("delete") => Fmt::Delete,
+    _ => Fmt::Binary,
+});
+
+pub(crate) async fn present(call: Call, Params(wanted): Params<Wanted>) -> Result<Response, Failure> {
+    let Wanted { compress, noleader, forwarding, .. } = wanted;
+    let format = format(&wanted)?;
+    if !noleader && let Some(response) = proxy::forward(&call, forwarding, Bytes::new()).await? {
         return relay(&call, response).await;
     }
     let transfer = call.transfer_permit()?;
-    let compress = params.compress;
-    let noleader = params.noleader;
-    let timeout = params.timeout.to_std();
-    let mut backup = call.store()?.backups().backup(Options { format, compress, noleader, timeout }).await?;
+    let options = Options { format, compress, noleader, timeout: forwarding.timeout.or_default() };
+    let backup = call.store()?.backups().backup(options).await?;
+    let index = HeaderValue::from(backup.index);
+    let mut response = send(&call, wanted.fmt, backup, transfer).await?;
+    *call.api.last_backup.lock() = Some(call.api.world.clock.unix_now());
+    response.headers_mut().insert(RAFT_INDEX, index);
+    Ok(response)
+}
+
+/// Sends the database as it was at a recovery point.
+pub(crate) async fn past(call: Call, Params(Past { at, wanted }): Params<Past>) -> Result<Response, Failure> {
+    let format = format(&wanted)?;
+    let point = time_travel::parse_point(&call, &at.unwrap_or_default())?;
+    if !wanted.noleader
+        && time_travel::needs_leader(&call, &point)
+        && let Some(response) = proxy::forward_patiently(&call, wanted.forwarding, Bytes::new()).await?
+    {
+        if response.status() == StatusCode::OK && !response.headers().contains_key(AT) {
+            return Err(Failure::Internal(cause("the leader runs an older version, which can't back up the past")));
+        }
+        return relay(&call, response).await;
+    }
+    let copy = time_travel::database_at(&call, point, wanted.forwarding.timeout).await?;
+    let name = HeaderValue::try_from(copy.point.name()).map_err(|error| Failure::Internal(cause(error)))?;
+    let transfer = call.transfer_permit()?;
+    let backup = call.store()?.time_travel().backup(copy, format, wanted.compress).await?;
+    let mut response = send(&call, wanted.fmt, backup, transfer).await?;
+    response.headers_mut().insert(AT, name);
+    Ok(response)
+}
+
+async fn send(call: &Call, fmt: Fmt, mut backup: Backup, transfer: OwnedSemaphorePermit) -> Result<Response, Failure> {
     if call.version == Version::HTTP_10 {
         warn_if_slow(backup.measure()).await?;
     }
     call.api.metrics.store.num_backups.increment();
-    *call.api.last_backup.lock() = Some(call.api.world.clock.unix_now());
-    let index = HeaderValue::from(backup.index);
-    let content_type = match params.fmt {
-        params::Format::Sql => "application/sql",
-        params::Format::Binary | params::Format::Delete => "application/octet-stream",
+    let content_type = match fmt {
+        Fmt::Sql => "application/sql",
+        Fmt::Binary | Fmt::Delete => "application/octet-stream",
     };
     let size = backup.size;
-    let mut response = response::ok(content_type, Body::from_stream(chunks(backup, transfer)));
-    response.headers_mut().insert(RAFT_INDEX, index);
-    Ok(with_length(response, size))
+    Ok(with_length(response::ok(content_type, Body::from_stream(chunks(backup, transfer))), size))
 }
 
 /// Returns the format that the client asks for.
 ///
 /// Source: `docs/reference/backup-and-restore.md`.
-fn format(params: &Params) -> Result<Format, Failure> {
-    match params.fmt {
-        params::Format::Binary if params.vacuum => Ok(Format::Vacuumed),
-        _ if params.vacuum => Err(Failure::InvalidBackupFormat),
-        params::Format::Binary => Ok(Format::Binary),
-        params::Format::Delete => Ok(Format::Delete),
-        params::Format::Sql => Ok(Format::Sql { tables: params.tables.clone() }),
+fn format(wanted: &Wanted) -> Result<Format, Failure> {
+    let tables = wanted.tables.iter().flat_map(|tables| tables.split(',')).map(str::trim);
+    match wanted.fmt {
+        Fmt::Binary if wanted.vacuum => Ok(Format::Vacuumed),
+        _ if wanted.vacuum => Err(Failure::InvalidBackupFormat),
+        Fmt::Binary => Ok(Format::Binary),
+        Fmt::Delete => Ok(Format::Delete),
+        Fmt::Sql => Ok(Format::Sql { tables: tables.filter(|table| !table.is_empty()).map(String::from).collect() }),
     }
 }
 
@@ -94,7 +142,7 @@ async fn relay(call: &Call, response: Response) -> Result<Response, Failure> {
     }
     let transfer = call.transfer_permit()?;
     let (head, body) = response.into_parts();
-    let spooled = warn_if_slow(call.store()?.backups().spool_backup(body.into_pieces())).await;
+    let spooled = warn_if_slow(call.store()?.backups().spool_backup(pieces(body))).await;
     let backup = spooled.map_err(|error| Failure::Spool(cause(error)))?;
     let size = backup.size;
     Ok(with_length(Response::from_parts(head, Body::from_stream(chunks(backup, transfer))), size))
@@ -117,7 +165,7 @@ async fn warn_if_slow<T>(measuring: impl Future<Output = T>) -> T {
 fn with_length(mut response: Response, length: Option<u64>) -> Response {
     let Some(length) = length else { return response };
     response.headers_mut().insert(CONTENT_LENGTH, length.into());
-    response.map(|body| body.of_length(length))
+    response.map(|body| of_length(body, length))
 }
 
 /// Streams the backup. An error closes the connection, so that the client can't mistake a truncated backup for a

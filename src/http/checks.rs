@@ -1,9 +1,10 @@
-//! The checks that run before every endpoint, for requests from clients and for forwarded ones.
+//! The layer around every endpoint, for requests from clients and for forwarded ones: origin, permissions, tracing and
+//! metrics.
 //!
 //! ```text
-//!  client ────► headers ─┐                          ┌► 200, 204 …
-//!                        ├─► check ─► endpoint ─────┤
-//!  other node ───────────┘                          └► failure ─► status and text (`error`)
+//!  client ────► origin ─┐                          ┌► 200, 204 …
+//!                       ├─► check ─► handler ──────┤
+//!  other node ──────────┘                          └► failure ─► status and text (`error`)
 //! ```
 //!
 //! The order of the checks is rqlite's: OPTIONS is answered at once, then come the query string, the path, the
@@ -11,33 +12,34 @@
 //!
 //! Source: `docs/reference/http.md`.
 
-use std::borrow::Cow;
+use std::convert::Infallible;
 use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::response::IntoResponse;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body as _;
-use hyper::header::{
-    ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, DATE, HeaderName, HeaderValue,
-};
-use hyper::{Method, StatusCode, Uri, Version};
-use parking_lot::Mutex;
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::{Method, StatusCode, Version};
+use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, sleep, timeout};
+use tower_service::Service;
 
-use super::api::{Body, Call, Response, Route};
+use super::api::{Body, Call, Checked, Request, Response, Route};
 use super::connections::Idle;
 use super::error::{Endpoint, Failure};
+use super::headers::CommonHeaders;
 use super::origin::Guard;
-use super::params::{self, Options, Params};
+use super::params::{self, AnyNode, Options, Parameters, QueryString};
 use super::state::Api;
-use super::{pace, proxy, response, trace};
+use super::{proxy, response, trace};
 use rqlite_base::panics;
-use rqlite_base::version::RQLITE_VERSION;
-use rqlite_cluster::body::Request;
-use rqlite_cluster::forward::{self, ClientAddress, NotLeader};
+use rqlite_base::world::net::BoxFuture;
+use rqlite_cluster::forward::{ClientAddress, NotLeader};
 use rqlite_net::auth::{Credentials, Denied};
 
 /// Maximum number of header fields in a request. hyper has the same limit for HTTP/1.1, but none for HTTP/2. There, a
@@ -51,74 +53,171 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a statement waits while the node starts. Failing at once would hurt, because few clients retry.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The table of endpoints.
-type Routes = &'static [&'static Route];
-
-/// The entry point for requests from clients.
-pub struct Clients {
-    api: Arc<Api>,
-    routes: Routes,
-    guard: Guard,
-    /// The cached `Date` header, with its Unix time in seconds.
-    date: Mutex<(u64, HeaderValue)>,
-}
-
-/// The client that sent a request.
+/// The extension of a request that comes from a client, not from another node.
+#[derive(Clone)]
 pub(crate) struct Client {
     pub address: IpAddr,
     /// Marks the client's connection as idle.
-    pub(crate) idle: Idle,
+    pub idle: Idle,
 }
 
-impl Clients {
-    pub fn new(api: &Arc<Api>, routes: Routes) -> Arc<Self> {
-        let discovery = api.discovery.as_ref().and_then(|discovery| discovery.name());
-        let guard = Guard::new(&api.config, &api.world.host.facts().hostname, discovery);
-        Arc::new(Self { api: api.clone(), routes, guard, date: Mutex::new(date(0)) })
+/// The layer.
+pub(crate) struct Checks {
+    api: Arc<Api>,
+    routes: &'static [Route],
+    guard: Guard,
+    headers: CommonHeaders,
+}
+
+/// An endpoint inside the layer. Without a route, it answers unknown paths.
+#[derive(Clone)]
+pub(crate) struct Guarded(pub Arc<Checks>, pub Option<&'static Route>);
+
+impl Service<Request> for Guarded {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
     }
 
-    /// Answers a request.
-    pub(crate) async fn answer(self: Arc<Self>, mut request: Request, client: Client) -> Response {
-        let mut response = if request.headers().len() > HEADERS_MAX {
-            response::empty(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
-        } else if let Some(why) = self.guard.rejection(request.method(), request.uri(), request.headers()) {
-            response::plain(StatusCode::FORBIDDEN, &why)
-        } else {
-            let answered = check(&self.api, self.routes, Some(&client), &mut request).await;
-            answered.unwrap_or_else(|NotLeader(_)| response::empty(StatusCode::SERVICE_UNAVAILABLE))
+    fn call(&mut self, mut request: Request) -> Self::Future {
+        let Guarded(checks, route) = self.clone();
+        Box::pin(async move {
+            // The node that forwards a request has checked its origin, and adds the common headers.
+            let Some(client) = request.extensions_mut().remove::<Client>() else {
+                return Ok(checks.check(route, None, &mut request).await);
+            };
+            let is_http_2 = request.version() == Version::HTTP_2;
+            let mut response = if request.headers().len() > HEADERS_MAX {
+                response::empty(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
+            } else if let Some(why) = checks.guard.rejection(request.method(), request.uri(), request.headers()) {
+                response::plain(StatusCode::FORBIDDEN, &why)
+            } else {
+                checks.check(route, Some(&client), &mut request).await
+            };
+            if is_http_2 && !request.body().is_end_stream() {
+                Box::pin(client.idle.during(drain(mem::take(request.body_mut())))).await;
+            }
+            checks.headers.add(response.headers_mut(), checks.api.world.clock.unix_now());
+            Ok(response)
+        })
+    }
+}
+
+impl Checks {
+    pub(crate) fn new(api: &Arc<Api>, routes: &'static [Route]) -> Self {
+        let discovery = api.discovery.as_ref().and_then(|discovery| discovery.name());
+        let guard = Guard::new(&api.config, &api.world.host.facts().hostname, discovery);
+        let headers = CommonHeaders::new(api.auth.is_on(), api.config.http_allow_origin.as_deref());
+        Self { api: api.clone(), routes, guard, headers }
+    }
+
+    /// Answers a request of `client`, or of another node. If a check fails, the body stays in `request`, for [`drain`].
+    async fn check(&self, route: Option<&'static Route>, client: Option<&Client>, request: &mut Request) -> Response {
+        let call = match self.identify(route, client, request) {
+            Ok(call) => call,
+            Err(response) => return *response,
         };
-        if request.version() == Version::HTTP_2 && !request.body().is_end_stream() {
-            client.idle.during(drain(request.into_body())).await;
+        let (api, route) = (&self.api, call.route);
+        let from = client.map(|client| client.address);
+        if let Err(denied) = api.auth.check_from(from, call.credentials.as_ref(), route.permissions).await {
+            return Box::pin(deny(&call, client, denied)).await;
         }
-        add_headers(&self.api, &mut response);
-        response.headers_mut().insert(DATE, self.date());
+        if !route.methods.is_empty() && !route.methods.contains(&call.method) {
+            return refuse(route, StatusCode::METHOD_NOT_ALLOWED);
+        }
+        if let Err(why) = self.check_parameters(&call) {
+            return response::plain(StatusCode::BAD_REQUEST, &why);
+        }
+        if let Some(counter) = route.counter {
+            counter(&api.metrics).increment();
+        }
+        if route.endpoint.needs_store() && !api.open.initialized() && api.not_ready_reason.get().is_none() {
+            let _ = Box::pin(timeout(START_TIMEOUT, api.open.wait())).await;
+        }
+        let answering = match other_node(&call) {
+            Some((node, timeout)) => {
+                let call = call.clone();
+                Box::pin(async move { proxy::forward_to_node(&call, &node, timeout).await.into_response() })
+            }
+            None => {
+                request.extensions_mut().insert(call.clone());
+                (route.handler)(mem::take(request))
+            }
+        };
+        let mut response = answering.await;
+        api.metrics.times.end_request(route.path, call.began);
+        match response.extensions_mut().remove() {
+            Some(failure) => response = fail(&call, failure),
+            None => set_length(&mut response, &call),
+        }
+        trace::end(&call.headers, &call.method, route.path, response.status(), call.began);
         response
     }
 
-    fn date(&self) -> HeaderValue {
-        let now = self.api.world.clock.unix_now().as_secs();
-        let mut last = self.date.lock();
-        if last.0 != now {
-            *last = date(now);
+    /// Finds out who wants what. Errors: the response to a request that is for no endpoint.
+    fn identify(
+        &self,
+        route: Option<&'static Route>,
+        client: Option<&Client>,
+        request: &mut Request,
+    ) -> Result<Call, Box<Response>> {
+        let began = Instant::now();
+        if request.method() == Method::OPTIONS {
+            return Err(response::empty(StatusCode::OK).into());
         }
-        last.1.clone()
+        let parsed = panics::contain(|| {
+            let credentials = request.headers().get(AUTHORIZATION).and_then(credentials);
+            (QueryString::parse(request.uri().query().unwrap_or("")), credentials)
+        });
+        let (query, credentials) = parsed.map_err(|panicked| {
+            self.api.metrics.http.num_panics.increment();
+            response::failed(Endpoint::Status, &panicked.into(), Options::default())
+        })?;
+        let query = query.map_err(|error| response::plain(StatusCode::BAD_REQUEST, &error.to_string()))?;
+        let path = request.uri().path();
+        if path.contains('%') && percent_decode_str(path).decode_utf8().is_err() {
+            return Err(response::empty(StatusCode::BAD_REQUEST).into());
+        }
+        let route = route.ok_or_else(|| response::empty(StatusCode::NOT_FOUND))?;
+        let route = route.variant.as_ref().filter(|(name, _)| query.has(name)).map_or(route, |(_, variant)| variant);
+        if client.is_none() {
+            proxy::count_received(&self.api.metrics, route.endpoint);
+        }
+        trace::begin(&self.api, request.headers_mut());
+        let forwarded_from = || request.extensions().get().map(|ClientAddress(address)| *address);
+        Ok(Call(Arc::new(Checked {
+            api: self.api.clone(),
+            route,
+            routes: self.routes,
+            from: client.map(|client| client.address).or_else(forwarded_from),
+            method: request.method().clone(),
+            version: request.version(),
+            uri: mem::take(request.uri_mut()),
+            query,
+            headers: mem::take(request.headers_mut()),
+            credentials,
+            is_forwarded: client.is_none(),
+            began,
+        })))
+    }
+
+    fn check_parameters(&self, call: &Call) -> Result<(), String> {
+        if call.route.is_strict {
+            return params::check_strictly(&call.query, &call.route.parameters);
+        }
+        let is_taken = |name: &str| self.routes.iter().flat_map(Route::with_variant).any(|route| route.takes(name));
+        params::check_honoured(&call.query, &call.route.parameters, is_taken)
     }
 }
 
-fn date(seconds: u64) -> (u64, HeaderValue) {
-    let date = chrono::DateTime::from_timestamp(seconds as i64, 0).unwrap_or_default();
-    let text = date.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
-    (seconds, HeaderValue::try_from(text).expect("a date is a valid header"))
-}
-
-/// Returns the entry point for forwarded requests. The forwarding node has checked the origin, and adds the common
-/// response headers.
-pub fn for_nodes(api: &Arc<Api>, routes: Routes) -> forward::Api {
-    let api = api.clone();
-    Arc::new(move |request| {
-        let api = api.clone();
-        Box::pin(async move { check(&api, routes, None, &mut request.map(pace::limit)).await })
-    })
+/// Returns the node that the client wants to hear from, unless it is this one, and how long to wait for it.
+fn other_node(call: &Call) -> Option<(String, Duration)> {
+    let AnyNode { node, timeout } = AnyNode::read("", &call.query);
+    let node = node.filter(|node| !call.is_forwarded && *node != call.api.config.node_id && !node.is_empty())?;
+    Some((node, timeout.or_default()))
 }
 
 /// Reads the rest of a request's body, if it is short. If an HTTP/2 response ends before the request's body does, the
@@ -128,96 +227,17 @@ async fn drain(body: Body) {
     let _ = timeout(DRAIN_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
 }
 
-/// Answers a request of `client`, or of another node. If a check fails, the body stays in `request`, for [`drain`].
-///
-/// Errors: [`NotLeader`] if another node has forwarded the request, and this one doesn't lead.
-async fn check(
-    api: &Arc<Api>,
-    routes: Routes,
-    client: Option<&Client>,
-    request: &mut Request,
-) -> Result<Response, NotLeader> {
-    let began = Instant::now();
-    if request.method() == Method::OPTIONS {
-        return Ok(response::empty(StatusCode::OK));
+/// Builds the response to a client that lacks a permission.
+async fn deny(call: &Call, client: Option<&Client>, denied: Denied) -> Response {
+    match (denied, client) {
+        (Denied::Busy, _) => return fail(call, Failure::TooBusy),
+        (Denied::Unauthorized, None) => return fail(call, Failure::Unauthorized),
+        (Denied::Unauthorized, Some(_)) => {}
+        // Password guessing on many connections must not lock out other clients.
+        (Denied::Throttled(wait), Some(client)) => client.idle.during(sleep(wait)).await,
+        (Denied::Throttled(wait), None) => sleep(wait).await,
     }
-    let Parsed { mut params, path, credentials } = match panics::contain(|| parse(request)) {
-        Ok(Ok(Some(parsed))) => parsed,
-        Ok(Ok(None)) => return Ok(response::empty(StatusCode::BAD_REQUEST)),
-        Ok(Err(error)) => return Ok(response::plain(StatusCode::BAD_REQUEST, &error.to_string())),
-        Err(panicked) => return Ok(fail(api, Endpoint::Status, &panicked.into(), Options::default())),
-    };
-    let Some(route) = routes.iter().find(|route| (route.matches)(&path, &params)) else {
-        return Ok(response::empty(StatusCode::NOT_FOUND));
-    };
-    let endpoint = route.endpoint;
-    let options = params.results;
-    if client.is_none() {
-        proxy::count_received(&api.metrics, endpoint);
-        params.level = params.level.forwarded();
-    }
-    let from = client.map(|client| client.address);
-    if let Err(denied) = api.auth.check_from(from, credentials.as_ref(), route.permissions).await {
-        let failure = match denied {
-            Denied::Busy => Failure::TooBusy,
-            Denied::Unauthorized if client.is_none() => Failure::Unauthorized,
-            Denied::Unauthorized => return Ok(refuse(route, StatusCode::UNAUTHORIZED)),
-            Denied::Throttled(wait) => {
-                // Password guessing on many connections must not lock out other clients.
-                match client {
-                    Some(client) => client.idle.during(sleep(wait)).await,
-                    None => sleep(wait).await,
-                }
-                return Ok(refuse(route, StatusCode::UNAUTHORIZED));
-            }
-        };
-        return Ok(response::failed(endpoint, &failure, options));
-    }
-    if !route.methods.is_empty() && !route.methods.contains(request.method()) {
-        return Ok(refuse(route, StatusCode::METHOD_NOT_ALLOWED));
-    }
-    if let Some(counter) = route.counter {
-        counter(&api.metrics).increment();
-    }
-    if endpoint.needs_store() && api.not_ready_reason.get().is_none() {
-        let _ = timeout(START_TIMEOUT, api.open.wait()).await;
-    }
-    trace::begin(api, request.headers_mut());
-    let id = trace::id(request.headers()).map(String::from);
-    let method = request.method().clone();
-    let call = Call {
-        api: api.clone(),
-        route,
-        routes,
-        method: method.clone(),
-        version: request.version(),
-        // Some clients send a whole URL here, and all do with HTTP/2.
-        uri: request.uri().path_and_query().map_or_else(Uri::default, |path| Uri::from(path.clone())),
-        headers: mem::take(request.headers_mut()),
-        from: from.or_else(|| request.extensions().get().map(|ClientAddress(address)| *address)),
-        credentials,
-        params,
-        is_forwarded: client.is_none(),
-        began,
-    };
-    let other = call.params.node.clone().filter(|node| {
-        endpoint == Endpoint::Status && client.is_some() && *node != api.config.node_id && !node.is_empty()
-    });
-    let answered = match other {
-        Some(node) => proxy::forward_to_node(&call, &node).await,
-        None => (route.run)(call, mem::take(request.body_mut())).await.map(|response| set_length(response, &method)),
-    };
-    api.metrics.times.end_request(route.path, began);
-    let response = match answered {
-        Ok(response) => Ok(response),
-        Err(Failure::OtherLeader(address)) => Err(NotLeader(address)),
-        Err(failure) => Ok(fail(api, endpoint, &failure, options)),
-    };
-    if let Some(id) = id {
-        let status = response.as_ref().map_or(StatusCode::SERVICE_UNAVAILABLE, Response::status);
-        trace::end(&id, &method, route.path, status, began);
-    }
-    response
+    refuse(call.route, StatusCode::UNAUTHORIZED)
 }
 
 /// Builds the response to a request that the checks refuse.
@@ -231,61 +251,29 @@ fn refuse(route: &Route, status: StatusCode) -> Response {
     response
 }
 
-/// Adds the length of a body that is known. A HEAD gets only the headers.
-fn set_length(mut response: Response, method: &Method) -> Response {
-    if let Some(length) = response.body().size_hint().exact() {
+/// Adds the length of a body that is known, unless `serve` does. A HEAD gets only the headers.
+fn set_length(response: &mut Response, call: &Call) {
+    let is_head = call.method == Method::HEAD;
+    if let Some(length) = response.body().size_hint().exact()
+        && (is_head || call.is_forwarded || call.version != Version::HTTP_11)
+    {
         response.headers_mut().entry(CONTENT_LENGTH).or_insert_with(|| HeaderValue::from(length));
     }
-    if method == Method::HEAD {
+    if is_head {
         *response.body_mut() = Body::default();
     }
-    response
 }
 
 /// Counts a failure, and builds its response.
-fn fail(api: &Api, endpoint: Endpoint, failure: &Failure, options: Options) -> Response {
+fn fail(call: &Call, failure: Failure) -> Response {
+    let mut response = response::failed(call.route.endpoint, &failure, Options::read("", &call.query));
     match failure {
-        Failure::LeaderNotFound => api.metrics.http.leader_not_found.increment(),
-        Failure::Panicked => api.metrics.http.num_panics.increment(),
+        Failure::LeaderNotFound => call.api.metrics.http.leader_not_found.increment(),
+        Failure::Panicked => call.api.metrics.http.num_panics.increment(),
+        Failure::OtherLeader(address) => drop(response.extensions_mut().insert(NotLeader(address))),
         _ => {}
     }
-    response::failed(endpoint, failure, options)
-}
-
-/// What the checks need to know of a request.
-struct Parsed<'a> {
-    params: Params,
-    path: Cow<'a, str>,
-    credentials: Option<Credentials>,
-}
-
-/// Returns `None` if the path isn't UTF-8.
-fn parse(request: &Request) -> Result<Option<Parsed<'_>>, params::Error> {
-    let params = Params::parse(request.uri().query().unwrap_or(""))?;
-    let credentials = request.headers().get(AUTHORIZATION).and_then(credentials);
-    let path = percent_encoding::percent_decode_str(request.uri().path()).decode_utf8().ok();
-    Ok(path.map(|path| Parsed { params, path, credentials }))
-}
-
-fn add_headers(api: &Api, response: &mut Response) {
-    let headers = response.headers_mut();
-    let with_auth: &[_] = if api.auth.is_on() {
-        &[
-            ("access-control-allow-headers", "Content-Type, Authorization"),
-            ("access-control-allow-credentials", "true"),
-            ("www-authenticate", "Basic realm=\"rqlite\""),
-        ]
-    } else {
-        &[("access-control-allow-headers", "Content-Type")]
-    };
-    let common = [("x-rqlite-version", RQLITE_VERSION), ("access-control-allow-methods", "OPTIONS, GET, POST")];
-    for (name, value) in common.into_iter().chain(with_auth.iter().copied()) {
-        headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
-    }
-    let origin = api.config.http_allow_origin.as_ref();
-    if let Some(origin) = origin.and_then(|origin| HeaderValue::try_from(origin).ok()) {
-        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    }
+    response
 }
 
 /// Parses the header `Authorization`: `Basic` and the base64 of `username:password`. libSQL's clients can only send a
@@ -296,19 +284,4 @@ fn credentials(value: &HeaderValue) -> Option<Credentials> {
     let decoded = BASE64_STANDARD.decode(encoded).ok().filter(|_| is_known)?;
     let (username, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
     Some(Credentials { username: username.into(), password: password.into() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_head_gets_the_length_but_no_body() {
-        let response = |method| set_length(response::ok(response::TEXT, "text"), &method);
-        for (method, left) in [(Method::GET, 4), (Method::HEAD, 0)] {
-            let response = response(method);
-            assert_eq!(response.headers()[CONTENT_LENGTH], "4");
-            assert_eq!(response.body().size_hint().exact(), Some(left));
-        }
-    }
 }

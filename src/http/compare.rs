@@ -8,9 +8,10 @@ use futures::future::{OptionFuture, join};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response};
 use super::error::cause;
-use super::{params, response, time_travel};
+use super::params::{Forwarding, Layout, parameters};
+use super::{proxy, response, time_travel};
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_base::go::time::rfc3339;
 use rqlite_storage::db::difference::{self, Change, Counts, Difference, Sample, TableDifference};
@@ -18,45 +19,36 @@ use rqlite_storage::db::value;
 use rqlite_store::time_travel::DatabaseCopy;
 use rqlite_store::time_travel::undo::UndoStep;
 
-/// All parameters of `/db/compare` and `/db/restore`.
-pub(crate) const PARAMETERS: &str = "at write table pretty timeout redirect";
+parameters! {
+    /// What `/db/compare` and `/db/restore` take.
+    pub(crate) struct Undo {
+        /// The recovery point to go back to: a time, `TIMELINE/INDEX`, or a name from `/db/open`.
+        at: Option<String>,
+        /// The write to undo, by its index in `/db/log`.
+        write: Option<String>,
+        /// Only this table. May be repeated; without it, the whole database is meant.
+        table: Vec<String>,
+        pub layout: Layout,
+        pub forwarding: Forwarding,
+    }
+}
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/compare",
-    matches: |path, _| path == "/db/compare",
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET],
-    permissions: &[Permission::Query, Permission::History],
-    counter: None,
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Previews what /db/restore would change",
-        parameters: PARAMETERS,
-        body: Content::Nothing,
-        response: Content::Json,
-    }),
-};
-
-async fn handle(call: Call) -> Result<Response, Failure> {
-    if let Some(response) = time_travel::forward(&call, Bytes::new()).await? {
+pub(crate) async fn handle(call: Call, Params(params): Params<Undo>) -> Result<Response, Failure> {
+    if let Some(response) = proxy::forward_patiently(&call, params.forwarding, Bytes::new()).await? {
         return Ok(response);
     }
-    let step = requested_step(&call).await?;
+    let step = requested_step(&call, &params).await?;
     let permit = call.transfer_permit()?;
     let began = Instant::now();
     let difference = call.store()?.undo().compare(&step, permit).await??;
-    Ok(response::json(&call, &describe(&step.before, &difference, began.elapsed())))
+    Ok(response::json(params.layout, &describe(&step.before, &difference, began.elapsed())))
 }
 
 /// Restores the databases that the client names by `at` or `write`. Only the leader may call this.
-pub(crate) async fn requested_step(call: &Call) -> Result<UndoStep, Failure> {
+pub(crate) async fn requested_step(call: &Call, params: &Undo) -> Result<UndoStep, Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
-    // Without `table`, everything is restored. So a parameter that is misspelt or empty must not be ignored.
-    if let Some(why) = call.uri.query().and_then(|query| params::check_strictly(query, PARAMETERS)) {
-        return refuse(&why);
-    }
-    let tables = call.params.named_tables.clone();
-    let (before, after) = match (&call.params.at, &call.params.write) {
+    let (tables, timeout) = (params.table.clone(), params.forwarding.timeout);
+    let (before, after) = match (&params.at, &params.write) {
         (Some(at), None) => (time_travel::parse_point(call, at)?, None),
         (None, Some(_)) if !tables.is_empty() => return refuse("write and table exclude each other"),
         (None, Some(write)) => {
@@ -73,8 +65,8 @@ pub(crate) async fn requested_step(call: &Call) -> Result<UndoStep, Failure> {
         }
         _ => return refuse("either at or write must say what to restore"),
     };
-    let after = OptionFuture::from(after.map(|after| time_travel::database_at(call, after)));
-    let (before, after) = join(time_travel::database_at(call, before), after).await;
+    let after = OptionFuture::from(after.map(|after| time_travel::database_at(call, after, timeout)));
+    let (before, after) = join(time_travel::database_at(call, before, timeout), after).await;
     Ok(UndoStep { before: before?, after: after.transpose()?, tables })
 }
 

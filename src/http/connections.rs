@@ -23,7 +23,6 @@ use super::api::{Body, Response};
 use super::memory::{Memory, Reservation};
 use super::streams::{self, STALL_TIMEOUT};
 use rqlite_base::world::Stream;
-use rqlite_cluster::body::BodyError;
 
 /// Maximum size of all incomplete request heads together, in bytes. Heads of up to [`SMALL_HEAD_BYTES`] bytes don't count.
 const HEADS_BYTES_MAX: usize = 64 << 20;
@@ -228,21 +227,11 @@ pub(crate) struct ResponseBody {
     _busy: Busy,
 }
 
-impl ResponseBody {
-    /// Returns the body unless it is streamed.
-    pub(crate) fn whole(&self) -> Option<&Bytes> {
-        match &self.body {
-            Body::Whole(bytes) => Some(bytes),
-            Body::Streamed(_) => None,
-        }
-    }
-}
-
 impl HttpBody for ResponseBody {
     type Data = Bytes;
-    type Error = BodyError;
+    type Error = axum::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         streams::mark_active();
         Pin::new(&mut self.body).poll_frame(cx)
     }

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use hyper::StatusCode;
 use hyper::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION,
 };
+use hyper::{Method, StatusCode};
 use serde_json::json;
 
-use super::api::{Call, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response, Route};
+use super::params::{AnyNode, NoParameters};
 use super::response;
 
 /// Path below `/console/`, Content-Type and content of each file.
@@ -23,18 +24,7 @@ const FILES: [(&str, &str, &[u8]); 4] = [
 /// The content security policy. If a bug let data from the database into the page, it could run no script.
 const CSP: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'";
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/console/",
-    matches: |path, _| path.starts_with("/console"),
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET, Method::HEAD],
-    permissions: &[Permission::Ui],
-    counter: Some(|metrics| &metrics.http.ui),
-    run: |call, _| Box::pin(handle(call)),
-    about: None,
-};
-
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, _: Params<AnyNode>) -> Result<Response, Failure> {
     let path = call.uri.path().trim_start_matches("/console/");
     if path == "lacks" {
         return missing_permissions(&call).await;
@@ -66,7 +56,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
 async fn missing_permissions(call: &Call) -> Result<Response, Failure> {
     let mut granted = BTreeMap::new();
     let mut missing = BTreeMap::<_, Vec<_>>::new();
-    for route in call.routes.iter().filter(|route| route.path.starts_with("/db/")) {
+    for route in call.routes.iter().flat_map(Route::with_variant).filter(|route| route.path.starts_with("/db/")) {
         for permission in route.permissions {
             let is_granted = match granted.get(permission) {
                 Some(is_granted) => *is_granted,
@@ -80,20 +70,23 @@ async fn missing_permissions(call: &Call) -> Result<Response, Failure> {
     Ok(response::ok(response::JSON, json!(missing).to_string()))
 }
 
-pub(crate) const WITHOUT_SLASH: Route = Route {
-    path: "/console",
-    matches: |path, _| path == "/console",
-    endpoint: Endpoint::Status,
-    methods: &[],
-    permissions: &[],
-    counter: None,
-    run: |call, _| Box::pin(add_slash(call)),
-    about: None,
-};
-
 /// Redirects from `/console`, where relative links would lead elsewhere.
-pub(crate) async fn add_slash(_: Call) -> Result<Response, Failure> {
-    let mut response = response::empty(StatusCode::MOVED_PERMANENTLY);
+pub(crate) async fn add_slash(_: Call, _: Params<NoParameters>) -> Response {
+    to_console(StatusCode::MOVED_PERMANENTLY, Response::default())
+}
+
+/// Redirects from `/`. Source: Go `net/http` `Redirect`.
+pub(crate) async fn root(call: Call, _: Params<NoParameters>) -> Response {
+    let response = match call.method {
+        Method::GET => response::ok("text/html; charset=utf-8", "<a href=\"/console/\">Found</a>.\n\n"),
+        Method::HEAD => response::ok("text/html; charset=utf-8", ""),
+        _ => Response::default(),
+    };
+    to_console(StatusCode::FOUND, response)
+}
+
+fn to_console(status: StatusCode, mut response: Response) -> Response {
+    *response.status_mut() = status;
     response.headers_mut().insert(LOCATION, HeaderValue::from_static("/console/"));
-    Ok(response)
+    response
 }

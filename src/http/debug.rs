@@ -2,27 +2,20 @@
 
 use serde_json::json;
 
-use super::api::{About, Call, Content, Endpoint, Failure, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response};
+use super::params::{AnyNode, parameters};
 use super::response;
 use rqlite_base::secret::command_line;
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/debug/vars",
-    matches: |path, _| path == "/debug/vars",
-    endpoint: Endpoint::Status,
-    methods: &[],
-    permissions: &[Permission::Status],
-    counter: None,
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Shows all counters",
-        parameters: "key node timeout",
-        body: Content::Nothing,
-        response: Content::Json,
-    }),
-};
+parameters! {
+    pub(crate) struct Vars {
+        /// The part of the response to return, such as `store`.
+        key: Option<String>,
+        _node: AnyNode,
+    }
+}
 
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, Params(params): Params<Vars>) -> Result<Response, Failure> {
     if let Some(open) = call.api.open.get() {
         call.api.metrics.cluster.num_client_force_new_conn.set(open.cluster.forced() as i64);
     }
@@ -39,7 +32,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         (*key, format!("{{{}}}", counters.join(", ")))
     }));
     vars.sort();
-    vars.retain(|(key, _)| call.params.key.as_deref().is_none_or(|wanted| wanted == *key));
+    vars.retain(|(key, _)| params.key.as_deref().is_none_or(|wanted| wanted == *key));
 
     let lines: Vec<_> = vars.iter().map(|(key, value)| format!("\"{key}\": {value}")).collect();
     Ok(response::ok(response::JSON, format!("{{\n{}\n}}\n", lines.join(",\n"))))

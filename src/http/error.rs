@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use crate::{body, params};
+use crate::body;
 use rqlite_base::panics::Panicked;
 
 /// The kind of an endpoint. It decides how failures are answered, whether requests wait for a node that starts, and how
@@ -49,8 +49,6 @@ pub(crate) fn cause(error: impl Into<Box<dyn Error + Send + Sync>>) -> Cause {
 /// Why a request failed. Errors of other modules are converted into this type.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    #[error(transparent)]
-    Params(#[from] params::Error),
     #[error(transparent)]
     Body(#[from] body::Error),
     /// A parameter or an uploaded file that the endpoint can't use.
@@ -197,7 +195,7 @@ pub(crate) enum Reply {
 pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
     use Failure as F;
     match failure {
-        F::Params(_) | F::Body(_) | F::Invalid(_) | F::QueryNotSpecified => plain(400, failure.to_string()),
+        F::Body(_) | F::Invalid(_) | F::QueryNotSpecified => plain(400, failure.to_string()),
         F::InvalidSqlite(_) | F::BootNotSqlite | F::InvalidJson(_) => plain(400, failure.to_string()),
         F::Unauthorized => plain(401, format!("remote {} not authorized", operation(endpoint))),
         F::NoSuchNode(_) => plain(404, failure.to_string()),
@@ -269,7 +267,7 @@ fn plain(status: u16, text: String) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::{Endpoint, Failure, Reply, answer, cause};
-    use crate::{body, params};
+    use crate::body;
 
     const ENDPOINTS: [Endpoint; 13] = [
         Endpoint::Execute,
@@ -290,7 +288,6 @@ mod tests {
     #[test]
     fn s06_the_whole_map() {
         let failures = [
-            Failure::Params(params::Error::Duration("timeout")),
             Failure::Body(body::Error::InvalidJson),
             Failure::invalid("why"),
             Failure::QueryNotSpecified,
@@ -330,7 +327,6 @@ mod tests {
             Failure::Sql(cause("cannot commit - no transaction is active")),
         ];
         insta::assert_snapshot!(failures.iter().map(print).collect::<String>(), @r"
-        Params | all | 400 timeout is not a valid duration
         Body | all | 400 invalid JSON body
         Invalid | all | 400 why
         QueryNotSpecified | all | 400 query not specified

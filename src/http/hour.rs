@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 use tokio::time::interval;
 
-use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response};
+use super::params::AnyNode;
 use super::response;
 use super::state::Api;
 use rqlite_base::metrics::Metrics;
@@ -61,23 +62,7 @@ fn requests(metrics: &Metrics, endpoints: &[&'static str]) -> (f64, f64) {
     })
 }
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/metrics/hour",
-    matches: |path, _| path == "/metrics/hour",
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET],
-    permissions: &[Permission::Status],
-    counter: None,
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Returns a node's request counts, latencies and database size over the last hour",
-        parameters: "node timeout",
-        body: Content::Nothing,
-        response: Content::Json,
-    }),
-};
-
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, _: Params<AnyNode>) -> Result<Response, Failure> {
     let samples = call.api.hour.lock();
     let column = |(at, name): (usize, &&str)| {
         let values: Vec<Value> = samples.iter().map(|values| values[at].into()).collect();

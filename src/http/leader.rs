@@ -5,10 +5,12 @@ use hyper::StatusCode;
 use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
 
-use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
 use super::nodes::Node;
+use super::params::{Forwarding, Layout, parameters};
 use super::{proxy, receive, response};
+use hyper::Method;
 use rqlite_base::go::json_writer::Json;
 use rqlite_base::world::spawn;
 use rqlite_store::members;
@@ -18,40 +20,33 @@ struct Stepdown {
     id: Option<String>,
 }
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/leader",
-    matches: |path, _| path == "/leader",
-    endpoint: Endpoint::Leader,
-    methods: &[Method::GET, Method::POST],
-    permissions: &[Permission::LeaderOps],
-    counter: None,
-    run: |call, body| Box::pin(handle(call, body)),
-    about: Some(About {
-        summary: "GET returns the leader; POST transfers leadership to another node",
-        parameters: "wait redirect pretty timeout",
-        body: Content::Node,
-        response: Content::Json,
-    }),
-};
-
-pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    match call.method {
-        Method::POST => step_down(&call, body).await,
-        _ => show(&call).await,
+parameters! {
+    pub(crate) struct Leader {
+        /// With POST: responds only when the other node leads.
+        wait: bool,
+        layout: Layout,
+        forwarding: Forwarding,
     }
 }
 
-async fn show(call: &Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, Params(params): Params<Leader>, body: Body) -> Result<Response, Failure> {
+    match call.method {
+        Method::POST => step_down(&call, params, body).await,
+        _ => show(&call, params).await,
+    }
+}
+
+async fn show(call: &Call, params: Leader) -> Result<Response, Failure> {
     let leader = call.api.store().and_then(|store| store.leader()).ok_or(Failure::LeaderNotFound)?;
-    let mut json = Json::new(call.params.results.pretty);
-    Node::probe(call, leader).await.write(&mut json);
+    let mut json = Json::new(params.layout.pretty);
+    Node::probe(call, leader, params.forwarding.timeout.or_default()).await.write(&mut json);
     Ok(response::ok(response::JSON, json.take()))
 }
 
 /// Makes the leader hand over to the node that the client names, or to any other voter.
 ///
 /// Source: `docs/reference/server.md`.
-async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
+async fn step_down(call: &Call, params: Leader, body: Body) -> Result<Response, Failure> {
     let store = call.store()?;
     // Quirk: as in rqlite, a body with any other Content-Type is ignored.
     let is_json = call.headers.get(CONTENT_TYPE).is_some_and(|content_type| content_type == "application/json");
@@ -79,8 +74,8 @@ async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
     if !members.iter().any(|member| member.is_leader) {
         return Err(Failure::LeaderNotFound);
     }
-    let timeout = call.params.timeout.to_std();
-    if !call.params.wait {
+    let timeout = params.forwarding.timeout.or_default();
+    if !params.wait {
         // Quirk: as in rqlite, the client doesn't learn the result, and a node that doesn't lead does nothing.
         let store = store.clone();
         spawn(async move {
@@ -92,7 +87,7 @@ async fn step_down(call: &Call, body: Body) -> Result<Response, Failure> {
         });
         return Ok(response::empty(StatusCode::OK));
     }
-    if let Some(response) = proxy::forward(call, bytes).await? {
+    if let Some(response) = proxy::forward(call, params.forwarding, bytes).await? {
         return Ok(response);
     }
     store.members().step_down(id.as_deref(), timeout).await.map_err(|error| Failure::Stepdown(cause(error)))?;

@@ -17,8 +17,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Permission, Response};
 use super::error::cause;
+use super::params::{AnyNode, Layout, parameters};
 use super::response;
 use page::{Filter, Page};
 use rqlite_backup::archive::archiver::{Archiver, has_begun};
@@ -35,28 +36,20 @@ const MEMORY_BYTES: usize = 8 << 20;
 /// Bytes of a command that are kept to be shown.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/log",
-    matches: |path, _| path == "/db/log",
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET],
-    permissions: &[Permission::Query],
-    counter: None,
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Lists writes, newest first",
-        parameters: "from until table text changed deleted limit next pretty node timeout",
-        body: Content::Nothing,
-        response: Content::Json,
-    }),
-};
+parameters! {
+    pub(crate) struct Log {
+        filter: page::Wanted,
+        layout: Layout,
+        _node: AnyNode,
+    }
+}
 
-async fn handle(call: Call) -> Result<Response, Failure> {
-    let filter = Filter::parse(&call.params, call.api.world.clock.unix_now())?;
+pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Response, Failure> {
+    let filter = Filter::parse(&params.filter, call.api.world.clock.unix_now())?;
     let _held = call.api.memory.reserve(MEMORY_BYTES)?;
     // The values may have been deleted from the database since, and their authors are just as private.
     let sees_values = call.has_permission(Permission::History).await?;
-    Ok(response::json(&call, &find(&call, filter, sees_values).await?.finish()))
+    Ok(response::json(params.layout, &find(&call, filter, sees_values).await?.finish()))
 }
 
 /// Searches until the page is full, no entries are left, or the search times out.

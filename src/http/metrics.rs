@@ -17,7 +17,8 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::accept::accepted;
-use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response};
+use super::params::AnyNode;
 use super::response;
 use super::state::Api;
 use rqlite_base::metrics::is_gauge;
@@ -28,23 +29,7 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 /// OpenMetrics with the version number that older scrapers know.
 const OPEN_METRICS_OLD: &str = "application/openmetrics-text; version=0.0.1; charset=utf-8";
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/metrics",
-    matches: |path, _| path == "/metrics",
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET, Method::HEAD],
-    permissions: &[Permission::Status],
-    counter: None,
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Returns a node's metrics for Prometheus",
-        parameters: "node timeout",
-        body: Content::Nothing,
-        response: Content::Metrics,
-    }),
-};
-
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, _: Params<AnyNode>) -> Result<Response, Failure> {
     let mut registry = Registry::with_prefix("rqlite");
     describe(&call.api, &mut registry);
     let mut body = String::new();

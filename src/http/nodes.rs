@@ -3,7 +3,8 @@
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response};
+use super::params::{AnyNode, Layout, parameters};
 use super::response;
 use rqlite_base::go;
 use rqlite_base::go::json_writer::Json;
@@ -23,10 +24,9 @@ pub(crate) struct Node {
 
 impl Node {
     /// Checks whether a member is reachable.
-    pub(crate) async fn probe(call: &Call, member: Member) -> Self {
+    pub(crate) async fn probe(call: &Call, member: Member, timeout: std::time::Duration) -> Self {
         let began = Instant::now();
         let is_self = member.id == call.api.config.node_id;
-        let timeout = call.params.timeout.to_std();
         let latency = match call.api.open.get() {
             _ if is_self => {
                 call.api.metrics.cluster.num_get_node_api_req_local.increment();
@@ -88,28 +88,23 @@ impl Node {
     }
 }
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/nodes",
-    matches: |path, _| path.starts_with("/nodes"),
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET],
-    permissions: &[Permission::Status],
-    counter: None,
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Lists the nodes of the cluster, and whether they are reachable",
-        parameters: "nonvoters ver pretty node timeout",
-        body: Content::Nothing,
-        response: Content::Json,
-    }),
-};
+parameters! {
+    pub(crate) struct Nodes {
+        /// Includes read replicas.
+        nonvoters: bool,
+        /// With `2`, the nodes are an array instead of an object.
+        ver: Option<String>,
+        layout: Layout,
+        node: AnyNode,
+    }
+}
 
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
-    let members = call.store()?.members().list().into_iter().filter(|member| member.is_voter || call.params.nonvoters);
-    let nodes = join_all(members.map(|member| Node::probe(&call, member))).await;
-    let mut json = Json::new(call.params.results.pretty);
+pub(crate) async fn handle(call: Call, Params(params): Params<Nodes>) -> Result<Response, Failure> {
+    let members = call.store()?.members().list().into_iter().filter(|member| member.is_voter || params.nonvoters);
+    let nodes = join_all(members.map(|member| Node::probe(&call, member, params.node.timeout.or_default()))).await;
+    let mut json = Json::new(params.layout.pretty);
     json.open(b'{');
-    if call.params.ver.as_deref() == Some("2") {
+    if params.ver.as_deref() == Some("2") {
         json.key("nodes");
         json.open(b'[');
         for node in &nodes {

@@ -3,39 +3,37 @@
 
 use std::sync::Arc;
 
-use http_body_util::BodyExt;
 use serde_json::json;
 
-use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
+use super::params::{Forwarding, Layout, parameters};
 use super::{proxy, response};
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/open",
-    matches: |path, _| path == "/db/open",
-    endpoint: Endpoint::Load,
-    methods: &[Method::POST],
-    permissions: &[Permission::Restore, Permission::Query, Permission::History],
-    counter: None,
-    run: |call, body| Box::pin(handle(call, body)),
-    about: Some(About {
-        summary: "Opens a file or an automatic backup for queries, comparisons and restores",
-        parameters: "backup encoding pretty timeout redirect",
-        body: Content::Database,
-        response: Content::Json,
-    }),
-};
+parameters! {
+    pub(crate) struct Open {
+        /// The name of an automatic backup, or `latest`. Without it, the body is the file.
+        backup: Option<String>,
+        /// The encoding of an SQL text that isn't Unicode, such as `windows-1252`.
+        encoding: Option<String>,
+        layout: Layout,
+        forwarding: Forwarding,
+    }
+}
 
-async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    if let Some(leader) = proxy::remote_leader(&call)? {
-        return proxy::forward_stream(&call, leader, body).await;
+pub(crate) async fn handle(call: Call, Params(params): Params<Open>, body: Body) -> Result<Response, Failure> {
+    if params.backup.is_some() && params.encoding.is_some() {
+        return Err(Failure::invalid("backup and encoding exclude each other"));
+    }
+    if let Some(leader) = proxy::remote_leader(&call, params.forwarding)? {
+        return proxy::forward_stream(&call, params.forwarding, leader, body).await;
     }
     let store = call.store()?;
     let permit = call.transfer_permit()?;
     let mut json = json!({});
-    let (copy, warnings) = match (&call.params.backup, call.api.backups()) {
+    let (copy, warnings) = match (&params.backup, call.api.backups()) {
         (None, _) => {
-            let encoding = call.params.encoding.clone();
+            let encoding = params.encoding.clone();
             store.time_travel().open_upload(body.into_data_stream(), call.content_length(), encoding, permit).await?
         }
         (Some(_), None) => return Err(Failure::invalid("this cluster makes no automatic backups; see -auto-backup")),
@@ -51,5 +49,5 @@ async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
         json["warnings"] = warnings.into();
     }
     call.api.time_travel.hold(store, copy)?;
-    Ok(response::json(&call, &json))
+    Ok(response::json(params.layout, &json))
 }

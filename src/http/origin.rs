@@ -70,7 +70,9 @@ impl Guard {
 
     fn check(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
         // With HTTP/2, and in requests to a proxy, the name is in the URL.
-        let named = headers.get(HOST).map(|name| String::from_utf8_lossy(name.as_bytes()));
+        let named = headers
+            .get(HOST)
+            .map(|name| name.to_str().map_or_else(|_| String::from_utf8_lossy(name.as_bytes()), Into::into));
         let requested_host = uri.authority().map(|authority| authority.as_str().into()).or(named).unwrap_or_default();
         if self.hosts.as_ref().is_some_and(|hosts| !is_served(&requested_host, hosts)) {
             return Some(format!(
@@ -98,8 +100,8 @@ fn host(authority: &str) -> Option<String> {
 
 /// Whether a node with these names serves requests for `requested_host`.
 fn is_served(requested_host: &str, names: &[String]) -> bool {
-    if requested_host.is_empty() {
-        // Browsers always send a host.
+    // Browsers always send a host, and most programs an IPv4 address.
+    if requested_host.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b':')) {
         return true;
     }
     let Some(host) = host(requested_host) else { return false };

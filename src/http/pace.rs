@@ -4,12 +4,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use axum::BoxError;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::api::Body;
-use rqlite_cluster::body::BodyError;
 
 /// How long a client may send nothing.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -35,16 +35,16 @@ struct Paced<B> {
 /// Makes `body` fail with [`TooSlow`] if it arrives too slowly.
 pub(crate) fn limit<B>(body: B) -> Body
 where
-    B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Unpin + Send + 'static,
+    B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
     if body.is_end_stream() { Body::default() } else { Body::new(Paced { body, allowance: PAUSE_MAX, pause: None }) }
 }
 
-impl<B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Unpin> HttpBody for Paced<B> {
+impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> HttpBody for Paced<B> {
     type Data = Bytes;
-    type Error = BodyError;
+    type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
             let allowance = self.allowance;
             ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(allowance))).as_mut().poll(cx));
@@ -99,7 +99,7 @@ mod tests {
         match limit(Body::from_stream(pieces)).collect().await {
             Ok(_) => true,
             Err(error) => {
-                assert!(error.is::<TooSlow>());
+                assert!(error.into_inner().is::<TooSlow>());
                 false
             }
         }

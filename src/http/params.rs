@@ -1,415 +1,250 @@
-//! Parses and checks the query string. As in rqlite, this comes before the path and the method are checked.
+//! The parameters of endpoints. Each endpoint declares its own type with [`parameters!`]. From that one declaration
+//! come the code that reads it, its description in `/openapi.json` and the reference, and what the endpoint refuses.
+//!
+//! axum's `Query` doesn't fit: rqlite's flags have no value, the first of equal names counts, and errors have Go's texts.
 
-use std::str::FromStr;
+mod query_string;
+mod refusals;
 
 use rqlite_base::go;
+use rqlite_store::query::ConsistencyLevel;
 
-/// The parameters in a query string. Each endpoint ignores those that it doesn't use.
-///
-/// Quirk: as in rqlite, a flag is on if its key is present, whatever its value: `?pretty=false` turns `pretty` on.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Params {
-    /// The SQL of a GET request. Never empty.
-    pub(crate) q: Option<String>,
-    pub(crate) results: Options,
-    pub(crate) transaction: bool,
-    pub(crate) raft_index: bool,
+pub use query_string::{Error, QueryString};
+pub(crate) use refusals::{check_honoured, check_strictly};
 
-    pub(crate) level: ConsistencyLevel,
-    /// How old the data may be that a node returns at level `none`. Zero means any age.
-    pub(crate) freshness: go::Duration,
-    pub(crate) freshness_strict: bool,
-    pub(crate) linearizable_timeout: go::Duration,
+/// Declares a struct of parameters. A field is the parameter of that name, and its comment is what clients read about
+/// it. A field that is such a struct itself adds all of its parameters.
+macro_rules! parameters {
+    ($(#[$meta:meta])* $visibility:vis struct $name:ident {
+        $($(#[doc = $meaning:literal])* $field_visibility:vis $field:ident: $type:ty,)*
+    }) => {
+        $(#[$meta])*
+        $visibility struct $name {
+            $($(#[doc = $meaning])* $field_visibility $field: $type,)*
+        }
 
-    /// How long SQL may run. Zero or less means no limit.
-    pub(crate) db_timeout: go::Duration,
-    /// How long to wait for other nodes, or for the write queue. Doesn't limit how long SQL runs on this node, or how
-    /// long a write takes to be committed.
-    pub(crate) timeout: go::Duration,
-    /// Whether the client set `timeout`. If not, a forwarded request waits as long as the leader works on it.
-    pub(crate) has_timeout: bool,
-    /// Accepted and ignored: a request is sent to another node again only if it certainly was not executed.
-    pub(crate) retries: i64,
-    pub(crate) redirect: bool,
+        impl $crate::params::Parameters for $name {
+            fn read(_: &str, _query: &$crate::params::QueryString) -> Self {
+                Self { $($field: <$type>::read(stringify!($field), _query),)* }
+            }
 
-    pub(crate) queue: bool,
-    pub(crate) wait: bool,
-    pub(crate) noleader: bool,
+            fn describe(_: &'static str, _: &'static str) -> Vec<$crate::params::Description> {
+                <[Vec<_>]>::concat(&[$(<$type>::describe(stringify!($field).trim_start_matches('_'), concat!($($meaning),*).trim()),)*])
+            }
+        }
+    };
+}
+pub(crate) use parameters;
 
-    // These three are accepted and ignored: they turn off rqlite's rewriting of SQL, which this server doesn't do.
-    pub(crate) norwrandom: bool,
-    pub(crate) norwtime: bool,
-    pub(crate) noparse: bool,
+/// A parameter, or a struct of them, which has no use for the name and the meaning.
+pub(crate) trait Parameters {
+    fn read(name: &str, query: &QueryString) -> Self;
 
-    pub(crate) fmt: Format,
-    pub(crate) vacuum: bool,
-    pub(crate) compress: bool,
-    /// `/console/table`: the table that gets the rows. `/db/log`: the table whose writes are wanted.
-    pub(crate) table: Option<String>,
-    /// `/db/compare` and `/db/restore`: each `table`.
-    pub(crate) named_tables: Vec<String>,
-    /// `/console/table`: the table's text columns as a JSON array, and the options for reading the file.
-    pub(crate) texts: Option<String>,
-    pub(crate) options: Option<String>,
-    /// The tables in an SQL backup. Empty means all.
-    pub(crate) tables: Vec<String>,
-    /// The encoding of an SQL text that is loaded. rqlite doesn't have this parameter.
-    pub(crate) encoding: Option<String>,
-
-    /// The recovery point that `/db/query` reads, or that `/db/compare` and `/db/restore` go back to. rqlite doesn't
-    /// have this parameter.
-    pub(crate) at: Option<String>,
-    /// `/db/compare` and `/db/restore`: the index of the write to undo.
-    pub(crate) write: Option<String>,
-    /// `/db/open`: the name of an automatic backup.
-    pub(crate) backup: Option<String>,
-    /// `/db/log`: filters and pagination.
-    pub(crate) from: Option<String>,
-    pub(crate) until: Option<String>,
-    pub(crate) text: Option<String>,
-    pub(crate) changed: Option<String>,
-    pub(crate) deleted: Option<String>,
-    pub(crate) limit: Option<String>,
-    pub(crate) next: Option<String>,
-
-    /// `/status` and `/debug/vars`: the part of the response that the client wants.
-    pub(crate) key: Option<String>,
-    /// The node whose state the client wants to see, by its id.
-    pub(crate) node: Option<String>,
-    /// `/nodes`: the version of the response's format.
-    pub(crate) ver: Option<String>,
-    pub(crate) nonvoters: bool,
-    pub(crate) sync: bool,
-    pub(crate) trailing_logs: Option<i64>,
-    /// How long a profile is recorded.
-    pub(crate) seconds: Option<u64>,
-    /// Accepted and ignored.
-    pub(crate) bypass: bool,
+    fn describe(name: &'static str, meaning: &'static str) -> Vec<Description>;
 }
 
-/// How the client wants its results to be written.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Options {
-    pub pretty: bool,
-    pub timings: bool,
-    /// Rows as objects with column names as keys, not as arrays.
-    pub associative: bool,
-    /// BLOBs as arrays of numbers, not as base64.
-    pub blob_array: bool,
-    /// Column names as `table.column`, for reads only.
-    pub qualify_columns: bool,
-    /// Values as they are stored, whatever the declared types of their columns are. rqlite doesn't have this.
-    pub stored: bool,
+#[derive(Clone, Debug)]
+pub(crate) struct Description {
+    pub name: &'static str,
+    pub kind: Kind,
+    pub meaning: &'static str,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ConsistencyLevel {
-    None,
-    Weak,
-    Strong,
-    Linearizable,
-    Auto,
+pub(crate) enum Kind {
+    /// Quirk: as in rqlite, a flag is on if its name is present, whatever its value: `?pretty=false` turns `pretty` on.
+    Flag,
+    Duration,
+    Number,
+    Text,
+    /// A text that may be empty.
+    Words,
+    /// A text that may be given several times.
+    Texts,
+    OneOf(&'static [&'static str]),
 }
 
-/// Format of a backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
-    Binary,
-    Sql,
-    /// A database file whose header says that it uses a rollback journal, not WAL mode.
-    Delete,
+/// The type of a parameter of which only the first value counts.
+pub(crate) trait Value {
+    const KIND: Kind;
+
+    /// `text` is `None` if the parameter is absent. [`QueryString::parse`] has refused invalid durations and numbers.
+    fn parse(text: Option<&str>) -> Self;
 }
 
-/// Why a query string is refused. The client gets a plain 400 with this text.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    #[error("invalid URL escape {}", go::quote(.0))]
-    Escape(String),
-    #[error("invalid semicolon separator in query")]
-    Semicolon,
-    #[error("freshness_strict requires freshness")]
-    StrictWithoutFreshness,
-    #[error("{0} is not a valid duration")]
-    Duration(&'static str),
-    #[error("{0} is not a valid integer")]
-    Integer(&'static str),
-    #[error("query parameter not set")]
-    EmptyQuery,
-}
+impl<T: Value> Parameters for T {
+    fn read(name: &str, query: &QueryString) -> Self {
+        T::parse(query.get(name))
+    }
 
-impl Params {
-    /// Parses the part of a URL after the `?`.
-    ///
-    /// Errors: the first that applies, in the order of [`Error`]'s variants, except that a semicolon is reported first.
-    /// Source: rqlite `http/query_params.go` `NewQueryParams`, Go `net/url.ParseQuery`; v10, df4edc42.
-    pub fn parse(query: &str) -> Result<Params, Error> {
-        let pairs = Pairs::parse(query)?;
-
-        if pairs.has("freshness_strict") && !pairs.has("freshness") {
-            return Err(Error::StrictWithoutFreshness);
-        }
-        let timeout = pairs.duration("timeout")?.unwrap_or(go::Duration::from_secs(30));
-        let freshness = pairs.duration("freshness")?.unwrap_or_default();
-        let db_timeout = pairs.duration("db_timeout")?.unwrap_or_default();
-        let linearizable_timeout = pairs.duration("linearizable_timeout")?.unwrap_or(go::Duration::from_secs(10));
-        let retries = pairs.integer("retries")?.unwrap_or(0);
-        let trailing_logs = pairs.integer("trailing_logs")?;
-        if pairs.get("q") == Some("") {
-            return Err(Error::EmptyQuery);
-        }
-
-        let text = |key| pairs.get(key).map(str::to_string);
-        Ok(Params {
-            q: text("q"),
-            results: Options {
-                pretty: pairs.has("pretty"),
-                timings: pairs.has("timings"),
-                associative: pairs.has("associative"),
-                blob_array: pairs.has("blob_array"),
-                qualify_columns: pairs.has("qualify_columns"),
-                stored: pairs.has("stored"),
-            },
-            transaction: pairs.has("transaction"),
-            raft_index: pairs.has("raft_index"),
-            level: pairs.get("level").map_or(ConsistencyLevel::Weak, ConsistencyLevel::parse),
-            freshness,
-            freshness_strict: pairs.has("freshness_strict"),
-            linearizable_timeout,
-            db_timeout,
-            timeout,
-            has_timeout: pairs.has("timeout"),
-            retries,
-            redirect: pairs.has("redirect"),
-            queue: pairs.has("queue"),
-            wait: pairs.has("wait"),
-            noleader: pairs.has("noleader"),
-            norwrandom: pairs.has("norwrandom"),
-            norwtime: pairs.has("norwtime"),
-            noparse: pairs.has("noparse"),
-            fmt: pairs.get("fmt").map_or(Format::Binary, Format::parse),
-            vacuum: pairs.has("vacuum"),
-            compress: pairs.has("compress"),
-            table: text("table"),
-            named_tables: pairs.all("table"),
-            texts: text("texts"),
-            options: text("options"),
-            tables: pairs.list("tables"),
-            encoding: text("encoding"),
-            at: text("at"),
-            write: text("write"),
-            backup: text("backup"),
-            from: text("from"),
-            until: text("until"),
-            text: text("text"),
-            changed: text("changed"),
-            deleted: text("deleted"),
-            limit: text("limit"),
-            next: text("next"),
-            key: text("key"),
-            node: text("node"),
-            ver: text("ver"),
-            nonvoters: pairs.has("nonvoters"),
-            sync: pairs.has("sync"),
-            trailing_logs,
-            seconds: pairs.get("seconds").and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0),
-            bypass: pairs.has("bypass"),
-        })
+    fn describe(name: &'static str, meaning: &'static str) -> Vec<Description> {
+        vec![Description { name, kind: T::KIND, meaning }]
     }
 }
 
-/// Checks a query string for an endpoint that ignores no parameter, and returns the first mistake. `known` lists its
-/// parameters, separated by spaces.
-pub(crate) fn check_strictly(query: &str, known: &str) -> Option<String> {
-    let Pairs(pairs) = Pairs::parse(query).ok()?;
-    pairs.iter().enumerate().find_map(|(at, (key, value))| {
-        if !known.split(' ').any(|name| name == key) {
-            Some(format!("unknown parameter {}; this endpoint has {}", go::quote(key), known.replace(' ', ", ")))
-        } else if key == "table" {
-            value.is_empty().then(|| "table is empty; leave it out to restore the whole database".into())
-        } else {
-            pairs[..at].iter().any(|(earlier, _)| earlier == key).then(|| format!("{key} is given twice"))
-        }
-    })
-}
-
-impl ConsistencyLevel {
-    /// Returns the consistency level for a forwarded read. The sender wants the leader's data, and a node that was just
-    /// elected or deposed may be behind what the client has already seen.
-    pub(crate) fn forwarded(self) -> ConsistencyLevel {
-        match self {
-            ConsistencyLevel::None | ConsistencyLevel::Auto => ConsistencyLevel::Weak,
-            ConsistencyLevel::Weak | ConsistencyLevel::Strong | ConsistencyLevel::Linearizable => self,
-        }
+impl Parameters for Vec<String> {
+    fn read(name: &str, query: &QueryString) -> Self {
+        query.pairs().filter(|(key, _)| *key == name).map(|(_, value)| value.into()).collect()
     }
 
-    /// Parses a level, ignoring case. An unknown text means weak.
-    fn parse(text: &str) -> ConsistencyLevel {
-        match text.to_lowercase().as_str() {
-            "none" => ConsistencyLevel::None,
-            "strong" => ConsistencyLevel::Strong,
-            "linearizable" => ConsistencyLevel::Linearizable,
-            "auto" => ConsistencyLevel::Auto,
-            _ => ConsistencyLevel::Weak,
-        }
+    fn describe(name: &'static str, meaning: &'static str) -> Vec<Description> {
+        vec![Description { name, kind: Kind::Texts, meaning }]
     }
 }
 
-impl Format {
-    /// Parses a format, ignoring case. An unknown text means binary.
-    fn parse(text: &str) -> Format {
-        match text.to_lowercase().as_str() {
-            "sql" => Format::Sql,
-            "delete" => Format::Delete,
-            _ => Format::Binary,
-        }
-    }
-}
+/// Implements [`Value`]: the type, its [`Kind`], and how it is parsed.
+macro_rules! value {
+    ($type:ty, $kind:expr, |$text:ident| $parse:expr) => {
+        impl $crate::params::Value for $type {
+            const KIND: $crate::params::Kind = $kind;
 
-/// Unescaped keys and values, in the order of the query string. They are searched from the front, so that the first of
-/// equal keys wins.
-struct Pairs(Vec<(String, String)>);
-
-impl Pairs {
-    fn parse(query: &str) -> Result<Pairs, Error> {
-        if query.contains(';') {
-            return Err(Error::Semicolon);
-        }
-        let mut pairs = Vec::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            pairs.push((unescape(key)?, unescape(value)?));
-        }
-        Ok(Pairs(pairs))
-    }
-
-    fn get(&self, key: &str) -> Option<&str> {
-        self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
-    }
-
-    fn all(&self, key: &str) -> Vec<String> {
-        let found = self.0.iter().filter(|(name, value)| name == key && !value.is_empty());
-        found.map(|(_, value)| value.clone()).collect()
-    }
-
-    fn has(&self, key: &str) -> bool {
-        self.get(key).is_some()
-    }
-
-    fn duration(&self, key: &'static str) -> Result<Option<go::Duration>, Error> {
-        self.get(key).map(|text| go::Duration::parse(text).map_err(|_| Error::Duration(key))).transpose()
-    }
-
-    fn integer(&self, key: &'static str) -> Result<Option<i64>, Error> {
-        self.get(key).map(|text| i64::from_str(text).map_err(|_| Error::Integer(key))).transpose()
-    }
-
-    fn list(&self, key: &str) -> Vec<String> {
-        let items = self.get(key).unwrap_or("").split(',').map(str::trim);
-        items.filter(|item| !item.is_empty()).map(str::to_string).collect()
-    }
-}
-
-/// Resolves percent escapes and `+`. In the result, bytes that aren't valid UTF-8 become U+FFFD.
-fn unescape(text: &str) -> Result<String, Error> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    loop {
-        rest = match rest {
-            [] => break,
-            [b'+', rest @ ..] => {
-                bytes.push(b' ');
-                rest
+            fn parse($text: Option<&str>) -> Self {
+                $parse
             }
-            [b'%', high, low, rest @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                bytes.push(hex(*high) << 4 | hex(*low));
-                rest
-            }
-            [b'%', ..] => return Err(Error::Escape(String::from_utf8_lossy(&rest[..rest.len().min(3)]).into_owned())),
-            [byte, rest @ ..] => {
-                bytes.push(*byte);
-                rest
-            }
-        };
+        }
+    };
+}
+pub(crate) use value;
+
+value!(bool, Kind::Flag, |text| text.is_some());
+value!(String, Kind::Words, |text| text.unwrap_or_default().into());
+value!(Option<String>, Kind::Text, |text| text.map(String::from));
+value!(Option<u64>, Kind::Number, |text| text?.parse().ok().filter(|number| *number > 0));
+value!(Option<go::Duration>, Kind::Duration, |text| go::Duration::parse(text?).ok());
+value!(Timeout, Kind::Duration, |text| Timeout(Option::parse(text).map(go::Duration::to_std)));
+value!(ConsistencyLevel, Kind::OneOf(&["weak", "linearizable", "strong", "none", "auto"]), |text| match text {
+    Some(text) if text.eq_ignore_ascii_case("none") => ConsistencyLevel::None,
+    Some(text) if text.eq_ignore_ascii_case("strong") => ConsistencyLevel::Strong,
+    Some(text) if text.eq_ignore_ascii_case("linearizable") => ConsistencyLevel::Linearizable,
+    Some(text) if text.eq_ignore_ascii_case("auto") => ConsistencyLevel::Auto,
+    _ => ConsistencyLevel::Weak,
+});
+
+/// The parameter `timeout`, if the client has set it.
+#[derive(Clone, Copy)]
+pub(crate) struct Timeout(pub Option<std::time::Duration>);
+
+impl Timeout {
+    pub(crate) fn or_default(self) -> std::time::Duration {
+        self.0.unwrap_or(std::time::Duration::from_secs(30))
     }
-    Ok(String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 
-/// Returns the value of a hexadecimal digit.
-fn hex(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        b'a'..=b'f' => digit - b'a' + 10,
-        _ => digit - b'A' + 10,
+parameters! {
+    pub(crate) struct NoParameters {}
+}
+
+parameters! {
+    /// What an endpoint takes that the leader has to answer.
+    #[derive(Clone, Copy)]
+    pub(crate) struct Forwarding {
+        /// Limits the wait for another node or the write queue, never local SQL. The default is `30s`, but without the
+        /// parameter a node waits as long as the leader works on the request.
+        pub timeout: Timeout,
+        /// Redirects to the leader, instead of forwarding the request.
+        pub redirect: bool,
+    }
+}
+
+parameters! {
+    /// What an endpoint takes that shows the state of a node. `checks` forwards the request to that node.
+    pub(crate) struct AnyNode {
+        /// The id of the node that answers. By default it is the one that gets the request.
+        pub node: Option<String>,
+        /// Limits the wait for another node. The default is `30s`.
+        pub timeout: Timeout,
+    }
+}
+
+parameters! {
+    #[derive(Clone, Copy)]
+    pub(crate) struct Layout {
+        /// Indents the JSON by four spaces.
+        pub pretty: bool,
+    }
+}
+
+parameters! {
+    /// How the client wants its results to be written.
+    #[derive(Clone, Copy, Debug, Default, PartialEq)]
+    pub(crate) struct Options {
+        /// Indents the JSON by four spaces.
+        pub pretty: bool,
+        /// Adds `time`, in seconds, to the response and to each successful result.
+        pub timings: bool,
+        /// Returns rows as objects instead of arrays.
+        pub associative: bool,
+        /// Returns BLOBs as arrays of numbers instead of base64.
+        pub blob_array: bool,
+        /// Names the columns of reads `table.column`, with the table's real name, not its alias.
+        pub qualify_columns: bool,
+        /// Returns values as stored, without conversion by declared type.
+        pub stored: bool,
+    }
+}
+
+parameters! {
+    /// What every endpoint takes that runs a list of statements.
+    pub(crate) struct Execution {
+        pub results: Options,
+        /// Runs all statements in one transaction.
+        pub transaction: bool,
+        /// Adds `raft_index` to the response if the request wrote a log entry.
+        pub raft_index: bool,
+        /// Time limit for all SQL of the request; none by default, or if zero or less.
+        pub db_timeout: Option<go::Duration>,
+        pub forwarding: Forwarding,
+    }
+}
+
+impl Execution {
+    pub(crate) fn time_limit(&self) -> Option<std::time::Duration> {
+        self.db_timeout?.positive()
+    }
+}
+
+parameters! {
+    /// What an endpoint takes that reads the present.
+    pub(crate) struct Consistency {
+        /// The consistency level of reads. Case doesn't matter, and an unknown value means `weak`, the default.
+        pub level: ConsistencyLevel,
+        /// Maximum staleness at the level `none`.
+        pub freshness: Option<go::Duration>,
+        /// Staleness counts from when the leader wrote an entry. Needs `freshness`.
+        pub freshness_strict: bool,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ConsistencyLevel, Format, Params};
-    use rqlite_base::go::Duration;
+    use super::*;
 
-    #[test]
-    fn errors_are_reported_in_rqlites_order() {
-        check("q=%zz", r#"invalid URL escape "%zz""#);
-        check("q=%4", r#"invalid URL escape "%4""#);
-        check("a%", r#"invalid URL escape "%""#);
-        check("q=%\"1&timeout=x", r#"invalid URL escape "%\"1""#);
-        check("a=1;b=2", "invalid semicolon separator in query");
-        check("freshness_strict&timeout=x", "freshness_strict requires freshness");
-        check("freshness_strict&freshness=0", "");
-        check("timeout=5&freshness=5", "timeout is not a valid duration");
-        check("freshness=5&db_timeout=", "freshness is not a valid duration");
-        check("db_timeout=5d&linearizable_timeout=", "db_timeout is not a valid duration");
-        check("linearizable_timeout&retries=x", "linearizable_timeout is not a valid duration");
-        check("retries=1.5&trailing_logs=x", "retries is not a valid integer");
-        check("trailing_logs=&q", "trailing_logs is not a valid integer");
-        check("q", "query parameter not set");
-        check("q=&q=1", "query parameter not set");
-        check("retries=%2B5&trailing_logs=-1&timeout=-1m2.5s&q=x", "");
-        check("", "");
-        check("&&=&unknown=1", "");
-
-        #[track_caller]
-        fn check(query: &str, want: &str) {
-            assert_eq!(Params::parse(query).err().map_or(String::new(), |error| error.to_string()), want, "{query}");
-        }
+    fn read<P: Parameters>(query: &str) -> P {
+        P::read("", &QueryString::parse(query).unwrap())
     }
 
     #[test]
     fn flags_are_on_by_presence_and_the_first_value_wins() {
-        let params = Params::parse("pretty=false&Timings&level=STRONG&level=none&retries=3&q=a+b%20c%2B").unwrap();
-        assert!(params.results.pretty);
-        assert!(!params.results.timings, "keys are case-sensitive");
-        assert_eq!(params.level, ConsistencyLevel::Strong);
-        assert_eq!(params.retries, 3);
-        assert_eq!(params.q.as_deref(), Some("a b c+"));
+        let query = "pretty=false&Timings&level=STRONG&level=none&node=a+b%20c%2B";
+        assert_eq!(read::<Options>(query), Options { pretty: true, ..Options::default() }, "names are case-sensitive");
+        assert_eq!(read::<Consistency>(query).level, ConsistencyLevel::Strong);
+        assert_eq!(read::<AnyNode>(query).node.as_deref(), Some("a b c+"));
     }
 
     #[test]
     fn what_is_absent_has_its_default() {
-        let params = Params::parse("level=&fmt=tar&tables=a,%20b%20,,").unwrap();
-        assert_eq!(params.level, ConsistencyLevel::Weak);
-        assert_eq!(params.fmt, Format::Binary);
-        assert_eq!(params.tables, ["a", "b"]);
-        assert_eq!(params.timeout, Duration::from_secs(30));
-        assert_eq!(params.linearizable_timeout, Duration::from_secs(10));
-        assert_eq!((params.freshness, params.db_timeout), (Duration::ZERO, Duration::ZERO));
-        assert_eq!((params.retries, params.trailing_logs, params.q), (0, None, None));
+        let Execution { db_timeout, forwarding, .. } = read("");
+        assert_eq!((db_timeout, forwarding.timeout.or_default().as_secs()), (None, 30));
+        assert_eq!(read::<Consistency>("").level, ConsistencyLevel::Weak);
     }
 
     #[test]
-    fn levels_and_formats_ignore_case() {
-        check("none", ConsistencyLevel::None);
-        check("Weak", ConsistencyLevel::Weak);
-        check("LINEARIZABLE", ConsistencyLevel::Linearizable);
-        check("auto", ConsistencyLevel::Auto);
-        check("bogus", ConsistencyLevel::Weak);
-        assert_eq!(Params::parse("fmt=SQL").unwrap().fmt, Format::Sql);
-        assert_eq!(Params::parse("fmt=Delete").unwrap().fmt, Format::Delete);
-
-        #[track_caller]
-        fn check(text: &str, want: ConsistencyLevel) {
-            assert_eq!(Params::parse(&format!("level={text}")).unwrap().level, want);
-        }
+    fn levels_ignore_case() {
+        use ConsistencyLevel::{Auto, Linearizable, None, Weak};
+        let levels = ["none", "Weak", "LINEARIZABLE", "auto", "bogus", ""];
+        assert_eq!(
+            levels.map(|text| ConsistencyLevel::parse(Some(text))),
+            [None, Weak, Linearizable, Auto, Weak, Weak]
+        );
     }
 }

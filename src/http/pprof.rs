@@ -5,7 +5,8 @@ use std::time::Duration;
 use hyper::StatusCode;
 use tokio::time::sleep;
 
-use super::api::{Call, Endpoint, Failure, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response};
+use super::params::{AnyNode, parameters};
 use super::response;
 use rqlite_base::secret::command_line;
 use rqlite_base::world::Lane;
@@ -25,18 +26,15 @@ const INDEX: &str = "\
 <p>Open them with <code>go tool pprof</code>, or another program that knows its format.
 ";
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/debug/pprof",
-    matches: |path, _| path.starts_with("/debug/pprof"),
-    endpoint: Endpoint::Status,
-    methods: &[],
-    permissions: &[Permission::Status],
-    counter: None,
-    run: |call, _| Box::pin(handle(call)),
-    about: None,
-};
+parameters! {
+    pub(crate) struct Pprof {
+        /// How long a profile is recorded.
+        seconds: Option<u64>,
+        _node: AnyNode,
+    }
+}
 
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, Params(params): Params<Pprof>) -> Result<Response, Failure> {
     let host = call.api.world.host.clone();
     let profile = match call.uri.path().trim_start_matches("/debug/pprof").trim_matches('/') {
         "" => return Ok(response::ok("text/html; charset=utf-8", INDEX)),
@@ -48,7 +46,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     let lane = Lane::start(&*call.api.world.lanes, "profile", ());
     let recorded = match lane.call(move |()| host.record(profile)).await {
         Ok(recording) => {
-            sleep(Duration::from_secs(call.params.seconds.unwrap_or(DEFAULT_SECONDS))).await;
+            sleep(Duration::from_secs(params.seconds.unwrap_or(DEFAULT_SECONDS))).await;
             lane.call(|()| recording.finish()).await
         }
         Err(error) => Err(error),

@@ -7,15 +7,17 @@
 //!
 //! Source: `docs/reference/http.md`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use hyper::header::{CONTENT_LENGTH, HeaderValue};
 
-use super::api::{Body, Call, Response};
+use super::api::{Body, Call, Request, Response};
 use super::error::{Endpoint, Failure, cause};
+use super::params::Forwarding;
 use super::results::SERVED_BY;
 use rqlite_base::metrics::{Counter, Metrics};
 use rqlite_cluster as cluster;
-use rqlite_cluster::body::Request;
 use rqlite_cluster::client::Error;
 use rqlite_cluster::forward::{ClientAddress, Timeouts};
 use rqlite_store::members::Member;
@@ -32,38 +34,58 @@ enum ForwardBody {
 
 /// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads, and
 /// has to answer the request itself.
-pub(crate) async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response>, Failure> {
-    match remote_leader(call)? {
+pub(crate) async fn forward(call: &Call, params: Forwarding, bytes: Bytes) -> Result<Option<Response>, Failure> {
+    match remote_leader(call, params)? {
         // Boxed, or the future of every request would include the space for this one.
-        Some(leader) => Box::pin(send(call, leader, ForwardBody::Whole(bytes))).await.map(Some),
+        Some(leader) => Box::pin(send(call, timeouts(params), leader, ForwardBody::Whole(bytes))).await.map(Some),
         None => Ok(None),
     }
 }
 
+/// Like [`forward`], but waits as long as the leader works. That responds with its progress after the client's
+/// `timeout`, so this node must not give up at the same time.
+pub(crate) async fn forward_patiently(
+    call: &Call,
+    params: Forwarding,
+    bytes: Bytes,
+) -> Result<Option<Response>, Failure> {
+    let Some(leader) = remote_leader(call, params)? else { return Ok(None) };
+    send(call, Timeouts { working: None, ..timeouts(params) }, leader, ForwardBody::Whole(bytes)).await.map(Some)
+}
+
 /// Sends a request to `leader` while its body is still arriving, and returns the response.
-pub(crate) async fn forward_stream(call: &Call, leader: Member, body: Body) -> Result<Response, Failure> {
-    send(call, leader, ForwardBody::Stream(body)).await
+pub(crate) async fn forward_stream(
+    call: &Call,
+    params: Forwarding,
+    leader: Member,
+    body: Body,
+) -> Result<Response, Failure> {
+    send(call, timeouts(params), leader, ForwardBody::Stream(body)).await
+}
+
+/// Unless the client sets `timeout`, the request may take as long as it would on the leader.
+fn timeouts(params: Forwarding) -> Timeouts {
+    Timeouts { connecting: params.timeout.or_default(), working: params.timeout.0 }
 }
 
 /// Forwards a status request to the node with this id, and returns its response.
-pub(crate) async fn forward_to_node(call: &Call, node: &str) -> Result<Response, Failure> {
+pub(crate) async fn forward_to_node(call: &Call, node: &str, timeout: Duration) -> Result<Response, Failure> {
     let members = call.store()?.members().list();
     let unknown = || Failure::NoSuchNode(node.into());
     let address = members.into_iter().find(|member| member.id == node).ok_or_else(unknown)?.node.raft_addr;
     let client = &call.open()?.cluster;
-    let timeout = call.params.timeout.to_std();
     let limit = Timeouts { connecting: timeout, working: Some(timeout) };
     let response = client.forward(&address, request(call, Body::default()), limit, std::future::pending()).await;
     Ok(fix_headers(call, response.map_err(|error| Failure::Transport(cause(error)))?, &address))
 }
 
 /// Returns the leader to forward the request to, or `None` if this node leads.
-pub(crate) fn remote_leader(call: &Call) -> Result<Option<Member>, Failure> {
+pub(crate) fn remote_leader(call: &Call, params: Forwarding) -> Result<Option<Member>, Failure> {
     let store = call.store()?;
     if store.is_leader() {
         return Ok(None);
     }
-    let wants_redirect = call.params.redirect && !call.is_forwarded;
+    let wants_redirect = params.redirect && !call.is_forwarded;
     let leader = match store.leader() {
         Some(leader) if leader.id == call.api.config.node_id => return Ok(None),
         Some(leader) => leader,
@@ -71,19 +93,19 @@ pub(crate) fn remote_leader(call: &Call) -> Result<Option<Member>, Failure> {
         None => return Err(Failure::LeaderNotFound),
     };
     if wants_redirect {
-        return Err(Failure::Redirected { location: format!("{}{}", store.members().api_url(&leader), call.uri) });
+        return Err(Failure::Redirected { location: format!("{}{}", store.members().api_url(&leader), call.target()) });
     }
     Ok(Some(leader))
 }
 
-async fn send(call: &Call, leader: Member, body: ForwardBody) -> Result<Response, Failure> {
+async fn send(call: &Call, limit: Timeouts, leader: Member, body: ForwardBody) -> Result<Response, Failure> {
     if call.is_forwarded {
         return Err(Failure::OtherLeader(leader.node.raft_addr));
     }
     let client = &call.open()?.cluster;
     let [sent, failed, _] = counters(&call.api.metrics, call.route.endpoint);
     sent.into_iter().for_each(Counter::increment);
-    let response = try_send(call, client, leader.node.raft_addr, body).await;
+    let response = try_send(call, client, limit, leader.node.raft_addr, body).await;
     if response.is_err() {
         failed.into_iter().for_each(Counter::increment);
     }
@@ -117,6 +139,7 @@ fn counters(metrics: &Metrics, endpoint: Endpoint) -> [Option<&Counter>; 3] {
 async fn try_send(
     call: &Call,
     client: &cluster::Client,
+    limit: Timeouts,
     mut address: String,
     mut body: ForwardBody,
 ) -> Result<Response, Failure> {
@@ -125,9 +148,6 @@ async fn try_send(
             call.api.world.chaos.reached(what);
         }
     };
-    let timeout = call.params.timeout.to_std();
-    // Unless the client sets `timeout`, the request may take as long as it would on the leader.
-    let limit = Timeouts { connecting: timeout, working: call.params.has_timeout.then_some(timeout) };
     let mut refused = String::new();
     for _ in 0..ATTEMPTS_MAX {
         let (sent, again) = match body {

@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
 use super::memory::Reservation;
+use super::params::{Consistency, Execution, parameters};
 use super::receive::Received;
 use super::slow::SlowLog;
-use super::{execute, params, proxy, receive, results};
+use super::{execute, proxy, receive, results};
+use hyper::Method;
+use rqlite_base::go;
 use rqlite_storage::command::{Statement, Statements};
 use rqlite_store::freshness::Freshness;
 use rqlite_store::query::{ConsistencyLevel, Query, Reads};
@@ -16,101 +19,95 @@ use rqlite_store::query::{ConsistencyLevel, Query, Reads};
 /// Timeout of a linearizable read in /db/request, and in /db/query if the client's timeout is zero.
 pub(crate) const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/query",
-    matches: |path, _| path.starts_with("/db/query"),
-    endpoint: Endpoint::Query,
-    methods: &[Method::GET, Method::POST],
-    permissions: &[Permission::Query],
-    counter: Some(|metrics| &metrics.http.queries),
-    run: |call, body| Box::pin(handle(call, body)),
-    about: Some(About {
-        summary: "Executes reads",
-        parameters: "q at pretty timings associative blob_array stored qualify_columns transaction level freshness \
-                     freshness_strict linearizable_timeout db_timeout timeout redirect",
-        body: Content::Statements,
-        response: Content::Results,
-    }),
-};
+parameters! {
+    pub(crate) struct Present {
+        /// The SQL of a GET request.
+        q: Option<String>,
+        execution: Execution,
+        consistency: Consistency,
+        /// How long a linearizable read waits for a quorum: `10s` by default, and `0` means `1s`.
+        linearizable_timeout: Option<go::Duration>,
+    }
+}
 
-pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let Received { statements, bytes, held } = receive(&call, body).await?;
-    if is_local(&call) {
-        if is_stale(&call) {
+pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Body) -> Result<Response, Failure> {
+    let Present { q, execution, consistency, linearizable_timeout } = params;
+    let level = level(&call, consistency.level);
+    let Received { statements, bytes, held } = receive(&call, q, body).await?;
+    if is_local(&call, level) {
+        if is_stale(&call, &consistency) {
             return Err(Failure::StaleRead);
         }
-    } else if let Some(response) = proxy::forward(&call, bytes.clone()).await? {
+    } else if let Some(response) = proxy::forward(&call, execution.forwarding, bytes.clone()).await? {
         return Ok(response);
     }
     call.api.metrics.http.query_stmts_rx.add(statements.len());
-    let timeout = call.params.linearizable_timeout.positive().unwrap_or(LINEARIZABLE_TIMEOUT);
+    let timeout = linearizable_timeout.unwrap_or(go::Duration::from_secs(10)).positive();
     let slow = SlowLog::new(&call, &statements);
-    let reads = call.store()?.query(query(&call, statements, timeout)).await?;
-    read(&call, reads, held, bytes, slow).await
+    let query = query(&execution, statements, level, timeout.unwrap_or(LINEARIZABLE_TIMEOUT));
+    let reads = call.store()?.query(query).await?;
+    read(&call, &execution, reads, held, bytes, slow).await
+}
+
+/// Returns the consistency level of a read. A node that forwards one wants the leader's data, and a node that was just
+/// elected or deposed may be behind what the client has already seen.
+pub(crate) fn level(call: &Call, asked: ConsistencyLevel) -> ConsistencyLevel {
+    match asked {
+        ConsistencyLevel::None | ConsistencyLevel::Auto if call.is_forwarded => ConsistencyLevel::Weak,
+        _ => asked,
+    }
 }
 
 /// Sends the results of `reads`. If this node is no longer the leader, it forwards `bytes`, the request's body, to the
 /// new one.
 pub(crate) async fn read(
     call: &Call,
+    params: &Execution,
     reads: Reads,
     held: Reservation,
     bytes: Bytes,
     slow: Option<SlowLog>,
 ) -> Result<Response, Failure> {
-    match results::read(call, reads, held, slow).await {
+    match results::read(call, params, reads, held, slow).await {
         Ok(response) => Ok(response),
         Err(failure @ (Failure::TooBusy | Failure::Panicked)) => Err(failure),
-        Err(failure) => proxy::forward(call, bytes).await?.ok_or(failure),
+        Err(failure) => proxy::forward(call, params.forwarding, bytes).await?.ok_or(failure),
     }
 }
 
 /// Whether this node may answer from its own database, even if it doesn't lead.
-fn is_local(call: &Call) -> bool {
+fn is_local(call: &Call, level: ConsistencyLevel) -> bool {
     if call.store().is_ok_and(|store| store.awaits_database()) {
         return false;
     }
-    match call.params.level {
-        params::ConsistencyLevel::None => true,
-        params::ConsistencyLevel::Auto => call.store().is_ok_and(|store| !store.leadership().is_voter()),
-        params::ConsistencyLevel::Weak | params::ConsistencyLevel::Linearizable | params::ConsistencyLevel::Strong => {
-            false
-        }
+    match level {
+        ConsistencyLevel::None => true,
+        ConsistencyLevel::Auto => call.store().is_ok_and(|store| !store.leadership().is_voter()),
+        ConsistencyLevel::Weak | ConsistencyLevel::Linearizable | ConsistencyLevel::Strong => false,
     }
 }
 
 /// Whether this node's database may be older than the client allows (`freshness`).
-pub(crate) fn is_stale(call: &Call) -> bool {
-    let freshness = Freshness { max_age: call.params.freshness.to_std(), is_strict: call.params.freshness_strict };
+pub(crate) fn is_stale(call: &Call, params: &Consistency) -> bool {
+    let freshness =
+        Freshness { max_age: params.freshness.unwrap_or_default().to_std(), is_strict: params.freshness_strict };
     call.store().is_ok_and(|store| store.consistency().is_stale(freshness))
 }
 
 /// Receives the statements of a read: from the URL with GET, else from the body.
-pub(crate) async fn receive(call: &Call, body: Body) -> Result<Received, Failure> {
-    if call.method == Method::GET { Ok(from_url(call)) } else { receive::text_or_json(call, body).await }
+pub(crate) async fn receive(call: &Call, q: Option<String>, body: Body) -> Result<Received, Failure> {
+    if call.method == Method::GET { Ok(from_url(call, q)) } else { receive::text_or_json(call, body).await }
 }
 
 /// Returns the statement in the URL. A missing `q` is an empty statement.
-pub(crate) fn from_url(call: &Call) -> Received {
-    let sql = call.params.q.clone().unwrap_or_default();
+pub(crate) fn from_url(call: &Call, q: Option<String>) -> Received {
+    let sql = q.unwrap_or_default();
     let statements = vec![Statement { sql, parameters: Vec::new() }].into();
     Received { statements, bytes: Bytes::new(), held: call.api.memory.reservation() }
 }
 
 /// Builds the query for the store from the request's parameters.
-pub(crate) fn query(call: &Call, statements: Statements, linearizable_timeout: Duration) -> Query {
-    let transaction = execute::is_transaction(call, &statements);
-    Query {
-        statements,
-        level: match call.params.level {
-            params::ConsistencyLevel::None => ConsistencyLevel::None,
-            params::ConsistencyLevel::Weak => ConsistencyLevel::Weak,
-            params::ConsistencyLevel::Linearizable => ConsistencyLevel::Linearizable,
-            params::ConsistencyLevel::Strong => ConsistencyLevel::Strong,
-            params::ConsistencyLevel::Auto => ConsistencyLevel::Auto,
-        },
-        transaction,
-        db_timeout: call.params.db_timeout.positive(),
-        linearizable_timeout,
-    }
+pub(crate) fn query(params: &Execution, statements: Statements, level: ConsistencyLevel, timeout: Duration) -> Query {
+    let transaction = execute::is_transaction(params, &statements);
+    Query { statements, level, transaction, db_timeout: params.time_limit(), linearizable_timeout: timeout }
 }

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
+use super::params::{Options, Timeout, parameters};
 use super::receive::Received;
 use super::render::{Render, Trailer};
 use super::{body, receive, response};
@@ -13,21 +14,24 @@ use rqlite_cluster::queue::{Error, REQUEST_BYTES_MAX, Request};
 use rqlite_storage::command::Statements;
 use rqlite_store::execute::check_pragmas;
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/execute/queued",
-    matches: |path, params| path.starts_with("/db/execute") && params.queue,
-    endpoint: Endpoint::Queue,
-    methods: &[Method::POST],
-    permissions: &[Permission::Execute],
-    counter: Some(|metrics| &metrics.http.queued_executions),
-    run: |call, body| Box::pin(handle(call, body)),
-    about: None,
-};
+parameters! {
+    pub(crate) struct Queued {
+        /// Queues the write, and responds before it is committed.
+        _queue: bool,
+        /// With `queue`: responds only after the write.
+        wait: bool,
+        /// With `queue`: queues the write even if there is no leader.
+        noleader: bool,
+        /// Limits the wait for room in the queue, and for the write.
+        timeout: Timeout,
+        results: Options,
+    }
+}
 
-pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let sequence_number = push(&call, body).await?;
+pub(crate) async fn handle(call: Call, Params(params): Params<Queued>, body: Body) -> Result<Response, Failure> {
+    let sequence_number = push(&call, &params, body).await?;
     let trailer = Trailer { sequence_number, elapsed: call.began.elapsed(), ..Trailer::default() };
-    response::finished(Render::new(call.params.results).finish(trailer))
+    response::finished(Render::new(params.results).finish(trailer))
 }
 
 /// Queues the statements of a request, and returns their sequence number.
@@ -35,8 +39,8 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
 /// Unlike rqlite, this refuses invalid JSON, and disallowed pragmas: a batch with such a pragma could never be written.
 ///
 /// Source: `docs/reference/http.md`.
-async fn push(call: &Call, body: Body) -> Result<i64, Failure> {
-    let (params, counters) = (&call.params, &call.api.metrics.http);
+async fn push(call: &Call, params: &Queued, body: Body) -> Result<i64, Failure> {
+    let counters = &call.api.metrics.http;
     let store = call.store()?;
     if !params.noleader && !store.is_leader() && store.leader().is_none() {
         return Err(Failure::LeaderNotFound);
@@ -53,7 +57,7 @@ async fn push(call: &Call, body: Body) -> Result<i64, Failure> {
     }
     check_pragmas(&statements)?;
     counters.queued_executions_num_stmts_rx.add(statements.len());
-    let limit = params.timeout.to_std();
+    let limit = params.timeout.or_default();
     let queue = &call.open()?.queue;
     store.check_foreign_keys(&statements, queue.options.transaction)?;
     let (waiter, written) = params.wait.then(oneshot::channel).unzip();

@@ -5,7 +5,8 @@ use std::time::Duration;
 use hyper::StatusCode;
 use tokio::time::{sleep, timeout};
 
-use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response};
+use super::params::{AnyNode, parameters};
 use super::response;
 use rqlite_cluster::client;
 use rqlite_cluster::proto::Description;
@@ -14,29 +15,24 @@ use rqlite_store::Store;
 /// Pause before the leader is asked again what it has acknowledged.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/readyz",
-    matches: |path, _| path.starts_with("/readyz"),
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET],
-    permissions: &[Permission::Ready],
-    counter: Some(|metrics| &metrics.http.num_readyz),
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Health check: whether a node serves reads and writes",
-        parameters: "noleader sync node timeout",
-        body: Content::Nothing,
-        response: Content::Text,
-    }),
-};
+parameters! {
+    pub(crate) struct Readyz {
+        /// Checks only that the node runs, not that it has a leader.
+        noleader: bool,
+        /// Waits until this node has everything that the leader has committed.
+        sync: bool,
+        node: AnyNode,
+    }
+}
 
 /// Checks the node step by step; the response has a line for each step. Quirk: as in rqlite, a failed step begins with
 /// `[+]` too.
 ///
 /// Source: `docs/reference/server.md`.
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, Params(params): Params<Readyz>) -> Result<Response, Failure> {
+    let limit = params.node.timeout.or_default();
     let mut lines = vec!["[+]node ok"];
-    if call.params.noleader {
+    if params.noleader {
         return Ok(response::ok(response::TEXT, lines[0]));
     }
     let Some(store) = call.api.store().filter(|store| store.leader().is_some()) else {
@@ -46,7 +42,7 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
     if let Some(why) = call.api.not_ready_reason.get() {
         return not_ready(&lines, &format!("[+]store not ready: {why}"));
     }
-    let described = match describe(&call, store).await {
+    let described = match describe(&call, store, limit).await {
         Ok(described) => described,
         Err(error) => return not_ready(&lines, &format!("[+]leader not contactable: {error}")),
     };
@@ -64,10 +60,10 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
         return not_ready(&lines, "[+]store not ready");
     }
     lines.push("[+]store ok");
-    if call.params.sync {
-        let limit = call.params.timeout.to_std();
-        let synced =
-            timeout(limit, async { store.consistency().catch_up(confirmed_index(&call, store).await, limit).await });
+    if params.sync {
+        let synced = timeout(limit, async {
+            store.consistency().catch_up(confirmed_index(&call, store, limit).await, limit).await
+        });
         if synced.await != Ok(true) || store.awaits_database() {
             return not_ready(&lines, "[+]sync timeout");
         }
@@ -81,13 +77,11 @@ pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
 }
 
 /// Returns the index of the last acknowledged write, once a leader has confirmed it.
-async fn confirmed_index(call: &Call, store: &Store) -> u64 {
+async fn confirmed_index(call: &Call, store: &Store, limit: Duration) -> u64 {
     loop {
         let other = store.leader().filter(|leader| leader.id != call.api.config.node_id).zip(call.api.open.get());
         let index = match other {
-            Some((leader, open)) => {
-                open.cluster.confirmed_index(&leader.node.raft_addr, call.params.timeout.to_std()).await.ok()
-            }
+            Some((leader, open)) => open.cluster.confirmed_index(&leader.node.raft_addr, limit).await.ok(),
             None => store.consistency().confirmed_index().await.ok(),
         };
         match index {
@@ -98,12 +92,12 @@ async fn confirmed_index(call: &Call, store: &Store) -> u64 {
 }
 
 /// Asks the leader about its state.
-pub(crate) async fn describe(call: &Call, store: &Store) -> Result<Description, client::Error> {
+pub(crate) async fn describe(call: &Call, store: &Store, limit: Duration) -> Result<Description, client::Error> {
     let leader = store.leader().filter(|leader| leader.id != call.api.config.node_id);
     let (Some(leader), Some(open)) = (leader, call.api.open.get()) else {
         return Ok(Description { commit_index: store.consistency().acknowledged_index(), ..Description::default() });
     };
-    open.cluster.describe(&leader.node.raft_addr, call.params.timeout.to_std()).await
+    open.cluster.describe(&leader.node.raft_addr, limit).await
 }
 
 fn not_ready(passed: &[&str], failed: &str) -> Result<Response, Failure> {

@@ -70,6 +70,7 @@ pub(crate) async fn collect(call: &Call, mut body: Body) -> Result<(Bytes, Reser
             return Ok((bytes.freeze(), held));
         };
         let frame = frame.map_err(|error| {
+            let error = error.into_inner();
             if error.is::<TooSlow>() { Failure::BodyTimeout } else { Failure::Internal(cause(error)) }
         })?;
         if let Ok(piece) = frame.into_data() {

@@ -9,9 +9,9 @@ use flate2::write::GzEncoder;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
 
-use super::api::{Body, Call, Response};
+use super::api::{Body, Response};
 use super::error::{Cause, Endpoint, Failure, Reply, answer};
-use super::params::Options;
+use super::params::{Layout, Options};
 use super::render::{Broken, Render, Trailer};
 use rqlite_base::go::json_writer::Json;
 use rqlite_store as store;
@@ -21,11 +21,15 @@ pub(crate) const JSON: &str = "application/json; charset=utf-8";
 /// Content-Type of errors, and of /db/load.
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
+/// Room for the headers of a usual response, with the common ones.
+const HEADERS: usize = 6;
+
 const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 
 /// Builds a 200 with a body.
 pub(crate) fn ok(content_type: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
+    response.headers_mut().reserve(HEADERS);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
@@ -40,8 +44,8 @@ pub(crate) fn gzipped(content_type: &'static str, body: &[u8]) -> Response {
 }
 
 /// Builds a 200 with a JSON body, which is indented if the client asks for `pretty`.
-pub(crate) fn json(call: &Call, value: &serde_json::Value) -> Response {
-    let mut json = Json::new(call.params.results.pretty);
+pub(crate) fn json(layout: Layout, value: &serde_json::Value) -> Response {
+    let mut json = Json::new(layout.pretty);
     json.value(value);
     ok(JSON, json.take())
 }

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
-use super::compare::{PARAMETERS, counts, requested_step};
-use super::{response, time_travel};
+use super::api::{Call, Failure, Params, Response};
+use super::compare::{Undo, counts, requested_step};
+use super::{proxy, response, time_travel};
 use rqlite_backup::archive::archiver::has_begun;
 
 /// Larger restores are loaded as SQL text, not as one log entry.
@@ -16,27 +16,11 @@ const ENTRY_BYTES_MAX: usize = 4 << 20;
 /// Memory that the statements take until they are applied, as a multiple of their size.
 const MEMORY_FACTOR: usize = 3;
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/restore",
-    matches: |path, _| path == "/db/restore",
-    endpoint: Endpoint::Load,
-    methods: &[Method::POST],
-    permissions: &[Permission::Restore, Permission::Query, Permission::History],
-    counter: None,
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Rolls back the database or some tables to a recovery point, or undoes one write",
-        parameters: PARAMETERS,
-        body: Content::Nothing,
-        response: Content::Json,
-    }),
-};
-
-async fn handle(call: Call) -> Result<Response, Failure> {
-    if let Some(response) = time_travel::forward(&call, Bytes::new()).await? {
+pub(crate) async fn handle(call: Call, Params(params): Params<Undo>) -> Result<Response, Failure> {
+    if let Some(response) = proxy::forward_patiently(&call, params.forwarding, Bytes::new()).await? {
         return Ok(response);
     }
-    let step = requested_step(&call).await?;
+    let step = requested_step(&call, &params).await?;
     let store = call.writer()?;
     let permit = call.transfer_permit()?;
     // Without a log archive, undoing the restore needs a copy of the current database.
@@ -63,7 +47,7 @@ async fn handle(call: Call) -> Result<Response, Failure> {
         Some(index) => json!({"index": index, "tables": tables, "undo": undo_from_copy.unwrap_or(undo)}),
         None => json!({"tables": tables}),
     };
-    Ok(response::json(&call, &json))
+    Ok(response::json(params.layout, &json))
 }
 
 /// Returns a `table` parameter for each table.

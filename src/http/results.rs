@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, stream};
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderName;
 
 use super::api::{Body, Call, Response};
 use super::error::Failure;
 use super::memory::Reservation;
+use super::params::Execution;
 use super::receive::RESULT_BYTES;
 use super::render::{Broken, Render, Trailer};
 use super::response;
@@ -51,27 +52,32 @@ struct Results {
 /// Starts the response to reads. If this fails, nothing has been sent, so a new leader can still answer.
 pub(crate) async fn read(
     call: &Call,
+    params: &Execution,
     reads: Reads,
     held: Reservation,
     slow: Option<SlowLog>,
 ) -> Result<Response, Failure> {
     let index = reads.index();
     let basis = reads.basis;
-    let render = Render::with_slow_log(call.params.results, slow).with_memory(reads.reading.memory.clone());
+    let render = Render::with_slow_log(params.results, slow).with_memory(reads.reading.memory.clone());
     let first = ResultSource::Reading(reads.reading, held).next(render).await;
     if first.render.refusal() == Some(Refusal::Busy) {
         return Err(Failure::TooBusy);
     }
     // One check is enough: rows that are read later can't show an older state of the database.
     call.store()?.confirm_lease(basis).await?;
-    respond(call, first, index)
+    respond(call, params, first, index)
 }
 
 /// Builds the response, beginning with its first chunk. It shows `raft_index` only if the client asked for that.
-fn respond(call: &Call, first: Pending, raft_index: Option<u64>) -> Result<Response, Failure> {
-    let raft_index = raft_index.filter(|_| call.params.raft_index).unwrap_or(0);
-    let began = call.began;
-    let trailer = move || Trailer { elapsed: began.elapsed(), raft_index, ..Trailer::default() };
+fn respond(call: &Call, params: &Execution, first: Pending, raft_index: Option<u64>) -> Result<Response, Failure> {
+    let raft_index = raft_index.filter(|_| params.raft_index).unwrap_or(0);
+    let began = params.results.timings.then_some(call.began);
+    let trailer = move || Trailer {
+        elapsed: began.map_or(Duration::ZERO, |began| began.elapsed()),
+        raft_index,
+        ..Trailer::default()
+    };
     let mut response = if first.is_over() {
         response::finished(first.render.finish(trailer()))?
     } else {
@@ -84,6 +90,7 @@ fn respond(call: &Call, first: Pending, raft_index: Option<u64>) -> Result<Respo
 /// Starts the response to a request that was executed as the log entry at `index`.
 pub(crate) async fn executed(
     call: &Call,
+    params: &Execution,
     executed: Executed,
     index: u64,
     held: Reservation,
@@ -92,21 +99,21 @@ pub(crate) async fn executed(
     // The memory of the statements is free again; from here on, that of the results counts.
     drop(held);
     if let Some(error) = executed.error {
-        let raft_index = if call.params.raft_index { index } else { 0 };
+        let raft_index = if params.raft_index { index } else { 0 };
         let trailer =
             Trailer { error: Some(&error.message), elapsed: call.began.elapsed(), raft_index, ..Trailer::default() };
-        return response::finished(Render::new(call.params.results).finish(trailer));
+        return response::finished(Render::new(params.results).finish(trailer));
     }
     let allocated = call.api.memory.reserve_allocated(executed.rows_bytes + executed.results.len() * RESULT_BYTES);
     let results = Results { results: executed.results.into_iter(), rows: None };
-    let first = ResultSource::Executed(results, allocated).next(Render::with_slow_log(call.params.results, slow)).await;
-    respond(call, first, Some(index))
+    let first = ResultSource::Executed(results, allocated).next(Render::with_slow_log(params.results, slow)).await;
+    respond(call, params, first, Some(index))
 }
 
 /// Adds the header that names the node that answered.
 pub(crate) fn served_by(call: &Call, response: &mut Response) {
-    if let Ok(address) = HeaderValue::try_from(call.api.config.http_adv.as_str()) {
-        response.headers_mut().insert(SERVED_BY, address);
+    if let Some(address) = &call.api.served_by {
+        response.headers_mut().insert(SERVED_BY, address.clone());
     }
 }
 

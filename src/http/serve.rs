@@ -11,6 +11,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
+use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -18,18 +20,20 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::Builder;
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tower_service::Service;
 
 use self::small::Next;
-use super::api::Response;
-use super::checks::{Client, Clients};
+use super::api::{Request, Response};
+use super::checks::Client;
 use super::connections::{Connection, Connections, Idle, MonitoredStream, ResponseBody};
 use super::pace;
 use super::streams::StreamExecutor;
 use rqlite_base::world::{Listener, spawn};
-use rqlite_cluster::body::Request;
+use rqlite_cluster::forward::{self, NotLeader};
 
 /// Maximum size of a request's headers, in bytes.
 const HEADERS_MAX: usize = 1 << 20;
@@ -44,10 +48,10 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves `clients` on the connections of `listener`, at most `connections_max` at once, until `stop` completes.
+/// Serves `router` on the connections of `listener`, at most `connections_max` at once, until `stop` completes.
 pub fn serve(
     mut listener: Box<dyn Listener>,
-    clients: Arc<Clients>,
+    router: Router,
     connections_max: usize,
     has_tls: bool,
     mut stop: BoxFuture<'static, ()>,
@@ -87,9 +91,12 @@ pub fn serve(
             };
             let stream = connection.watch(stream);
             let set_task = connection.set_task();
-            let clients = clients.clone();
+            let router = router.clone();
             let address = address.ip().to_canonical();
-            let answer = move |request, idle| clients.clone().answer(request, Client { address, idle });
+            let answer = move |mut request: Request, idle| {
+                request.extensions_mut().insert(Client { address, idle });
+                route(router.clone(), request)
+            };
             set_task(
                 spawn(serve_connection(stream, connection, server.clone(), answer, stopping.subscribe()))
                     .abort_handle(),
@@ -103,6 +110,29 @@ pub fn serve(
             );
         }
     })
+}
+
+/// Returns what answers the requests that other nodes forward.
+pub fn for_nodes(router: Router) -> forward::Api {
+    Arc::new(move |request| {
+        let answering = route(router.clone(), request.map(pace::limit));
+        Box::pin(
+            answering.map(|mut response| response.extensions_mut().remove::<NotLeader>().map_or(Ok(response), Err)),
+        )
+    })
+}
+
+/// Passes a request to its endpoint. Quirk: as in rqlite, any character of the path may be escaped.
+fn route(mut router: Router, mut request: Request) -> impl Future<Output = Response> {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.');
+    let uri = request.uri();
+    if uri.path().contains('%') {
+        let path = percent_encode(&percent_decode_str(uri.path()).collect::<Vec<_>>(), ESCAPED).to_string();
+        let mut parts = uri.clone().into_parts();
+        parts.path_and_query = uri.query().map_or(path.clone(), |query| format!("{path}?{query}")).parse().ok();
+        *request.uri_mut() = parts.try_into().unwrap_or_else(|_| uri.clone());
+    }
+    router.call(request).map(|Ok(response)| response)
 }
 
 /// Returns hyper's options.

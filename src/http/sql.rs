@@ -3,41 +3,37 @@
 //! Unlike rqlite, this server never rewrites SQL. So `rewritten` is the original text, and errors are those that SQLite
 //! reports for the current schema.
 
-use super::api::{About, Body, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
+use super::params::{Layout, parameters};
 use super::query::from_url;
 use super::{receive, response};
+use hyper::Method;
 use rqlite_base::go::json_writer::Json;
 use rqlite_storage::command::Statements;
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/sql",
-    matches: |path, _| path.starts_with("/db/sql"),
-    endpoint: Endpoint::Sql,
-    methods: &[Method::GET, Method::POST],
-    permissions: &[Permission::Query],
-    counter: Some(|metrics| &metrics.http.sql_analyze),
-    run: |call, body| Box::pin(handle(call, body)),
-    about: Some(About {
-        summary: "Checks statements for errors, without running them",
-        parameters: "q pretty timings",
-        body: Content::Statements,
-        response: Content::Json,
-    }),
-};
+parameters! {
+    pub(crate) struct Sql {
+        /// The SQL of a GET request.
+        q: Option<String>,
+        layout: Layout,
+        /// Adds `time`, in seconds, to the response.
+        timings: bool,
+    }
+}
 
-pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let received = match (&call.method, &call.params.q) {
+pub(crate) async fn handle(call: Call, Params(params): Params<Sql>, body: Body) -> Result<Response, Failure> {
+    let received = match (&call.method, &params.q) {
         (&Method::GET, None) => return Err(Failure::QueryNotSpecified),
-        (&Method::GET, Some(_)) => from_url(&call),
+        (&Method::GET, Some(_)) => from_url(&call, params.q.clone()),
         _ => receive::json(&call, body).await?,
     };
     let (statements, errors) = call.store()?.analyze(received.statements).await?;
-    Ok(response::ok(response::JSON, print(&call, &statements, &errors)))
+    Ok(response::ok(response::JSON, print(&call, &params, &statements, &errors)))
 }
 
 /// Source: `docs/reference/http.md`.
-fn print(call: &Call, statements: &Statements, errors: &[Option<String>]) -> bytes::Bytes {
-    let mut json = Json::new(call.params.results.pretty);
+fn print(call: &Call, params: &Sql, statements: &Statements, errors: &[Option<String>]) -> bytes::Bytes {
+    let mut json = Json::new(params.layout.pretty);
     json.open(b'{');
     json.key("results");
     json.open(b'[');
@@ -56,7 +52,7 @@ fn print(call: &Call, statements: &Statements, errors: &[Option<String>]) -> byt
         json.close(b'}');
     }
     json.close(b']');
-    if call.params.results.timings {
+    if params.timings {
         json.key("time");
         json.real(call.began.elapsed().as_secs_f64());
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, watch};
 
@@ -30,6 +31,8 @@ pub struct Api {
     pub started: Duration,
     /// The address on which HTTP listens.
     pub bound: String,
+    /// The advertised address, as a header.
+    pub served_by: Option<HeaderValue>,
     pub auth: Auth,
     pub metrics: Arc<Metrics>,
     pub memory: Memory,

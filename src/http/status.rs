@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::api::{About, Call, Content, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Call, Failure, Params, Response};
+use super::params::{AnyNode, Layout, parameters};
 use super::response;
 use super::state::Api;
 use rqlite_base::go;
@@ -24,26 +25,19 @@ use rqlite_store::Store;
 /// Objects under these keys keep the order of their fields; all other objects are sorted by key.
 const ORDERED: &[&str] = &["interfaces", "nodes", "config", "bolt", "conn_pool_stats"];
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/status",
-    matches: |path, _| path.starts_with("/status"),
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET],
-    permissions: &[Permission::Status],
-    counter: Some(|metrics| &metrics.http.num_status),
-    run: |call, _| Box::pin(handle(call)),
-    about: Some(About {
-        summary: "Shows the state of a node",
-        parameters: "key pretty node timeout",
-        body: Content::Nothing,
-        response: Content::Json,
-    }),
-};
+parameters! {
+    pub(crate) struct Status {
+        /// The part of the response to return, such as `store.raft`.
+        key: Option<String>,
+        layout: Layout,
+        _node: AnyNode,
+    }
+}
 
-pub(crate) async fn handle(call: Call) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, Params(params): Params<Status>) -> Result<Response, Failure> {
     let tree = tree(&call.api).await;
-    let (tree, pretty) = match &call.params.key {
-        None => (tree, call.params.results.pretty),
+    let (tree, pretty) = match &params.key {
+        None => (tree, params.layout.pretty),
         // Quirk: as in rqlite, a part of the tree is never pretty, and all its objects are sorted.
         Some(key) => (sorted(part(tree, key), &[]), false),
     };

@@ -3,32 +3,34 @@
 //! The response is a preview. With `table`, the rows are imported, and the response is that of `/db/load`. This node
 //! converts the file to SQL text, so the leader may run an older version.
 
-use http_body_util::BodyExt;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
+use super::params::{Forwarding, parameters};
 use super::{load, response};
 use rqlite_import::Error;
 use rqlite_import::table::Options;
 use rqlite_store::upload::table::{Preview, SqlText, TableRequest, TableResult, Target};
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/console/table",
-    matches: |path, _| path == "/console/table",
-    endpoint: Endpoint::Status,
-    methods: &[Method::POST],
-    permissions: &[Permission::Ui, Permission::Load],
-    counter: None,
-    run: |call, body| Box::pin(handle(call, body)),
-    about: None,
-};
+parameters! {
+    pub(crate) struct Table {
+        /// The table that gets the rows. Without it, the response is a preview.
+        table: Option<String>,
+        /// The table's text columns, as a JSON array.
+        texts: Option<String>,
+        /// How the file is read.
+        options: String,
+        results: super::params::Options,
+        forwarding: Forwarding,
+    }
+}
 
-pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let options = options(call.params.options.as_deref().unwrap_or_default()).map_err(Failure::invalid)?;
-    let action = match call.params.table.clone() {
-        Some(table) => TableRequest::Import(Target { table, texts: texts(call.params.texts.as_deref()) }),
+pub(crate) async fn handle(call: Call, Params(params): Params<Table>, body: Body) -> Result<Response, Failure> {
+    let options = options(&params.options).map_err(Failure::invalid)?;
+    let action = match params.table {
+        Some(table) => TableRequest::Import(Target { table, texts: texts(params.texts.as_deref())? }),
         None => TableRequest::Preview,
     };
     let (permit, (held, memory)) = (call.transfer_permit()?, call.api.memory.quarter()?);
@@ -36,7 +38,10 @@ pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> 
     let length = call.content_length();
     match call.store()?.uploads().read_table(body, length, options, action, memory, (permit, held)).await? {
         Ok(TableResult::Preview(preview)) => Ok(response::ok(response::JSON, json(preview).to_string())),
-        Ok(TableResult::Sql(text)) => load(call, text).await,
+        Ok(TableResult::Sql(text)) => {
+            load(call, load::Load { encoding: None, results: params.results, forwarding: params.forwarding }, text)
+                .await
+        }
         // The console offers to restore such a file.
         Err(error @ Error::NoTable(_)) => Ok(response::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, &error.to_string())),
         Err(error) => Err(Failure::invalid(error)),
@@ -52,8 +57,8 @@ fn options(text: &str) -> Result<Options, Error> {
 }
 
 /// Reads the names of columns from a JSON array.
-fn texts(json: Option<&str>) -> Vec<String> {
-    json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+fn texts(json: Option<&str>) -> Result<Vec<String>, Failure> {
+    serde_json::from_str(json.unwrap_or("[]")).map_err(|_| Failure::invalid("texts must be a JSON array of names"))
 }
 
 fn json(preview: Preview) -> Value {
@@ -63,13 +68,13 @@ fn json(preview: Preview) -> Value {
 }
 
 /// Does what `/db/load` does with the text as its body.
-async fn load(mut call: Call, text: SqlText) -> Result<Response, Failure> {
-    call.route = &load::ROUTE;
+async fn load(mut call: Call, params: load::Load, text: SqlText) -> Result<Response, Failure> {
+    call.route = call.routes.iter().find(|route| route.path == "/db/load").expect("the table has this route");
     call.uri = Uri::from_static("/db/load");
     call.headers.insert(CONTENT_LENGTH, HeaderValue::from(text.length));
     call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/sql"));
     let body = Body::from_stream(call.store()?.uploads().read_text(text));
-    load::handle(call, body).await
+    load::handle(call, Params(params), body).await
 }
 
 #[cfg(test)]

@@ -1,42 +1,75 @@
-//! GET and POST /db/query?at=: time-travel queries.
+//! `/db/query?at=` and `/db/request?at=`: time-travel queries.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 
-use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
+use super::params::{Execution, Timeout, parameters};
 use super::receive::Received;
-use super::{proxy, query, readyz, results};
+use super::{proxy, query, readyz, receive, response, results};
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::Error;
+use rqlite_store::query::ConsistencyLevel;
 use rqlite_store::time_travel::{DatabaseCopy, FILE};
 
 const BEHIND: &str = "this node doesn't have the latest writes yet; retry later";
 
-pub(crate) const ROUTE: Route = Route {
-    path: "/db/query/past",
-    matches: |path, params| path.starts_with("/db/query") && params.at.is_some(),
-    endpoint: Endpoint::Query,
-    methods: &[Method::GET, Method::POST],
-    permissions: &[Permission::Query, Permission::History],
-    counter: Some(|metrics| &metrics.http.queries),
-    run: |call, body| Box::pin(handle(call, body)),
-    about: None,
-};
+parameters! {
+    pub(crate) struct Past {
+        /// A recovery point: a time, `TIMELINE/INDEX`, or a name from `/db/open`. Needs the permission `history`.
+        at: Option<String>,
+        execution: Execution,
+    }
+}
 
-async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    let point = parse_point(&call, call.params.at.as_deref().unwrap_or_default())?;
-    let Received { statements, bytes, held } = query::receive(&call, body).await?;
-    // Some nodes, such as read replicas, have no access to the log archive. Only the leader has opened files.
-    if (!has_log_archive(&call) || is_file(&point))
-        && let Some(response) = forward(&call, bytes).await?
+parameters! {
+    pub(crate) struct PastQuery {
+        /// The SQL of a GET request.
+        q: Option<String>,
+        past: Past,
+    }
+}
+
+pub(crate) async fn query(call: Call, Params(params): Params<PastQuery>, body: Body) -> Result<Response, Failure> {
+    let PastQuery { q, past: Past { at, execution } } = params;
+    let point = parse_point(&call, &at.unwrap_or_default())?;
+    read(&call, &execution, point, query::receive(&call, q, body).await?).await
+}
+
+pub(crate) async fn request(mut call: Call, Params(params): Params<Past>, body: Body) -> Result<Response, Failure> {
+    let point = parse_point(&call, &params.at.unwrap_or_default())?;
+    let received = receive::json(&call, body).await?;
+    if call.store()?.has_write(received.statements.clone()).await? {
+        return Err(Failure::invalid("at: the past can't be changed, so all statements must be reads"));
+    }
+    if needs_leader(&call, &point) {
+        proxy::remote_leader(&call, params.execution.forwarding)?;
+        // At `/db/request`, a leader of an older version would ignore `at`.
+        let target = format!("/db/query?{}", call.uri.query().unwrap_or_default());
+        call.uri = target.parse::<hyper::Uri>().map_err(Failure::invalid)?;
+        call.headers.insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
+    }
+    read(&call, &params.execution, point, received).await
+}
+
+async fn read(call: &Call, params: &Execution, point: RecoveryPoint, received: Received) -> Result<Response, Failure> {
+    let Received { statements, bytes, held } = received;
+    if needs_leader(call, &point)
+        && let Some(response) = proxy::forward_patiently(call, params.forwarding, bytes).await?
     {
         return Ok(response);
     }
-    let database = database_at(&call, point).await?;
-    let reads = database.query(query::query(&call, statements, query::LINEARIZABLE_TIMEOUT)).await?;
-    results::read(&call, reads, held, None).await
+    let database = database_at(call, point, params.forwarding.timeout).await?;
+    let query = query::query(params, statements, ConsistencyLevel::None, query::LINEARIZABLE_TIMEOUT);
+    results::read(call, params, database.query(query).await?, held, None).await
+}
+
+/// Some nodes, such as read replicas, have no access to the log archive. Only the leader has opened files.
+pub(crate) fn needs_leader(call: &Call, point: &RecoveryPoint) -> bool {
+    !has_log_archive(call) || is_file(point)
 }
 
 fn is_file(point: &RecoveryPoint) -> bool {
@@ -45,14 +78,6 @@ fn is_file(point: &RecoveryPoint) -> bool {
 
 pub(crate) fn has_log_archive(call: &Call) -> bool {
     call.api.backups().is_some_and(|backups| backups.archiver().is_some())
-}
-
-/// Like [`proxy::forward`], but without a timeout. The leader itself responds with its progress after the client's
-/// `timeout`, so this node must not give up at the same time.
-pub(crate) async fn forward(call: &Call, bytes: Bytes) -> Result<Option<Response>, Failure> {
-    let mut call = call.clone();
-    call.params.has_timeout = false;
-    proxy::forward(&call, bytes).await
 }
 
 /// Parses the recovery point in the parameter `at`.
@@ -69,7 +94,12 @@ pub(crate) fn parse_point(call: &Call, at: &str) -> Result<RecoveryPoint, Failur
 /// Returns the database as it was at `point`.
 ///
 /// Errors: [`Failure::RetryLater`] while it is being restored.
-pub(crate) async fn database_at(call: &Call, point: RecoveryPoint) -> Result<Arc<DatabaseCopy>, Failure> {
+pub(crate) async fn database_at(
+    call: &Call,
+    point: RecoveryPoint,
+    timeout: Timeout,
+) -> Result<Arc<DatabaseCopy>, Failure> {
+    let timeout = timeout.or_default();
     if is_file(&point) {
         return Ok(call.api.time_travel.held(&point)?);
     }
@@ -79,19 +109,21 @@ pub(crate) async fn database_at(call: &Call, point: RecoveryPoint) -> Result<Arc
     };
     let end = call.store()?.log().applied_end();
     match &point {
-        RecoveryPoint::Time { time, .. } if end.time.is_none_or(|last| last <= *time) => catch_up(call).await?,
+        RecoveryPoint::Time { time, .. } if end.time.is_none_or(|last| last <= *time) => {
+            catch_up(call, timeout).await?
+        }
         RecoveryPoint::Entry { timeline, index } if *index >= end.next => {
-            ensure_applied(call, timeline, *index).await?
+            ensure_applied(call, timeline, *index, timeout).await?
         }
         _ => {}
     }
-    Ok(call.api.time_travel.get(archiver, point, call.params.timeout.to_std()).await?)
+    Ok(call.api.time_travel.get(archiver, point, timeout).await?)
 }
 
 /// Waits until this node has applied the entry at `index`, which is after its last write. Refuses an entry that the cluster doesn't
 /// have yet, because its state is still open. The log archive decides about entries of other timelines.
-async fn ensure_applied(call: &Call, timeline: &str, index: u64) -> Result<(), Failure> {
-    catch_up(call).await?;
+async fn ensure_applied(call: &Call, timeline: &str, index: u64, timeout: Duration) -> Result<(), Failure> {
+    catch_up(call, timeout).await?;
     let store = call.store()?;
     let end = store.log().applied_end();
     if timeline != end.timeline || index < end.next {
@@ -103,17 +135,12 @@ async fn ensure_applied(call: &Call, timeline: &str, index: u64) -> Result<(), F
             "at: there is no entry {index} in the log, which ends at {timeline}/{last}"
         )));
     }
-    if store.consistency().catch_up(index, call.params.timeout.to_std()).await {
-        Ok(())
-    } else {
-        Err(Failure::RetryLater(cause(BEHIND)))
-    }
+    if store.consistency().catch_up(index, timeout).await { Ok(()) } else { Err(Failure::RetryLater(cause(BEHIND))) }
 }
 
 /// Waits until this node has applied every write that was acknowledged before the call.
-async fn catch_up(call: &Call) -> Result<(), Failure> {
+async fn catch_up(call: &Call, timeout: Duration) -> Result<(), Failure> {
     let store = call.store()?;
-    let timeout = call.params.timeout.to_std();
     let retry = |why: &str| Err(Failure::RetryLater(cause(why)));
     // A node that has just started knows no leader yet.
     let Some(leader) = store.leader() else { return retry("there is no leader; retry later") };
@@ -121,7 +148,7 @@ async fn catch_up(call: &Call) -> Result<(), Failure> {
         store.consistency().read_index(timeout).await?;
         return Ok(());
     }
-    match readyz::describe(call, store).await {
+    match readyz::describe(call, store, timeout).await {
         Ok(leader) if store.consistency().catch_up(leader.commit_index, timeout).await => Ok(()),
         Ok(_) => retry(BEHIND),
         Err(error) => retry(&format!("cannot ask the leader whether this node has the latest writes: {error}")),

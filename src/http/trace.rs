@@ -19,7 +19,7 @@ const LENGTH_MAX: usize = 128;
 /// Gives a request an id, unless it has one or none would be logged.
 pub(crate) fn begin(api: &Api, headers: &mut HeaderMap) {
     let is_seen = api.config.log.slow.is_some() || tracing::enabled!(tracing::Level::DEBUG);
-    if id(headers).is_some() || !is_seen {
+    if !is_seen || id(headers).is_some() {
         return;
     }
     let number = api.requests.fetch_add(1, Ordering::Relaxed);
@@ -36,7 +36,11 @@ pub(crate) fn id(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Logs that a request was answered.
-pub(crate) fn end(id: &str, method: &Method, path: &str, status: StatusCode, began: Instant) {
-    let took = go::Duration::from_std(began.elapsed());
-    tracing::debug!("request {id}: {method} {path} answered with {} in {took}", status.as_u16());
+pub(crate) fn end(headers: &HeaderMap, method: &Method, path: &str, status: StatusCode, began: Instant) {
+    if tracing::enabled!(tracing::Level::DEBUG)
+        && let Some(id) = id(headers)
+    {
+        let took = go::Duration::from_std(began.elapsed());
+        tracing::debug!("request {id}: {method} {path} answered with {} in {took}", status.as_u16());
+    }
 }

@@ -2,6 +2,7 @@
 //! files, the network, time, randomness and threads.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod allocator;
 mod arguments;
 mod disk;
 mod host;
@@ -17,6 +18,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub use allocator::ProfiledAllocator;
 pub use arguments::show_arguments;
 pub use host::{end_now, keep_files_private, raise_descriptors};
 pub use lanes::runtime;

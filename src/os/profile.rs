@@ -8,6 +8,7 @@ use rpprof::protos::Message;
 use rpprof::{ProfilerGuard, ProfilerGuardBuilder};
 use rustfs_mimalloc_profiling::{MimallocConfig, Profiler};
 
+use super::allocator::Sampling;
 use rqlite_base::world::host::{Profile, Recording};
 
 /// How often a signal stops the process to look at what it does, for each second of processor time. It isn't a round number,
@@ -29,7 +30,8 @@ pub(crate) fn record(profile: Profile) -> Result<Box<dyn Recording>, String> {
                 live_heap_tracking: true,
                 ..MimallocConfig::default()
             };
-            Box::new(Memory(Profiler::start(config).map_err(|error| error.to_string())?))
+            let _sampling = Sampling::begin();
+            Box::new(Memory { profiler: Profiler::start(config).map_err(|error| error.to_string())?, _sampling })
         }
     })
 }
@@ -43,11 +45,14 @@ impl Recording for Cpu {
     }
 }
 
-struct Memory(Profiler);
+struct Memory {
+    profiler: Profiler,
+    _sampling: Sampling,
+}
 
 impl Recording for Memory {
     fn finish(mut self: Box<Self>) -> Result<Vec<u8>, String> {
-        Ok(compress(&self.0.report().map_err(|error| error.to_string())?))
+        Ok(compress(&self.profiler.report().map_err(|error| error.to_string())?))
     }
 }
 

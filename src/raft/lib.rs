@@ -28,7 +28,6 @@ pub mod stage;
 pub mod target;
 
 mod runtime;
-mod watch;
 
 #[cfg(test)]
 mod openraft_tests;

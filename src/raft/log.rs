@@ -289,13 +289,15 @@ impl Log {
 
     /// Makes small appends wait until [`Log::release`], so that several share one sync. Called while `bytes` of entries
     /// are being applied: newly appended entries could not be applied earlier anyway. If `bytes` is small, appends
-    /// don't wait.
-    pub(crate) fn hold(&self, bytes: usize) {
-        if bytes >= HOLD_BYTES_MIN || self.chaos.should_inject("log held while little is applied") {
+    /// don't wait, and this returns false.
+    pub(crate) fn hold(&self, bytes: usize) -> bool {
+        let holds = bytes >= HOLD_BYTES_MIN || self.chaos.should_inject("log held while little is applied");
+        if holds {
             self.shared.hold();
         } else {
             self.release();
         }
+        holds
     }
 
     /// Ends [`Log::hold`].

@@ -136,7 +136,7 @@ impl Reports {
     /// What the node `id` has said about itself, if that was recently.
     pub fn of(&self, id: &str) -> Option<Report> {
         let reports = self.0.lock();
-        reports.get(&NodeId::from(id)).filter(|(at, _)| at.elapsed() < REPORT_AGE_MAX).map(|(_, report)| *report)
+        reports.get(id).filter(|(at, _)| at.elapsed() < REPORT_AGE_MAX).map(|(_, report)| *report)
     }
 
     fn record(&self, id: &NodeId, report: Report) {
@@ -189,13 +189,14 @@ impl Addresses {
 pub struct Acknowledgements(Arc<Mutex<BTreeMap<Target, (Vote, LogId)>>>);
 
 /// A heartbeat in flight. Its task returns the connection.
-type Heartbeat = JoinHandle<(Option<Connection>, Result<Answer, RpcError>)>;
+type Heartbeat = JoinHandle<(Option<Box<Connection>>, Result<Answer, RpcError>)>;
 
 /// Sends requests of one kind to one node.
 pub struct Link {
     network: Network,
     target: Target,
-    connection: Option<Connection>,
+    /// Boxed, because openraft's core copies a future with room for a link about ten times for each write.
+    connection: Option<Box<Connection>>,
     /// A heartbeat that openraft may have given up. Its connection is used again after its answer.
     heartbeat: Option<Heartbeat>,
 }
@@ -242,10 +243,10 @@ impl Link {
     }
 
     /// Opens a connection to the target. Fails if another node or instance has its address.
-    async fn open(&self, timeout: Duration) -> Result<Connection, peer::Error> {
+    async fn open(&self, timeout: Duration) -> Result<Box<Connection>, peer::Error> {
         let connection = open(&self.network.client, &self.target, &self.address(), timeout).await?;
         self.network.leases.record(&self.target.id, connection.peer.lease_ms);
-        Ok(connection)
+        Ok(connection.into())
     }
 
     async fn call(&mut self, request: Request, timeout: Duration) -> Result<Answer, RpcError> {

@@ -1,10 +1,10 @@
 //! What Raft knows on this node.
 
-use std::sync::RwLockReadGuard;
 use std::time::Duration;
 
 use openraft::metrics::RaftMetrics;
 use openraft::{Instant, ServerState};
+use tokio::sync::watch::Ref;
 
 use super::types::{LogId, Membership, Node, NodeId, TypeConfig};
 
@@ -32,7 +32,7 @@ impl Role {
 
 /// Raft's current state. It is borrowed and never copied, because each request looks at it. Until it is dropped, Raft
 /// can't publish a new one, so nobody may borrow a second one meanwhile: both could wait for each other.
-pub struct RaftState<'a>(pub(super) RwLockReadGuard<'a, RaftMetrics<TypeConfig>>);
+pub struct RaftState<'a>(pub(super) Ref<'a, RaftMetrics<TypeConfig>>);
 
 /// Another member, as its leader sees it.
 pub struct Follower<'a> {

@@ -1,9 +1,8 @@
 //! Connects openraft to the [`Machine`], which runs on the writer's lane.
 
-use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, iter};
 
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};
@@ -147,32 +146,36 @@ impl StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut batches = entries.ready_chunks(BATCH_ENTRIES_MAX);
+        let mut entries = entries.fuse();
         loop {
-            let batch = match batches.next().now_or_never() {
-                Some(batch) => batch,
+            let first = match entries.next().now_or_never() {
+                Some(first) => first,
                 // The next entries must be read from disk. Meanwhile nothing is applied, so appends needn't wait.
                 None => {
                     self.log.release();
-                    batches.next().await
+                    entries.next().await
                 }
             };
-            let Some(batch) = batch else { return Ok(()) };
-            let mut batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let Some(first) = first else { return Ok(()) };
+            let ready = iter::from_fn(|| entries.next().now_or_never()?);
+            let mut batch = iter::once(first).chain(ready).take(BATCH_ENTRIES_MAX).collect::<io::Result<Entries>>()?;
             while !batch.is_empty() {
                 let bytes = batch.iter().map(|(entry, _)| weight(entry)).sum();
                 // An answer may have to wait for the end of a quick job, so other entries must not follow it.
                 let is_alone = batch.len() == 1;
                 let job = move |machine: &mut Machine| apply(machine, batch);
-                let mut applying = pin!(if is_alone { self.machine.begin_quick(job) } else { self.machine.begin(job) });
+                let mut applying = if is_alone { self.machine.begin_quick(job) } else { self.machine.begin(job) };
                 let applied = loop {
-                    self.log.hold(bytes);
-                    match timeout(HOLD_TIMEOUT, applying.as_mut()).await {
-                        Ok(applied) => break applied.expect("a lane's job panicked"),
+                    // A timer this short wakes another thread, so only held appends get one.
+                    if !self.log.hold(bytes) {
+                        break applying.await;
+                    }
+                    match timeout(HOLD_TIMEOUT, &mut applying).await {
+                        Ok(applied) => break applied,
                         Err(_) => self.log.release(),
                     }
                 };
-                let (rest, space) = applied.map_err(|fault| self.failed(fault))?;
+                let (rest, space) = applied.expect("a lane's job panicked").map_err(|fault| self.failed(fault))?;
                 self.wait_for_space(space).await?;
                 batch = rest;
             }

@@ -1,5 +1,6 @@
 //! openraft's types with this program's parameters, and the protobuf messages for them.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -21,6 +22,12 @@ pub struct NodeId(Arc<str>);
 impl NodeId {
     /// The name as text.
     pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Borrow<str> for NodeId {
+    fn borrow(&self) -> &str {
         &self.0
     }
 }

@@ -168,6 +168,8 @@ static int connectCounted(Parse *pParse, Table *pTab){
     nDepth -= pVTab->nCost;
     return rc;
   }
+  /* Like a view, the table gets columns now. schema.c removes them after the next change of the schema. */
+  pTab->pSchema->schemaFlags |= DB_UnresetViews;
   nDeepest = nDepth;
   nRunning = NESTED_MAX;
   if( !isTooDeep(pParse, COST_CONNECT, zWhat) ) rc = sqlite3VtabCallConnect(pParse, pTab);

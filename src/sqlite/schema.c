@@ -9,96 +9,127 @@
 ** The functions here make up for the differences instead. These are:
 **
 ** - The order of the tables. It follows from the order in which they were added to the hash table, and from how large that
-**   was meanwhile. So the hash table is made again, in the order in which a start reads the tables.
+**   was meanwhile. A new table is added last, as a start would add it. But a dropped one leaves a trace, and sqlite_sequence
+**   is added before the table that precedes it in the file. Then the tables are added again, in the order of a start.
 ** - Indexes without statistics get their estimates when they are created. A start does it at the end, when it knows the
 **   final columns of the key and the size of the table.
-** - Views remember the names of their columns, and whether some of them are generated. A start knows none of this.
+** - Views remember the names of their columns, their width, and whether some are generated. A start knows none of this.
+** - Virtual tables stay connected, and their modules remember what the schema contained then. A start connects none.
 **
-** This is enough for ordinary tables, indexes, views and triggers. `src/storage/db/schema.rs` decides when it is used.
+** `src/storage/db/schema.rs` decides when this is enough.
 **
 ** Everything else is the same: in both cases, SQLite parses the text in sqlite_schema, and the newest index, trigger or
-** foreign key comes first.
+** foreign key comes first. After ALTER TABLE, and after a change was rolled back, SQLite itself reads the schema again.
 */
 
 /*
-** Makes the hash table of the tables again. Returns false, and changes nothing, if there are virtual tables, or if the
-** tables in memory aren't those in the file.
+** Whether new rows of sqlite_schema were added at its end. Near the largest rowid, SQLite may have chosen random ones.
+**
+** Like any query, this reads the schema if SQLite has dropped its copy, or if the file has another version of it.
 */
+static int areRowsAppended(sqlite3 *db){
+  sqlite3_stmt *pStmt = 0;
+  int areAppended = sqlite3_prepare_v2(db, "SELECT max(rowid) FROM main.sqlite_schema", -1, &pStmt, 0)==SQLITE_OK
+                 && sqlite3_step(pStmt)==SQLITE_ROW && sqlite3_column_int64(pStmt, 0)<LARGEST_INT64/2;
+  return sqlite3_finalize(pStmt)==SQLITE_OK && areAppended;
+}
+
+/*
+** Fills aOrder with the elements of the hash table of tables, in the order in which a start reads them. Returns false if the
+** tables in memory aren't those in the file.
+**
+** SQLite's hash tables have at most 64 buckets, so looking up each table there would take quadratic time. The elements are
+** put into aSlot instead, which is empty and has more slots than there are tables.
+*/
+static int listTables(sqlite3 *db, HashElem **aOrder, HashElem **aSlot, unsigned int nSlot){
+  Hash *pTables = &db->aDb[0].pSchema->tblHash;
+  HashElem listed = {0, 0, 0, "", 0};
+  HashElem *k;
+  sqlite3_stmt *pStmt = 0;
+  const char *zName = LEGACY_SCHEMA_TABLE;
+  unsigned int i, n = 0;
+  int rc;
+
+  for(k=sqliteHashFirst(pTables); k; k=sqliteHashNext(k)){
+    for(i=k->h%nSlot; aSlot[i]; i=(i+1)%nSlot){}
+    aSlot[i] = k;
+  }
+  rc = sqlite3_prepare_v2(db,
+      "SELECT name FROM main.sqlite_schema WHERE type IN ('table', 'view') ORDER BY rowid", -1, &pStmt, 0);
+  while( zName && (rc==SQLITE_OK || rc==SQLITE_ROW) ){
+    unsigned int h = strHash(zName);
+    for(i=h%nSlot; (k = aSlot[i])!=0; i=(i+1)%nSlot){
+      if( k!=&listed && k->h==h && sqlite3StrICmp(k->pKey, zName)==0 ) break;
+    }
+    if( k==0 ) break;
+    aOrder[n++] = k;
+    aSlot[i] = &listed;
+    rc = sqlite3_step(pStmt);
+    zName = (const char*)sqlite3_column_text(pStmt, 0);
+  }
+  return sqlite3_finalize(pStmt)==SQLITE_OK && rc==SQLITE_DONE && n==pTables->count;
+}
+
+/* Gives the tables the order that they have after a start. Returns false, and changes nothing, if that isn't possible. */
 static int orderTables(sqlite3 *db){
   Hash *pTables = &db->aDb[0].pSchema->tblHash;
-  Hash ordered;
-  sqlite3_stmt *pStmt = 0;
-  Table *pTab = sqlite3HashFind(pTables, LEGACY_SCHEMA_TABLE);
-  int isSame;
-
-  sqlite3HashInit(&ordered);
-  isSame = sqlite3_prepare_v2(db,
-      "SELECT name, rowid FROM main.sqlite_schema WHERE type IN ('table', 'view') ORDER BY rowid", -1, &pStmt, 0)==SQLITE_OK;
-  while( isSame && pTab ){
-    /* Returns something if there is no memory. */
-    isSame = !IsVirtual(pTab) && sqlite3HashInsert(&ordered, pTab->zName, pTab)==0;
-    pTab = 0;
-    if( isSame && sqlite3_step(pStmt)==SQLITE_ROW ){
-      const char *zName = (const char*)sqlite3_column_text(pStmt, 0);
-      pTab = zName ? sqlite3HashFind(pTables, zName) : 0;
-      /* After the largest number, SQLite gives random ones, and the newest entry isn't the last any more. */
-      isSame = pTab!=0 && sqlite3_column_int64(pStmt, 1)<LARGEST_INT64;
+  unsigned int i, n = pTables->count;
+  HashElem **aOrder = sqlite3MallocZero((u64)3*n*sizeof(HashElem*));
+  int isListed = aOrder && listTables(db, aOrder, aOrder+n, 2*n);
+  if( isListed ){
+    sqlite3_free(pTables->ht);
+    sqlite3HashInit(pTables);
+    for(i=0; i<n; i++){
+      /* This is sqlite3HashInsert without the look-up, for an element that exists. */
+      pTables->count++;
+      if( pTables->count>=5 && pTables->count>2*pTables->htsize ) rehash(pTables, pTables->count*3);
+      insertElement(pTables, pTables->ht ? &pTables->ht[aOrder[i]->h%pTables->htsize] : 0, aOrder[i]);
     }
   }
-  isSame = sqlite3_finalize(pStmt)==SQLITE_OK && isSame && ordered.count==pTables->count;
-  if( isSame ){
-    Hash before = *pTables;
-    *pTables = ordered;
-    ordered = before;
+  sqlite3_free(aOrder);
+  return isListed;
+}
+
+/* Disconnects a virtual table, and undoes what sqlite3_declare_vtab and vtabCallConstructor have stored in it. */
+static void disconnectTable(sqlite3 *db, Table *pTab){
+  sqlite3VtabDisconnect(db, pTab);
+  sqlite3DeleteColumnNames(db, pTab);
+  if( pTab->pIndex ) sqlite3FreeIndex(db, pTab->pIndex);
+  pTab->pIndex = 0;
+  pTab->nNVCol = 0;
+  pTab->tabFlags &= ~(TF_WithoutRowid|TF_NoVisibleRowid|TF_HasHidden|TF_OOOHidden);
+}
+
+/* Removes what views and virtual tables have kept since they were used. */
+static void forgetColumns(sqlite3 *db){
+  HashElem *k;
+  sqliteViewResetAll(db, 0);
+  for(k=sqliteHashFirst(&db->aDb[0].pSchema->tblHash); k; k=sqliteHashNext(k)){
+    Table *pTab = sqliteHashData(k);
+    if( IsView(pTab) ){
+      pTab->tabFlags &= ~COLFLAG_NOINSERT;
+      estimateTableWidth(pTab);
+    }
+    if( IsVirtual(pTab) ) disconnectTable(db, pTab);
   }
-  sqlite3HashClear(&ordered);
-  return isSame;
 }
 
 /*
-** Whether each row of the statistics belongs to a table or an index. A row without one would belong to the next table or
-** index with that name, as soon as the schema is read again.
-*/
-static int areStatisticsUsed(sqlite3 *db){
-  static const char *const azTable[] = {"sqlite_stat1", "sqlite_stat4"};
-  int i, isUsed = 1;
-  for(i=0; i<2 && isUsed; i++){
-    sqlite3_stmt *pStmt = 0;
-    char *zSql;
-    if( sqlite3FindTable(db, azTable[i], "main")==0 ) continue;
-    zSql = sqlite3_mprintf("SELECT tbl, idx FROM main.%s", azTable[i]);
-    isUsed = zSql && sqlite3_prepare_v2(db, zSql, -1, &pStmt, 0)==SQLITE_OK;
-    while( isUsed && sqlite3_step(pStmt)==SQLITE_ROW ){
-      const char *zTable = (const char*)sqlite3_column_text(pStmt, 0);
-      const char *zIndex = (const char*)sqlite3_column_text(pStmt, 1);
-      isUsed = zTable && sqlite3FindTable(db, zTable, "main")
-            && (zIndex==0 || sqlite3_stricmp(zTable, zIndex)==0 || sqlite3FindIndex(db, zIndex, "main"));
-    }
-    isUsed = sqlite3_finalize(pStmt)==SQLITE_OK && isUsed;
-    sqlite3_free(zSql);
-  }
-  return isUsed;
-}
-
-/*
-** Makes the schema in memory the same as if it had just been read. It must have been so before the last statements, which
-** have only created or dropped what the text above names, and have changed no statistics. Returns false if the schema has
-** to be read.
+** Makes the schema in memory the same as if it had just been read. It must have been so before the last statements, and no
+** table or index that remains may have gained or lost statistics. Returns false if the schema has to be read.
 **
-** If wasRead is set, it was just read. The result then says whether this function may be used after the next changes.
+** isDisordered must be set if the statements may have dropped a table or a view, or have created sqlite_sequence or a virtual
+** table.
 */
-int rqlite_settle_schema(sqlite3 *db, int wasRead){
+int rqlite_settle_schema(sqlite3 *db, int isDisordered){
   int isSettled;
   sqlite3_mutex_enter(db->mutex);
   sqlite3BtreeEnterAll(db);
-  isSettled = DbHasProperty(db, 0, DB_SchemaLoaded) && orderTables(db) && (!wasRead || areStatisticsUsed(db));
+  isSettled = areRowsAppended(db) && DbHasProperty(db, 0, DB_SchemaLoaded) && (!isDisordered || orderTables(db));
   if( isSettled ){
     HashElem *k;
-    sqliteViewResetAll(db, 0);
-    for(k=sqliteHashFirst(&db->aDb[0].pSchema->tblHash); k; k=sqliteHashNext(k)){
-      Table *pTab = sqliteHashData(k);
-      if( IsView(pTab) ) pTab->tabFlags &= ~COLFLAG_NOINSERT;
-    }
+    /* A DROP clears the flag, but leaves some of this work undone. */
+    if( isDisordered || DbHasProperty(db, 0, DB_UnresetViews) ) forgetColumns(db);
     for(k=sqliteHashFirst(&db->aDb[0].pSchema->idxHash); k; k=sqliteHashNext(k)){
       Index *pIdx = sqliteHashData(k);
       if( !pIdx->hasStat1 ) sqlite3DefaultRowEst(pIdx);
@@ -121,6 +152,7 @@ char *rqlite_describe_schema(sqlite3 *db){
     FKey *pKey;
     sqlite3_str_appendf(pText, "%s: page %u, %d columns, flags %x, 2^(%d/10) rows of 2^(%d/10) bytes\n", pTab->zName,
         pTab->tnum, pTab->nCol, pTab->tabFlags & ~TF_MaybeReanalyze, pTab->nRowLogEst, pTab->szTabRow);
+    if( IsVirtual(pTab) && pTab->u.vtab.p ) sqlite3_str_appendf(pText, "  connected\n");
     for(pIdx=pTab->pIndex; pIdx; pIdx=pIdx->pNext){
       int i;
       sqlite3_str_appendf(pText, "  index %s: page %u, conflict %d, type %d, flags %d%d%d%d%d%d%d%d%d%d, columns %d %llx, size %d, "

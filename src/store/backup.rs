@@ -94,6 +94,8 @@ pub struct Backup {
     term: Option<u64>,
     is_done: bool,
     running: RunningBackup,
+    /// Keeps the file that is read, if that isn't the database.
+    _source: Option<Arc<dyn Send + Sync>>,
 }
 
 /// Starts backups, and ends them when the node stops.
@@ -137,6 +139,23 @@ impl Backups {
         let producer = self.producer(pin, options.format).await?;
         let backup = Backup::new(self, producer, options.compress, running);
         Ok((Backup { index: index.unwrap_or(0), term, ..backup }, applied))
+    }
+
+    /// Starts a backup of another database file, which nobody changes and `source` keeps.
+    pub(crate) async fn backup_of_file(
+        &self,
+        file: PathBuf,
+        source: Arc<dyn Send + Sync>,
+        format: Format,
+        compress: bool,
+    ) -> Result<Backup, Error> {
+        let running = self.pins.begin_backup();
+        let disk = self.world.disk.clone();
+        let opener = Lane::background(&*self.world.lanes, "backup", ());
+        // No checkpoint waits for this pin.
+        let pin = opener.call(move |()| Pins::default().take(&file, disk.sqlite_vfs())).await?;
+        let producer = self.producer(pin, format).await?;
+        Ok(Backup { _source: Some(source), ..Backup::new(self, producer, compress, running) })
     }
 
     /// Starts a backup of the leader's database whose checksum and size are known before it is sent. Returns `None` if
@@ -292,6 +311,7 @@ impl Backup {
             term: None,
             is_done: false,
             running,
+            _source: None,
         }
     }
 

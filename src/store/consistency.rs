@@ -125,7 +125,8 @@ impl Consistency {
     /// wait for a long statement that is still running.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), Error> {
         let confirmation = self.confirmation.wait(|| confirm(self.leadership.clone()));
-        let confirmed = tokio::time::timeout(timeout, confirmation).await;
+        // Large futures are boxed here and below, so that reads that don't wait don't have to copy them.
+        let confirmed = Box::pin(tokio::time::timeout(timeout, confirmation)).await;
         self.metrics.store.num_verify_leader.increment();
         let confirmed = confirmed.unwrap_or(Err(Unconfirmed::NotLeader));
         confirmed.map_err(|why| {
@@ -164,7 +165,7 @@ impl Consistency {
             let proposed = proposer.propose(Kind::Barrier(Barrier {})).await?;
             Ok(proposed.index)
         };
-        Ok(self.barrier.wait(write).await?)
+        Ok(Box::pin(self.barrier.wait(write)).await?)
     }
 
     /// Waits until this node may answer at `level`, and returns why it may.
@@ -175,10 +176,10 @@ impl Consistency {
     ) -> Result<ReadBasis, Error> {
         if !self.is_ready() {
             // After a start this takes only a moment, as soon as the cluster has a leader.
-            let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
-        }
-        if !self.is_ready() {
-            return Err(Error::NotReady);
+            let _ = Box::pin(self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout)).await;
+            if !self.is_ready() {
+                return Err(Error::NotReady);
+            }
         }
         match level {
             ConsistencyLevel::None => Ok(ReadBasis::Own),

@@ -108,11 +108,11 @@ impl FreeSpace {
         self.measurement().map_or(0, |space| space.free.saturating_sub(FREE_MIN).max(1))
     }
 
-    /// Returns how much an entry may take. `others` are the bytes that the other voters can still write, as they have
-    /// reported.
+    /// Returns how much an entry may take. `others` is the least number of bytes that another voter can still write, as
+    /// far as they have reported it.
     ///
     /// Errors: [`Error::DiskLow`]: the disk has too little space for any write.
-    pub(crate) fn allowance(&self, others: impl Iterator<Item = u64>) -> Result<Allowance, Error> {
+    pub(crate) fn allowance(&self, others: Option<u64>) -> Result<Allowance, Error> {
         if self.is_full() {
             return Err(Error::DiskLow);
         }
@@ -121,7 +121,7 @@ impl FreeSpace {
             self.world.chaos.reached("disks: too little space for writes");
             return Err(Error::DiskLow);
         }
-        Ok(allowance(space.used, others.fold(space.free - FREE_MIN, u64::min)))
+        Ok(allowance(space.used, (space.free - FREE_MIN).min(others.unwrap_or(u64::MAX))))
     }
 
     /// Returns the last measurement, or a new one if that is too old. Returns `None` if the disk can't tell.

@@ -1,5 +1,6 @@
 //! Writes entries to the log. Each gets the time, a random seed and its limits here, so that all nodes compute the same from it.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use rqlite_base::world::World;
 use rqlite_raft::Raft;
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::observed::Observed;
-use rqlite_raft::types::Payload;
+use rqlite_raft::types::{NodeId, Payload};
 use rqlite_storage::command::{Author, Command, Kind, Limits};
 use rqlite_storage::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
 
@@ -72,7 +73,7 @@ impl Proposer {
             None => Either::Left(self.raft.propose(payload)),
             Some(term) => Either::Right(self.raft.propose_in(term, payload)),
         };
-        match self.leadership.while_leader_is_known(grace_period, proposing).await {
+        match self.leadership.while_leader_is_known(grace_period, pin!(proposing)).await {
             Ok(proposed) => Ok(proposed?),
             Err(_) => {
                 // The entry is in the log and may still be committed. So the error must not be "leader not found":
@@ -150,9 +151,9 @@ impl Proposer {
 
     /// Returns how much disk space an entry may take.
     pub(crate) fn allowance(&self) -> Result<Allowance, Error> {
-        let voters = self.members.list().into_iter().filter(|member| member.is_voter);
-        let others = voters.filter_map(|voter| self.raft.network.reports.of(&voter.id)).map(|report| report.free_bytes);
-        self.free_space.allowance(others.filter(|bytes| *bytes > 0))
+        let free_bytes = |voter: &NodeId| Some(self.raft.network.reports.of(voter.as_str())?.free_bytes);
+        let others = self.raft.state().voters().filter_map(free_bytes).filter(|bytes| *bytes > 0).min();
+        self.free_space.allowance(others)
     }
 
     /// Returns how much memory each statement of a new entry may hold; 0: the limit of older versions, which know no other.

@@ -46,8 +46,7 @@ impl Store {
         check_pragmas(&query.statements)?;
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
         let basis = self.parts.consistency.wait_until_readable(query.level, query.linearizable_timeout).await?;
-        let metrics = self.parts.metrics.clone();
-        let options = QueryOptions { transaction: query.transaction, deadline, metrics, ..QueryOptions::default() };
+        let options = QueryOptions::new(query.transaction, deadline, self.parts.metrics.clone());
         let reading = self.parts.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
         Ok(Reads { reading, basis })
     }

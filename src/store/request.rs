@@ -32,6 +32,12 @@ impl Store {
         Ok(Classified { statements, reads_only })
     }
 
+    /// Whether a statement would write, with this node's schema.
+    pub async fn has_write(&self, statements: Statements) -> Result<bool, Error> {
+        let (_, classes) = self.parts.readers.classify(statements).await.ok_or(Error::TooBusy)?;
+        Ok(classes?.iter().any(|class| matches!(class, Ok(Class::Write))))
+    }
+
     /// Runs reads and writes in their order. `query` has the statements that [`Store::classify`] returned.
     ///
     /// Errors: those of [`Store::query`] and [`Store::execute`].

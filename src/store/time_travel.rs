@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Error;
 use super::archive::Archive;
-use super::backup::Backups;
+use super::backup::{Backup, Backups};
 use super::consistency::{Consistency, ReadBasis};
 use super::execute::check_pragmas;
 use super::fatal::Fatal;
@@ -24,6 +24,7 @@ use super::writes::AppliedLog;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Lane, World};
 use rqlite_raft::machine::Machine;
+use rqlite_storage::db::backup::Format;
 use rqlite_storage::db::database::Paths;
 use rqlite_storage::db::query::QueryOptions;
 use rqlite_storage::db::read_memory::Limits;
@@ -99,6 +100,11 @@ impl TimeTravel {
         let readers = Readers::new(&self.world, &paths, Arc::new(CurrentDatabase::new(0)), bounds);
         Ok(DatabaseCopy { point, file: paths.main(0), readers, metrics: self.metrics.clone(), _directory: directory })
     }
+
+    /// Starts a backup of a copy. With `compress`, it is compressed with gzip.
+    pub async fn backup(&self, copy: Arc<DatabaseCopy>, format: Format, compress: bool) -> Result<Backup, Error> {
+        self.backups.backup_of_file(copy.file.clone(), copy, format, compress).await
+    }
 }
 
 impl DatabaseCopy {
@@ -107,7 +113,7 @@ impl DatabaseCopy {
         check_pragmas(&query.statements)?;
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
         let metrics = self.metrics.clone();
-        let options = QueryOptions { transaction: query.transaction, deadline, metrics, ..QueryOptions::default() };
+        let options = QueryOptions::new(query.transaction, deadline, metrics);
         let reading = self.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
         Ok(Reads { reading, basis: ReadBasis::Own })
     }

@@ -36,7 +36,7 @@ impl RowSink for Sink {
 
 fn read_statements(reader: Connection, statements: Vec<Statement>) -> String {
     let mut sink = Sink::default();
-    let mut cursor = Cursor::new(reader, statements.into(), QueryOptions::default());
+    let mut cursor = Cursor::new(reader.into(), statements.into(), QueryOptions::default());
     assert_eq!(cursor.advance(&mut sink, 1), Progress::Finished);
     sink.0.join("; ")
 }

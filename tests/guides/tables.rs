@@ -1,8 +1,8 @@
-//! Keeps the tables of flags and metrics in `docs/reference` equal to what the server says.
+//! Keeps the tables of flags, parameters and metrics in `docs/reference` equal to what the server says.
 //!
 //! `INSTA_UPDATE=always cargo test --workspace --test guides tables` rewrites them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
@@ -32,6 +32,32 @@ fn flags() {
         table += &row(&[&code(&found[1]), kind, &default.unwrap_or_default(), &found[3]]);
     }
     check("docs/reference/flags.md", &table);
+}
+
+#[test]
+fn parameters() {
+    let description = get(&Node::started(&[]), "/openapi.json").json();
+    let mut rows = BTreeMap::<_, BTreeSet<_>>::new();
+    for (path, operations) in description["paths"].as_object().unwrap() {
+        let lists = operations.as_object().unwrap().values().map(|operation| &operation["parameters"]);
+        for parameter in lists.flat_map(|list| list.as_array().unwrap()) {
+            let schema = &parameter["schema"];
+            let kind = match (schema["type"].as_str(), schema["enum"].as_array()) {
+                (Some("boolean"), _) => "flag".into(),
+                (Some("integer"), _) => "number".into(),
+                (_, Some(all)) => all.iter().map(|one| code(one.as_str().unwrap())).collect::<Vec<_>>().join(", "),
+                _ if schema.get("pattern").is_some() => "duration".into(),
+                _ => "text".into(),
+            };
+            let [name, meaning] = ["name", "description"].map(|key| parameter[key].as_str().unwrap());
+            rows.entry((name, kind, meaning)).or_default().insert(code(path));
+        }
+    }
+    let mut table = header(&["parameter", "type", "endpoints", "meaning"]);
+    for ((name, kind, meaning), paths) in rows {
+        table += &row(&[&code(name), &kind, &Vec::from_iter(paths).join(", "), meaning]);
+    }
+    check("docs/reference/parameters.md", &table);
 }
 
 #[test]

@@ -9,9 +9,10 @@ use harness::node::{Node, get};
 const SCHEMATHESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/python/bin/schemathesis");
 
 /// Errors with a status of 500 or more that a node with this state has to give, because rqlite does.
-const EXPECTED: [&str; 5] = [
+const EXPECTED: [&str; 6] = [
     "500 invalid backup format",
     "500 need at least one voter in configuration: {[]}",
+    "500 stepdown: cannot find peer",
     "500 stepdown: cannot step down to the current Leader",
     "500 stepdown: node not found in cluster",
     "503 EOF",

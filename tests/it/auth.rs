@@ -11,7 +11,7 @@ use harness::cluster::{Cluster, node};
 use harness::node::{Node, get};
 use harness::programs;
 use harness::wait::eventually;
-use rqlite::http::ROUTES;
+use rqlite::http::routes::ROUTES;
 use serde_json::{Value, json};
 
 /// A route, a harmless request to it (method, path and body), and the permissions that it needs.
@@ -24,6 +24,7 @@ const ROWS: &[Row] = &[
     ("/db/query/past", "GET", "/db/query?q=SELECT+1&at=x", "", &["history", "query"]),
     ("/db/query", "GET", "/db/query?q=SELECT+1", "", &["query"]),
     ("/db/request", "POST", "/db/request", r#"["SELECT 1"]"#, &["execute", "query"]),
+    ("/db/request/past", "POST", "/db/request?at=x", r#"["SELECT 1"]"#, &["execute", "history", "query"]),
     ("/v3", "GET", "/v3", "", &[]),
     ("/v3/pipeline", "POST", "/v3/pipeline", r#"{"requests": []}"#, &["query"]),
     ("/v3/cursor", "POST", "/v3/cursor", r#"{"batch": {"steps": []}}"#, &["query"]),
@@ -33,6 +34,7 @@ const ROWS: &[Row] = &[
     ("/db/compare", "GET", "/db/compare?at=x", "", &["history", "query"]),
     ("/db/restore", "POST", "/db/restore?at=x", "", &["history", "query", "restore"]),
     ("/db/backup", "GET", "/db/backup", "", &["backup"]),
+    ("/db/backup/past", "GET", "/db/backup?at=x", "", &["backup", "history"]),
     ("/db/load", "POST", "/db/load", "", &["load"]),
     ("/snapshot", "POST", "/snapshot", "", &["snapshot"]),
     ("/reap", "POST", "/reap", "", &["snapshot"]),
@@ -62,7 +64,9 @@ const USERS: &[&str] = &[
     "execute query",
     "history query",
     "history query restore",
+    "execute history query",
     "backup",
+    "backup history",
     "load",
     "snapshot",
     "remove",
@@ -97,7 +101,7 @@ fn status(node: &Node, (_, method, path, body, _): &Row, credentials: Option<(&s
 
 #[test]
 fn every_endpoint_asks_for_its_permissions_on_every_node() {
-    let known: BTreeSet<_> = ROUTES.iter().map(|route| route.path).collect();
+    let known: BTreeSet<_> = ROUTES.iter().flat_map(|route| route.with_variant()).map(|route| route.path).collect();
     assert_eq!(ROWS.iter().map(|row| row.0).collect::<BTreeSet<_>>(), known, "each route has a row here");
 
     let directory = tempfile::tempdir().unwrap();

@@ -81,6 +81,7 @@ mod old_data;
 mod opened_files;
 mod other_sqlite;
 mod packaging;
+mod parameters;
 mod profiles;
 mod proxies;
 mod queue;

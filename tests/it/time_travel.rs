@@ -1,5 +1,9 @@
-//! `/db/query?at=`: reads of the database as it was.
+//! `at`: reads and backups of the database as it was.
 
+use std::fs::{self, File};
+use std::io;
+
+use flate2::read::GzDecoder;
 use harness::cluster::Cluster;
 use harness::node::{Answer, Node, get};
 use harness::wait::eventually;
@@ -7,6 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::archive::{config_file, configure, now, start, wait_for_archive};
+use crate::system_sqlite;
 
 /// Runs a query at a recovery point.
 fn query(node: &Node, at: &str, sql: &str) -> Answer {
@@ -23,7 +28,7 @@ fn value(node: &Node, at: &str, sql: &str) -> Value {
 
 /// The copies that a node has now.
 fn copies(node: &Node) -> usize {
-    let names = std::fs::read_dir(node.data_dir.join("tmp")).unwrap().map(|entry| entry.unwrap().file_name());
+    let names = fs::read_dir(node.data_dir.join("tmp")).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter(|name| name.to_str().unwrap().starts_with("restore-")).count()
 }
 
@@ -67,6 +72,45 @@ fn a_query_sees_the_database_as_it_was() {
     node.start();
     assert_eq!(copies(&node), 0);
     assert_eq!(value(&node, &before, COUNT), 3);
+}
+
+/// Checks that `/db/request` and each kind of backup show `count` rows at a recovery point. SQLite reads the backups.
+#[track_caller]
+fn check_request_and_backups(node: &Node, at: &str, count: u64) {
+    let answer = node.post(&format!("/db/request?at={at}"), json!([COUNT]).to_string());
+    assert_eq!(answer.json()["results"][0]["values"], json!([[count]]), "{}", answer.text());
+    for options in ["", "fmt=delete", "vacuum", "compress", "fmt=sql", "fmt=SQL&tables=t,%20,"] {
+        let answer = node.request("GET", &format!("/db/backup?at={at}&{options}"), &[], Vec::new());
+        assert_eq!(answer.status(), 200, "{options}: {}", String::from_utf8_lossy(answer.body()));
+        assert_eq!(value(node, answer.headers()["x-rqlite-at"].to_str().unwrap(), COUNT), count);
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
+        match options {
+            "compress" => drop(io::copy(&mut GzDecoder::new(&answer.body()[..]), &mut File::create(&file).unwrap())),
+            _ if options.to_lowercase().starts_with("fmt=sql") => drop(system_sqlite::run(&file, answer.body())),
+            _ => fs::write(&file, answer.body()).unwrap(),
+        }
+        let found = system_sqlite::run(&file, format!("PRAGMA integrity_check; {COUNT};"));
+        assert_eq!(found.split_whitespace().collect::<Vec<_>>(), ["ok", &count.to_string()], "{options}");
+    }
+}
+
+#[test]
+fn requests_and_backups_see_the_database_as_it_was() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, before, after) = mistaken(&directory);
+    check_request_and_backups(&node, &before, 3);
+    check_request_and_backups(&node, &after, 0);
+    let opened = node.post("/db/open", "CREATE TABLE t(a); INSERT INTO t VALUES(1), (2); CREATE TABLE u(a);").json();
+    let opened = opened["at"].as_str().unwrap();
+    check_request_and_backups(&node, opened, 2);
+
+    // The present doesn't decide what can be read, and a write that it can't judge fails all the same.
+    node.execute("DROP TABLE t");
+    check_request_and_backups(&node, &before, 3);
+    let refused = node.post(&format!("/db/request?at={opened}"), json!(["DELETE FROM u"]).to_string()).text();
+    assert!(refused.contains("attempt to change database via query operation"), "{refused}");
+    assert_eq!(get(&node, "/db/backup?at=noon").status, 400);
 }
 
 #[test]
@@ -136,6 +180,7 @@ fn a_node_that_does_not_know_the_log_archive_asks_the_leader() {
     cluster.nodes[0].execute("DELETE FROM t");
     cluster.join(&["-raft-non-voter"]);
     assert_eq!(value(&cluster.nodes[1], &before, COUNT), 1);
+    check_request_and_backups(&cluster.nodes[1], &before, 1);
     assert_eq!(copies(&cluster.nodes[1]), 0);
 }
 

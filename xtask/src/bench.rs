@@ -2,9 +2,15 @@
 
 use std::env;
 
+use anyhow::Context;
+
 use crate::step::cargo;
+use crate::test::{install, is_installed};
 
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
+    if arguments.iter().any(|name| name == "counts") && !is_installed("valgrind") {
+        install(&["valgrind"]).context("the bench counts needs valgrind: install it, then run this again")?;
+    }
     if env::var_os("RQLITED").is_none() {
         // The same build as in the README.
         cargo(&["build", "--release"])?;

@@ -53,7 +53,7 @@ const VERBS: &[Verb] = &[
     ),
     (
         "bench",
-        "[--size 256m|1g] [--rounds 5] [--only PART] [--against SERVER] [NAME...]: compares the speed with what the machine can do",
+        "[--size 256m|1g] [--rounds 5] [--only PART] [--against SERVER] [NAME...] | counts [--record]: measures speed, or counts instructions",
         bench::run,
     ),
     ("fuzz", "[--minutes 10] [TARGET...]: gives random input to all parsers, or to some", fuzz::run),

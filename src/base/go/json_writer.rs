@@ -2,19 +2,19 @@
 //! time.
 
 use std::collections::TryReserveError;
-use std::fmt::Write;
+use std::io::Write;
 
 use base64::{display::Base64Display, engine::general_purpose::STANDARD};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde_json::Value;
 
-/// Size in bytes from which a buffer isn't used again.
-const LARGE: usize = 1 << 20;
+/// Size in bytes of a new buffer. Most responses fit into it.
+const FIRST_BYTES: usize = 256;
 
 /// A JSON text that is being written. It adds commas, line breaks and indentation by itself. The caller has to call the
 /// methods in an order that gives valid JSON.
 pub struct Json {
-    buffer: BytesMut,
+    buffer: Vec<u8>,
     /// Number of bytes that were taken from the buffer.
     taken: usize,
     pretty: bool,
@@ -38,27 +38,30 @@ pub struct Mark {
 
 impl Json {
     pub fn new(pretty: bool) -> Json {
-        Json { buffer: BytesMut::new(), taken: 0, pretty, place: Place { depth: 0, empty: true } }
+        Json { buffer: Vec::with_capacity(FIRST_BYTES), taken: 0, pretty, place: Place { depth: 0, empty: true } }
     }
 
+    #[inline]
     pub fn open(&mut self, bracket: u8) {
-        self.buffer.put_u8(bracket);
+        self.buffer.push(bracket);
         self.place = Place { depth: self.place.depth + 1, empty: true };
     }
 
+    #[inline]
     pub fn close(&mut self, bracket: u8) {
         let was_empty = self.place.empty;
         self.place = Place { depth: self.place.depth - 1, empty: false };
         if !was_empty {
             self.break_line();
         }
-        self.buffer.put_u8(bracket);
+        self.buffer.push(bracket);
     }
 
     /// Starts the next item of an array; its value has to follow.
+    #[inline]
     pub fn item(&mut self) {
         if !self.place.empty {
-            self.buffer.put_u8(b',');
+            self.buffer.push(b',');
         }
         self.place.empty = false;
         self.break_line();
@@ -68,20 +71,24 @@ impl Json {
     pub fn key(&mut self, key: &str) {
         self.item();
         self.string(key.as_bytes());
-        self.buffer.put_slice(if self.pretty { b": " } else { b":" });
+        self.buffer.push(b':');
+        if self.pretty {
+            self.buffer.push(b' ');
+        }
     }
 
     /// Writes a text as it is, such as `null`, `true` or `false`.
+    #[inline]
     pub fn literal(&mut self, text: &str) {
-        self.buffer.put_slice(text.as_bytes());
+        self.buffer.extend_from_slice(text.as_bytes());
     }
 
     pub fn integer(&mut self, integer: i64) {
-        self.buffer.put_slice(itoa::Buffer::new().format(integer).as_bytes());
+        self.buffer.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
     }
 
     pub fn unsigned(&mut self, integer: u64) {
-        self.buffer.put_slice(itoa::Buffer::new().format(integer).as_bytes());
+        self.buffer.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
     }
 
     /// Writes a finite number with the fewest digits that read back as the same number. From 1e-6 up to 1e21 there is
@@ -91,7 +98,7 @@ impl Json {
     pub fn real(&mut self, real: f64) {
         debug_assert!(real.is_finite(), "JSON can't express infinity or NaN");
         let plain = real == 0.0 || (1e-6..1e21).contains(&real.abs());
-        // Writing to a BytesMut can't fail: it grows.
+        // Writing to a vector can't fail: it grows.
         let _ = if plain {
             write!(self.buffer, "{real}")
         } else {
@@ -107,16 +114,13 @@ impl Json {
     ///
     /// Source: Go `encoding/json` `appendString`.
     pub fn string(&mut self, text: &[u8]) {
-        self.buffer.put_u8(b'"');
-        if let Ok(valid) = std::str::from_utf8(text) {
-            escape(&mut self.buffer, valid);
-        } else {
-            for chunk in text.utf8_chunks() {
-                escape(&mut self.buffer, chunk.valid());
-                chunk.invalid().iter().for_each(|_| self.buffer.put_slice(b"\\ufffd"));
-            }
+        self.buffer.push(b'"');
+        let plain = text.iter().position(|byte| CLASSES[usize::from(*byte)] != Class::Plain);
+        self.buffer.extend_from_slice(&text[..plain.unwrap_or(text.len())]);
+        if let Some(plain) = plain {
+            escape_bytes(&mut self.buffer, &text[plain..]);
         }
-        self.buffer.put_u8(b'"');
+        self.buffer.push(b'"');
     }
 
     /// Writes bytes as a string of padded base64.
@@ -166,14 +170,10 @@ impl Json {
     /// Makes room for `bytes` more. The buffer would otherwise grow by doubling, which takes several times as much memory. Fails if the
     /// system has too little.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), TryReserveError> {
-        let mut buffer = Vec::new();
-        buffer.try_reserve_exact(self.buffer.len() + bytes)?;
-        buffer.extend_from_slice(&self.buffer);
-        // This way back copies nothing.
-        self.buffer = Bytes::from(buffer).into();
-        Ok(())
+        self.buffer.try_reserve_exact(bytes)
     }
 
+    #[inline]
     pub fn buffered(&self) -> usize {
         self.buffer.len()
     }
@@ -181,11 +181,7 @@ impl Json {
     /// Takes the bytes that were written so far and not taken yet.
     pub fn take(&mut self) -> Bytes {
         self.taken += self.buffer.len();
-        if self.buffer.len() >= LARGE {
-            // The rest of a large buffer isn't kept, because it would keep the whole buffer in memory.
-            return std::mem::take(&mut self.buffer).freeze();
-        }
-        self.buffer.split().freeze()
+        std::mem::take(&mut self.buffer).into()
     }
 
     /// Whether any bytes were taken.
@@ -193,6 +189,7 @@ impl Json {
         self.taken > 0
     }
 
+    #[inline]
     pub fn mark(&self) -> Mark {
         Mark { position: self.taken + self.buffer.len(), place: self.place }
     }
@@ -206,10 +203,11 @@ impl Json {
         true
     }
 
+    #[inline]
     fn break_line(&mut self) {
         if self.pretty {
-            self.buffer.put_u8(b'\n');
-            self.buffer.put_bytes(b' ', 4 * self.place.depth);
+            self.buffer.push(b'\n');
+            self.buffer.resize(self.buffer.len() + 4 * self.place.depth, b' ');
         }
     }
 }
@@ -225,21 +223,45 @@ pub fn string_length(text: &[u8]) -> usize {
     2 + text.iter().map(length).sum::<usize>() + 5 * invalid
 }
 
-/// Bytes that may have to be escaped. Most texts have none, and are copied as a whole.
-const SPECIAL: [bool; 256] = {
-    let mut special = [false; 256];
+/// What a byte in a string needs. Most texts have only plain bytes, and are copied as a whole.
+#[derive(Clone, Copy, PartialEq)]
+enum Class {
+    Plain,
+    /// It has to be a part of valid UTF-8.
+    NotAscii,
+    /// It may have to be escaped.
+    Special,
+}
+
+const CLASSES: [Class; 256] = {
+    let mut classes = [Class::Plain; 256];
     let mut byte = 0;
     while byte < 256 {
-        special[byte] = byte < 0x20 || matches!(byte as u8, b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2);
+        classes[byte] = match byte as u8 {
+            0..0x20 | b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2 => Class::Special,
+            0x80.. => Class::NotAscii,
+            _ => Class::Plain,
+        };
         byte += 1;
     }
-    special
+    classes
 };
 
-fn escape(buffer: &mut BytesMut, text: &str) {
+fn escape_bytes(buffer: &mut Vec<u8>, text: &[u8]) {
+    // This is faster than `utf8_chunks`.
+    if let Ok(valid) = std::str::from_utf8(text) {
+        return escape(buffer, valid);
+    }
+    for chunk in text.utf8_chunks() {
+        escape(buffer, chunk.valid());
+        chunk.invalid().iter().for_each(|_| buffer.extend_from_slice(b"\\ufffd"));
+    }
+}
+
+fn escape(buffer: &mut Vec<u8>, text: &str) {
     let bytes = text.as_bytes();
     let (mut start, mut next) = (0, 0);
-    while let Some(plain) = bytes[next..].iter().position(|byte| SPECIAL[usize::from(*byte)]) {
+    while let Some(plain) = bytes[next..].iter().position(|byte| CLASSES[usize::from(*byte)] == Class::Special) {
         let at = next + plain;
         next = at + 1;
         let (escaped, length): (&[u8], usize) = match bytes[at] {
@@ -254,7 +276,7 @@ fn escape(buffer: &mut BytesMut, text: &str) {
             b'>' => (b"\\u003e", 1),
             b'&' => (b"\\u0026", 1),
             byte @ 0..0x20 => {
-                buffer.put_slice(&bytes[start..at]);
+                buffer.extend_from_slice(&bytes[start..at]);
                 let _ = write!(buffer, "\\u{byte:04x}");
                 start = at + 1;
                 continue;
@@ -263,11 +285,11 @@ fn escape(buffer: &mut BytesMut, text: &str) {
             0xe2 if bytes[at..].starts_with("\u{2029}".as_bytes()) => (b"\\u2029", 3),
             _ => continue,
         };
-        buffer.put_slice(&bytes[start..at]);
-        buffer.put_slice(escaped);
+        buffer.extend_from_slice(&bytes[start..at]);
+        buffer.extend_from_slice(escaped);
         start = at + length;
     }
-    buffer.put_slice(&bytes[start..]);
+    buffer.extend_from_slice(&bytes[start..]);
 }
 
 #[cfg(test)]

@@ -68,6 +68,10 @@ impl Pragma {
 
 /// Returns the words after `PRAGMA`. Most pragmas have their effect as soon as they are prepared, so one after `EXPLAIN` counts too.
 fn first_pragma(sql: &str) -> Option<Parser<impl Iterator<Item = Token<'_>>>> {
+    // Each statement of each request is checked, and its first letter mostly decides.
+    if sql.starts_with(|first: char| first.is_ascii_alphabetic() && !matches!(first, 'E' | 'e' | 'P' | 'p')) {
+        return None;
+    }
     let mut statement = first_statement(sql);
     if statement.take("EXPLAIN") && statement.take("QUERY") {
         statement.take("PLAN");

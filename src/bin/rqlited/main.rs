@@ -25,7 +25,6 @@ use rqlite::backup::probe;
 use rqlite::config::{self, Config, Outcome};
 use rqlite::world::{os, runtime};
 use rqlite::{escape, node, panics, secret, version};
-use rustfs_mimalloc_profiling::SamplingAllocator;
 use tokio::sync::watch;
 
 /// After a process has run for this long, the count of exits on a full disk is reset.
@@ -37,8 +36,9 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the end of the process waits for work that can't be interrupted. No acknowledged write depends on it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
+// SAFETY: all values of `MiMalloc` use the same heap.
 #[global_allocator]
-static ALLOCATOR: SamplingAllocator<MiMalloc> = SamplingAllocator::with_allocator(MiMalloc);
+static ALLOCATOR: os::ProfiledAllocator<MiMalloc> = unsafe { os::ProfiledAllocator::new(MiMalloc, MiMalloc) };
 
 fn main() -> ExitCode {
     let given: Vec<OsString> = std::env::args_os().skip(1).collect();

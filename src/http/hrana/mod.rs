@@ -9,6 +9,7 @@
 mod commits;
 mod errors;
 mod messages;
+mod params;
 mod rows;
 mod state;
 mod stream;
@@ -19,61 +20,38 @@ use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::api::{Body, Call, Endpoint, Failure, Method, Permission, Response, Route};
+use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
 use super::memory::Reservation;
+use super::params::{Forwarding, NoParameters};
 use super::{proxy, receive, response, results};
 use messages::{Cursor, CursorHead, Pipeline, PipelineResponse, Request, Work};
+use params::StreamParams;
 use rqlite_base::panics::contain;
 use state::Stream;
 use stream::user;
 use streams::{Completed, Lookup};
 
 /// GET /v2 and /v3: tells a client that this server supports the protocol.
-pub(crate) const VERSION: Route = Route {
-    path: "/v3",
-    matches: |path, _| path == "/v2" || path == "/v3",
-    endpoint: Endpoint::Status,
-    methods: &[Method::GET],
-    permissions: &[],
-    counter: None,
-    run: |_, _| Box::pin(async { Ok(response::empty(StatusCode::OK)) }),
-    about: None,
-};
-
-pub(crate) const ROUTE: Route = Route {
-    path: "/v3/pipeline",
-    matches: |path, _| path == "/v2/pipeline" || path == "/v3/pipeline",
-    endpoint: Endpoint::Stream,
-    methods: &[Method::POST],
-    permissions: &[Permission::Query],
-    counter: Some(|metrics| &metrics.http.requests),
-    run: |call, body| Box::pin(handle(call, body)),
-    about: None,
-};
+pub(crate) async fn version(_: Call, _: Params<NoParameters>) -> Response {
+    response::empty(StatusCode::OK)
+}
 
 /// POST /v2/pipeline and /v3/pipeline: runs requests of one stream, one after the other.
-pub(crate) async fn handle(call: Call, body: Body) -> Result<Response, Failure> {
-    match receive(&call, body).await? {
+pub(crate) async fn pipeline(
+    call: Call,
+    Params(params): Params<StreamParams>,
+    body: Body,
+) -> Result<Response, Failure> {
+    match receive(&call, params.forwarding, body).await? {
         Received::Local(Pipeline { baton, requests }, raw) => answer(call, baton, Work::Requests(requests), raw).await,
         Received::Forwarded(response) => Ok(response),
     }
 }
 
-pub(crate) const CURSOR: Route = Route {
-    path: "/v3/cursor",
-    matches: |path, _| path == "/v3/cursor",
-    endpoint: Endpoint::Stream,
-    methods: &[Method::POST],
-    permissions: &[Permission::Query],
-    counter: Some(|metrics| &metrics.http.requests),
-    run: |call, body| Box::pin(cursor(call, body)),
-    about: None,
-};
-
 /// POST /v3/cursor: runs a batch of statements. The response has a line for each row.
-pub(crate) async fn cursor(call: Call, body: Body) -> Result<Response, Failure> {
-    match receive(&call, body).await? {
+pub(crate) async fn cursor(call: Call, Params(params): Params<StreamParams>, body: Body) -> Result<Response, Failure> {
+    match receive(&call, params.forwarding, body).await? {
         Received::Local(Cursor { baton, batch }, raw) => answer(call, baton, Work::Cursor(batch), raw).await,
         Received::Forwarded(response) => Ok(response),
     }
@@ -91,9 +69,9 @@ struct RawRequest {
     _held: Reservation,
 }
 
-async fn receive<T: DeserializeOwned>(call: &Call, body: Body) -> Result<Received<T>, Failure> {
+async fn receive<T: DeserializeOwned>(call: &Call, forwarding: Forwarding, body: Body) -> Result<Received<T>, Failure> {
     let (bytes, mut held) = receive::collect(call, body).await?;
-    if let Some(response) = proxy::forward(call, bytes.clone()).await? {
+    if let Some(response) = proxy::forward(call, forwarding, bytes.clone()).await? {
         return Ok(Received::Forwarded(response));
     }
     // The parsed statements take memory too.

@@ -3,16 +3,19 @@
 use super::messages::{
     Batch, BatchResult, Condition, Description, Error, Request, Response, Rows, SqlRef, Statement, StreamResult, Work,
 };
+use super::params::StreamParams;
 use super::rows::{self, WantRows};
 use super::state::{Open, Stream, TransactionState};
 use crate::api::Call;
 use crate::error::Failure;
-use crate::query::{LINEARIZABLE_TIMEOUT, query};
+use crate::params::Parameters;
+use crate::query::{LINEARIZABLE_TIMEOUT, level};
 use rqlite_base::sql::{self, Class, classify};
 use rqlite_net::auth::Permission;
 use rqlite_storage::command::{self, Author, Parameter, Statements};
 use rqlite_storage::db::execute::step::StepResult;
 use rqlite_storage::db::read_memory::Held;
+use rqlite_store::query::Query;
 use rqlite_store::request::{Classified, Requested};
 use rqlite_store::transaction::TransactionOutcome;
 
@@ -330,7 +333,10 @@ async fn autocommit(
         }
         store.check_foreign_keys(&statements, false)?;
     }
-    match store.on_behalf_of(author(call)).request(query(call, statements, LINEARIZABLE_TIMEOUT), reads_only).await? {
+    let params = StreamParams::read("", &call.query);
+    let (level, db_timeout) = (level(call, params.level), params.db_timeout.and_then(|limit| limit.positive()));
+    let query = Query { statements, level, transaction: false, db_timeout, linearizable_timeout: LINEARIZABLE_TIMEOUT };
+    match store.on_behalf_of(author(call)).request(query, reads_only).await? {
         Requested::Reads(reads) => {
             let basis = reads.basis;
             let read = rows::read(reads.reading, want_rows, results).await;

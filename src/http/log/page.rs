@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::redact::redact;
 use super::time;
 use crate::error::Failure;
-use crate::params::Params;
+use crate::params::parameters;
 use rqlite_backup::archive::archiver::has_begun;
 use rqlite_backup::archive::writes::LEADER_CLOCK_SKEW;
 use rqlite_base::go::time::rfc3339;
@@ -26,6 +26,28 @@ const WRITES_MAX: usize = 1000;
 /// Maximum bytes of SQL and values on a page, and in a single write. A longer write is truncated.
 const BYTES_MAX: usize = 1 << 20;
 const WRITE_BYTES_MAX: usize = 16 << 10;
+
+parameters! {
+    /// A [`Filter`] as the client writes it.
+    pub(crate) struct Wanted {
+        /// Only writes since this time, such as `2026-12-21T14:03:00Z`, or `10m` for ten minutes ago.
+        from: Option<String>,
+        /// Only writes before this time.
+        until: Option<String>,
+        /// Only writes whose SQL names this table.
+        table: Option<String>,
+        /// Only writes with this text in their SQL.
+        text: Option<String>,
+        /// Only writes that have changed more rows than this.
+        changed: Option<String>,
+        /// Only writes that have deleted more rows than this.
+        deleted: Option<String>,
+        /// The number of writes to return, at most 1000.
+        limit: Option<String>,
+        /// Continues a list: the value of `next` in the previous response.
+        next: Option<String>,
+    }
+}
 
 /// Which writes the client wants.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -45,7 +67,7 @@ pub(crate) struct Filter {
 
 impl Filter {
     /// Parses the parameters of a request. `now` is the Unix time.
-    pub(crate) fn parse(params: &Params, now: Duration) -> Result<Self, Failure> {
+    pub(crate) fn parse(params: &Wanted, now: Duration) -> Result<Self, Failure> {
         let time = |name, text: &Option<String>| text.as_ref().map(|text| time::parse(name, text, now)).transpose();
         let rows = |name, text: &Option<String>| {
             let rows = text.as_deref().map(str::parse).transpose();

@@ -55,8 +55,12 @@ pub(crate) enum Broken {
 
 /// Renders the body of one response.
 ///
-/// Results of reads come through [`RowSink`], results of log entries through [`Render::result`], in any order.
-pub(crate) struct Render {
+/// Results of reads come through [`RowSink`], results of log entries through [`Render::result`], in any order. Its
+/// state is boxed, because it moves through several futures and to a reader's lane.
+pub(crate) struct Render(Box<Writer>);
+
+/// The state of a [`Render`], and the steps that may panic.
+struct Writer {
     options: Options,
     json: Json,
     /// The position before the first result.
@@ -97,46 +101,74 @@ struct Statement {
 
 impl Render {
     pub(crate) fn new(options: Options) -> Render {
+        Self::with_slow_log(options, None)
+    }
+
+    /// The same as [`Render::new`], but `slow` sees how long each statement took.
+    pub(crate) fn with_slow_log(options: Options, slow: Option<SlowLog>) -> Render {
         let mut json = Json::new(options.pretty);
         json.open(b'{');
         json.key("results");
         json.open(b'[');
         let start = json.mark();
-        let (statement, broken, slow, memory, refusal) = Default::default();
-        Render { options, json, start, statement, broken, results: 0, slow, memory, held: Vec::new(), refusal }
-    }
-
-    /// The same as [`Render::new`], but `slow` sees how long each statement took.
-    pub(crate) fn with_slow_log(options: Options, slow: Option<SlowLog>) -> Render {
-        Render { slow, ..Self::new(options) }
+        let (statement, broken, memory, held, refusal) = Default::default();
+        Render(Box::new(Writer { options, json, start, statement, broken, results: 0, slow, memory, held, refusal }))
     }
 
     /// Charges large rows to this share of the memory for reads.
-    pub(crate) fn with_memory(self, memory: Arc<Share>) -> Render {
-        Render { memory: Some(memory), ..self }
+    pub(crate) fn with_memory(mut self, memory: Arc<Share>) -> Render {
+        self.0.memory = Some(memory);
+        self
     }
 
     /// Returns why a statement didn't get the memory that it needs, if that has happened.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.refusal
+        self.0.refusal
     }
 
+    /// Renders the result of a statement in a log entry.
+    pub(crate) fn result(&mut self, result: &StatementResult) {
+        let _ = self.step(|writer| writer.write_result(result));
+    }
+
+    /// Begins the rows of a read or of a RETURNING clause; only columns of reads can be qualified. The rows and the end
+    /// of the result follow through [`RowSink`].
+    pub(crate) fn open(&mut self, columns: &Columns, is_read: bool) {
+        let _ = self.step(|writer| writer.begin_rows(columns, is_read));
+    }
+
+    /// Takes the bytes that were rendered so far, or nothing once the response is broken. Bytes that were taken can't
+    /// be removed any more if their statement fails.
+    pub(crate) fn take(&mut self) -> Bytes {
+        if self.0.broken.is_some() { Bytes::new() } else { self.0.take_part() }
+    }
+
+    /// Returns why the response can't be completed, if so. All further results are then ignored.
+    pub(crate) fn broken(&self) -> Option<&Broken> {
+        self.0.broken.as_ref()
+    }
+
+    /// Completes the body, and returns the part that was not taken yet.
+    pub(crate) fn finish(mut self, trailer: Trailer) -> Result<Bytes, Broken> {
+        if let Some(slow) = self.0.slow.take() {
+            slow.report();
+        }
+        contain(|| self.0.write_trailer(trailer)).unwrap_or(Err(Broken::Panicked))
+    }
+
+    /// Runs a step of the rendering. After a panic, the response is broken.
+    fn step<T>(&mut self, step: impl FnOnce(&mut Writer) -> T) -> Result<T, Panicked> {
+        contain(|| step(&mut self.0)).inspect_err(|_| self.0.broken = Some(Broken::Panicked))
+    }
+}
+
+impl Writer {
     /// Called at the end of each result. `elapsed` is 0 for an error.
     fn count(&mut self, elapsed: Duration) {
         if let Some(slow) = &mut self.slow {
             slow.record(self.results, elapsed);
         }
         self.results += 1;
-    }
-
-    /// Runs a step of the rendering. After a panic, the response is broken.
-    fn step<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> Result<T, Panicked> {
-        contain(|| step(self)).inspect_err(|_| self.broken = Some(Broken::Panicked))
-    }
-
-    /// Renders the result of a statement in a log entry.
-    pub(crate) fn result(&mut self, result: &StatementResult) {
-        let _ = self.step(|render| render.write_result(result));
     }
 
     fn write_result(&mut self, result: &StatementResult) {
@@ -160,33 +192,14 @@ impl Render {
         }
     }
 
-    /// Takes the bytes that were rendered so far, or nothing once the response is broken. Bytes that were taken can't
-    /// be removed any more if their statement fails.
-    pub(crate) fn take(&mut self) -> Bytes {
-        if self.broken.is_some() { Bytes::new() } else { self.take_part() }
-    }
-
     fn take_part(&mut self) -> Bytes {
         let bytes = self.json.take();
         let held = std::mem::take(&mut self.held);
         if held.is_empty() { bytes } else { Bytes::from_owner(Part { bytes, _held: held }) }
     }
 
-    /// Returns why the response can't be completed, if so. All further results are then ignored.
-    pub(crate) fn broken(&self) -> Option<&Broken> {
-        self.broken.as_ref()
-    }
-
-    /// Completes the body, and returns the part that was not taken yet.
-    pub(crate) fn finish(mut self, trailer: Trailer) -> Result<Bytes, Broken> {
-        if let Some(slow) = self.slow.take() {
-            slow.report();
-        }
-        contain(|| self.write_trailer(trailer)).unwrap_or(Err(Broken::Panicked))
-    }
-
-    fn write_trailer(mut self, trailer: Trailer) -> Result<Bytes, Broken> {
-        if let Some(broken) = self.broken {
+    fn write_trailer(&mut self, trailer: Trailer) -> Result<Bytes, Broken> {
+        if let Some(broken) = self.broken.take() {
             return Err(broken);
         }
         assert!(self.statement.is_none(), "the last result was not ended");
@@ -238,12 +251,6 @@ impl Render {
             self.json.literal("null");
         }
         self.json.close(b'}');
-    }
-
-    /// Begins the rows of a read or of a RETURNING clause; only columns of reads can be qualified. The rows and the end
-    /// of the result follow through [`RowSink`].
-    pub(crate) fn open(&mut self, columns: &Columns, is_read: bool) {
-        let _ = self.step(|render| render.begin_rows(columns, is_read));
     }
 
     fn begin_rows(&mut self, columns: &Columns, is_read: bool) {
@@ -357,24 +364,24 @@ impl RowSink for Render {
 
     /// After an error, the caller has to end the statement by [`RowSink::error`] with the same text.
     fn row(&mut self, row: &[ValueRef<'_>]) -> Result<(), String> {
-        self.step(|render| render.add_row(row)).unwrap_or_else(|_| Err("internal error".into()))
+        self.step(|writer| writer.add_row(row)).unwrap_or_else(|_| Err("internal error".into()))
     }
 
     fn end(&mut self, elapsed: Duration) {
-        let _ = self.step(|render| render.close(elapsed));
+        let _ = self.step(|writer| writer.close(elapsed));
     }
 
     fn error(&mut self, text: &str) {
-        let _ = self.step(|render| render.fail(text, true));
+        let _ = self.step(|writer| writer.fail(text, true));
     }
 
     fn refuse(&mut self, refusal: Refusal) {
-        self.refusal = Some(refusal);
+        self.0.refusal = Some(refusal);
         self.error(&refusal.to_string());
     }
 
     fn buffered(&self) -> usize {
-        self.json.buffered()
+        self.0.json.buffered()
     }
 }
 

@@ -8,7 +8,9 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
+use http_body_util::BodyExt;
+use hyper::body::Body as _;
 use hyper::header::{
     CONNECTION, CONTENT_LENGTH, EXPECT, HeaderMap, HeaderName, HeaderValue, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
@@ -17,9 +19,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::api::{Body, Response};
+use crate::api::{Body, Request, Response};
 use crate::connections::{Connection, Idle, MonitoredStream, ResponseBody};
-use rqlite_cluster::body::Request;
 
 /// Maximum size of a request, in bytes. hyper's buffer for a connection has this size, too.
 const REQUEST_MAX: usize = 8 << 10;
@@ -39,7 +40,7 @@ pub(crate) enum Next {
 
 /// A request of which at least the head has arrived.
 struct Head {
-    request: hyper::Request<()>,
+    request: Request,
     /// Size of the head in bytes.
     size: usize,
     /// Size of the body in bytes.
@@ -53,44 +54,58 @@ pub(crate) async fn serve<F: Future<Output = Response>>(
     answer: &impl Fn(Request, Idle) -> F,
     stopping: &mut watch::Receiver<()>,
 ) -> Next {
-    let mut input = BytesMut::new();
+    let (mut input, mut output) = (BytesMut::new(), Vec::new());
+    let has_stopped = stopping.clone();
+    let mut stopped = pin!(stopping.changed());
     loop {
         if input.is_empty() {
             input.reserve(REQUEST_MAX);
             let read = tokio::select! {
                 biased;
                 read = stream.read_buf(&mut input) => read,
-                _ = stopping.changed() => return Next::Close,
+                _ = &mut stopped => return Next::Close,
             };
             if !matches!(read, Ok(1..)) {
                 return Next::Close;
             }
         }
-        let Ok(Some(head)) = timeout(RECEIVE_TIMEOUT, receive(stream, &mut input)).await else {
+        let head = match parse_head(&input) {
+            Poll::Ready(Some(head)) if input.len() >= head.size + head.length => Some(head),
+            _ => Box::pin(timeout(RECEIVE_TIMEOUT, receive(stream, &mut input))).await.ok().flatten(),
+        };
+        let Some(Head { mut request, size, length }) = head else {
             stream.unread(input);
             return Next::Hyper(None);
         };
-        let received = input.split_to(head.size + head.length).freeze();
-        let request = head.request.map(|()| Body::from(received.slice(head.size..)));
+        let received = input.split_to(size + length).freeze();
+        if length > 0 {
+            *request.body_mut() = Body::from(received.slice(size..));
+        }
         let answering = pin!(connection.respond(answer(request, connection.idle())));
         let Ok(mut response) = tokio::select! {
             biased;
             response = answering => response,
             () = closed(stream, &mut input) => return Next::Close,
         };
-        let is_last = stopping.has_changed().unwrap_or(true);
+        let is_last = has_stopped.has_changed().unwrap_or(true);
         if is_last {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let Some(output) = encode(&response) else {
+        if encode_head(&response, &mut output).is_none() {
             let mut read = BytesMut::from(received);
             read.unsplit(input);
             stream.unread(read);
             return Next::Hyper(Some(response));
-        };
+        }
+        // A body whose length is known is in memory, in one piece.
+        if let Some(Ok(frame)) = response.body_mut().frame().await {
+            output.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        }
         if stream.write_all(&output).await.is_err() || stream.flush().await.is_err() || is_last {
             return Next::Close;
         }
+        output.clear();
+        output.shrink_to(REQUEST_MAX);
     }
 }
 
@@ -133,7 +148,7 @@ fn parse_head(input: &[u8]) -> Poll<Option<Head>> {
 
 /// Returns the head of a small request. `None`: hyper has to decide what the request means.
 fn head(parsed: &httparse::Request<'_, '_>, size: usize) -> Option<Head> {
-    let mut request = hyper::Request::new(());
+    let mut request = Request::default();
     *request.method_mut() = match parsed.method? {
         "GET" => Method::GET,
         "POST" => Method::POST,
@@ -163,44 +178,42 @@ fn number(digits: &[u8]) -> Option<usize> {
     is_number.then(|| digits.iter().fold(0, |number, digit| 10 * number + usize::from(digit - b'0')))
 }
 
-/// Returns the response as hyper would write it. `None`: its body comes in pieces, or hyper would change the head.
-fn encode(response: &hyper::Response<ResponseBody>) -> Option<Vec<u8>> {
+/// Writes the head of a response as hyper would. `None`: its body comes in pieces, or hyper would change the head.
+fn encode_head(response: &hyper::Response<ResponseBody>, output: &mut Vec<u8>) -> Option<()> {
     let status = response.status();
-    let body = response.body().whole()?;
+    let length = response.body().size_hint().exact()?;
     if status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
         return None;
     }
-    let mut output = Vec::with_capacity(512 + body.len());
-    output.put_slice(b"HTTP/1.1 ");
-    output.put_slice(status.as_str().as_bytes());
-    output.put_slice(b" ");
-    output.put_slice(status.canonical_reason()?.as_bytes());
-    output.put_slice(b"\r\n");
+    output.extend_from_slice(b"HTTP/1.1 ");
+    output.extend_from_slice(status.as_str().as_bytes());
+    output.extend_from_slice(b" ");
+    output.extend_from_slice(status.canonical_reason()?.as_bytes());
+    output.extend_from_slice(b"\r\n");
     let mut has_length = false;
     for (name, value) in response.headers() {
         match *name {
             // hyper writes this length last.
-            CONTENT_LENGTH if body.is_empty() => continue,
+            CONTENT_LENGTH if length == 0 => continue,
             CONTENT_LENGTH => has_length = true,
             TRAILER | TRANSFER_ENCODING => return None,
             _ => {}
         }
         // Some clients compare names with case.
-        let mut is_start = true;
-        output.extend(name.as_str().bytes().map(|byte| {
-            let is_first = std::mem::replace(&mut is_start, byte == b'-');
-            if is_first { byte.to_ascii_uppercase() } else { byte }
-        }));
-        output.put_slice(b": ");
-        output.put_slice(value.as_bytes());
-        output.put_slice(b"\r\n");
+        let start = output.len();
+        output.extend_from_slice(name.as_str().as_bytes());
+        for word in output[start..].split_mut(|byte| *byte == b'-') {
+            word.iter_mut().take(1).for_each(u8::make_ascii_uppercase);
+        }
+        output.extend_from_slice(b": ");
+        output.extend_from_slice(value.as_bytes());
+        output.extend_from_slice(b"\r\n");
     }
     if !has_length {
-        output.put_slice(b"Content-Length: ");
-        output.put_slice(itoa::Buffer::new().format(body.len()).as_bytes());
-        output.put_slice(b"\r\n");
+        output.extend_from_slice(b"Content-Length: ");
+        output.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+        output.extend_from_slice(b"\r\n");
     }
-    output.put_slice(b"\r\n");
-    output.put_slice(body);
-    Some(output)
+    output.extend_from_slice(b"\r\n");
+    Some(())
 }

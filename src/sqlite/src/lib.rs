@@ -22,7 +22,7 @@ unsafe extern "C" {
     fn rqlite_write_page(db: *mut ffi::sqlite3, n: c_uint, data: *const u8, length: c_uint) -> c_int;
     fn rqlite_cut_pages(db: *mut ffi::sqlite3, pages: c_uint);
     /// In `schema.c`.
-    fn rqlite_settle_schema(db: *mut ffi::sqlite3, was_read: c_int) -> c_int;
+    fn rqlite_settle_schema(db: *mut ffi::sqlite3, is_disordered: c_int) -> c_int;
     fn rqlite_describe_schema(db: *mut ffi::sqlite3) -> *mut c_char;
 }
 
@@ -82,11 +82,11 @@ pub unsafe fn changed_columns(db: *mut ffi::sqlite3) -> impl Iterator<Item = (St
 }
 
 /// Makes the schema in memory the same as if it had just been read, if that is possible without reading it. `schema.c`
-/// says after which changes this may be used. `was_read`: the schema was just read. Then the result only says whether this
-/// may be used after the next changes.
-pub fn settle_schema(connection: &Connection, was_read: bool) -> bool {
+/// says after which changes this may be used. `is_disordered`: they may have dropped a table or a view, or have created
+/// `sqlite_sequence` or a virtual table.
+pub fn settle_schema(connection: &Connection, is_disordered: bool) -> bool {
     // SAFETY: the connection is open.
-    unsafe { rqlite_settle_schema(connection.handle(), was_read.into()) != 0 }
+    unsafe { rqlite_settle_schema(connection.handle(), is_disordered.into()) != 0 }
 }
 
 /// Describes everything in the schema in memory that results depend on. For tests.

@@ -11,6 +11,7 @@ const TABLES: &[&str] = &[
     "CREATE TABLE ?(a, b, PRIMARY KEY(a, a, b)) WITHOUT ROWID",
     "CREATE TABLE ?(a PRIMARY KEY, b REFERENCES parent(a), c AS (a || 'x'), d AS (b) STORED)",
     "CREATE TABLE ? AS SELECT * FROM parent",
+    "CREATE VIRTUAL TABLE v? USING fts5(a, b)",
 ];
 
 const OTHERS: &[&str] = &[
@@ -55,7 +56,6 @@ fn compare(has_statistics: bool) {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) as usize % below
     };
-    assert!(sqlite::settle_schema(&warm, true));
     for n in 0..400 {
         // Most changes create tables, so that the hash table grows.
         let (new, old) = (format!("x{n}"), format!("x{}", random(n + 1)));
@@ -63,20 +63,21 @@ fn compare(has_statistics: bool) {
             0 => TABLES[random(TABLES.len())].replace('?', &new),
             _ => OTHERS[random(OTHERS.len())].replace('?', &old).replace('!', &new),
         };
-        // A view that was used remembers its columns.
+        // A view or a virtual table that was used remembers its columns.
         let _ = warm.prepare(&format!("SELECT * FROM v{old}"));
         both(&sql);
         read(&cold);
-        let changes_statistics = has_statistics && sql.contains("DROP");
+        let changes_statistics = has_statistics && sql.contains("DROP INDEX");
         if has_statistics && n == 100 {
             both("INSERT INTO parent VALUES (2), (3); ANALYZE");
             read(&cold);
         }
         if has_statistics && n == 100 || changes_statistics {
             read(&warm);
-            assert!(sqlite::settle_schema(&warm, true));
         }
-        assert!(sqlite::settle_schema(&warm, false), "{sql}");
+        let is_disordered =
+            ["DROP TABLE", "DROP VIEW", "AUTOINCREMENT", "VIRTUAL"].iter().any(|words| sql.contains(words));
+        assert!(sqlite::settle_schema(&warm, is_disordered), "{sql}");
         assert_eq!(sqlite::describe_schema(&warm), sqlite::describe_schema(&cold), "{n}: {sql}");
     }
     assert!(sqlite::describe_schema(&warm).lines().count() > 200);
@@ -93,18 +94,11 @@ fn so_they_do_with_statistics() {
 }
 
 #[test]
-fn some_schemas_have_to_be_read_after_each_change() {
-    check("CREATE VIRTUAL TABLE f USING fts5(x)");
-    // The next table or index with this name would have these statistics only after a start.
-    check("ANALYZE; INSERT INTO sqlite_stat1 VALUES ('later', NULL, '7')");
-    check("ANALYZE; INSERT INTO sqlite_stat1 VALUES ('parent', 'later', '7 1')");
-    check("ANALYZE; INSERT INTO sqlite_stat4 VALUES ('parent', 'later', '1', '1', '1', x'00')");
-
-    #[track_caller]
-    fn check(sql: &str) {
-        let connection = open();
-        connection.execute_batch(sql).unwrap();
-        read(&connection);
-        assert!(!sqlite::settle_schema(&connection, true));
-    }
+fn a_schema_with_very_large_rowids_has_to_be_read() {
+    let connection = open();
+    let sql = "PRAGMA writable_schema=ON; UPDATE sqlite_schema SET rowid = 0x7fffffffffffffff WHERE type = 'index'";
+    connection.execute_batch(sql).unwrap();
+    read(&connection);
+    connection.execute_batch("CREATE TABLE t(a)").unwrap();
+    assert!(!sqlite::settle_schema(&connection, false));
 }

@@ -187,7 +187,10 @@ impl<const N: usize> From<[Statement; N]> for Statements {
 
 impl From<Vec<Statement>> for Statements {
     fn from(statements: Vec<Statement>) -> Self {
-        statements.into_iter().collect()
+        // This is enough for statements without parameters, which have two keys and two lengths each.
+        let mut all = Self::with_capacity(statements.iter().map(|statement| statement.sql.len() + 8).sum());
+        all.extend(statements);
+        all
     }
 }
 

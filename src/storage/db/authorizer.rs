@@ -46,7 +46,7 @@ pub(crate) mod seen {
     pub(crate) const INSERT: u32 = 1 << 3;
     /// The statement may change the schema, so statements that were prepared before are stale.
     pub(crate) const SCHEMA: u32 = 1 << 4;
-    /// The statement writes to the planner's statistics directly.
+    /// The statement writes to the planner's statistics directly. A table that is dropped with its own doesn't count.
     pub(crate) const STATISTICS: u32 = 1 << 5;
     /// The statement is an INSERT, UPDATE or DELETE, or DDL, which writes to the schema's table.
     pub(crate) const WRITE: u32 = 1 << 6;
@@ -60,11 +60,16 @@ pub(crate) mod seen {
     pub(crate) const READER_SETTING: u32 = 1 << 12;
     /// SAVEPOINT, RELEASE or ROLLBACK TO.
     pub(crate) const SAVEPOINT: u32 = 1 << 13;
-    /// The statement changes more of the schema than ordinary tables, indexes, views and triggers, or changes them in
-    /// another way than by CREATE and DROP.
+    /// The statement may change the schema in another way than by CREATE, ALTER, or the DROP of an ordinary table, an index,
+    /// a view or a trigger.
     pub(crate) const UNUSUAL_SCHEMA: u32 = 1 << 14;
     /// The statement itself is a DELETE or a DROP, and not only one of its triggers. Only the listing of the log uses it.
     pub(crate) const DELETE: u32 = 1 << 15;
+    /// The statement drops an ordinary table or a view.
+    pub(crate) const DROP_TABLE: u32 = 1 << 16;
+    /// The statement creates `sqlite_sequence`, for the first table with AUTOINCREMENT.
+    pub(crate) const CREATE_SEQUENCE: u32 = 1 << 17;
+    pub(crate) const CREATE_VIRTUAL: u32 = 1 << 18;
 }
 
 const TEMPORARY: &str = "not authorized: nothing temporary outlasts its request; use an ordinary table";
@@ -88,6 +93,8 @@ pub(super) struct Authorizer {
     savepoint: Mutex<Option<Savepoint>>,
     /// The value that the last `PRAGMA foreign_keys` sets.
     foreign_keys: Mutex<Option<String>>,
+    /// Table and name of each CREATE INDEX that a writer has prepared.
+    indexes: Mutex<Vec<(String, String)>>,
 }
 
 /// What a statement does with a savepoint.
@@ -121,6 +128,7 @@ impl Authorizer {
             refusal: Mutex::default(),
             savepoint: Mutex::default(),
             foreign_keys: Mutex::default(),
+            indexes: Mutex::default(),
         });
         // SAFETY: the connection is open. The authorizer is stored next to the connection, and is removed before either
         // of them is dropped.
@@ -181,6 +189,11 @@ impl Authorizer {
         self.foreign_keys.lock().take()
     }
 
+    /// Returns table and name of each CREATE INDEX that was prepared since the last call, if this is a writer.
+    pub(crate) fn take_indexes(&self) -> Vec<(String, String)> {
+        std::mem::take(&mut self.indexes.lock())
+    }
+
     fn refuse(&self, why: impl Into<String>) -> bool {
         *self.refusal.lock() = Some(why.into());
         false
@@ -233,7 +246,7 @@ impl Authorizer {
             return true;
         }
         let stepping = self.stepping.load(Ordering::Relaxed);
-        let Action { code, first, second, database } = *action;
+        let Action { code, first, second, database, is_in_trigger } = *action;
         match code {
             ffi::SQLITE_PRAGMA => {
                 if !stepping {
@@ -285,25 +298,38 @@ impl Authorizer {
                 self.see(seen::DELETE | seen::WRITE | written(first));
                 true
             }
+            // SQLite deletes what belongs to the table, such as its statistics.
+            ffi::SQLITE_DELETE if !is_in_trigger && self.seen.load(Ordering::Relaxed) & seen::DROP_TABLE != 0 => true,
             ffi::SQLITE_UPDATE | ffi::SQLITE_DELETE => {
                 self.see(seen::WRITE | written(first));
                 true
             }
             ffi::SQLITE_ALTER_TABLE => {
-                self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA | seen::ALTER);
+                self.see(seen::SCHEMA | seen::ALTER);
                 true
             }
             ffi::SQLITE_CREATE_VTABLE => {
-                self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA);
+                self.see(seen::SCHEMA | seen::CREATE_VIRTUAL);
                 self.allows_table(second.unwrap_or_default())
+            }
+            ffi::SQLITE_CREATE_TABLE if first == "sqlite_sequence" => {
+                self.see(seen::SCHEMA | seen::CREATE_SEQUENCE);
+                true
+            }
+            ffi::SQLITE_CREATE_INDEX if self.role == Role::Writer && !first.starts_with("sqlite_autoindex_") => {
+                self.indexes.lock().push((second.unwrap_or_default().into(), first.into()));
+                self.see(seen::SCHEMA);
+                true
+            }
+            ffi::SQLITE_DROP_TABLE | ffi::SQLITE_DROP_VIEW => {
+                self.see(seen::SCHEMA | seen::DROP_TABLE | written(first));
+                true
             }
             ffi::SQLITE_CREATE_TABLE
             | ffi::SQLITE_CREATE_INDEX
             | ffi::SQLITE_CREATE_VIEW
             | ffi::SQLITE_CREATE_TRIGGER
-            | ffi::SQLITE_DROP_TABLE
             | ffi::SQLITE_DROP_INDEX
-            | ffi::SQLITE_DROP_VIEW
             | ffi::SQLITE_DROP_TRIGGER
             // Part of a CREATE INDEX, too.
             | ffi::SQLITE_REINDEX => {
@@ -378,6 +404,7 @@ struct Action<'a> {
     first: &'a str,
     second: Option<&'a str>,
     database: Option<&'a str>,
+    is_in_trigger: bool,
 }
 
 /// The callback for SQLite. rusqlite's own one panics if a name isn't UTF-8, and a loaded file can contain such names.
@@ -387,7 +414,7 @@ unsafe extern "C" fn authorize(
     first: *const c_char,
     second: *const c_char,
     database: *const c_char,
-    _trigger: *const c_char,
+    trigger: *const c_char,
 ) -> c_int {
     // SAFETY: `install` passed an authorizer that lives as long as its connection.
     let authorizer = unsafe { &*context.cast::<Authorizer>() };
@@ -401,6 +428,7 @@ unsafe extern "C" fn authorize(
         first: first.as_deref().unwrap_or_default(),
         second: second.as_deref(),
         database: database.as_deref(),
+        is_in_trigger: !trigger.is_null(),
     };
     match authorizer.decide(&action) {
         Verdict::Allow => ffi::SQLITE_OK,

@@ -273,7 +273,8 @@ impl Connection {
         self.raw.is_autocommit()
     }
 
-    /// Lets the simulation inspect the content without the authorizer: see [`rqlite_base::world::Chaos::applied`].
+    /// Runs `work` without the authorizer. The simulation inspects the content with it: see
+    /// [`rqlite_base::world::Chaos::applied`].
     pub fn inspect<R>(&self, work: impl FnOnce(&rusqlite::Connection) -> R) -> R {
         self.authorizer.internally(|| work(&self.raw))
     }

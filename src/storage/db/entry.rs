@@ -10,14 +10,30 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 struct Entry {
     now_ms: i64,
+    key: [u8; 32],
+    /// `None` until the streams are first used, which few entries do.
+    streams: Option<Box<Streams>>,
+}
+
+#[derive(Clone)]
+struct Streams {
     /// Random numbers for the SQL functions. ChaCha8 has a specified output, so nodes with different versions of this
     /// program draw the same numbers.
-    stream: ChaCha8Rng,
+    sql: ChaCha8Rng,
     /// Random numbers for SQLite's own generator. It has its own stream, so that neither kind of use changes the
     /// numbers that the other one gets.
     hidden: ChaCha8Rng,
-    /// Both streams as they were at the beginning of the entry.
-    drawn_from: [ChaCha8Rng; 2],
+}
+
+impl Entry {
+    fn streams(&mut self) -> &mut Streams {
+        self.streams.get_or_insert_with(|| {
+            let sql = ChaCha8Rng::from_seed(self.key);
+            let mut hidden = sql.clone();
+            hidden.set_stream(1);
+            Box::new(Streams { sql, hidden })
+        })
+    }
 }
 
 thread_local! {
@@ -29,11 +45,7 @@ pub fn scope<R>(now_ms: u64, seed: &[u8], work: impl FnOnce() -> R) -> R {
     let mut key = [0; 32];
     let length = seed.len().min(key.len());
     key[..length].copy_from_slice(&seed[..length]);
-    let stream = ChaCha8Rng::from_seed(key);
-    let mut hidden = stream.clone();
-    hidden.set_stream(1);
-    let drawn_from = [stream.clone(), hidden.clone()];
-    let entry = Entry { now_ms: now_ms as i64, stream, hidden, drawn_from };
+    let entry = Entry { now_ms: now_ms as i64, key, streams: None };
     let outer = CURRENT.with(|current| current.borrow_mut().replace(entry));
     assert!(outer.is_none(), "an entry must not be applied inside another entry");
     let result = work();
@@ -43,32 +55,33 @@ pub fn scope<R>(now_ms: u64, seed: &[u8], work: impl FnOnce() -> R) -> R {
 
 /// Sets both streams back to the beginning of the entry, after everything that was done for the entry was undone.
 pub(crate) fn restart() {
-    with(|entry| [entry.stream, entry.hidden] = entry.drawn_from.clone());
+    with(|entry| entry.streams = None);
 }
 
 /// Lets statement number `number` of a transaction draw random numbers of its own. So they don't depend on which other statements
 /// of the transaction run.
 pub(crate) fn begin_statement(number: u64) {
     with(|entry| {
+        let Streams { sql, hidden } = entry.streams();
         // Both streams of the entry itself have the numbers 0 and 1.
-        entry.stream.set_stream(2 * number + 2);
-        entry.stream.set_word_pos(0);
-        entry.hidden.set_stream(2 * number + 3);
-        entry.hidden.set_word_pos(0);
+        sql.set_stream(2 * number + 2);
+        sql.set_word_pos(0);
+        hidden.set_stream(2 * number + 3);
+        hidden.set_word_pos(0);
     });
 }
 
 /// A position in the entry's streams, for [`go_back`].
-pub struct Position([ChaCha8Rng; 2]);
+pub struct Position(Option<Box<Streams>>);
 
 /// Returns the current position in the streams. `None`: this thread applies no entry.
 pub(crate) fn position() -> Option<Position> {
-    with(|entry| Position([entry.stream.clone(), entry.hidden.clone()]))
+    with(|entry| Position(entry.streams.clone()))
 }
 
 /// Sets the streams back to `position`, after what was done since then was undone.
 pub(crate) fn go_back(position: Position) {
-    with(|entry| [entry.stream, entry.hidden] = position.0);
+    with(|entry| entry.streams = position.0);
 }
 
 /// Returns the entry's time in ms since 1970. `None`: this thread applies no entry.
@@ -79,12 +92,12 @@ pub fn now_ms() -> Option<i64> {
 /// Fills `bytes` with random numbers for SQLite's own generator (`xRandomness`). Returns false if this thread applies
 /// no entry.
 pub fn fill(bytes: &mut [u8]) -> bool {
-    with(|entry| entry.hidden.fill_bytes(bytes)).is_some()
+    with(|entry| entry.streams().hidden.fill_bytes(bytes)).is_some()
 }
 
 /// Fills `bytes` with random numbers for `random()` and `randomblob()`. Returns false if this thread applies no entry.
 pub(crate) fn fill_sql(bytes: &mut [u8]) -> bool {
-    with(|entry| entry.stream.fill_bytes(bytes)).is_some()
+    with(|entry| entry.streams().sql.fill_bytes(bytes)).is_some()
 }
 
 fn with<R>(work: impl FnOnce(&mut Entry) -> R) -> Option<R> {

@@ -114,7 +114,7 @@ enum Backing {
 
 impl Pins {
     /// Takes a pin on the file at `path`, which is complete without its WAL and stays so until the next checkpoint.
-    pub(super) fn take(&self, path: &Path, vfs: &str) -> Result<Arc<FilePin>, SqlError> {
+    pub fn take(&self, path: &Path, vfs: &str) -> Result<Arc<FilePin>, SqlError> {
         let connection = Connection::open(path, vfs, Role::Reader)?;
         let size = MainFile::of(&connection)
             .size()

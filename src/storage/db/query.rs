@@ -36,6 +36,14 @@ pub struct QueryOptions {
     pub ended: Arc<OnceLock<String>>,
 }
 
+impl QueryOptions {
+    /// Returns the options for a request. [`QueryOptions::default`] is for tests: it creates all metrics of a node, which takes
+    /// longer than a short read.
+    pub fn new(transaction: bool, deadline: Option<Instant>, metrics: Arc<Metrics>) -> Self {
+        Self { transaction, deadline, foreign_keys: false, metrics, memory: None, ended: Arc::default() }
+    }
+}
+
 /// Progress of a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -48,7 +56,7 @@ pub enum Progress {
 pub struct Cursor {
     /// Dropped before the connection.
     current: Option<Running>,
-    connection: Connection,
+    connection: Box<Connection>,
     statements: Statements,
     /// Offset of the next statement in `statements`.
     at: usize,
@@ -68,7 +76,7 @@ struct Running {
 
 impl Cursor {
     /// Prepares to run `statements` on `connection`.
-    pub fn new(connection: Connection, statements: Statements, options: QueryOptions) -> Self {
+    pub fn new(connection: Box<Connection>, statements: Statements, options: QueryOptions) -> Self {
         let memory = options.memory.clone().map(Account::new);
         Self { current: None, connection, statements, at: 0, options, memory, began: false }
     }
@@ -98,7 +106,7 @@ impl Cursor {
 
     /// Returns the connection, ready for the next request. `None`: it has to be closed, because the request has changed
     /// how it runs statements.
-    pub(crate) fn into_connection(mut self) -> Result<Option<Connection>, SqlError> {
+    pub(crate) fn into_connection(mut self) -> Result<Option<Box<Connection>>, SqlError> {
         self.current = None;
         self.connection.budget.set_deadline(None);
         if !self.connection.is_autocommit() {
@@ -184,7 +192,7 @@ fn step(
     // The columns are known only after the first step, because SQLite prepares a statement again in this step if the
     // schema has changed.
     if stepped.is_ok() && !std::mem::replace(&mut running.is_open, true) {
-        sink.begin(&statement.columns());
+        sink.begin(statement.cached_columns());
     }
     match stepped {
         Ok(true) => {

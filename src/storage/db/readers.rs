@@ -209,7 +209,7 @@ struct Reader {
     current: Arc<CurrentDatabase>,
     cache: i64,
     /// The connection, and the generation that it has open.
-    connection: Option<(u64, Connection)>,
+    connection: Option<(u64, Box<Connection>)>,
     work: Work,
 }
 
@@ -358,11 +358,20 @@ impl Readers {
 
     /// Waits a while for a permit, because a reader that has just finished returns its permit a moment later.
     async fn permit(&self) -> Option<OwnedSemaphorePermit> {
-        timeout(PERMIT_TIMEOUT, self.permits.clone().acquire_owned()).await.ok()?.ok()
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
+            return Some(permit);
+        }
+        // The timer and the wait are boxed, so that each read's future doesn't have to hold them.
+        Box::pin(timeout(PERMIT_TIMEOUT, self.permits.clone().acquire_owned())).await.ok()?.ok()
     }
 
     async fn pass_gate(&self) -> Option<OwnedRwLockReadGuard<()>> {
-        timeout(GATE_TIMEOUT, self.gate.clone().read_owned()).await.ok()
+        let gate = &self.gate;
+        // This fails while a checkpoint waits for the gate, so it overtakes none.
+        if let Ok(passed) = gate.clone().try_read_owned() {
+            return Some(passed);
+        }
+        Box::pin(timeout(GATE_TIMEOUT, gate.clone().read_owned())).await.ok()
     }
 
     fn take_idle(&self) -> Lane<Reader> {
@@ -503,7 +512,7 @@ impl Reader {
         };
     }
 
-    fn connect(&mut self) -> Result<(u64, Connection), SqlError> {
+    fn connect(&mut self) -> Result<(u64, Box<Connection>), SqlError> {
         loop {
             let generation = self.current.generation();
             match self.connection.take() {
@@ -516,7 +525,7 @@ impl Reader {
                     if self.cache < CACHE_BYTES {
                         connection.run(&format!("PRAGMA cache_size={}", -self.cache / 1024))?;
                     }
-                    return Ok((generation, connection));
+                    return Ok((generation, Box::new(connection)));
                 }
                 // A load replaced the file after `generation` was read.
                 Err(_) if self.current.generation() != generation => {}

@@ -15,18 +15,32 @@ use super::writer::Writer;
 /// Kinds of statements (bits of [`seen`]) after which the schema or the statistics may have changed.
 const CHANGES: u32 = seen::SCHEMA | seen::STATISTICS | seen::OPTIMIZE;
 
+/// Kinds of statements that may leave the tables in another order than a start gives them. The module of a virtual table
+/// creates tables that the authorizer doesn't see.
+const DISORDERS: u32 = seen::DROP_TABLE | seen::CREATE_SEQUENCE | seen::CREATE_VIRTUAL;
+
 /// The schema needn't be read again after a request with only these kinds of statements.
-const NORMALISABLE: u32 = seen::SCHEMA | seen::INSERT | seen::DELETE | seen::WRITE | seen::BEGIN | seen::COMMIT;
+const NORMALISABLE: u32 = (seen::SCHEMA | seen::ALTER | DISORDERS)
+    | (seen::INSERT | seen::DELETE | seen::WRITE | seen::PRAGMA)
+    | (seen::BEGIN | seen::COMMIT | seen::ROLLBACK | seen::SAVEPOINT);
+
+/// The tables from which SQLite reads statistics.
+const STATISTICS: [&str; 2] = ["sqlite_stat1", "sqlite_stat4"];
 
 impl Writer {
-    /// Called after a request. `seen` is what the authorizer saw in it. Returns whether the schema has changed, but only in
-    /// ordinary tables, indexes, views and triggers, so that it wasn't read again.
-    pub(super) fn renew_schema(&mut self, seen: u32) -> Result<bool, Fault> {
+    /// Called after a request. `seen` is what the authorizer saw in it.
+    pub(super) fn renew_schema(&mut self, seen: u32) -> Result<(), Fault> {
         if seen & CHANGES == 0 {
-            return Ok(false);
+            return Ok(());
         }
-        if self.is_schema_ordinary && seen & !NORMALISABLE == 0 && self.settle_schema(false) {
-            return Ok(true);
+        // A table that is renamed leaves its statistics behind.
+        self.are_statistics_owned &= seen & seen::ALTER == 0;
+        let indexes = self.connection.authorizer.take_indexes();
+        if seen & !NORMALISABLE == 0
+            && self.are_estimates_kept(&indexes)
+            && self.connection.inspect(|raw| rusqlite::settle_schema(raw, seen & DISORDERS != 0))
+        {
+            return Ok(());
         }
         // `ANALYZE sqlite_schema` isn't enough, because a table keeps its estimates when its rows in `sqlite_stat1` are
         // deleted.
@@ -34,69 +48,159 @@ impl Writer {
         // Reading the schema also ends a `PRAGMA defer_foreign_keys`. So it is read at once, and not by a later request,
         // which may need that pragma. If the schema has an error, the statements that need it will fail.
         let _ = self.connection.run("SELECT 1 FROM sqlite_schema LIMIT 1");
-        self.is_schema_ordinary = self.settle_schema(true);
-        Ok(false)
+        let are_owned = self.statistics().all(|table| self.has_only_owned_rows(table));
+        self.are_statistics_owned = are_owned;
+        Ok(())
     }
 
-    fn settle_schema(&self, was_read: bool) -> bool {
-        let connection = &self.connection;
-        connection.authorizer.internally(|| rusqlite::settle_schema(&connection.raw, was_read))
+    /// Whether the tables and indexes that remain still have the estimates that a start would read, after a request that
+    /// wrote no statistics. It has prepared a CREATE INDEX for each of the `indexes`.
+    fn are_estimates_kept(&self, indexes: &[(String, String)]) -> bool {
+        // An index without statistics raises the estimate for a small table. SQLite does that while it prepares the
+        // statement, and doesn't undo it if the statement fails or never runs.
+        let exists = |(table, index): &(String, String)| {
+            let sql = "SELECT 1 FROM pragma_index_list(?) WHERE name = ?";
+            self.connection.inspect(|raw| raw.query_row(sql, [table, index], |_| Ok(())).is_ok())
+        };
+        self.statistics().next().is_none() || (self.are_statistics_owned && indexes.iter().all(exists))
+    }
+
+    /// Returns the tables of statistics that may exist.
+    fn statistics(&self) -> impl Iterator<Item = &'static str> {
+        let may_exist =
+            |table: &&str| self.connection.inspect(|raw| raw.table_exists(Some("main"), *table) != Ok(false));
+        STATISTICS.into_iter().filter(may_exist)
+    }
+
+    /// Whether each row of the statistics in `table` names an ordinary table, and at most one of its indexes. Such rows are
+    /// deleted with their table. Any other row would belong to the next table or index with its name, but only when the
+    /// schema is read again.
+    fn has_only_owned_rows(&self, table: &str) -> bool {
+        let sql = format!(
+            "SELECT NOT EXISTS(SELECT tbl, coalesce(idx, tbl) FROM main.{table} \
+             EXCEPT SELECT tbl_name, name FROM main.sqlite_schema WHERE rootpage > 0)"
+        );
+        self.connection.value(&sql).unwrap_or(false)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
     use tempfile::TempDir;
 
     use super::*;
     use crate::db::testing::{execute, writer};
 
-    /// Returns how often the writer has dropped its schema, to read it again.
-    fn generation(writer: &Writer) -> i64 {
-        // Each statement checks this number, which EXPLAIN shows.
-        writer.connection.inspect(|raw| {
-            let mut statement = raw.prepare("EXPLAIN SELECT * FROM sqlite_schema").unwrap();
-            let mut rows = statement.query([]).unwrap();
-            while let Some(row) = rows.next().unwrap() {
-                if row.get::<_, String>("opcode").unwrap() == "Transaction" {
-                    return row.get::<_, String>("p4").unwrap().parse().unwrap();
-                }
+    const TABLES: u64 = 300;
+
+    /// A writer that has just started on a database with many tables, and a plain connection to an equal database.
+    struct Pair {
+        writer: Writer,
+        plain: rusqlite::Connection,
+        steps: [Arc<AtomicU64>; 2],
+        _directory: TempDir,
+    }
+
+    impl Pair {
+        fn new(more: &str) -> Self {
+            let directory = TempDir::new().unwrap();
+            let mut writer = writer(&directory.path().join("db"));
+            let mut plain = rusqlite::Connection::open_in_memory().unwrap();
+            let tables: String = (0..TABLES).map(|n| format!("CREATE TABLE t{n}(a, b);")).collect();
+            let sql = format!("BEGIN; {tables} INSERT INTO t1 VALUES (1, 2); {more}; COMMIT");
+            writer.internal(&sql).unwrap();
+            plain.execute_batch(&sql).unwrap();
+            // The first two requests after a start find out whether requests may share a transaction.
+            for _ in 0..2 {
+                execute(&mut writer, &["SELECT 1"], true).unwrap();
             }
-            unreachable!("a statement on a table begins a transaction")
-        })
+            let steps = [&mut writer.connection.raw, &mut plain].map(|connection| {
+                let steps = Arc::<AtomicU64>::default();
+                let counted = steps.clone();
+                let count = move || {
+                    counted.fetch_add(1, Ordering::Relaxed);
+                    false
+                };
+                connection.progress_handler(1, Some(count)).unwrap();
+                steps
+            });
+            Self { writer, plain, steps, _directory: directory }
+        }
+
+        /// Runs `sql` and a write. Returns how many more steps of SQLite's virtual machine the writer takes, for each table.
+        fn extra_steps(&mut self, sql: &str) -> u64 {
+            for sql in [sql, "INSERT INTO t0 VALUES (1, 2)"] {
+                execute(&mut self.writer, &[sql], true).unwrap();
+                assert!(self.writer.commit_shared().unwrap());
+                self.plain.execute_batch(sql).unwrap();
+            }
+            let [ours, plain] = self.steps.each_ref().map(|steps| steps.swap(0, Ordering::Relaxed));
+            ours.saturating_sub(plain) / TABLES
+        }
+    }
+
+    /// Changes that cost the writer no steps for each table.
+    const FREE: &[&str] = &[
+        "CREATE TABLE u(a UNIQUE)",
+        "CREATE TABLE IF NOT EXISTS u(a)",
+        "CREATE INDEX i ON t1(a)",
+        "CREATE VIEW v AS SELECT * FROM t1",
+        "CREATE TRIGGER g AFTER INSERT ON t1 BEGIN DELETE FROM u; END",
+        "DROP TRIGGER g",
+        "PRAGMA user_version=1",
+        "PRAGMA foreign_keys=1; BEGIN; CREATE TABLE w(a); INSERT INTO w VALUES (1); PRAGMA user_version=2; COMMIT",
+        "SAVEPOINT s; CREATE TABLE x(a); RELEASE s",
+        "SAVEPOINT s; CREATE TABLE y(a); ROLLBACK TO s; CREATE TABLE z(a); RELEASE s",
+        "BEGIN; CREATE TABLE y(a); ROLLBACK",
+    ];
+
+    /// Changes after which the writer lists the names of the tables.
+    const LISTING: &[&str] = &["DROP TABLE t1", "DROP VIEW v", "CREATE TABLE s(id INTEGER PRIMARY KEY AUTOINCREMENT)"];
+
+    /// Steps for each table to list its name. Reading the schema takes more.
+    const LISTING_STEPS: u64 = 5;
+
+    #[track_caller]
+    fn check(pair: &mut Pair, sqls: &[&str], want: u64) {
+        for sql in sqls {
+            assert_eq!(pair.extra_steps(sql), want, "{sql}");
+        }
     }
 
     #[test]
-    fn the_schema_is_read_only_after_unusual_changes() {
+    fn usual_changes_take_as_many_steps_as_in_sqlite() {
+        for more in ["", "CREATE VIRTUAL TABLE f USING fts5(a)"] {
+            let mut pair = Pair::new(more);
+            check(&mut pair, FREE, 0);
+            check(&mut pair, &["DROP INDEX i", "ALTER TABLE t2 ADD COLUMN c", "ALTER TABLE t2 RENAME TO r"], 0);
+            check(&mut pair, LISTING, LISTING_STEPS);
+        }
+    }
+
+    #[test]
+    fn statistics_are_read_only_if_they_may_have_changed() {
+        let mut pair = Pair::new("ANALYZE");
+        assert!(pair.extra_steps("CREATE TABLE first(a)") > LISTING_STEPS, "a start doesn't check the statistics");
+        check(&mut pair, FREE, 0);
+        check(&mut pair, LISTING, LISTING_STEPS);
+        for sql in ["ANALYZE t0", "ALTER TABLE t0 ADD COLUMN c AS (1)", "CREATE INDEX j ON t0(a); DROP INDEX j"] {
+            assert!(pair.extra_steps(sql) > LISTING_STEPS, "{sql}");
+        }
+    }
+
+    #[test]
+    fn requests_share_transactions_only_while_there_is_no_virtual_table() {
         let directory = TempDir::new().unwrap();
         let mut writer = writer(&directory.path().join("db"));
-        let mut is_read = |sql: &str| {
-            let before = generation(&writer);
-            execute(&mut writer, &[sql], true);
-            generation(&writer) != before
-        };
-        // After a start, the writer doesn't know yet what the schema contains.
-        assert!(is_read("CREATE TABLE t(a, b)"));
-        for sql in [
-            "CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT, a UNIQUE)",
-            "CREATE TABLE IF NOT EXISTS u(a)",
-            "INSERT INTO t VALUES (1, 2)",
-            "CREATE INDEX i ON t(a)",
-            "CREATE VIEW v AS SELECT * FROM t",
-            "CREATE TRIGGER g AFTER INSERT ON t BEGIN DELETE FROM u; END",
-            "BEGIN; CREATE TABLE w(a); DROP TABLE w; COMMIT",
-            "DROP INDEX i",
-            "DROP TABLE t",
-        ] {
-            assert!(!is_read(sql), "{sql}");
+        for (sql, shares) in
+            [("CREATE TABLE t(a)", true), ("CREATE VIRTUAL TABLE f USING fts5(a)", false), ("DROP TABLE f", true)]
+        {
+            execute(&mut writer, &[sql], true).unwrap();
+            execute(&mut writer, &["INSERT INTO t VALUES (1)"], true).unwrap();
+            assert_eq!(writer.is_sharing(), shares, "{sql}");
         }
-        assert!(is_read("BEGIN; CREATE TABLE w(a); ROLLBACK"));
-        assert!(is_read("ALTER TABLE u ADD COLUMN b"));
-        assert!(is_read("INSERT INTO u(a) VALUES (1); ANALYZE"));
-        assert!(!is_read("CREATE TABLE x(a)"));
-        assert!(is_read("DROP TABLE x"), "this also changes the statistics");
-        assert!(is_read("VACUUM"));
-        assert!(is_read("CREATE VIRTUAL TABLE f USING fts5(a)"));
-        assert!(is_read("CREATE TABLE y(a)"));
     }
 }

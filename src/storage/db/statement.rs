@@ -16,6 +16,8 @@ use crate::command::{self, Parameter};
 /// A prepared statement. It must be dropped before its connection.
 pub(super) struct Statement {
     raw: NonNull<ffi::sqlite3_stmt>,
+    /// The columns, and how often SQLite had prepared the statement again when they were read.
+    columns: Option<Box<(c_int, Columns)>>,
 }
 
 // SAFETY: SQLite is built as thread-safe, and one lane at a time owns a connection and its statements.
@@ -51,7 +53,7 @@ impl Statement {
         let tail = if tail.is_null() { sql.len() } else { unsafe { tail.offset_from(start) as usize } };
         // A zero byte ends the text, as in rqlite.
         let tail = if sql.get(tail) == Some(&0) { sql.len() } else { tail };
-        Ok(Prepared { statement: NonNull::new(raw).map(|raw| Self { raw }), tail })
+        Ok(Prepared { statement: NonNull::new(raw).map(|raw| Self { raw, columns: None }), tail })
     }
 
     fn raw(&self) -> *mut ffi::sqlite3_stmt {
@@ -104,6 +106,16 @@ impl Statement {
             }
         }
         columns
+    }
+
+    /// The same as [`Statement::columns`], but keeps them for the next run. They change only when SQLite prepares the statement
+    /// again.
+    pub(crate) fn cached_columns(&mut self) -> &Columns {
+        // SAFETY: live.
+        let prepares = unsafe { ffi::sqlite3_stmt_status(self.raw(), ffi::SQLITE_STMTSTATUS_REPREPARE, 0) };
+        let cached = self.columns.take().filter(|cached| cached.0 == prepares);
+        let cached = cached.unwrap_or_else(|| Box::new((prepares, self.columns())));
+        &self.columns.insert(cached).1
     }
 
     /// Returns the number of values to bind. A parameter name that occurs several times counts once.

@@ -36,9 +36,8 @@ pub struct Writer {
     pub(super) shared: Shared,
     /// `None`: changes of rows aren't recorded.
     pub(super) capture: Option<Capture>,
-    /// Whether the schema can be normalised in memory after a change, instead of being reloaded (`schema`). False until a
-    /// request has reloaded it.
-    pub(super) is_schema_ordinary: bool,
+    /// Whether each row of the planner's statistics is known to belong to a table or an index (`schema`).
+    pub(super) are_statistics_owned: bool,
     /// Page size of the database. 0: not known yet.
     page_size: u64,
     /// Number of pages of the database. 0: not known yet.
@@ -63,7 +62,7 @@ pub(super) struct Shared {
     pub(super) is_open: bool,
     /// The writer's counters as they were before the transaction.
     pub(super) before: Counters,
-    /// Whether requests may share a transaction in this database. `None`: not checked since its schema changed.
+    /// Whether requests may share a transaction in this database. `None`: not checked since its virtual tables may have changed.
     pub is_allowed: Option<bool>,
     /// Whether a fault has ended a request after some of its statements were committed.
     pub(super) is_partly_applied: bool,
@@ -89,7 +88,7 @@ impl Writer {
             counters: Counters::default(),
             shared: Shared::default(),
             capture: None,
-            is_schema_ordinary: false,
+            are_statistics_owned: false,
             page_size: 0,
             pages: 0,
             max_page_count: 0,
@@ -201,12 +200,12 @@ impl Writer {
                  PRAGMA writable_schema=0",
             )?;
         }
-        let is_ordinary = self.renew_schema(seen)?;
+        self.renew_schema(seen)?;
         if seen & MAKES_CACHE_STALE != 0 {
             self.connection.statements.clear();
-            if !is_ordinary {
-                self.shared.is_allowed = None;
-            }
+        }
+        if seen & (seen::CREATE_VIRTUAL | seen::UNUSUAL_SCHEMA | seen::WRITABLE_SCHEMA) != 0 {
+            self.shared.is_allowed = None;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Executor;
 use crate::Error;
-use rqlite_base::sql::{Class, classify, statements};
+use rqlite_base::sql::{Class, classify, statements, words};
 use rqlite_base::world::spawn;
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
@@ -39,7 +39,9 @@ const PAGES_PER_FREE_PAGE: u32 = 100;
 pub(super) fn is_vacuum(request: &Execute) -> bool {
     let mut texts = request.statements.texts();
     let (Some(sql), None, false) = (texts.next(), texts.next(), request.transaction) else { return false };
-    classify(sql) == Class::Vacuum && statements(sql).count() == 1
+    // Each write is checked, and its first word nearly always decides.
+    let verb = words(sql).find(|word| !word.is(";"));
+    verb.is_some_and(|verb| verb.is("VACUUM")) && classify(sql) == Class::Vacuum && statements(sql).count() == 1
 }
 
 impl Executor {
@@ -196,6 +198,8 @@ mod tests {
         check(&[" vacuum ; "], true);
         check(&["VACUUM /* app=shop */"], true);
         check(&["-- weekly\nVACUUM \"main\"; -- done"], true);
+        check(&["; VACUUM"], true);
+        check(&["WITH t AS (SELECT 1) VACUUM"], false);
         check(&["VACUUM INTO 'a'"], false);
         check(&["VACUUM", "VACUUM"], false);
         check(&["VACUUM; SELECT 1"], false);

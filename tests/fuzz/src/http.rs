@@ -2,13 +2,13 @@
 
 use rqlite::http::body::{self, parse_json, parse_text};
 use rqlite::http::date;
-use rqlite::http::params::Params;
+use rqlite::http::params::QueryString;
 
 pub fn run(bytes: &[u8]) {
     if let Ok(statements) = parse_json(bytes, |_| Ok::<_, body::Error>(())) {
         assert_eq!(statements.iter().filter(Result::is_ok).count(), statements.len());
     }
     parse_text(bytes);
-    let _ = Params::parse(&String::from_utf8_lossy(bytes));
+    let _ = QueryString::parse(&String::from_utf8_lossy(bytes));
     let _ = date::of_text(bytes);
 }

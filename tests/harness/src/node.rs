@@ -31,6 +31,8 @@ pub struct Node {
     environment: Vec<(String, String)>,
     /// Arguments of `ulimit`.
     limits: Vec<String>,
+    /// A command that runs the program, with its arguments.
+    wrapper: Vec<String>,
     process: Option<Child>,
     /// The directory of a [`Node::temporary`], which is removed after the process has ended.
     directory: Option<TempDir>,
@@ -54,6 +56,7 @@ impl Node {
             flags: flags.iter().map(|flag| flag.to_string()).collect(),
             environment: Vec::new(),
             limits: Vec::new(),
+            wrapper: Vec::new(),
             process: None,
             directory: None,
         }
@@ -100,6 +103,11 @@ impl Node {
         self.limits = limits.iter().map(|limit| limit.to_string()).collect();
     }
 
+    /// Lets a command such as `valgrind` run the program, from the next start on. The command must not fork.
+    pub fn set_wrapper(&mut self, command: &[&str]) {
+        self.wrapper = command.iter().map(|word| word.to_string()).collect();
+    }
+
     /// Replaces all flags, from the next start on.
     pub fn set_flags(&mut self, flags: &[&str]) {
         self.flags = flags.iter().map(|flag| flag.to_string()).collect();
@@ -137,7 +145,7 @@ impl Node {
         // The node takes the place of the shell, with the same process id.
         let limits: String = self.limits.iter().map(|limit| format!("ulimit {limit} && ")).collect();
         let mut command = Command::new("sh");
-        command.args(["-c", &format!("{limits}exec \"$0\" \"$@\"")]).arg(&self.program);
+        command.args(["-c", &format!("{limits}exec \"$0\" \"$@\"")]).args(&self.wrapper).arg(&self.program);
         command.args(["-node-id", "1", "-http-addr", &self.http, "-raft-addr", &self.raft]);
         command.args(&self.flags).arg(&self.data_dir).envs(self.environment.iter().cloned());
         command

@@ -43,6 +43,11 @@ impl Node {
         self.of_threads("status").iter().flat_map(|status| status.lines()).filter_map(count).sum()
     }
 
+    /// Whether all its threads wait for an event. A thread that waits for a processor or for the disk isn't asleep.
+    pub fn is_asleep(&self) -> bool {
+        self.of_threads("stat").iter().all(|stat| stat.rsplit_once(") ").unwrap().1.starts_with('S'))
+    }
+
     /// Reads this file of each thread.
     fn of_threads(&self, file: &str) -> Vec<String> {
         let threads = fs::read_dir(format!("/proc/{}/task", self.process_id())).unwrap();

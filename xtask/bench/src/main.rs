@@ -4,7 +4,7 @@
 //! Each comparison has a baseline, such as `cp`. In each round both are measured in turn, and our time is divided by
 //! the baseline's. A line shows the median of these ratios, the smallest, the largest, and the bound. Machines are
 //! noisy, so bounds are printed but not enforced. The times only show the order of magnitude. `speed` also draws the plot
-//! in the README.
+//! in the README. [`counts`] is different: it measures no time, and enforces its bounds.
 //!
 //! The server is the one that the variable `RQLITED` names, or else that of the same build. `speed` has two more options:
 //! `--only PART` runs the lines whose names contain `PART`, and can be repeated; `--against SERVER` takes another `rqlited`
@@ -12,6 +12,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod backup;
+mod counts;
 mod large;
 mod node;
 mod speed;
@@ -35,10 +36,14 @@ type Bench = (&'static str, &'static str, fn(&Options) -> anyhow::Result<()>);
 
 const BENCHES: &[Bench] = &[
     ("backup", "backups, loads and dumps compared with cp, sync and the sqlite3 shell; their memory", backup::run),
+    (COUNTS, "instructions and allocations of a read and a write; only if it is named", counts::run),
     (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
     ("past", "time-travel queries and undo in a large database", time_travel::run),
     ("speed", "requests per second compared with a server that has the same libraries, but no Raft", speed::run),
 ];
+
+/// This benchmark fails with any other build than the recorded one, so it only runs if it is named.
+const COUNTS: &str = "counts";
 
 /// This benchmark takes half an hour and 40 GB, so it only runs if it is named.
 const LARGE: &str = "large";
@@ -54,6 +59,8 @@ pub struct Options {
     pub only: Vec<String>,
     /// Another server, which takes the place of the baseline.
     pub against: Option<PathBuf>,
+    /// Whether `counts` records its counts instead of checking them.
+    pub should_record: bool,
 }
 
 impl Options {
@@ -85,7 +92,8 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn run(arguments: &[String], directory: PathBuf) -> anyhow::Result<()> {
-    let mut options = Options { size: None, rounds: 5, directory, only: Vec::new(), against: None };
+    let mut options =
+        Options { size: None, rounds: 5, directory, only: Vec::new(), against: None, should_record: false };
     let mut names = Vec::new();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -94,6 +102,7 @@ fn run(arguments: &[String], directory: PathBuf) -> anyhow::Result<()> {
             "--rounds" => options.rounds = rest.next().context("--rounds N")?.parse()?,
             "--only" => options.only.push(rest.next().context("--only PART")?.clone()),
             "--against" => options.against = Some(path::absolute(rest.next().context("--against SERVER")?)?),
+            "--record" => options.should_record = true,
             name => names.push(name),
         }
     }
@@ -103,8 +112,9 @@ fn run(arguments: &[String], directory: PathBuf) -> anyhow::Result<()> {
     }
     let is_for_speed = !options.only.is_empty() || options.against.is_some();
     ensure!(!is_for_speed || names == ["speed"], "--only and --against belong to the bench speed");
+    ensure!(!options.should_record || names == [COUNTS], "--record belongs to the bench counts");
     for (name, what, bench) in BENCHES {
-        if names.contains(name) || names.is_empty() && *name != LARGE {
+        if names.contains(name) || names.is_empty() && ![COUNTS, LARGE].contains(name) {
             println!("{name}: {what}");
             bench(&options).with_context(|| format!("bench {name}"))?;
         }

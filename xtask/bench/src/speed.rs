@@ -8,12 +8,12 @@ mod alone;
 mod archive;
 mod attestation;
 pub mod baseline;
-mod client;
+pub mod client;
 mod cluster;
 mod distance;
 mod plot;
 mod postgres;
-mod server;
+pub mod server;
 mod tls;
 mod training;
 mod transactions;
@@ -95,7 +95,7 @@ pub fn train(directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Makes a directory inside `directory`. The system's temporary one may be in memory, where a sync costs nothing.
-fn scratch(directory: &Path) -> anyhow::Result<TempDir> {
+pub fn scratch(directory: &Path) -> anyhow::Result<TempDir> {
     fs::create_dir_all(directory)?;
     Ok(tempfile::tempdir_in(directory)?)
 }
@@ -122,9 +122,8 @@ async fn compare(
 
 fn comparisons() -> Vec<Comparison> {
     let hello = Request::get("/hello");
-    let write = Request::post("/db/execute", inserts(1));
+    let write = write();
     let batch = Request::post("/db/execute", inserts(100));
-    let read = |level: &str| Request::get(&format!("/db/query?level={level}&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1"));
     let compare = |name, ours: &Request, theirs: &Request, connections, target| Comparison {
         name,
         ours: ours.clone(),
@@ -142,6 +141,16 @@ fn comparisons() -> Vec<Comparison> {
         compare("read strong / write", &read("strong"), &write, MANY, 0.60),
         compare("queued write / empty", &Request::post("/db/execute?queue", inserts(1)), &hello, MANY, 0.80),
     ]
+}
+
+/// Returns a request that reads one row at this consistency level.
+pub fn read(level: &str) -> Request {
+    Request::get(&format!("/db/query?level={level}&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1"))
+}
+
+/// Returns a request that inserts one row.
+pub fn write() -> Request {
+    Request::post("/db/execute", inserts(1))
 }
 
 fn verdict(is_reached: bool) -> &'static str {

@@ -25,6 +25,8 @@ pub enum Work {
     Fuzz,
     /// The limit on the code that the programs' own crates generate.
     OwnCode,
+    /// `cargo xtask bench counts` for the release build, whatever `RQLITED` names.
+    Counts,
 }
 
 /// The build of the programs that tests start. The tests themselves are always those of the development build.
@@ -137,6 +139,11 @@ pub const SLICES: &[Slice] = &[
         ],
     },
     Slice {
+        name: "counts",
+        about: "a read and a write take the recorded instructions and allocations, within 5 %",
+        steps: &[Step { name: "release build", minutes: 0, work: Work::Counts }],
+    },
+    Slice {
         name: "clients",
         about: "transfers of money through libSQL's client libraries",
         steps: &[Step {
@@ -245,7 +252,7 @@ mod tests {
     fn steps_have_minutes_if_they_can_use_them() {
         for step in steps() {
             match step.work {
-                Work::Tests(_, _, Fixed) | Work::OwnCode => assert_eq!(step.minutes, 0, "{}", step.name),
+                Work::Tests(_, _, Fixed) | Work::OwnCode | Work::Counts => assert_eq!(step.minutes, 0, "{}", step.name),
                 Work::Tests(..) | Work::Fuzz => assert_ne!(step.minutes, 0, "{}", step.name),
                 Work::Xtask(_) => {}
             }

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 
 use super::slices::{Length, Server, Work};
 use super::{own_code, time_box};
-use crate::step::{build_release, cargo};
+use crate::step::{build_release, cargo, cargo_with};
 use crate::test::programs::{self, Program};
 use crate::test::schedule::{self, OnFailure};
 use crate::{fuzz, test};
@@ -27,6 +27,10 @@ pub fn run(work: &Work, time: Duration) -> anyhow::Result<()> {
         Work::Tests(filters, server, length) => run_tests(filters, server, length, time),
         Work::Fuzz => fuzz::run_all_within(time),
         Work::OwnCode => own_code::check(&build_release()?),
+        Work::Counts => {
+            let server = build_release()?.join("rqlited");
+            cargo_with(&[("RQLITED", &server.to_string_lossy())], &["xtask", "bench", "counts"])
+        }
     }
 }
 

@@ -51,6 +51,11 @@ impl Connection {
         assert_eq!(status, 200, "{}: {}", request.path, String::from_utf8_lossy(&body));
         body
     }
+
+    /// Sends the request, and panics unless the response is free of errors.
+    pub async fn send_checked(&mut self, request: &Request) {
+        send_checked(&mut self.sender, &self.address, request).await;
+    }
 }
 
 /// Returns the number of responses per second over `connections` connections.

@@ -1,0 +1,49 @@
+//! The headers that every response to a client has.
+
+use std::time::Duration;
+
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
+use parking_lot::Mutex;
+
+use rqlite_base::version::RQLITE_VERSION;
+
+pub(crate) struct CommonHeaders {
+    constant: Vec<(HeaderName, HeaderValue)>,
+    /// The last `Date` header, with its Unix time in seconds.
+    date: Mutex<(u64, HeaderValue)>,
+}
+
+impl CommonHeaders {
+    pub(crate) fn new(has_users: bool, origin: Option<&str>) -> Self {
+        let allowed = if has_users { "Content-Type, Authorization" } else { "Content-Type" };
+        let all = [
+            (HeaderName::from_static("x-rqlite-version"), RQLITE_VERSION),
+            (header::ACCESS_CONTROL_ALLOW_METHODS, "OPTIONS, GET, POST"),
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, allowed),
+            (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true"),
+            (header::WWW_AUTHENTICATE, "Basic realm=\"rqlite\""),
+        ];
+        let all = all.into_iter().take(if has_users { 5 } else { 3 });
+        let origin = origin.and_then(|origin| Some((header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.try_into().ok()?)));
+        let constant = all.map(|(name, value)| (name, HeaderValue::from_static(value))).chain(origin).collect();
+        Self { constant, date: Mutex::new(date(0)) }
+    }
+
+    /// `now` is the Unix time.
+    pub(crate) fn add(&self, headers: &mut HeaderMap, now: Duration) {
+        for (name, value) in &self.constant {
+            headers.insert(name, value.clone());
+        }
+        let mut last = self.date.lock();
+        if last.0 != now.as_secs() {
+            *last = date(now.as_secs());
+        }
+        headers.insert(header::DATE, last.1.clone());
+    }
+}
+
+fn date(seconds: u64) -> (u64, HeaderValue) {
+    let date = chrono::DateTime::from_timestamp(seconds as i64, 0).unwrap_or_default();
+    let text = date.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
+    (seconds, HeaderValue::try_from(text).expect("a date is a valid header"))
+}

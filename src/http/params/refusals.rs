@@ -1,0 +1,60 @@
+//! Decides which parameters an endpoint refuses. One that is ignored would give the client something else than it has
+//! asked for, with status 200.
+
+use strsim::normalized_damerau_levenshtein as similarity;
+
+use super::{Description, Kind, QueryString};
+use rqlite_base::go;
+
+/// rqlite's parameters. As there, an endpoint that has no use for one of them ignores it.
+const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness freshness_strict key level \
+                      linearizable_timeout noleader nonvoters pretty q qualify_columns queue raft_index redirect seconds \
+                      sync tables timeout timings trailing_logs transaction vacuum ver wait";
+
+/// How similar a name must be to be suggested, from 0 to 1.
+const SIMILARITY_MIN: f64 = 0.5;
+
+/// Refuses a parameter that isn't `known` here, but that rqlite lacks and another endpoint takes (`is_taken`).
+pub(crate) fn check_honoured(
+    query: &QueryString,
+    known: &[Description],
+    is_taken: impl Fn(&str) -> bool,
+) -> Result<(), String> {
+    let is_ours = |name| !RQLITE.split_whitespace().any(|theirs| theirs == name) && is_taken(name);
+    match query.pairs().find(|(name, _)| find(known, name).is_none() && is_ours(*name)) {
+        Some((name, _)) => Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, known))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses every parameter that isn't `known`, is empty, or is given twice.
+pub(crate) fn check_strictly(query: &QueryString, known: &[Description]) -> Result<(), String> {
+    for (at, (name, value)) in query.pairs().enumerate() {
+        let Some(Description { kind, .. }) = find(known, name) else {
+            return Err(format!("unknown parameter {}; {}", go::quote(name), advice(name, known)));
+        };
+        if value.is_empty() && !matches!(kind, Kind::Flag | Kind::Words) {
+            return Err(format!("{name} is empty; give it a value, or leave it out"));
+        }
+        if *kind != Kind::Texts && query.pairs().take(at).any(|(earlier, _)| earlier == name) {
+            return Err(format!("{name} is given twice"));
+        }
+    }
+    Ok(())
+}
+
+fn find<'a>(known: &'a [Description], name: &str) -> Option<&'a Description> {
+    known.iter().find(|parameter| parameter.name == name)
+}
+
+/// Names the parameter that was probably meant, or else all.
+fn advice(name: &str, known: &[Description]) -> String {
+    let names: Vec<_> = known.iter().map(|parameter| parameter.name).collect();
+    // The comparison takes longer with each character.
+    let name = name.chars().take(64).collect::<String>().to_lowercase();
+    match names.iter().map(|known| (similarity(&name, known), known)).max_by(|a, b| a.0.total_cmp(&b.0)) {
+        Some((SIMILARITY_MIN.., nearest)) => format!("did you mean {nearest}? This endpoint has {}", names.join(", ")),
+        Some(_) => format!("this endpoint has {}", names.join(", ")),
+        None => "this endpoint has no parameters".into(),
+    }
+}

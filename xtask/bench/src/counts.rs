@@ -1,0 +1,145 @@
+//! `cargo xtask bench counts [--record]`: counts the instructions and allocations of a read and of a write, and fails if
+//! they differ from the recorded ones ([`Record::check`]).
+//!
+//! The server runs under callgrind with its default flags, and gets the requests of `speed` over one connection. All its
+//! threads are counted, but not the kernel. Two things make the counts independent of the machine's speed and load:
+//!
+//! - The server's clock is slowed down (`counts/slow_clock.c`). So timers and idle work aren't counted.
+//! - A request is sent only when all threads of the server sleep. So it never meets work that the last one left behind.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use bench::callgrind::{self, Totals};
+use bench::record::Record;
+use harness::node::Node;
+
+use crate::speed::client::{Connection, Request};
+use crate::speed::{self, server};
+use crate::{Options, ROOT};
+
+/// The recorded counts, from the root of the workspace.
+const RECORDED: &str = "xtask/bench/counts.txt";
+
+/// The directory that keeps the profiles of the last run, for `callgrind_annotate`.
+const PROFILES: &str = "target/counts";
+
+/// Number of requests that fill caches and buffers before counting begins.
+const WARM_UP: u32 = 100;
+
+/// Number of requests that are counted. Work that only some requests do, such as splitting a page, is part of the mean.
+const REQUESTS: u32 = 1000;
+
+/// A node under callgrind.
+struct Counted {
+    node: Node,
+    directory: PathBuf,
+}
+
+pub fn run(options: &Options) -> anyhow::Result<()> {
+    let directory = speed::scratch(&options.directory)?;
+    let counted = Counted::start(directory.path())?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let record = Record { build: build_of(&counted.node.program)?, counts: runtime.block_on(count_all(&counted))? };
+    println!("  the profiles of {REQUESTS} requests are in {PROFILES}, for callgrind_annotate");
+
+    let path = Path::new(ROOT).join(RECORDED);
+    if options.should_record {
+        fs::write(path, record.to_string())?;
+        println!("  recorded in {RECORDED}");
+        return Ok(());
+    }
+    let recorded = fs::read_to_string(path).map_err(anyhow::Error::from).and_then(|text| text.parse());
+    record.check(&recorded.with_context(|| format!("cannot read {RECORDED}"))?)?;
+    println!("  the counts agree with {RECORDED}");
+    Ok(())
+}
+
+/// Returns the operating system, the architecture and the compiler that `program -version` names.
+fn build_of(program: &Path) -> anyhow::Result<String> {
+    let version = execute(Command::new(program).arg("-version"))?;
+    let words: Vec<_> = version.split(' ').skip(2).take(3).collect();
+    ensure!(matches!(words[..], [_, _, compiler] if compiler.starts_with("rust")), "no compiler in {version:?}");
+    Ok(words.join(" "))
+}
+
+/// Prints the counts for one request of each kind, and returns them with their names.
+async fn count_all(counted: &Counted) -> anyhow::Result<Vec<(String, f64)>> {
+    let profiles = Path::new(ROOT).join(PROFILES);
+    fs::create_dir_all(&profiles)?;
+    server::create(&counted.node);
+    let mut connection = Connection::open(counted.node.http()).await;
+    connection.send_checked(&speed::write()).await;
+    counted.tell("instrumentation on")?;
+
+    let mut counts = Vec::new();
+    for (number, (kind, request)) in (1..).zip([("read", speed::read("weak")), ("write", speed::write())]) {
+        counted.repeat(&mut connection, &request, WARM_UP).await;
+        counted.tell("zero")?;
+        counted.repeat(&mut connection, &request, REQUESTS).await;
+        counted.tell("dump")?;
+
+        let profile = fs::read_to_string(counted.directory.join(format!("profile.{number}")))?;
+        fs::write(profiles.join(kind), &profile)?;
+        let Totals { instructions, allocations } = callgrind::totals(&profile).context(kind)?;
+        let [instructions, allocations] = [instructions, allocations].map(|total| total as f64 / f64::from(REQUESTS));
+        println!("  {kind:<6} {instructions:>7.0} instructions {allocations:>6.1} allocations");
+        counts.push((format!("instructions per {kind}"), instructions));
+        counts.push((format!("allocations per {kind}"), allocations));
+    }
+    Ok(counts)
+}
+
+impl Counted {
+    /// Starts the node, and waits until it is ready. Nothing is counted yet, which makes the start faster.
+    fn start(directory: &Path) -> anyhow::Result<Self> {
+        let clock = directory.join("slow_clock.so").display().to_string();
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/counts/slow_clock.c");
+        execute(Command::new("cc").args(["-O2", "-shared", "-fPIC", "-o", &clock, source, "-ldl"]))?;
+
+        let mut node = server::prepare(directory, &[]);
+        node.set_env("LD_PRELOAD", &clock);
+        node.set_wrapper(&[
+            "valgrind",
+            "--tool=callgrind",
+            "--instr-atstart=no",
+            "--compress-strings=no",
+            &format!("--callgrind-out-file={}/profile", directory.display()),
+            &vgdb_prefix(directory),
+        ]);
+        node.start();
+        // The loader only warns if it can't preload a library, for example because of a space in the path.
+        let maps = fs::read_to_string(format!("/proc/{}/maps", node.process_id()))?;
+        ensure!(maps.contains("slow_clock.so"), "the server hasn't loaded {clock}\n{}", node.log());
+        Ok(Self { node, directory: directory.into() })
+    }
+
+    /// Gives callgrind a command, and waits until it is done.
+    fn tell(&self, command: &str) -> anyhow::Result<()> {
+        let process = format!("--pid={}", self.node.process_id());
+        let arguments = ["--cmd-time-out=60", &vgdb_prefix(&self.directory), &process, command];
+        execute(Command::new("vgdb").args(arguments)).map(drop)
+    }
+
+    async fn repeat(&self, connection: &mut Connection, request: &Request, times: u32) {
+        for _ in 0..times {
+            connection.send_checked(request).await;
+            self.node.wait_until(Node::is_asleep);
+        }
+    }
+}
+
+/// Returns the option that puts valgrind's pipes into `directory`. A server that is killed leaves them behind.
+fn vgdb_prefix(directory: &Path) -> String {
+    format!("--vgdb-prefix={}/vgdb", directory.display())
+}
+
+/// Runs a command to its end, and returns what it has printed on standard error.
+fn execute(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.output().with_context(|| format!("{command:?} didn't start"))?;
+    let messages = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?}: {messages}");
+    Ok(messages.into_owned())
+}
