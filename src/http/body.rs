@@ -11,7 +11,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use jiter::{Jiter, JiterError, Peek};
-use memchr::memmem;
+use memchr::memchr_iter;
 
 use rqlite_storage::command::{Parameter, Statement, Statements, Value};
 
@@ -239,7 +239,7 @@ fn valid_utf8(body: &[u8]) -> Cow<'_, str> {
 }
 
 fn has_surrogates(text: &[u8]) -> bool {
-    [b"\\ud", b"\\uD"].iter().any(|escape| memmem::find(text, *escape).is_some())
+    memchr_iter(b'\\', text).any(|at| matches!(text[at + 1..], [b'u', b'd' | b'D', ..]))
 }
 
 /// Replaces escapes of unpaired surrogates by `\ufffd`, as Go does. The JSON parser would refuse them.
