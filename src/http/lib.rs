@@ -67,5 +67,4 @@ mod accept;
 pub mod error;
 mod response;
 
-pub mod date;
 mod render;

@@ -4,6 +4,7 @@
 //! configuration files do.
 
 pub mod bytes;
+pub mod date;
 pub mod duration;
 pub(crate) mod expand;
 pub(crate) mod host_port;

@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+/// Go's zero time.
+pub(super) const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
+
 /// Prints a time since 1970 as RFC 3339, without trailing zeros in the fraction. `None` becomes Go's zero time.
 pub fn rfc3339(since_1970: Option<Duration>) -> String {
     let time = since_1970.and_then(|at| chrono::DateTime::from_timestamp(at.as_secs() as i64, at.subsec_nanos()));
-    let Some(time) = time else {
-        return "0001-01-01T00:00:00Z".into();
-    };
-    let text = time.format("%Y-%m-%dT%H:%M:%S%.9f").to_string();
-    format!("{}Z", text.trim_end_matches('0').trim_end_matches('.'))
+    time.map_or_else(|| ZERO_TIME.into(), |time| without_zone(time.naive_utc()) + "Z")
+}
+
+pub(super) fn without_zone(time: chrono::NaiveDateTime) -> String {
+    time.format("%Y-%m-%dT%H:%M:%S%.9f").to_string().trim_end_matches('0').trim_end_matches('.').into()
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use crate::date;
 use crate::params::Options;
+use rqlite_base::go::date;
 use rqlite_base::go::json_writer::{Json, string_length};
 use rqlite_storage::db::value::{Columns, ValueRef};
 

@@ -1,7 +1,7 @@
 //! What clients send in a request, and texts from the database that become dates in the response.
 
+use rqlite::go::date;
 use rqlite::http::body::{self, parse_json, parse_text};
-use rqlite::http::date;
 use rqlite::http::params::QueryString;
 
 pub fn run(bytes: &[u8]) {

@@ -6,10 +6,9 @@
 
 use std::fmt;
 
-use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime};
 
-/// Go's zero time.
-const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
+use super::time::{ZERO_TIME, without_zone};
 
 /// A time that RFC 3339 can't express. The texts are Go's.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +31,7 @@ pub fn of_text(text: &[u8]) -> Result<String, Error> {
 }
 
 /// Converts an integer of a date column: seconds since 1970, or milliseconds if the number is too large for seconds.
-pub(crate) fn of_integer(unix: i64) -> Result<String, Error> {
+pub fn of_integer(unix: i64) -> Result<String, Error> {
     const SECONDS_MAX: i64 = 1_000_000_000_000;
     let time = if (-SECONDS_MAX..=SECONDS_MAX).contains(&unix) {
         DateTime::from_timestamp_secs(unix)
@@ -140,13 +139,7 @@ fn format(time: NaiveDateTime, zone: Zone) -> Result<String, Error> {
     if zone.hours > 23 {
         return Err(Error::Zone);
     }
-
-    let mut text = time.format("%Y-%m-%dT%H:%M:%S").to_string();
-    if time.nanosecond() > 0 {
-        let digits = format!(".{:09}", time.nanosecond());
-        text.push_str(digits.trim_end_matches('0'));
-    }
-    Ok(format!("{text}{zone}"))
+    Ok(format!("{}{zone}", without_zone(time)))
 }
 
 #[cfg(test)]
