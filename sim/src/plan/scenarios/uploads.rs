@@ -44,7 +44,7 @@ pub const ALL: &[Scenario] = &[
         storage: Some(Storage { archive_ms: Some(10_000), ..STORAGE }),
         steps: [[
             Wait(1_000), Isolate(Leader), Wait(4_000), Heal, Wait(1_500), Kill(Leader), Wait(2_000), Start(Same), Wait(1_000),
-        ]; 5].as_flattened(),
+        ]; 8].as_flattened(),
         reaches: &["snapshots: installed", "history: log of another node"],
         at_most: &[("history: lines", 1)],
         ..BASE
