@@ -104,6 +104,12 @@ impl Route {
         [self].into_iter().chain(self.variant.as_ref().map(|(_, route)| &**route))
     }
 
+    /// Returns its parameters, and those that its variant adds.
+    pub(crate) fn all_parameters(&self) -> Vec<Description> {
+        let of_variant = self.variant.iter().flat_map(|(_, variant)| &variant.parameters);
+        self.parameters.iter().chain(of_variant.filter(|parameter| !self.takes(parameter.name))).cloned().collect()
+    }
+
     pub(crate) fn takes(&self, name: &str) -> bool {
         self.parameters.iter().any(|parameter| parameter.name == name)
     }

@@ -62,7 +62,7 @@ enum Fmt {
     Delete,
 }
 
-value!(Fmt, Kind::OneOf(&["sql", "delete"]), |text| match text {
+value!(Fmt, Kind::OneOf(&["binary", "sql", "delete"]), |text| match text {
     Some(text) if text.eq_ignore_ascii_case("sql") => Fmt::Sql,
     Some(text) if text.eq_ignore_ascii_case("delete") => Fmt::Delete,
     _ => Fmt::Binary,

@@ -209,7 +209,7 @@ impl Checks {
             return params::check_strictly(&call.query, &call.route.parameters);
         }
         let is_taken = |name: &str| self.routes.iter().flat_map(Route::with_variant).any(|route| route.takes(name));
-        params::check_honoured(&call.query, &call.route.parameters, is_taken)
+        params::check_honoured(&call.query, &call.route.parameters, || call.route.all_parameters(), is_taken)
     }
 }
 

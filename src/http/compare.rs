@@ -8,16 +8,18 @@ use futures::future::{OptionFuture, join};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::api::{Call, Failure, Params, Response};
+use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
 use super::params::{Forwarding, Layout, parameters};
-use super::{proxy, response, time_travel};
+use super::{proxy, receive, response, time_travel};
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_base::go::time::rfc3339;
 use rqlite_storage::db::difference::{self, Change, Counts, Difference, Sample, TableDifference};
 use rqlite_storage::db::value;
 use rqlite_store::time_travel::DatabaseCopy;
 use rqlite_store::time_travel::undo::UndoStep;
+
+pub(crate) const NO_BODY: &str = "this endpoint takes no body; its parameters belong in the URL";
 
 parameters! {
     /// What `/db/compare` and `/db/restore` take.
@@ -33,7 +35,8 @@ parameters! {
     }
 }
 
-pub(crate) async fn handle(call: Call, Params(params): Params<Undo>) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, Params(params): Params<Undo>, body: Body) -> Result<Response, Failure> {
+    receive::nothing(&call, body, NO_BODY).await?;
     if let Some(response) = proxy::forward_patiently(&call, params.forwarding, Bytes::new()).await? {
         return Ok(response);
     }

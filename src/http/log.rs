@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::api::{Call, Failure, Params, Permission, Response};
 use super::error::cause;
-use super::params::{AnyNode, Layout, parameters};
+use super::params::{AnyNode, Layout, Parameters, parameters};
 use super::response;
 use page::{Filter, Page};
 use rqlite_backup::archive::archiver::{Archiver, has_begun};
@@ -45,6 +45,9 @@ parameters! {
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Response, Failure> {
+    if !matches!(&Vec::<String>::read("table", &call.query)[..], [] | [_]) || call.query.get("table") == Some("") {
+        return Err(Failure::invalid("table must name one table"));
+    }
     let filter = Filter::parse(&params.filter, call.api.world.clock.unix_now())?;
     let _held = call.api.memory.reserve(MEMORY_BYTES)?;
     // The values may have been deleted from the database since, and their authors are just as private.

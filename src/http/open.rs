@@ -8,7 +8,7 @@ use serde_json::json;
 use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
 use super::params::{Forwarding, Layout, parameters};
-use super::{proxy, response};
+use super::{proxy, receive, response};
 
 parameters! {
     pub(crate) struct Open {
@@ -21,9 +21,12 @@ parameters! {
     }
 }
 
-pub(crate) async fn handle(call: Call, Params(params): Params<Open>, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, Params(params): Params<Open>, mut body: Body) -> Result<Response, Failure> {
     if params.backup.is_some() && params.encoding.is_some() {
         return Err(Failure::invalid("backup and encoding exclude each other"));
+    }
+    if params.backup.is_some() {
+        receive::nothing(&call, std::mem::take(&mut body), "backup and a body exclude each other").await?;
     }
     if let Some(leader) = proxy::remote_leader(&call, params.forwarding)? {
         return proxy::forward_stream(&call, params.forwarding, leader, body).await;

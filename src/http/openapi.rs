@@ -36,10 +36,9 @@ fn document(routes: &[Route]) -> Value {
 
 fn operation(route: &Route, method: &Method, about: &About) -> Value {
     let is_get = method == Method::GET;
-    let of_variant = route.variant.iter().flat_map(|(_, variant)| &variant.parameters);
-    let parameters = route.parameters.iter().chain(of_variant.filter(|parameter| !route.takes(parameter.name)));
+    let parameters = route.all_parameters();
     // Only a GET has its SQL in the URL.
-    let parameters = parameters.filter(|parameter| is_get || parameter.name != "q").map(parameter);
+    let parameters = parameters.iter().filter(|parameter| is_get || parameter.name != "q").map(parameter);
     let mut responses = json!({"200": {"description": "Success"}});
     // A stepdown has no response body.
     let has_body = route.endpoint != Endpoint::Leader || is_get;
@@ -49,8 +48,6 @@ fn operation(route: &Route, method: &Method, about: &About) -> Value {
     let failures: &[(&str, &str)] = match route.endpoint {
         Endpoint::Status => &[("404", "There is no such node"), ("500", "Another node failed to answer")],
         _ => &[
-            ("204", "There was nothing to do"),
-            ("301", "Redirect to the leader"),
             ("408", "The request timed out"),
             ("413", "The request is too large"),
             ("500", "The request failed"),
@@ -60,9 +57,12 @@ fn operation(route: &Route, method: &Method, about: &About) -> Value {
     let common = [
         ("400", "The request isn't valid"),
         ("401", "The user lacks a permission"),
+        ("403", "The origin or the host isn't allowed"),
         ("503", "Unavailable. Nothing was done, so it is safe to retry"),
     ];
-    for (status, description) in failures.iter().chain(&common) {
+    let nothing = (route.endpoint == Endpoint::Snapshot).then_some(&("204", "There was nothing to do"));
+    let redirect = route.takes("redirect").then_some(&("301", "Redirect to the leader"));
+    for (status, description) in failures.iter().chain(&common).chain(nothing).chain(redirect) {
         responses[*status] = json!({"description": description});
     }
     let mut operation = json!({

@@ -56,6 +56,12 @@ fn admit(call: &Call, held: &mut Reservation, body: usize, statements: &Statemen
     call.api.memory.grow(held, body + 2 * statements.size() + RESULT_BYTES * statements.len())
 }
 
+/// Refuses a body. A client that sends parameters in one would otherwise get what it hasn't asked for.
+pub(crate) async fn nothing(call: &Call, body: Body, why: &str) -> Result<(), Failure> {
+    let is_empty = matches!(collect(call, body).await?.0.trim_ascii(), b"" | b"{}" | b"[]" | b"null");
+    if is_empty { Ok(()) } else { Err(Failure::invalid(why)) }
+}
+
 /// Receives a whole body, and reserves memory for it.
 pub(crate) async fn collect(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
     // If the client sent a Content-Length, a body that is too large is refused before it is read.

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::api::{Call, Failure, Params, Response};
-use super::compare::{Undo, counts, requested_step};
-use super::{proxy, response, time_travel};
+use super::api::{Body, Call, Failure, Params, Response};
+use super::compare::{NO_BODY, Undo, counts, requested_step};
+use super::{proxy, receive, response, time_travel};
 use rqlite_backup::archive::archiver::has_begun;
 
 /// Larger restores are loaded as SQL text, not as one log entry.
@@ -16,7 +16,8 @@ const ENTRY_BYTES_MAX: usize = 4 << 20;
 /// Memory that the statements take until they are applied, as a multiple of their size.
 const MEMORY_FACTOR: usize = 3;
 
-pub(crate) async fn handle(call: Call, Params(params): Params<Undo>) -> Result<Response, Failure> {
+pub(crate) async fn handle(call: Call, Params(params): Params<Undo>, body: Body) -> Result<Response, Failure> {
+    receive::nothing(&call, body, NO_BODY).await?;
     if let Some(response) = proxy::forward_patiently(&call, params.forwarding, Bytes::new()).await? {
         return Ok(response);
     }

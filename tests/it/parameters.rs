@@ -59,6 +59,9 @@ fn a_refused_request_changes_nothing_and_names_the_nearest_parameter() {
         ("/db/open?bakup=latest", "", "unknown parameter \"bakup\"; did you mean backup? "),
         ("/db/open?backup=latest&encoding=utf-8", "", "backup and encoding exclude each other"),
         ("/db/restore?ta=x/1", "", "unknown parameter \"ta\"; did you mean at? "),
+        ("/db/restore?at=x/1", "table=t", "this endpoint takes no body"),
+        ("/db/open?backup=latest", "CREATE TABLE t(a);", "backup and a body exclude each other"),
+        ("/v3/pipeline?level=strnog", &pipeline, "level must be one of weak, "),
         ("/db/restore?at=&write=3", "", "at is empty"),
     ] {
         let (status, text) = ask(&node, "POST", path, body);
@@ -66,6 +69,10 @@ fn a_refused_request_changes_nothing_and_names_the_nearest_parameter() {
     }
     assert_eq!(node.query("SELECT name FROM sqlite_master"), [] as [Value; 0]);
     assert!(ask(&node, "GET", "/db/backup?fmt=sql&table=t", "").1.contains("did you mean tables?"));
+    assert!(ask(&node, "GET", "/db/query?node=1", "").1.ends_with(", at"));
+    for path in ["/db/log?table=", "/db/log?table=a&table=b"] {
+        assert_eq!(ask(&node, "GET", path, ""), (400, "table must name one table".into()));
+    }
 }
 
 #[test]

@@ -14,20 +14,24 @@ const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness f
 /// How similar a name must be to be suggested, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.5;
 
-/// Refuses a parameter that isn't `known` here, but that rqlite lacks and another endpoint takes (`is_taken`).
+/// Refuses a parameter that isn't `known` here, but that rqlite lacks and another endpoint takes (`is_taken`). The refusal lists
+/// what `offered` returns.
 pub(crate) fn check_honoured(
     query: &QueryString,
     known: &[Description],
+    offered: impl Fn() -> Vec<Description>,
     is_taken: impl Fn(&str) -> bool,
 ) -> Result<(), String> {
     let is_ours = |name| !RQLITE.split_whitespace().any(|theirs| theirs == name) && is_taken(name);
     match query.pairs().find(|(name, _)| find(known, name).is_none() && is_ours(*name)) {
-        Some((name, _)) => Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, known))),
+        Some((name, _)) => {
+            Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, &offered())))
+        }
         None => Ok(()),
     }
 }
 
-/// Refuses every parameter that isn't `known`, is empty, or is given twice.
+/// Refuses every parameter that isn't `known`, is empty, has an unknown value, or is given twice.
 pub(crate) fn check_strictly(query: &QueryString, known: &[Description]) -> Result<(), String> {
     for (at, (name, value)) in query.pairs().enumerate() {
         let Some(Description { kind, .. }) = find(known, name) else {
@@ -35,6 +39,11 @@ pub(crate) fn check_strictly(query: &QueryString, known: &[Description]) -> Resu
         };
         if value.is_empty() && !matches!(kind, Kind::Flag | Kind::Words) {
             return Err(format!("{name} is empty; give it a value, or leave it out"));
+        }
+        if let Kind::OneOf(values) = kind
+            && !values.iter().any(|known| known.eq_ignore_ascii_case(value))
+        {
+            return Err(format!("{name} must be one of {}", values.join(", ")));
         }
         if *kind != Kind::Texts && query.pairs().take(at).any(|(earlier, _)| earlier == name) {
             return Err(format!("{name} is given twice"));
