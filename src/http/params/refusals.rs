@@ -25,7 +25,7 @@ pub(crate) fn check_honoured(
     let is_ours = |name| !RQLITE.split_whitespace().any(|theirs| theirs == name) && is_taken(name);
     match query.pairs().find(|(name, _)| find(known, name).is_none() && is_ours(*name)) {
         Some((name, _)) => {
-            Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, &offered())))
+            Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, known, &offered())))
         }
         None => Ok(()),
     }
@@ -35,7 +35,7 @@ pub(crate) fn check_honoured(
 pub(crate) fn check_strictly(query: &QueryString, known: &[Description]) -> Result<(), String> {
     for (at, (name, value)) in query.pairs().enumerate() {
         let Some(Description { kind, .. }) = find(known, name) else {
-            return Err(format!("unknown parameter {}; {}", go::quote(name), advice(name, known)));
+            return Err(format!("unknown parameter {}; {}", go::quote(name), advice(name, known, known)));
         };
         if value.is_empty() && !matches!(kind, Kind::Flag | Kind::Words) {
             return Err(format!("{name} is empty; give it a value, or leave it out"));
@@ -56,12 +56,12 @@ fn find<'a>(known: &'a [Description], name: &str) -> Option<&'a Description> {
     known.iter().find(|parameter| parameter.name == name)
 }
 
-/// Names the parameter that was probably meant, or else all.
-fn advice(name: &str, known: &[Description]) -> String {
-    let names: Vec<_> = known.iter().map(|parameter| parameter.name).collect();
+/// Lists the `offered` parameters, and names the `known` one that was probably meant.
+fn advice(name: &str, known: &[Description], offered: &[Description]) -> String {
+    let names: Vec<_> = offered.iter().map(|parameter| parameter.name).collect();
     // The comparison takes longer with each character.
     let name = name.chars().take(64).collect::<String>().to_lowercase();
-    match names.iter().map(|known| (similarity(&name, known), known)).max_by(|a, b| a.0.total_cmp(&b.0)) {
+    match known.iter().map(|known| (similarity(&name, known.name), known.name)).max_by(|a, b| a.0.total_cmp(&b.0)) {
         Some((SIMILARITY_MIN.., nearest)) => format!("did you mean {nearest}? This endpoint has {}", names.join(", ")),
         Some(_) => format!("this endpoint has {}", names.join(", ")),
         None => "this endpoint has no parameters".into(),
