@@ -499,6 +499,7 @@ async fn open(
             attest: config.attest_interval,
         },
         timing: config.raft.clone(),
+        write_lock: config.write_lock,
         compresses_snapshots: config.compresses_snapshots,
         connect_timeout: config.connect_timeout,
         reap: config.reap.clone(),

@@ -134,6 +134,7 @@ const SCENARIOS: &[&str] = &[
     "members: kept out",
     "members: a replaced leader was asked",
     "members: refused",
+    "transactions: lost the write lock",
     "vacuums: done in parts",
 ];
 

@@ -74,6 +74,8 @@ pub const FLAGS: &[Flag] = &[
     flag("raft-reap-node-timeout", Duration(secs(0)), "Time after which a non-reachable voting node will be reaped. If not set, no reaping takes place"),
     flag("raft-reap-read-only-node-timeout", Duration(secs(0)), "Time after which a non-reachable non-voting node will be reaped. If not set, no reaping takes place"),
     flag("cluster-connect-timeout", Duration(secs(30)), "Timeout for initial connection to other nodes"),
+    flag("write-lock-idle-timeout", Duration(secs(1)), "How long a transaction may pause while other writes wait, before it loses the write lock. Not in rqlite"),
+    flag("write-lock-timeout", Duration(secs(10)), "How long a transaction may keep other writes waiting, before it loses the write lock. Not in rqlite"),
     flag("write-queue-capacity", Int(1024), "QueuedWrites queue capacity"),
     flag("write-queue-batch-size", Int(128), "QueuedWrites queue batch size"),
     flag("write-queue-timeout", Duration(go::Duration::from_millis(50)), "QueuedWrites queue timeout"),

@@ -224,6 +224,10 @@ mod tests {
             	Path to file for trace profiling information
           -version
             	Show version information and exit
+          -write-lock-idle-timeout duration
+            	How long a transaction may pause while other writes wait, before it loses the write lock. Not in rqlite (default 1s)
+          -write-lock-timeout duration
+            	How long a transaction may keep other writes waiting, before it loses the write lock. Not in rqlite (default 10s)
           -write-queue-batch-size int
             	QueuedWrites queue batch size (default 128)
           -write-queue-capacity int

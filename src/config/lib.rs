@@ -25,7 +25,7 @@ use rqlite_cluster::discovery;
 use rqlite_cluster::queue;
 use rqlite_net::otlp;
 use rqlite_net::tls;
-use rqlite_store::{reap, timing::Timing};
+use rqlite_store::{reap, timing::Timing, write_lock};
 
 /// The configuration of a node. All values have been checked.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,6 +59,7 @@ pub struct Config {
     pub readers_max: Option<usize>,
     /// Bytes of memory that the node may use; `None`: what the machine and its limits allow.
     pub memory: Option<u64>,
+    pub write_lock: write_lock::Timeouts,
 
     pub write_queue: queue::Options,
     pub snapshot: Snapshot,
@@ -303,6 +304,10 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
         foreign_keys: args.flag("fk"),
         readers_max: usize::try_from(args.int("db-max-ro-conns")).ok().filter(|max| *max > 0),
         memory: check::memory(args)?,
+        write_lock: write_lock::Timeouts {
+            idle: args.duration("write-lock-idle-timeout").to_std(),
+            hold: args.duration("write-lock-timeout").to_std(),
+        },
         write_queue: queue::Options {
             capacity: at_least_one(args.int("write-queue-capacity")).min(Semaphore::MAX_PERMITS),
             batch_size: at_least_one(args.int("write-queue-batch-size")),
@@ -491,6 +496,7 @@ mod tests {
             foreign_keys: false,
             readers_max: Some(256),
             memory: None,
+            write_lock: write_lock::Timeouts::default(),
             write_queue: rqlite_cluster::queue::Options {
                 capacity: 1024,
                 batch_size: 128,

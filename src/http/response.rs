@@ -138,7 +138,9 @@ impl Failure {
             // Clients don't need the reason; it is in the node's log.
             E::Stopped(_) => Failure::Stopping,
             E::Sql(error) => Failure::Sql(Arc::new(error.clone())),
-            E::Conflict | E::TransactionLost(_) | E::TransactionsNotReady => Failure::Transaction(cause),
+            E::Conflict | E::TransactionLost(_) | E::TransactionTooLarge(_) | E::TransactionsNotReady => {
+                Failure::Transaction(cause)
+            }
             E::ClientGone
             | E::Changed
             | E::Io { .. }

@@ -60,7 +60,12 @@ fn table() -> Vec<Route> {
         Route::new(GET_POST, "/db/sql", E::Sql, &[Query], sql::handle).prefix().count(|n| &n.http.sql_analyze)
             .about("Checks statements for errors, without running them", STATEMENTS, OBJECT),
 
-        Route::new(GET, "/v3", E::Status, &[], hrana::version).alias("/v2").about("Announces Hrana", Nothing, Nothing),
+        Route::new(POST, "/v1/execute", E::Stream, &[Query], hrana::execute).strict().count(|n| &n.http.requests)
+            .about("Runs a statement in a Hrana stream of its own. A write needs execute", Json("Execute"), OBJECT),
+        Route::new(POST, "/v1/batch", E::Stream, &[Query], hrana::batch).strict().count(|n| &n.http.requests)
+            .about("Runs a batch in a Hrana stream of its own. Writes need execute", Json("Cursor"), OBJECT),
+        Route::new(GET, "/v3", E::Status, &[], hrana::version).alias("/v2").alias("/v1")
+            .about("Announces Hrana", Nothing, Nothing),
         Route::new(POST, "/v3/pipeline", E::Stream, &[Query], hrana::pipeline).strict().count(|n| &n.http.requests)
             .alias("/v2/pipeline")
             .about("Runs requests of a Hrana stream. Writes need execute", Json("Pipeline"), Json("PipelineResults")),

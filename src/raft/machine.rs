@@ -161,7 +161,7 @@ impl Machine {
             .writer()
             .set_foreign_keys(applied.foreign_keys)
             .map_err(|fault| OpenError::Fault { path: paths.main(database.generation()), fault })?;
-        let current = Arc::new(CurrentDatabase::new(database.generation()));
+        let current = Arc::new(CurrentDatabase::new(database.generation(), database.snapshots().clone()));
         current.set_foreign_keys(applied.foreign_keys);
         let cluster = Arc::new(Cluster::default());
         cluster.set(applied.cluster_info());
@@ -530,6 +530,7 @@ impl Machine {
     /// was proposed.
     fn observe(&mut self, command: Option<(LogId, Duration)>) {
         let database_bytes = self.database.writer().size();
+        self.current.set_schema_changes(self.database.writer().schema_changes());
         let mut observed = self.observed.lock();
         observed.database_bytes = database_bytes;
         (observed.written, observed.command_bytes) = (self.written, self.command_bytes);

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::response::Response;
 use rqlite_storage::db::value::StatementResult;
 
-/// Number of entries whose outcome is remembered. Together they take less than 1 MiB.
+/// Number of entries whose outcome is remembered. So many requests of streams are, too. Together they take less than 2 MiB.
 const ENTRIES_MAX: usize = 1 << 16;
 
 /// What a write has done.
@@ -28,6 +28,10 @@ pub struct Outcomes {
     next: u64,
     /// Outcomes of consecutive entries, up to `next`.
     last: VecDeque<Outcome>,
+    /// The first entry from which on this process has applied all.
+    first: u64,
+    /// The index of the last entries that have a `StreamState::request`, with that number.
+    requests: VecDeque<(u64, u64)>,
 }
 
 impl Outcomes {
@@ -36,12 +40,35 @@ impl Outcomes {
         if index != self.next {
             // A snapshot has replaced the entries between.
             self.last.clear();
+            self.first = index;
         }
         if self.last.len() == ENTRIES_MAX {
             self.last.pop_front();
         }
         self.last.push_back(Outcome::of(response));
         self.next = index + 1;
+    }
+
+    /// Notes that the entry at `index` belongs to this request of a stream.
+    pub(crate) fn note_request(&mut self, index: u64, request: u64) {
+        // An entry is applied again if its shared transaction was undone.
+        if self.requests.back().is_some_and(|(last, _)| *last >= index) {
+            return;
+        }
+        if self.requests.len() == ENTRIES_MAX {
+            self.requests.pop_front();
+        }
+        self.requests.push_back((index, request));
+    }
+
+    /// Whether one of the last entries, from the index `from` on, belongs to this request of a stream.
+    pub fn has_request(&self, request: u64, from: u64) -> bool {
+        self.requests.iter().rev().take_while(|(index, _)| *index >= from).any(|(_, found)| *found == request)
+    }
+
+    /// Returns the first entry from which on this process has applied all. `None`: it has applied none.
+    pub fn first(&self) -> Option<u64> {
+        (!self.last.is_empty()).then_some(self.first)
     }
 
     /// Returns what the entry at `index` has done.

@@ -39,6 +39,9 @@ pub enum Error {
     /// A transaction can't go on. Nothing of it has happened.
     #[error("the transaction has ended, and nothing was written: {0}")]
     TransactionLost(String),
+    /// A transaction has exceeded a limit, and would do so again. Nothing of it has happened.
+    #[error("the transaction has ended, and nothing was written: {0}")]
+    TransactionTooLarge(rqlite_storage::db::SqlError),
     /// A member of the cluster is too old.
     #[error("transactions need rqlited 0.2.0 or later on all nodes")]
     TransactionsNotReady,

@@ -11,14 +11,14 @@ use self::vacuum::Vacuums;
 use super::consistency::Consistency;
 use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
-use super::proposer::Proposer;
+use super::proposer::{Proposer, Sender};
 use super::{Error, Store};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::sql::Pragma;
 use rqlite_base::world::{Lane, World};
 use rqlite_raft::machine::{Machine, Response};
 use rqlite_raft::observed::Observed;
-use rqlite_storage::command::{Author, Execute, Kind, Statements};
+use rqlite_storage::command::{Execute, Kind, Statements};
 use rqlite_storage::db::execute::Executed;
 
 impl Store {
@@ -28,7 +28,7 @@ impl Store {
     ///         the outcome is unknown.
     pub async fn execute(&self, request: Execute, db_timeout: Option<Duration>) -> Result<(Executed, u64), Error> {
         check_pragmas(&request.statements)?;
-        self.parts.executor.run(self.author.as_ref(), request, Kind::Execute, db_timeout).await
+        self.parts.executor.run(self.author.as_ref().into(), request, Kind::Execute, db_timeout).await
     }
 }
 
@@ -49,7 +49,7 @@ impl Executor {
     /// Writes a request to the log, as one entry of this `kind`.
     pub(crate) async fn run(
         self: &Arc<Self>,
-        author: Option<&Author>,
+        sender: Sender<'_>,
         request: Execute,
         kind: fn(Execute) -> Kind,
         db_timeout: Option<Duration>,
@@ -62,13 +62,14 @@ impl Executor {
         }
         if vacuum::is_vacuum(&request)
             && self.vacuums_in_parts()
-            && let Some(vacuumed) = self.vacuum(author.cloned(), db_timeout).await?
+            && let Some(vacuumed) = self.vacuum(sender.author.cloned(), db_timeout).await?
         {
             return Ok(vacuumed);
         }
+        let _turn = self.proposer.write_lock.share_or_fail(sender.busy_timeout).await?;
         self.proposer.enqueue().await?;
         let limits = self.proposer.limits(request.statements.size(), db_timeout)?;
-        let proposed = self.proposer.propose_for(author, None, kind(request), limits).await?;
+        let proposed = self.proposer.propose_for(sender, kind(request), limits).await?;
         match proposed.response {
             Response::Executed(executed) => Ok((executed, proposed.index)),
             other => unreachable!("a request answers with results, not with {other:?}"),

@@ -6,12 +6,9 @@
 //! The leader decides this before the request gets into the log. So nodes of all versions do the same, also when they apply
 //! old entries again.
 
-use parking_lot::Mutex;
-
 use super::{Error, Store};
 use rqlite_base::sql::{Class, classify, statements};
 use rqlite_import::foreign_keys::switched_to;
-use rqlite_raft::observed::Observed;
 use rqlite_storage::command::Statements;
 use rqlite_storage::db::SqlError;
 
@@ -24,21 +21,16 @@ impl Store {
     /// Fails if the pragma would switch off foreign keys, but comes in a transaction. `is_transaction`: all statements run
     /// in one.
     pub fn check_foreign_keys(&self, statements: &Statements, is_transaction: bool) -> Result<(), Error> {
-        check(&self.parts.observed, statements, is_transaction)
-    }
-}
-
-/// See [`Store::check_foreign_keys`].
-pub(crate) fn check(observed: &Mutex<Observed>, statements: &Statements, is_transaction: bool) -> Result<(), Error> {
-    // Few requests name the pragma.
-    if !statements.texts().any(names_pragma) {
-        return Ok(());
-    }
-    let are_enforced = observed.lock().foreign_keys;
-    if is_ignored(statements.texts(), is_transaction, are_enforced) {
-        Err(SqlError::misuse(REFUSAL).into())
-    } else {
-        Ok(())
+        // Few requests name the pragma.
+        if !statements.texts().any(names_pragma) {
+            return Ok(());
+        }
+        let are_enforced = self.parts.observed.lock().foreign_keys;
+        if is_ignored(statements.texts(), is_transaction, are_enforced) {
+            Err(SqlError::misuse(REFUSAL).into())
+        } else {
+            Ok(())
+        }
     }
 }
 

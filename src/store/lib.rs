@@ -34,10 +34,12 @@ pub mod role;
 pub mod settings;
 pub mod sqlite_upgrade;
 pub mod status;
+pub mod stream;
 pub mod time_travel;
 pub mod timing;
 pub mod transaction;
 pub mod upload;
+pub mod write_lock;
 pub mod writes;
 
 mod close;
@@ -92,6 +94,7 @@ pub struct Options {
     pub checkpoint: checkpoint::Options,
     pub maintenance: maintenance::Options,
     pub timing: Timing,
+    pub write_lock: write_lock::Timeouts,
     /// Whether snapshots are compressed on their way to other nodes.
     pub compresses_snapshots: bool,
     /// How long connecting to another node may take.

@@ -236,7 +236,11 @@ impl Loads {
         let commit = Kind::LoadCommit(LoadCommit { load_id, size, crc32c, unchanged_since, sha256 });
         let limits = self.proposer.load_limits();
         self.world.chaos.reached("loads: commit proposed");
-        let answer = match self.propose(commit, limits).await {
+        let committed = async {
+            let _turn = self.proposer.write_lock.share().await;
+            self.propose(commit, limits).await
+        };
+        let answer = match committed.await {
             Ok(Proposed { response: Response::Done, index }) => (None, index),
             Ok(Proposed { response: Response::Executed(executed), index }) => (Some(executed), index),
             Ok(Proposed { response: Response::Refused(Refusal::Changed), .. }) => return Err(Error::Changed),
@@ -313,7 +317,7 @@ impl Loads {
     }
 
     fn propose(&self, kind: Kind, limits: Limits) -> impl Future<Output = Result<Proposed, Error>> {
-        self.proposer.propose_for(self.author.as_ref(), None, kind, limits)
+        self.proposer.propose_for(self.author.as_ref().into(), kind, limits)
     }
 }
 

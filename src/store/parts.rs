@@ -27,6 +27,7 @@ use super::time_travel::TimeTravel;
 use super::time_travel::undo::Undo;
 use super::transaction::Transactions;
 use super::upload::Uploads;
+use super::write_lock::WriteLock;
 use super::writes::AppliedLog;
 use super::{Options, Store};
 use rqlite_base::metrics::Metrics;
@@ -109,7 +110,10 @@ impl Parts {
             join_lock: Default::default()
         });
         let format_version = part!(FormatVersion { observed, members });
-        let proposer = part!(Proposer { world, options, metrics, raft, observed, free_space, leadership, members });
+        let proposer = part!(Proposer {
+            world, options, metrics, raft, observed, free_space, leadership, members;
+            write_lock: WriteLock::new(world, options.write_lock)
+        });
         let consistency = part!(Consistency {
             world, metrics, raft, observed, free_space, leadership, proposer;
             ready_at: ready_at,

@@ -12,13 +12,14 @@ use super::Error;
 use super::free_space::{Allowance, FreeSpace};
 use super::members::Members;
 use super::role::Leadership;
+use super::write_lock::WriteLock;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_raft::Raft;
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::observed::Observed;
 use rqlite_raft::types::{NodeId, Payload};
-use rqlite_storage::command::{Author, Command, Kind, Limits};
+use rqlite_storage::command::{Author, Command, Kind, Limits, StreamState};
 use rqlite_storage::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
 
 /// How long a write waits until this leader is prepared.
@@ -40,29 +41,43 @@ pub(crate) struct Proposer {
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
+    /// Whoever proposes a change of the database takes this first.
+    pub(crate) write_lock: WriteLock,
+}
+
+/// Who has sent a write.
+#[derive(Clone, Copy, Default)]
+pub struct Sender<'a> {
+    pub author: Option<&'a Author>,
+    /// Nothing is written unless this node still leads in this term.
+    pub term: Option<u64>,
+    pub stream: Option<StreamState>,
+    /// The write fails if it waits this long for the write lock.
+    pub busy_timeout: Option<Duration>,
+}
+
+impl<'a> From<Option<&'a Author>> for Sender<'a> {
+    fn from(author: Option<&'a Author>) -> Self {
+        Self { author, ..Self::default() }
+    }
 }
 
 impl Proposer {
     /// Writes a command of this node to the log, and waits until it is applied here.
     pub(crate) fn propose(&self, kind: Kind) -> impl Future<Output = Result<Proposed, Error>> {
-        self.propose_for(None, None, kind, Limits::default())
+        self.propose_for(Sender::default(), kind, Limits::default())
     }
 
-    /// Does the same for a client. With a `term`, nothing is written unless this node still leads in it.
-    pub(crate) async fn propose_for(
-        &self,
-        author: Option<&Author>,
-        term: Option<u64>,
-        kind: Kind,
-        limits: Limits,
-    ) -> Result<Proposed, Error> {
+    /// Does the same for a client.
+    pub(crate) async fn propose_for(&self, sender: Sender<'_>, kind: Kind, limits: Limits) -> Result<Proposed, Error> {
+        let Sender { author, term, stream, .. } = sender;
         // These are a part of what makes this node ready to lead.
         let is_preparation =
             matches!(kind, Kind::Settings(_) | Kind::Capture(_) | Kind::LoadAbort(_) | Kind::Recompute(_));
         if !is_preparation && !self.is_prepared().await {
             return Err(Error::LeaderNotFound);
         }
-        let command = Command { limits: Some(limits), ..self.command(author, kind) };
+        let command = Command { limits: Some(limits), stream, ..self.command(author, kind) };
         self.metrics.store.num_uncompressed_commands.increment();
         let payload = Payload::from(&command);
         // The command may be large, and the payload holds the same data.
@@ -89,7 +104,14 @@ impl Proposer {
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
         let time_ms = self.world.clock.unix_now().as_millis() as u64;
-        Command { time_ms, seed: seed.to_vec().into(), limits: None, author: author.cloned(), kind: Some(kind) }
+        Command {
+            time_ms,
+            seed: seed.to_vec().into(),
+            limits: None,
+            author: author.cloned(),
+            stream: None,
+            kind: Some(kind),
+        }
     }
 
     /// Whether writes may follow: the cluster requires this leader's SQLite, and records changes if this node is to deliver

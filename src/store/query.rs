@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::execute::check_pragmas;
 use super::{Error, Store};
-use rqlite_storage::command::Statements;
+use rqlite_storage::command::{Statements, StreamState};
 use rqlite_storage::db::query::QueryOptions;
 use rqlite_storage::db::readers::Reading;
 
@@ -42,11 +42,17 @@ impl Reads {
 
 impl Store {
     /// Starts a read. Its rows may only be sent after [`Store::confirm_lease`] has succeeded.
-    pub async fn query(&self, query: Query) -> Result<Reads, Error> {
+    pub fn query(&self, query: Query) -> impl Future<Output = Result<Reads, Error>> {
+        self.query_for(None, query)
+    }
+
+    /// Does the same for a Hrana stream, if there is one.
+    pub async fn query_for(&self, stream: Option<StreamState>, query: Query) -> Result<Reads, Error> {
         check_pragmas(&query.statements)?;
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
         let basis = self.parts.consistency.wait_until_readable(query.level, query.linearizable_timeout).await?;
-        let options = QueryOptions::new(query.transaction, deadline, self.parts.metrics.clone());
+        let options =
+            QueryOptions { stream, ..QueryOptions::new(query.transaction, deadline, self.parts.metrics.clone()) };
         let reading = self.parts.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
         Ok(Reads { reading, basis })
     }

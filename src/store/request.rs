@@ -50,7 +50,7 @@ impl Store {
         }
         let request = Execute { statements: query.statements, transaction: query.transaction };
         let (executed, index) =
-            self.parts.executor.run(self.author.as_ref(), request, Kind::Request, query.db_timeout).await?;
+            self.parts.executor.run(self.author.as_ref().into(), request, Kind::Request, query.db_timeout).await?;
         Ok(Requested::Logged(executed, index))
     }
 

@@ -97,7 +97,7 @@ impl TimeTravel {
         let PoolLimits { memory: Limits { together, alone }, .. } = self.options.readers;
         let memory = Limits { together: together / MEMORY_PART, alone: alone / MEMORY_PART };
         let bounds = PoolLimits { readers: READERS, memory, ..self.options.readers };
-        let readers = Readers::new(&self.world, &paths, Arc::new(CurrentDatabase::new(0)), bounds);
+        let readers = Readers::new(&self.world, &paths, Arc::new(CurrentDatabase::new(0, Default::default())), bounds);
         Ok(DatabaseCopy { point, file: paths.main(0), readers, metrics: self.metrics.clone(), _directory: directory })
     }
 

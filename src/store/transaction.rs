@@ -7,28 +7,31 @@ use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
+use super::Error;
 use super::consistency::{Consistency, ConsistencyLevel};
-use super::execute::check_pragma;
 use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
-use super::proposer::Proposer;
+use super::proposer::{Proposer, Sender};
 use super::role::Leadership;
+use super::write_lock::Hold;
 use super::writes::{AppliedLog, Outcome};
-use super::{Error, foreign_keys};
 use rqlite_base::world::World;
 use rqlite_raft::machine::Response;
 use rqlite_raft::machine::transaction::FORMAT_VERSION_MIN;
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::writes::Write;
-use rqlite_storage::command::{self, Author, Kind, Limits, Parameter, Statement};
+use rqlite_storage::command::{self, Author, Kind, Limits, RowCounts, Step, StreamState};
+use rqlite_storage::db::SqlError;
 use rqlite_storage::db::budget::STATEMENT_STEPS;
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::outcome::UNORDERED;
+use rqlite_storage::db::read_memory::Share;
 use rqlite_storage::db::readers::Readers;
-use rqlite_storage::db::session::{AbortReason, Description, Session, SessionOptions, StepResponse};
+use rqlite_storage::db::session::{AbortReason, Description, Session, SessionOptions, Start, StepResponse, Stepped};
+use rqlite_storage::db::stream_settings::BUSY_TIMEOUT;
 
 /// How long a new transaction may wait until this node may answer.
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first format version in which the order of a step's rows counts.
 const ROW_ORDER_FORMAT_VERSION: u32 = 4;
@@ -40,6 +43,31 @@ pub struct Transaction {
     mark: u64,
     /// It can only be committed in the term in which it began. A later leader may have told its client that it never will be.
     term: u64,
+    stream: Option<StreamState>,
+    locking: Locking,
+    hold: Option<Hold>,
+    /// Whether a statement has read the database, which decides the state that it sees.
+    has_read: bool,
+    has_written: bool,
+}
+
+/// When a transaction takes the write lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Locking {
+    AtFirstWrite,
+    AtOnce,
+    /// At once, and it can't lose the lock during this request, which also ends the transaction.
+    ForThisRequest,
+    Never,
+}
+
+/// How a transaction begins.
+pub struct Begin {
+    pub locking: Locking,
+    /// `None`: the cluster's format version has no state of streams.
+    pub stream: Option<StreamState>,
+    pub busy_timeout: Option<Duration>,
+    pub memory: Arc<Share>,
 }
 
 /// Identifies a transaction. Its client may send a COMMIT again that another leader has carried out.
@@ -91,26 +119,52 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    /// Begins a transaction. It sees everything that was acknowledged before. Only the leader can do this.
+    /// Begins a transaction. It sees everything that is acknowledged before its first read. Only the leader can do this.
     ///
-    /// Errors: [`Error::TransactionsNotReady`]; those of [`Store::query`].
-    pub async fn begin(self: &Arc<Self>) -> Result<Transaction, Error> {
-        if !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
+    /// Errors: [`Error::TransactionsNotReady`]; [`Error::Sql`] after the busy timeout; those of [`Store::query`].
+    pub async fn begin(self: &Arc<Self>, begin: Begin) -> Result<Transaction, Error> {
+        let Begin { locking, stream, busy_timeout, memory } = begin;
+        if stream.is_none() && !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
             return Err(Error::TransactionsNotReady);
         }
-        let basis = self.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
+        let hold = match locking {
+            Locking::AtOnce | Locking::ForThisRequest => Some(self.lock(busy_timeout).await?),
+            Locking::AtFirstWrite | Locking::Never => None,
+        };
+        if let (Some(hold), Locking::ForThisRequest) = (&hold, locking) {
+            hold.keep();
+        }
+        self.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
         let term = self.leadership.term();
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
-        let time_ms = self.world.clock.unix_now().as_millis() as u64;
         let limits = Limits {
             statement_steps: STATEMENT_STEPS,
             statement_bytes: self.proposer.statement_bytes(),
             ..Limits::default()
         };
-        let session = self.readers.begin(SessionOptions { time_ms, seed, limits }, || self.last_change()).await?;
-        self.consistency.confirm_lease(basis).await?;
-        Ok(Transaction { transactions: self.clone(), session, mark: mark(&seed), term })
+        let foreign_keys = stream.map_or_else(|| self.observed.lock().foreign_keys, |stream| stream.foreign_keys);
+        let start = Start { foreign_keys, stream };
+        let session = self.readers.begin(SessionOptions { time_ms: self.now_ms(), seed, limits, start, memory });
+        Ok(Transaction {
+            transactions: self.clone(),
+            session,
+            mark: mark(&seed),
+            term,
+            stream,
+            locking,
+            hold,
+            has_read: false,
+            has_written: false,
+        })
+    }
+
+    async fn lock(&self, busy_timeout: Option<Duration>) -> Result<Hold, SqlError> {
+        self.proposer.write_lock.hold(busy_timeout.unwrap_or(BUSY_TIMEOUT)).await
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.world.clock.unix_now().as_millis() as u64
     }
 
     /// Finds out what has become of a transaction that isn't open on this node. Only the leader can do this.
@@ -142,8 +196,13 @@ impl Transactions {
         self.observed.lock().last_change.map_or(0, |id| id.index)
     }
 
-    /// Writes a transaction that began in `term` to the log, and returns its index.
-    async fn commit(&self, author: &Author, mut transaction: command::Transaction, term: u64) -> Result<u64, Error> {
+    /// Writes a transaction that began in `term` to the log.
+    async fn commit(
+        &self,
+        sender: Sender<'_>,
+        mut transaction: command::Transaction,
+        term: u64,
+    ) -> Result<Executed, Error> {
         if self.free_space.is_full() {
             return Err(Error::DiskLow);
         }
@@ -153,8 +212,8 @@ impl Transactions {
         }
         self.proposer.enqueue().await?;
         let limits = self.proposer.limits(transaction.encoded_len(), None)?;
-        let proposed =
-            self.proposer.propose_for(Some(author), Some(term), Kind::Transaction(transaction), limits).await;
+        let sender = Sender { term: Some(term), ..sender };
+        let proposed = self.proposer.propose_for(sender, Kind::Transaction(transaction), limits).await;
         let proposed = proposed.map_err(|error| match error {
             Error::LeaderNotFound if self.leadership.term() != term => {
                 Error::TransactionLost("there was an election since it began, so run it again".into())
@@ -166,7 +225,7 @@ impl Transactions {
         match proposed.response {
             Response::Conflict => Err(Error::Conflict),
             Response::Executed(Executed { error: Some(error), .. }) => Err(error.into()),
-            Response::Executed(_) => Ok(proposed.index),
+            Response::Executed(executed) => Ok(executed),
             other => unreachable!("a transaction is committed or not, but the answer was {other:?}"),
         }
     }
@@ -178,31 +237,99 @@ impl Transaction {
         TransactionId { mark: self.mark, from: self.transactions.log.applied_end().next }
     }
 
-    /// Runs a statement. After an error, the transaction is over, and nothing of it has happened.
-    pub async fn run(&self, sql: String, parameters: Vec<Parameter>) -> Result<StepResponse, Error> {
-        check_pragma(&sql)?;
-        let statement = Statement { sql, parameters: Vec::new() };
-        foreign_keys::check(&self.transactions.observed, &[statement.clone()].into(), true)?;
-        let sql = statement.sql;
-        Ok(self.session.run(sql, parameters, || self.transactions.last_change()).await?)
+    /// Whether it has changed anything.
+    pub fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    /// Notes that the client has its answer. If it pauses for long, it loses the write lock.
+    pub fn pause(&self) {
+        self.hold.iter().for_each(Hold::pause);
+    }
+
+    /// Runs a statement. If it needs to write, it fails with `refusal`, or waits for the write lock.
+    ///
+    /// After the inner error, the statement has done nothing. After the outer one, the transaction is over, and nothing of it has
+    /// happened.
+    pub async fn run(
+        &mut self,
+        mut step: Step,
+        refusal: Option<SqlError>,
+        busy_timeout: Option<Duration>,
+    ) -> Result<Result<StepResponse, SqlError>, Error> {
+        self.hold.iter().for_each(Hold::resume);
+        if self.stream.is_none() {
+            // Older versions would ignore these.
+            (step.hides_rows, step.hides_counts) = (false, false);
+        }
+        loop {
+            step.time_ms = self.stream.map_or(0, |_| self.transactions.now_ms());
+            let stepped = self.reading(async |session, last_change| session.run(step, last_change).await).await?;
+            step = match stepped {
+                Stepped::Ran(response) => {
+                    (self.has_read, self.has_written) = (response.has_read, response.has_written);
+                    return match refusal {
+                        // An earlier statement was allowed to write, so this one wasn't stopped.
+                        Some(refusal) if response.ran.is_write && response.has_written => Err(refusal.into()),
+                        _ => Ok(Ok(response)),
+                    };
+                }
+                Stepped::WantsToWrite(step) => step,
+            };
+            if let Some(refusal) = refusal {
+                return Ok(Err(refusal));
+            }
+            if self.locking == Locking::AtFirstWrite
+                && let Err(busy) = self.take_lock(busy_timeout).await?
+            {
+                return Ok(Err(busy));
+            }
+            self.session.allow_writes();
+        }
+    }
+
+    /// Takes the write lock, and moves the transaction to the state that nobody else can change now.
+    async fn take_lock(&mut self, busy_timeout: Option<Duration>) -> Result<Result<(), SqlError>, Error> {
+        let hold = match self.transactions.lock(busy_timeout).await {
+            Ok(hold) => hold,
+            Err(busy) => return Ok(Err(busy)),
+        };
+        if !self.session.catch_up(self.transactions.last_change()).await? {
+            return Ok(Err(SqlError::stale_snapshot()));
+        }
+        self.hold = Some(hold);
+        Ok(Ok(()))
     }
 
     /// Describes a statement without running it.
     pub async fn describe(&self, sql: String) -> Result<Description, Error> {
-        Ok(self.session.describe(sql, || self.transactions.last_change()).await??)
+        Ok(self.reading(async |session, last_change| session.describe(sql, last_change).await).await??)
     }
 
-    /// Commits the transaction. Returns the index of its entry; `None` if it has only read.
+    /// Runs `work` on the session. If that may decide which state the transaction sees, it must be as current as for a weak read.
+    async fn reading<R>(&self, work: impl AsyncFnOnce(&Session, u64) -> Result<R, AbortReason>) -> Result<R, Error> {
+        let consistency = &self.transactions.consistency;
+        let level = if self.has_read { ConsistencyLevel::None } else { ConsistencyLevel::Weak };
+        let basis = consistency.wait_until_readable(level, READ_TIMEOUT).await?;
+        let done = work(&self.session, self.transactions.last_change()).await?;
+        consistency.confirm_lease(basis).await?;
+        Ok(done)
+    }
+
+    /// Commits the transaction. `request` identifies the client's request. Returns the counts after it, if its entry has them.
     ///
     /// Errors: [`Error::Conflict`], and those of [`Store::execute`].
-    pub async fn commit(self: Box<Self>, author: Author) -> Result<Option<u64>, CommitError> {
-        match self.session.finish(|| self.transactions.last_change()).await.map_err(Error::from)? {
-            Err(error) => Err(CommitError { error: error.into(), open: Some(self) }),
-            Ok(None) => Ok(None),
-            Ok(Some(transaction)) => {
-                self.transactions.commit(&author, transaction, self.term).await.map(Some).map_err(CommitError::from)
-            }
-        }
+    pub async fn commit(self: Box<Self>, author: Author, request: u64) -> Result<Option<RowCounts>, CommitError> {
+        let has_lock = self.hold.as_ref().is_some_and(Hold::keep);
+        let transaction = match self.session.finish(self.transactions.last_change()).await.map_err(Error::from)? {
+            Err(error) => return Err(CommitError { error: error.into(), open: Some(self) }),
+            Ok(None) => return Ok(None),
+            Ok(Some(transaction)) => transaction,
+        };
+        let _turn = if has_lock { None } else { self.transactions.proposer.write_lock.share().await };
+        let stream = self.stream.map(|stream| StreamState { request, ..stream });
+        let sender = Sender { stream, ..Some(&author).into() };
+        Ok(self.transactions.commit(sender, transaction, self.term).await?.row_counts.pop())
     }
 }
 
@@ -224,6 +351,7 @@ impl From<AbortReason> for Error {
         match lost {
             AbortReason::Conflict => Self::Conflict,
             AbortReason::Busy => Self::TooBusy,
+            AbortReason::Limit(error) => Self::TransactionTooLarge(error),
             AbortReason::Other(why) => Self::TransactionLost(why),
         }
     }

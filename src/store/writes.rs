@@ -11,6 +11,7 @@ use rqlite_raft::Raft;
 use rqlite_raft::archive::Archived;
 use rqlite_raft::observed::Observed;
 use rqlite_raft::outcomes::Outcomes;
+use rqlite_storage::command::writes;
 
 pub use rqlite_raft::outcomes::Outcome;
 
@@ -63,6 +64,25 @@ impl AppliedLog {
     /// Returns what the entry at `index` has done here, as long as this process knows it.
     pub fn outcome(&self, index: u64) -> Outcome {
         self.outcomes.lock().get(index)
+    }
+
+    /// Whether an entry from the index `from` on belongs to this request of a stream. Of the entries that this process hasn't
+    /// applied itself, only those count that are still in the log, and were proposed after `time`.
+    pub(crate) async fn has_request(&self, request: u64, from: u64, time: Duration) -> Result<bool, Error> {
+        let (is_found, first) = {
+            let outcomes = self.outcomes.lock();
+            (outcomes.has_request(request, from), outcomes.first())
+        };
+        let mut end = first.unwrap_or_else(|| self.applied_end().next);
+        while !is_found && end > from {
+            let entries = self.entries_before(end).await?;
+            if entries.iter().any(|entry| entry.command.as_deref().and_then(writes::request) == Some(request)) {
+                return Ok(true);
+            }
+            let is_recent = |first: &&Archived| first.time().is_none_or(|proposed| proposed > time);
+            end = entries.first().filter(is_recent).map_or(0, |first| first.index);
+        }
+        Ok(is_found)
     }
 
     /// Returns the last entry that was proposed at `time` or before, as time since 1970. `None`: the log doesn't reach back to then.

@@ -332,6 +332,7 @@ pub fn from_statements(statements: Vec<Statement>, transaction: bool) -> Command
         seed: vec![7; 32].into(),
         limits: Some(Limits::default()),
         author: None,
+        stream: None,
         kind: Some(Kind::Execute(Execute { statements: statements.into(), transaction })),
     }
 }

@@ -2,12 +2,11 @@
 
 use std::time::Instant;
 
-use rqlite::command::Limits;
-use rqlite::db::entry;
+use generator::random_sql::Random;
 use rqlite::raft::machine::Checkpoint;
 
-use crate::client::{Client, overlay};
-use crate::node::{Node, TIME_MS};
+use crate::client::Client;
+use crate::node::Node;
 
 fn node() -> Node {
     let mut node = Node::new();
@@ -85,18 +84,41 @@ fn its_memory_is_limited() {
     assert_eq!(node.value("SELECT count(*) FROM t"), "2");
 }
 
-/// An overlay is an old state, which holds back a checkpoint until the overlay is closed. Writes go on meanwhile.
+/// An overlay is an old state, but holds back no checkpoint.
 #[test]
-fn a_checkpoint_goes_on_after_it() {
+fn it_keeps_its_state_across_checkpoints() {
+    const SUM: &str = "SELECT count(*), sum(length(v)), sum(id * unicode(v)) FROM t";
     let mut node = node();
+    let mut random = Random::new(1);
+    let mut clients = Vec::new();
+    for round in 0..60 {
+        // It first reads after the checkpoints, so nothing is in its cache.
+        clients.push((Client::begin(&mut node), node.run(SUM)));
+        for _ in 0..random.below(3) {
+            node.run(random.one(&[
+                "INSERT INTO t(v) SELECT hex(randomblob(900)) FROM t, (VALUES (1), (2), (3)) LIMIT 200",
+                "UPDATE t SET v = hex(randomblob(700)) WHERE id % 3 = 0",
+                "DELETE FROM t WHERE id > 2 AND id % 4 > 0",
+                "VACUUM",
+            ]));
+        }
+        if round % 4 != 0 {
+            assert!(matches!(node.machine().checkpoint().unwrap(), Checkpoint::Clean(_)));
+        }
+    }
+    for (mut client, want) in clients {
+        assert_eq!(client.run(SUM), want);
+    }
+}
+
+#[test]
+fn it_is_lost_when_too_much_has_changed() {
+    let mut node = node();
+    node.run("CREATE TABLE large AS SELECT zeroblob(70000000) AS v");
     let mut client = Client::begin(&mut node);
-    node.run("INSERT INTO t(v) VALUES (3)");
-    assert_eq!(node.machine().checkpoint().unwrap(), Checkpoint::Busy);
-    node.run("INSERT INTO t(v) VALUES (4)");
-    assert_eq!(client.run("SELECT count(*) FROM t"), "[2]");
-    drop(client);
+    node.run("DELETE FROM large");
     node.checkpoint();
-    assert_eq!(node.value("SELECT count(*) FROM t"), "4");
+    assert_eq!(client.run("SELECT count(*) FROM t"), "SnapshotLost");
 }
 
 /// Opening one takes a few hundred microseconds, whatever the size of the database.
@@ -110,9 +132,7 @@ fn it_opens_at_once() {
     let mut times: Vec<_> = (0..101)
         .map(|_| {
             let began = Instant::now();
-            let mut overlay = overlay(&mut node);
-            let read = || overlay.run(0, "SELECT v FROM t WHERE id = 1", &[], &Limits::default());
-            entry::scope(TIME_MS, &[], read).unwrap();
+            assert_eq!(Client::begin(&mut node).run("SELECT v FROM t WHERE id = 1"), "[1]");
             began.elapsed()
         })
         .collect();

@@ -1,16 +1,15 @@
 //! What the leader does for a transaction before it is committed (`docs/design/transactions.md`).
 
-use std::cell::Cell;
 use std::time::Duration;
 
-use rqlite::command::{Kind, Limits, Transaction};
+use rqlite::command::{Command, Kind, Limits, StreamState, Transaction};
 use rqlite::db::read_memory;
 use rqlite::db::readers::{PoolLimits, Readers};
-use rqlite::db::session::{AbortReason, Session, SessionOptions};
-use rqlite::db::value::StatementResult;
+use rqlite::db::session::{AbortReason, Session, SessionOptions, Start, Stepped};
+use rqlite::db::value::{StatementResult, Value};
 use rqlite::world::runtime;
 
-use crate::client::ending;
+use crate::client::{ending, step};
 use crate::node::{Node, TIME_MS};
 
 /// Takes some hundred milliseconds.
@@ -33,74 +32,105 @@ fn run(work: impl AsyncFnOnce(&mut Node, Readers)) {
     runtime.block_on(runtime::scope(1, work(&mut node, readers)));
 }
 
-fn start() -> SessionOptions {
-    SessionOptions { time_ms: TIME_MS, seed: [3; 16], limits: Limits::default() }
+fn begin(readers: &Readers) -> Session {
+    let start = Start { foreign_keys: false, stream: Some(StreamState::default()) };
+    let memory = readers.memory();
+    readers.begin(SessionOptions { time_ms: TIME_MS, seed: [3; 16], limits: Limits::default(), start, memory })
 }
 
 fn last_change(node: &mut Node) -> u64 {
     node.machine().applied().last_change.map_or(0, |id| id.index)
 }
 
-async fn step(session: &Session, sql: &str, last_change: u64) -> StatementResult {
-    session.run(sql.into(), Vec::new(), || last_change).await.unwrap().ran.result
+/// Runs a statement, and returns its first value. `None`: it wants to write.
+async fn value(node: &mut Node, session: &Session, sql: &str) -> Result<Option<Value>, AbortReason> {
+    Ok(match session.run(step(sql), last_change(node)).await? {
+        Stepped::WantsToWrite(_) => None,
+        Stepped::Ran(response) => match response.ran.result {
+            StatementResult::Rows { rows, .. } if !rows.is_empty() => Some(rows[0][0].clone()),
+            _ => Some(Value::Null),
+        },
+    })
 }
 
-async fn finish(session: &Session, last_change: u64) -> Result<Transaction, AbortReason> {
-    Ok(session.finish(|| last_change).await?.unwrap().expect("it has written"))
+/// Runs the statements in a new session, then `meanwhile` beside it, and returns its entry.
+async fn finish(
+    node: &mut Node,
+    readers: &Readers,
+    steps: [&str; 2],
+    meanwhile: &str,
+) -> Result<Transaction, AbortReason> {
+    let session = begin(readers);
+    session.allow_writes();
+    for sql in steps {
+        value(node, &session, sql).await.unwrap();
+    }
+    node.run(meanwhile);
+    Ok(session.finish(last_change(node)).await?.unwrap().expect("it has written"))
 }
 
 /// Otherwise all writes would wait for them.
 #[test]
 fn long_reads_run_again_before_the_commit() {
     run(async |node, readers| {
-        for (read, meanwhile, runs_again) in [
-            (LONG, "INSERT INTO u VALUES (1)", false),
-            // What takes no time may run with the entry.
-            ("SELECT count(*) FROM t", "INSERT INTO u VALUES (1)", true),
-        ] {
+        // What takes no time may run with the entry.
+        for (read, runs_again) in [(LONG, false), ("SELECT count(*) FROM t", true)] {
             let first = last_change(node);
-            let session = readers.begin(start(), || first).await.unwrap();
-            step(&session, read, first).await;
-            step(&session, "UPDATE t SET v = v + 1", first).await;
-            node.run(meanwhile);
-            let now = last_change(node);
-            let transaction = finish(&session, now).await.unwrap();
+            let steps = [read, "UPDATE t SET v = v + 1"];
+            let transaction = finish(node, &readers, steps, "INSERT INTO u VALUES (1)").await.unwrap();
             assert_eq!(transaction.unchanged_since == first, runs_again, "{read}");
-            let command = rqlite::command::Command { kind: Some(Kind::Transaction(transaction)), ..Default::default() };
-            assert_eq!(ending(node.respond(command)), "committed");
+            let (stream, kind) = (Some(StreamState::default()), Some(Kind::Transaction(transaction)));
+            assert_eq!(ending(node.respond(Command { stream, kind, ..Command::default() })), "committed");
         }
         // Without an entry, nobody has to wait for a transaction that has no chance.
-        let first = last_change(node);
-        let session = readers.begin(start(), || first).await.unwrap();
-        step(&session, LONG, first).await;
-        step(&session, "UPDATE u SET v = 3", first).await;
-        node.run("INSERT INTO t VALUES (2)");
-        assert_eq!(finish(&session, last_change(node)).await, Err(AbortReason::Conflict));
+        let finished = finish(node, &readers, [LONG, "UPDATE u SET v = 3"], "INSERT INTO t VALUES (2)").await;
+        assert_eq!(finished, Err(AbortReason::Conflict));
     });
 }
 
 #[test]
-fn an_insert_waits_for_that_of_another_transaction() {
+fn sqlite_says_which_statements_need_the_write_lock() {
     run(async |node, readers| {
-        let first = last_change(node);
-        let insert = "INSERT INTO u VALUES (1) RETURNING rowid";
-        let id = |result: StatementResult| match result {
-            StatementResult::Rows { rows, .. } => format!("{:?}", rows[0][0]),
-            other => panic!("{other:?}"),
-        };
-        let one = readers.begin(start(), || first).await.unwrap();
-        let other = readers.begin(start(), || first).await.unwrap();
-        assert_eq!(id(step(&one, insert, first).await), "Integer(1)");
-        let transaction = finish(&one, first).await.unwrap();
-        let now = Cell::new(first);
-        let commit = async {
-            let command = rqlite::command::Command { kind: Some(Kind::Transaction(transaction)), ..Default::default() };
-            assert_eq!(ending(node.respond(command)), "committed");
-            now.set(last_change(node));
-            drop(one);
-        };
-        let waiting = async { other.run(insert.into(), Vec::new(), || now.get()).await.unwrap().ran.result };
-        let (result, ()) = tokio::join!(waiting, commit);
-        assert_eq!(id(result), "Integer(2)");
+        for (sql, needs_it) in [
+            ("UPDATE t SET v = 2 WHERE 0", true),
+            ("PRAGMA user_version=1", true),
+            ("CREATE TABLE IF NOT EXISTS other(v)", true),
+            ("CREATE TABLE IF NOT EXISTS t(v)", false),
+            ("INSERT INTO nowhere VALUES (1)", false),
+            ("EXPLAIN DELETE FROM t", false),
+            ("SAVEPOINT s", false),
+        ] {
+            assert_eq!(value(node, &begin(&readers), sql).await.unwrap().is_none(), needs_it, "{sql}");
+        }
+    });
+}
+
+#[test]
+fn it_catches_up_unless_its_client_would_notice() {
+    run(async |node, readers| {
+        let (session, count) = (begin(&readers), |count| Ok(Some(Value::Integer(count))));
+        // Nothing is read yet.
+        value(node, &session, "SAVEPOINT s").await.unwrap();
+        node.run("INSERT INTO t VALUES (2)");
+        assert_eq!(value(node, &session, "SELECT count(*) FROM t").await, count(2));
+        node.run("INSERT INTO u VALUES (1)");
+        assert_eq!(session.catch_up(last_change(node)).await, Ok(true));
+        assert_eq!(value(node, &session, "SELECT count(*) FROM u").await, count(1));
+        node.run("DELETE FROM t");
+        assert_eq!(session.catch_up(last_change(node)).await, Ok(false));
+        assert_eq!(value(node, &session, "SELECT count(*) FROM t").await, count(2));
+    });
+}
+
+#[test]
+fn the_longest_idle_loses_its_overlay() {
+    run(async |node, readers| {
+        let sessions: Vec<_> = (0..9).map(|_| begin(&readers)).collect();
+        for session in &sessions {
+            value(node, session, "SELECT count(*) FROM t").await.unwrap();
+        }
+        node.run("DELETE FROM t");
+        assert_eq!(value(node, &sessions[1], "SELECT count(*) FROM t").await, Ok(Some(Value::Integer(1))));
+        assert_eq!(value(node, &sessions[0], "SELECT count(*) FROM t").await, Err(AbortReason::Conflict));
     });
 }

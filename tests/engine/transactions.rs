@@ -2,7 +2,7 @@
 //! (`docs/design/transactions.md`), and all nodes decide alike.
 
 use generator::random_sql::{Random, SCHEMA};
-use rqlite::command::{Command, Kind, Limits};
+use rqlite::command::{Command, Kind, Limits, StreamState};
 
 use crate::client::{Client, ending};
 use crate::node::{Node, assert_equal, request, transaction};
@@ -30,7 +30,11 @@ fn node() -> Node {
 
 /// Runs a transaction, and `meanwhile` beside it. Returns how it has ended.
 fn with(node: &mut Node, steps: &[&str], meanwhile: &[&str]) -> String {
-    let mut client = Client::begin(node);
+    let client = Client::begin(node);
+    with_client(node, client, steps, meanwhile)
+}
+
+fn with_client(node: &mut Node, mut client: Client, steps: &[&str], meanwhile: &[&str]) -> String {
     for sql in steps {
         client.run(sql);
     }
@@ -85,15 +89,43 @@ fn only_what_the_client_has_seen_matters() {
     // Foreign keys.
     check(&["INSERT INTO c VALUES (2)", "INSERT INTO p VALUES (2)"], &["INSERT INTO log VALUES (1)"], "committed");
     check(&["INSERT INTO c VALUES (1)"], &["DELETE FROM p"], "FOREIGN KEY constraint failed");
-    check(&["INSERT INTO c VALUES (1)"], &["PRAGMA foreign_keys=0"], "conflict");
 
     #[track_caller]
     fn check(steps: &[&str], meanwhile: &[&str], want: &str) {
-        let (mut node, mut without) = (node(), node());
-        assert_eq!(with(&mut node, steps, meanwhile), want, "{steps:?} beside {meanwhile:?}");
-        meanwhile.iter().for_each(|sql| drop(without.run(sql)));
-        let (found, without) = (node.content(), without.content());
-        assert_eq!(found == without, want != "committed", "{steps:?} beside {meanwhile:?}: {found}");
+        for stream in [None, Some(StreamState { foreign_keys: true, ..StreamState::default() })] {
+            let (mut node, mut without) = (node(), node());
+            let client = Client::begin_with(&mut node, stream);
+            assert_eq!(with_client(&mut node, client, steps, meanwhile), want, "{steps:?} beside {meanwhile:?}");
+            meanwhile.iter().for_each(|sql| drop(without.run(sql)));
+            let (found, without) = (node.content(), without.content());
+            assert_eq!(found == without, want != "committed", "{steps:?} beside {meanwhile:?}: {found}");
+        }
+    }
+}
+
+/// Entries without the state of a stream must be applied as they always were.
+#[test]
+fn the_state_of_a_stream_narrows_the_check() {
+    let cascade = "CREATE TABLE d(p REFERENCES p(id) ON DELETE CASCADE)";
+    check(&["DELETE FROM p"], &[cascade, "INSERT INTO d VALUES (1)"], ["conflict", "committed"]);
+    check(&["INSERT INTO c VALUES (1)"], &["PRAGMA foreign_keys=0"], ["conflict", "committed"]);
+    check(
+        &["INSERT INTO c VALUES (1)"],
+        &["PRAGMA foreign_keys=0", "DELETE FROM p"],
+        ["conflict", "FOREIGN KEY constraint failed"],
+    );
+    // The client knows what is missing.
+    let missing = ["SELECT w FROM made", "INSERT INTO log VALUES (0)"];
+    check(&missing, &["CREATE TABLE made(v)"], ["committed", "conflict"]);
+
+    #[track_caller]
+    fn check(steps: &[&str], meanwhile: &[&str], want: [&str; 2]) {
+        let found = [None, Some(StreamState { foreign_keys: true, ..StreamState::default() })].map(|stream| {
+            let mut node = node();
+            let client = Client::begin_with(&mut node, stream);
+            with_client(&mut node, client, steps, meanwhile)
+        });
+        assert_eq!(found, want, "{steps:?} beside {meanwhile:?}");
     }
 }
 

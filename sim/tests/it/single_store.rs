@@ -102,6 +102,7 @@ impl SingleStore {
                 commit_timeout: Duration::from_millis(50),
                 apply_timeout: Duration::from_secs(10),
             },
+            write_lock: Default::default(),
             connect_timeout: Duration::from_secs(30),
             reap: Default::default(),
             skipped_entries: Vec::new(),

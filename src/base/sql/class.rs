@@ -53,6 +53,45 @@ impl Class {
     }
 }
 
+/// How a transaction begins. libSQL has the last two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BeginMode {
+    Deferred,
+    /// In WAL mode, `EXCLUSIVE` means the same.
+    Immediate,
+    Concurrent,
+    Readonly,
+}
+
+impl BeginMode {
+    /// Returns the mode of a statement of the class [`Class::Begin`]. libSQL's modes count only in their usual spellings.
+    pub fn of(sql: &str) -> Self {
+        let mut statement = first_statement(sql);
+        statement.take("BEGIN");
+        if statement.take("IMMEDIATE") || statement.take("EXCLUSIVE") {
+            return Self::Immediate;
+        }
+        statement.take("TRANSACTION");
+        let modes = [("CONCURRENT", Self::Concurrent), ("READONLY", Self::Readonly)];
+        let mode = modes.into_iter().find(|(word, _)| statement.take(word)).map(|(_, mode)| mode);
+        statement.take("TRANSACTION");
+        mode.filter(|_| statement.0.next().is_none()).unwrap_or(Self::Deferred)
+    }
+}
+
+/// Whether a statement is a `BEGIN`, `COMMIT` or `ROLLBACK` in a usual spelling, whose syntax needs no check.
+pub fn is_plain_control(sql: &str) -> bool {
+    let mut statement = first_statement(sql);
+    let mut take_any = |words: &[&str]| words.iter().any(|word| statement.take(word));
+    if take_any(&["BEGIN"]) {
+        take_any(&["DEFERRED", "IMMEDIATE", "EXCLUSIVE"]);
+    } else if !take_any(&["COMMIT", "END", "ROLLBACK"]) {
+        return false;
+    }
+    take_any(&["TRANSACTION"]);
+    statement.0.next().is_none()
+}
+
 impl Pragma {
     /// Returns the value that the first statement of `sql` gives the pragma `name`.
     pub fn assigned(sql: &str, name: &str) -> Option<String> {

@@ -9,7 +9,7 @@ pub mod split;
 mod token;
 mod virtual_table;
 
-pub use class::{Class, Pragma, Verb, classify};
+pub use class::{BeginMode, Class, Pragma, Verb, classify, is_plain_control};
 pub use quote::{identifier, identifier_bytes, literal, write_quoted};
 pub use split::{Splitter, statements};
 pub use token::{Token, TokenKind, tokens, words};

@@ -3,73 +3,109 @@
 use super::messages::Error;
 use crate::error::Failure;
 use rqlite_storage::db::SqlError;
+use rqlite_storage::db::read_memory::Refusal;
 use rqlite_store as store;
 
 /// Tells the client to retry the whole transaction. SQLite's own drivers know this code.
 const RETRYABLE: &str = "SQLITE_BUSY";
 
-/// Tells the client that its COMMIT may or may not have happened.
+/// Tells the client that its write may or may not have happened.
 const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 
+/// Tells the client that its write has happened.
+const ANSWER_LOST: &str = "ANSWER_LOST";
+
+/// libSQL's code for arguments that don't match a statement.
+const ARGUMENTS: &str = "ARGS_INVALID";
+
 impl Error {
-    pub(crate) fn sql(error: &SqlError) -> Self {
-        Self { message: error.message.clone(), code: error.name() }
+    pub(crate) fn new(code: &'static str, message: impl Into<String>) -> Self {
+        Self { message: message.into(), code, extended_code: None }
     }
 
     /// An error of ours, with SQLite's generic code.
     pub(crate) fn text(message: impl Into<String>) -> Self {
-        Self::sql(&SqlError::generic(message))
+        SqlError::generic(message).into()
+    }
+
+    pub(crate) fn arguments(message: &str) -> Self {
+        Self::new(ARGUMENTS, message)
     }
 
     /// This node doesn't know the stream's transaction.
     pub(crate) fn gone() -> Self {
         let message = "the transaction is gone, because it was idle for too long or another node leads now; nothing of it has \
                        happened, so run it again";
-        Self { message: message.into(), code: RETRYABLE }
+        Self::new(RETRYABLE, message)
     }
 
-    /// An earlier leader executed the request, including its COMMIT.
+    /// An earlier request has committed the stream's transaction.
     pub(crate) fn results_lost() -> Self {
-        let message = "the transaction was committed, but the results of its last statements are lost";
-        Self { message: message.into(), code: "ANSWER_LOST" }
+        Self::new(ANSWER_LOST, "the transaction was committed, but the results of its last statements are lost")
+    }
+
+    /// The client has sent this request before.
+    pub(crate) fn repeated() -> Self {
+        let message =
+            "this request was sent before, and has written then; its results are lost, and it doesn't write again";
+        Self::new(ANSWER_LOST, message)
     }
 
     /// An earlier leader may have committed the transaction, and the log no longer reaches back that far.
     pub(crate) fn unknown() -> Self {
         let message = "the leader has changed, and its log doesn't show whether the transaction was committed";
-        Self { message: message.into(), code: OUTCOME_UNKNOWN }
+        Self::new(OUTCOME_UNKNOWN, message)
+    }
+
+    /// A ROLLBACK comes after a COMMIT whose outcome is unknown.
+    pub(crate) fn too_late() -> Self {
+        Self::new(OUTCOME_UNKNOWN, "cannot rollback - the transaction may have been committed")
     }
 
     pub(crate) fn is_unknown(&self) -> bool {
         self.code == OUTCOME_UNKNOWN
     }
 
-    pub(crate) fn unauthorized() -> Self {
-        Self { message: "not authorized".into(), code: "SQLITE_AUTH" }
+    /// The statement needs the state of its stream in a log entry.
+    pub(crate) fn needs_upgrade(what: &str) -> Self {
+        Self::text(format!("{what} needs rqlited 0.3.0 or later on all nodes"))
+    }
+}
+
+impl From<SqlError> for Error {
+    fn from(error: SqlError) -> Self {
+        let code = if error.is_about_arguments() { ARGUMENTS } else { error.name() };
+        Self { code, extended_code: error.extended_name(), message: error.message }
     }
 }
 
 impl From<store::Error> for Error {
     fn from(error: store::Error) -> Self {
         let code = match &error {
-            store::Error::Sql(error) => return Self::sql(error),
-            store::Error::Conflict | store::Error::TransactionLost(_) => RETRYABLE,
+            store::Error::Sql(error) => return error.clone().into(),
+            store::Error::TransactionTooLarge(limit) => limit.name(),
+            store::Error::DiskLow => "SQLITE_FULL",
+            store::Error::Conflict | store::Error::TransactionLost(_) | store::Error::QuorumLost => RETRYABLE,
             // Nothing was done.
             error if error.is_refusal() => RETRYABLE,
             store::Error::LeadershipLost => OUTCOME_UNKNOWN,
             _ => "SQLITE_ERROR",
         };
-        let message = match error {
-            store::Error::LeadershipLost => "leadership lost while committing: the outcome is unknown".into(),
-            error => Failure::from(error).to_string(),
-        };
-        Self { message, code }
+        match error {
+            store::Error::LeadershipLost => Self::new(code, "leadership lost while committing: the outcome is unknown"),
+            error => Self::new(code, Failure::from(error).to_string()),
+        }
     }
 }
 
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Self {
-        let code = if matches!(failure, Failure::TooBusy) { RETRYABLE } else { "SQLITE_ERROR" };
-        Self { message: failure.to_string(), code }
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Busy => Self::new(RETRYABLE, refusal.to_string()),
+            Refusal::TooLarge(limit) => {
+                Self::new("SQLITE_NOMEM", format!("out of memory: the request needs more than {} MiB", limit >> 20))
+            }
+            Refusal::Exhausted => Self::new("SQLITE_NOMEM", refusal.to_string()),
+        }
     }
 }

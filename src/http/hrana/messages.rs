@@ -5,8 +5,15 @@
 
 use base64::Engine;
 use base64::alphabet::STANDARD;
+use base64::display::Base64Display;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use serde::de::Error as _;
+use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::value::RawValue;
+
+use rqlite_storage::command;
+use rqlite_storage::db::value::ValueRef;
 
 /// Clients accept base64 without padding, and some send it that way.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -29,12 +36,24 @@ pub(crate) struct Cursor {
     pub batch: Batch,
 }
 
+/// The body of `/v1/execute`.
 #[derive(Debug, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) struct Execute {
+    pub stmt: Statement,
+}
+
+/// The response of `/v1/execute` and `/v1/batch`.
+#[derive(Debug, Serialize)]
+pub(crate) struct Single<T> {
+    pub result: T,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(try_from = "RequestFields")]
 pub(crate) enum Request {
     Close,
-    Execute { stmt: Statement },
-    Batch { batch: Batch },
+    Execute(Statement),
+    Batch(Batch),
     Sequence(SqlRef),
     Describe(SqlRef),
     StoreSql { sql_id: i32, sql: String },
@@ -42,8 +61,41 @@ pub(crate) enum Request {
     GetAutocommit,
 }
 
+/// The fields of all requests. For a tagged enum, serde would first copy the whole request into a tree.
+#[derive(Deserialize)]
+struct RequestFields {
+    #[serde(rename = "type")]
+    kind: String,
+    stmt: Option<Statement>,
+    batch: Option<Batch>,
+    sql: Option<String>,
+    sql_id: Option<i32>,
+}
+
+impl TryFrom<RequestFields> for Request {
+    type Error = String;
+
+    fn try_from(RequestFields { kind, stmt, batch, sql, sql_id }: RequestFields) -> Result<Self, String> {
+        let missing = |field: &str| format!("a request of the type {kind} needs the field {field}");
+        Ok(match kind.as_str() {
+            "close" => Self::Close,
+            "execute" => Self::Execute(stmt.ok_or_else(|| missing("stmt"))?),
+            "batch" => Self::Batch(batch.ok_or_else(|| missing("batch"))?),
+            "sequence" => Self::Sequence(SqlRef { sql, sql_id }),
+            "describe" => Self::Describe(SqlRef { sql, sql_id }),
+            "store_sql" => Self::StoreSql {
+                sql_id: sql_id.ok_or_else(|| missing("sql_id"))?,
+                sql: sql.ok_or_else(|| missing("sql"))?,
+            },
+            "close_sql" => Self::CloseSql { sql_id: sql_id.ok_or_else(|| missing("sql_id"))? },
+            "get_autocommit" => Self::GetAutocommit,
+            _ => return Err(format!("unknown type of request {kind:?}")),
+        })
+    }
+}
+
 /// SQL text, or the id of a stored one.
-#[derive(Debug, Deserialize)]
+#[derive(Debug)]
 pub(crate) struct SqlRef {
     pub sql: Option<String>,
     pub sql_id: Option<i32>,
@@ -51,19 +103,17 @@ pub(crate) struct SqlRef {
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Statement {
-    #[serde(flatten)]
-    pub text: SqlRef,
-    #[serde(default)]
-    pub args: Vec<Value>,
-    #[serde(default)]
-    pub named_args: Vec<Named>,
+    pub sql: Option<String>,
+    pub sql_id: Option<i32>,
+    pub args: Option<Vec<Argument>>,
+    pub named_args: Option<Vec<Named>>,
     pub want_rows: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Named {
     pub name: String,
-    pub(crate) value: Value,
+    pub value: Argument,
 }
 
 #[derive(Debug, Deserialize)]
@@ -112,7 +162,7 @@ pub(crate) enum Entry {
         cols: Vec<Column>,
     },
     Row {
-        row: Vec<Value>,
+        row: Row,
     },
     StepEnd {
         affected_row_count: u64,
@@ -164,11 +214,14 @@ pub(crate) enum Response {
     GetAutocommit { is_autocommit: bool },
 }
 
+/// The values of a row, as a JSON array.
+pub(crate) type Row = Box<RawValue>;
+
 /// The result of a statement.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Rows {
     pub cols: Vec<Column>,
-    pub rows: Vec<Vec<Value>>,
+    pub rows: Vec<Row>,
     pub affected_row_count: u64,
     #[serde(serialize_with = "write_optional")]
     pub last_insert_rowid: Option<i64>,
@@ -204,35 +257,66 @@ pub(crate) struct Parameter {
 pub(crate) struct Error {
     pub(crate) message: String,
     pub(crate) code: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) extended_code: Option<&'static str>,
 }
 
-/// A value of SQLite. Integers are texts, because some clients would read them as floating-point numbers.
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Value {
-    Null,
-    Integer {
-        #[serde(deserialize_with = "read_integer", serialize_with = "write_integer")]
-        value: i64,
-    },
-    Float {
-        value: f64,
-    },
-    Text {
-        value: String,
-    },
-    Blob {
-        #[serde(rename = "base64", deserialize_with = "read_blob", serialize_with = "write_blob")]
-        value: Vec<u8>,
-    },
+/// A value that a client sends. `None` is NULL.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Argument(pub Option<command::Value>);
+
+impl<'de> Deserialize<'de> for Argument {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Fields<'a> {
+            #[serde(rename = "type")]
+            kind: String,
+            #[serde(borrow)]
+            value: Option<&'a RawValue>,
+            base64: Option<String>,
+        }
+        use command::Value;
+
+        let Fields { kind, value, base64 } = Fields::deserialize(from)?;
+        let json = value.map_or("", RawValue::get);
+        // Clients write numbers with and without quotes. Unlike serde, Rust takes 1e999 for infinity.
+        let digits = json.trim_matches('"');
+        let value = match kind.as_str() {
+            "null" => return Ok(Self(None)),
+            "integer" => digits.parse().ok().map(Value::Integer),
+            "float" => digits.parse().ok().map(Value::Real),
+            "text" => serde_json::from_str(json).ok().map(Value::Text),
+            "blob" => base64.and_then(|text| BASE64.decode(text).ok()).map(|blob| Value::Blob(blob.into())),
+            _ => return Err(D::Error::custom(format_args!("unknown type of value {kind:?}"))),
+        };
+        value.map(|value| Self(Some(value))).ok_or_else(|| D::Error::custom(format_args!("invalid {kind} value")))
+    }
 }
 
-fn read_integer<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
-    String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
-}
+/// A value that a client gets. Integers are texts, because some clients would read them as floating-point numbers.
+pub(crate) struct Value<'a>(pub ValueRef<'a>);
 
-fn write_integer<S: Serializer>(value: &i64, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(value)
+impl Serialize for Value<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        fn object<S: Serializer>(to: S, kind: &str, key: &str, value: impl Serialize) -> Result<S::Ok, S::Error> {
+            let mut object = to.serialize_map(None)?;
+            object.serialize_entry("type", kind)?;
+            object.serialize_entry(key, &value)?;
+            object.end()
+        }
+        match self.0 {
+            ValueRef::Null => to.collect_map([("type", "null")]),
+            ValueRef::Integer(integer) => object(to, "integer", "value", itoa::Buffer::new().format(integer)),
+            ValueRef::Real(real) if real.is_finite() => object(to, "float", "value", real),
+            // JSON has no infinity, but this is read as one. SQLite has no NaN.
+            ValueRef::Real(real) => {
+                let json = if real > 0.0 { "1e999" } else { "-1e999" };
+                object(to, "float", "value", serde_json::from_str::<&RawValue>(json).expect("this is a number"))
+            }
+            ValueRef::Text(text) => object(to, "text", "value", String::from_utf8_lossy(text)),
+            ValueRef::Blob(blob) => object(to, "blob", "base64", format_args!("{}", Base64Display::new(blob, &BASE64))),
+        }
+    }
 }
 
 fn write_optional<S: Serializer>(value: &Option<i64>, to: S) -> Result<S::Ok, S::Error> {
@@ -240,20 +324,6 @@ fn write_optional<S: Serializer>(value: &Option<i64>, to: S) -> Result<S::Ok, S:
         Some(value) => to.collect_str(value),
         None => to.serialize_none(),
     }
-}
-
-fn read_blob<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-    BASE64.decode(String::deserialize(from)?).map_err(serde::de::Error::custom)
-}
-
-fn write_blob<S: Serializer>(value: &[u8], to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&BASE64.encode(value))
-}
-
-/// The content of a pipeline or cursor request.
-pub(crate) enum Work {
-    Requests(Vec<Request>),
-    Cursor(Batch),
 }
 
 #[cfg(test)]
@@ -264,29 +334,39 @@ mod tests {
 
     #[test]
     fn values_round_trip() {
-        for (text, value) in [
-            (json!({"type": "null"}), Value::Null),
-            (json!({"type": "integer", "value": "-9223372036854775808"}), Value::Integer { value: i64::MIN }),
-            (json!({"type": "float", "value": 1.5}), Value::Float { value: 1.5 }),
-            (json!({"type": "text", "value": "ü"}), Value::Text { value: "ü".into() }),
-            (json!({"type": "blob", "base64": "/w"}), Value::Blob { value: vec![255] }),
+        use command::Value::{Blob, Integer, Real, Text};
+        for (json, sent, got) in [
+            (r#"{"type":"null"}"#, None, ValueRef::Null),
+            (
+                r#"{"type":"integer","value":"-9223372036854775808"}"#,
+                Some(Integer(i64::MIN)),
+                ValueRef::Integer(i64::MIN),
+            ),
+            (r#"{"type":"float","value":1.5}"#, Some(Real(1.5)), ValueRef::Real(1.5)),
+            (r#"{"type":"float","value":-1e999}"#, Some(Real(f64::NEG_INFINITY)), ValueRef::Real(f64::NEG_INFINITY)),
+            (r#"{"type":"text","value":"ü\u0000"}"#, Some(Text("ü\0".into())), ValueRef::Text("ü\0".as_bytes())),
+            (r#"{"type":"blob","base64":"/w"}"#, Some(Blob(vec![255].into())), ValueRef::Blob(&[255])),
         ] {
-            assert_eq!(serde_json::to_value(&value).unwrap(), text);
-            assert_eq!(serde_json::from_value::<Value>(text).unwrap(), value);
+            assert_eq!(serde_json::to_string(&Value(got)).unwrap(), json);
+            assert_eq!(serde_json::from_str::<Argument>(json).unwrap(), Argument(sent));
         }
-        let padded = json!({"type": "blob", "base64": "/w=="});
-        assert_eq!(serde_json::from_value::<Value>(padded).unwrap(), Value::Blob { value: vec![255] });
+        let read = |json: &str| serde_json::from_str::<Argument>(json).ok().and_then(|argument| argument.0);
+        assert_eq!(read(r#"{"type":"blob","base64":"/w=="}"#), Some(Blob(vec![255].into())));
+        assert_eq!(read(r#"{"value":9007199254740993,"type":"integer"}"#), Some(Integer(9_007_199_254_740_993)));
+        for wrong in [r#"{"type":"integer","value":1.5}"#, r#"{"type":"text","value":1}"#, r#"{"type":"float"}"#] {
+            assert_eq!(read(wrong), None, "{wrong}");
+        }
     }
 
     #[test]
     fn a_cursor_has_a_line_for_each_row() {
         let rows = Rows {
-            rows: vec![vec![Value::Null]],
+            rows: vec![serde_json::value::to_raw_value(&[Value(ValueRef::Null)]).unwrap()],
             affected_row_count: 1,
             last_insert_rowid: Some(7),
             ..Rows::default()
         };
-        let error = Error { message: "text".into(), code: "CODE" };
+        let error = Error { message: "text".into(), code: "CODE", extended_code: None };
         let result =
             BatchResult { step_results: vec![Some(rows), None, None], step_errors: vec![None, None, Some(error)] };
         let lines: Vec<_> = result.entries().map(|entry| serde_json::to_value(entry).unwrap()).collect();
@@ -301,7 +381,7 @@ mod tests {
 
     #[test]
     fn unknown_fields_of_requests_are_ignored() {
-        let pipeline: Pipeline = serde_json::from_value(json!({
+        let pipeline: Pipeline = serde_json::from_str(&json!({
             "requests": [
                 {"type": "execute", "stmt": {"sql": "SELECT ?", "args": [{"type": "float", "value": 1}], "want_rows": true, "new": 1}},
                 {"type": "batch", "batch": {"steps": [
@@ -314,11 +394,12 @@ mod tests {
                 {"type": "get_autocommit"},
                 {"type": "close", "new": 1},
             ],
-        }))
+        }).to_string())
         .unwrap();
         assert!(pipeline.baton.is_none());
-        let Request::Execute { stmt } = &pipeline.requests[0] else { panic!("{pipeline:?}") };
-        assert_eq!((stmt.text.sql.as_deref(), &stmt.args[..]), (Some("SELECT ?"), &[Value::Float { value: 1.0 }][..]));
+        let Request::Execute(stmt) = &pipeline.requests[0] else { panic!("{pipeline:?}") };
+        assert_eq!(stmt.sql.as_deref(), Some("SELECT ?"));
+        assert_eq!(stmt.args, Some(vec![Argument(Some(command::Value::Real(1.0)))]));
         assert!(matches!(pipeline.requests[5], Request::Close));
         assert!(serde_json::from_str::<Pipeline>(r#"{"requests": [{"type": "fly"}]}"#).is_err());
     }

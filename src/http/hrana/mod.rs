@@ -1,19 +1,27 @@
-//! Hrana over HTTP: the protocol of libSQL's client libraries. It provides interactive transactions
+//! Hrana: the protocol of libSQL's client libraries. Each of its streams behaves like a connection to SQLite
 //! (`docs/design/transactions.md`).
 //!
 //! ```text
-//! POST /v3/pipeline, /v3/cursor ─► streams (baton) ─► stream ─┬─ BEGIN … COMMIT ─► store/transaction
-//!                                                             └─ anything else ──► store/request
+//! POST /v3/pipeline … ─► baton, streams ─► task ─► runner ─┬─ BEGIN … COMMIT in one request ─► whole ───────► a log entry
+//!                                                          ├─ BEGIN … COMMIT step by step ───► transaction ─► an overlay
+//!                                                          ├─ a pragma of the stream ────────► pragmas
+//!                                                          └─ anything else ─────────────────► autocommit ──► a reader, an entry
 //! ```
 
-mod commits;
+mod autocommit;
+mod baton;
 mod errors;
 mod messages;
 mod params;
+mod pragmas;
+mod responses;
 mod rows;
+mod runner;
 mod state;
-mod stream;
 pub(crate) mod streams;
+mod task;
+mod transaction;
+mod whole;
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -23,16 +31,22 @@ use serde::de::DeserializeOwned;
 use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
 use super::memory::Reservation;
-use super::params::{Forwarding, NoParameters};
+use super::params::NoParameters;
 use super::{proxy, receive, response, results};
-use messages::{Cursor, CursorHead, Pipeline, PipelineResponse, Request, Work};
+use baton::Baton;
+use messages::{Cursor, CursorHead, Error, Execute, Pipeline, PipelineResponse, Request, Single, StreamResult};
 use params::StreamParams;
+use responses::{RESPONSE_BYTES_MAX, RequestKey};
 use rqlite_base::panics::contain;
+use rqlite_storage::db::ledger::Ledger;
+use runner::{Outcome, Runner};
 use state::Stream;
-use stream::user;
-use streams::{Completed, Lookup};
+use streams::Completed;
 
-/// GET /v2 and /v3: tells a client that this server supports the protocol.
+/// A parsed request takes up to this many times the memory of its body, with its log entry.
+const MEMORY_FACTOR: usize = 3;
+
+/// GET /v1, /v2 and /v3: tells a client that this server supports the protocol.
 pub(crate) async fn version(_: Call, _: Params<NoParameters>) -> Response {
     response::empty(StatusCode::OK)
 }
@@ -43,105 +57,179 @@ pub(crate) async fn pipeline(
     Params(params): Params<StreamParams>,
     body: Body,
 ) -> Result<Response, Failure> {
-    match receive(&call, params.forwarding, body).await? {
-        Received::Local(Pipeline { baton, requests }, raw) => answer(call, baton, Work::Requests(requests), raw).await,
-        Received::Forwarded(response) => Ok(response),
-    }
+    answer(call, params, body, Form::Pipeline, |Pipeline { baton, requests }| (baton, requests)).await
 }
 
 /// POST /v3/cursor: runs a batch of statements. The response has a line for each row.
 pub(crate) async fn cursor(call: Call, Params(params): Params<StreamParams>, body: Body) -> Result<Response, Failure> {
-    match receive(&call, params.forwarding, body).await? {
-        Received::Local(Cursor { baton, batch }, raw) => answer(call, baton, Work::Cursor(batch), raw).await,
-        Received::Forwarded(response) => Ok(response),
-    }
+    answer(call, params, body, Form::Cursor, |Cursor { baton, batch }| (baton, vec![Request::Batch(batch)])).await
 }
 
-/// A request for this node, or the response of the leader.
-enum Received<T> {
-    Local(T, RawRequest),
-    Forwarded(Response),
+/// POST /v1/execute: runs a statement in a stream of its own.
+pub(crate) async fn execute(call: Call, Params(params): Params<StreamParams>, body: Body) -> Result<Response, Failure> {
+    answer(call, params, body, Form::Single, |Execute { stmt }| (None, vec![Request::Execute(stmt), Request::Close]))
+        .await
 }
 
-/// A request as the client sent it, and the memory that it takes.
-struct RawRequest {
-    bytes: Bytes,
+/// POST /v1/batch: runs a batch in a stream of its own.
+pub(crate) async fn batch(call: Call, Params(params): Params<StreamParams>, body: Body) -> Result<Response, Failure> {
+    answer(call, params, body, Form::Single, |Cursor { batch, .. }| (None, vec![Request::Batch(batch), Request::Close]))
+        .await
+}
+
+/// The form of a response.
+#[derive(Clone, Copy)]
+enum Form {
+    Pipeline,
+    /// The result of the only request, a batch, in lines.
+    Cursor,
+    /// The result of the first request.
+    Single,
+}
+
+/// A request that this node answers.
+struct Work {
+    call: Call,
+    form: Form,
+    baton: Baton,
+    requests: Vec<Request>,
+    /// See [`Runner::mark`].
+    mark: u64,
+    body_bytes: usize,
     _held: Reservation,
 }
 
-async fn receive<T: DeserializeOwned>(call: &Call, forwarding: Forwarding, body: Body) -> Result<Received<T>, Failure> {
-    let (bytes, mut held) = receive::collect(call, body).await?;
-    if let Some(response) = proxy::forward(call, forwarding, bytes.clone()).await? {
-        return Ok(Received::Forwarded(response));
+/// Answers a request, or lets the leader do that. `split` returns the baton and the requests in its body.
+async fn answer<T: DeserializeOwned>(
+    call: Call,
+    params: StreamParams,
+    body: Body,
+    form: Form,
+    split: fn(T) -> (Option<String>, Vec<Request>),
+) -> Result<Response, Failure> {
+    let (bytes, mut held) = receive::collect(&call, body).await?;
+    if let Some(response) = proxy::forward(&call, params.forwarding, bytes.clone()).await? {
+        return Ok(response);
     }
-    // The parsed statements take memory too.
-    call.api.memory.grow(&mut held, 3 * bytes.len())?;
+    call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
     let parsed = contain(|| serde_json::from_slice(&bytes))?;
-    let parsed = parsed.map_err(|error| Failure::InvalidJson(cause(error)))?;
-    Ok(Received::Local(parsed, RawRequest { bytes, _held: held }))
-}
-
-async fn answer(call: Call, baton: Option<String>, work: Work, raw: RawRequest) -> Result<Response, Failure> {
-    let done = match (call.api.streams.take(user(&call), baton.as_deref(), &raw.bytes), baton) {
-        (Lookup::Retry(answer), _) => answer.await?,
-        (Lookup::Blocked(answer, stream), _) => {
-            drop(answer.await);
-            run(&call, stream, work).await?.body
+    let (baton, requests) = split(parsed.map_err(|error| Failure::InvalidJson(cause(error)))?);
+    let baton = baton.map_or(Some(Baton::default()), |text| Baton::parse(&text));
+    let baton = baton.ok_or_else(|| Failure::invalid("invalid baton"))?;
+    let (streams, user, random) = (&call.api.streams, user(&call), baton.random);
+    let key = (random != 0 && requests.iter().any(task::may_write)).then(|| RequestKey::new(random, user, &bytes));
+    let mark = key.map_or(0, |key| key.mark);
+    let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
+    drop(bytes);
+    let (body, is_error) = match key {
+        Some(key) => (streams.run_once(key, user, async |kept| Ok(work.run(kept).await?.0)).await?, false),
+        None => {
+            Box::pin(work.run(streams.take(random, user).await)).await.map(|(done, is_error)| (done.body, is_error))?
         }
-        (Lookup::Stream(stream), Some(baton)) if stream.may_commit(&work) => {
-            let (caller, bytes) = (call.clone(), raw.bytes.clone());
-            let run = async move {
-                let _sent = raw;
-                run(&caller, stream, work).await
-            };
-            call.api.streams.commit(user(&call), baton, &bytes, run).await?
-        }
-        (Lookup::Stream(stream), _) => run(&call, stream, work).await?.body,
     };
-    let mut response = response::ok(response::JSON, done);
+    let mut response = response::ok(response::JSON, body);
+    if is_error {
+        *response.status_mut() = StatusCode::BAD_REQUEST;
+    }
     results::served_by(&call, &mut response);
     Ok(response)
 }
 
-/// Runs `work` on the stream, and keeps the stream for its next request.
-async fn run(call: &Call, mut stream: Stream, work: Work) -> Result<Completed, Failure> {
-    let streams = &call.api.streams;
-    stream.resolve_transaction(call, &work).await?;
-    stream.is_outcome_known = true;
-    let (body, is_outcome_known) = match work {
-        Work::Requests(requests) => {
-            let mut results = Vec::with_capacity(requests.len());
-            let mut is_closed = false;
-            for request in requests {
-                is_closed |= matches!(request, Request::Close);
-                results.push(stream.answer(call, request).await);
-            }
-            let _memory = std::mem::take(&mut stream.results);
-            let is_outcome_known = stream.is_outcome_known;
-            let baton = if is_closed { None } else { Some(streams.keep(&call.api.world, stream)) };
-            let answers = PipelineResponse { baton, base_url: None, results };
-            (contain(|| write(&answers))??, is_outcome_known)
-        }
-        Work::Cursor(batch) => {
-            let result = stream.batch(call, batch).await;
-            let _memory = std::mem::take(&mut stream.results);
-            let is_outcome_known = stream.is_outcome_known;
-            let head = CursorHead { baton: Some(streams.keep(&call.api.world, stream)), base_url: None };
-            let lines = || {
-                let mut lines = write(&head)?;
-                for entry in result.entries() {
-                    lines.push(b'\n');
-                    lines.extend(write(&entry)?);
-                }
-                lines.push(b'\n');
-                Ok::<_, Failure>(lines)
-            };
-            (contain(lines)??, is_outcome_known)
-        }
-    };
-    Ok(Completed { body: body.into(), is_outcome_known })
+/// Returns the client's user name.
+fn user(call: &Call) -> Option<&str> {
+    call.credentials.as_ref().map(|credentials| credentials.username.as_str())
 }
 
-fn write(message: &impl Serialize) -> Result<Vec<u8>, Failure> {
-    serde_json::to_vec(message).map_err(|error| Failure::Internal(cause(error)))
+impl Work {
+    /// Runs the requests on the stream that this node has `kept`, or that the baton describes. Also returns whether the whole
+    /// response is an error.
+    async fn run(self, kept: Option<Stream>) -> Result<(Completed, bool), Failure> {
+        let Self { call, form, baton, requests, mark, body_bytes, _held } = self;
+        let store = call.store()?;
+        let had_transaction = baton.transaction.is_some();
+        let mut stream = kept.unwrap_or_else(|| Stream::new(user(&call).map(String::from), baton, store.read_memory()));
+        let is_closed = requests.iter().any(|request| matches!(request, Request::Close));
+        let tasks = task::tasks(&mut stream, requests);
+        let mut runner = Runner::new(&call, &mut stream, mark, body_bytes).await?;
+        let responses = runner.tasks(tasks).await?;
+        let Runner { results, is_logged, is_outcome_known, .. } = runner;
+        let baton = (!is_closed).then(|| {
+            let mut random = [0; 16];
+            call.api.world.entropy.fill(&mut random);
+            stream.pause();
+            (stream.baton.random, stream.baton.from) = (u128::from_le_bytes(random), store.log().applied_end().next);
+            let is_kept = stream.must_be_kept();
+            let old = if is_logged { None } else { stream.baton.to_old_text(is_kept) };
+            let text = old.unwrap_or_else(|| stream.baton.to_string());
+            if is_kept {
+                call.api.streams.keep(stream);
+            }
+            text
+        });
+        let (body, is_error) = contain(|| render(form, baton, responses, results))?;
+        Ok((Completed { body, is_final: is_outcome_known || !had_transaction }, is_error))
+    }
+}
+
+/// Writes a response. Also returns whether all of it is an error.
+fn render(
+    form: Form,
+    baton: Option<String>,
+    responses: Vec<Outcome<messages::Response>>,
+    ledger: Ledger,
+) -> (Bytes, bool) {
+    use messages::Response::{Batch, Execute};
+    let mut body = Output { bytes: Vec::new(), ledger };
+    let mut responses = responses.into_iter();
+    let mut is_error = false;
+    match form {
+        Form::Pipeline => {
+            let result = |outcome: Outcome<_>| {
+                outcome.map_or_else(|error| StreamResult::Error { error }, |response| StreamResult::Ok { response })
+            };
+            body.write(&[PipelineResponse { baton, base_url: None, results: responses.map(result).collect() }], "");
+        }
+        Form::Cursor => {
+            let Some(Ok(Batch { result })) = responses.next() else { unreachable!("a batch has a result") };
+            body.write(&[CursorHead { baton, base_url: None }], "\n");
+            body.write(&result.entries().collect::<Vec<_>>(), "\n");
+        }
+        Form::Single => match responses.next() {
+            Some(Ok(Execute { result })) => body.write(&[Single { result }], ""),
+            Some(Ok(Batch { result })) => body.write(&[Single { result }], ""),
+            Some(Err(error)) => {
+                is_error = true;
+                body.write::<Error>(&[error], "");
+            }
+            _ => unreachable!("the first request is a statement or a batch"),
+        },
+    }
+    // A large response is counted until it is sent. A small one may stay in the cache, which has its own limit.
+    (if body.bytes.len() > RESPONSE_BYTES_MAX { Bytes::from_owner(body) } else { body.bytes.into() }, is_error)
+}
+
+/// The body of a response, and the memory of its results.
+struct Output {
+    bytes: Vec<u8>,
+    ledger: Ledger,
+}
+
+impl Output {
+    /// Writes each message, and `end` after it.
+    fn write<T: Serialize>(&mut self, messages: &[T], end: &str) {
+        if self.ledger.used() > RESPONSE_BYTES_MAX {
+            // A vector that grows would take twice as much.
+            self.bytes.reserve_exact(messages.iter().map(|message| rows::json_length(message) + end.len()).sum());
+        }
+        for message in messages {
+            serde_json::to_writer(&mut self.bytes, message).expect("messages can be written as JSON");
+            self.bytes.extend_from_slice(end.as_bytes());
+        }
+    }
+}
+
+impl AsRef<[u8]> for Output {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }

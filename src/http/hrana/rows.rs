@@ -1,140 +1,116 @@
-//! Converts between SQLite's values and results, and those of Hrana.
+//! Converts SQLite's results to those of Hrana, and counts their memory.
 
+use std::io;
 use std::time::Duration;
 
-use super::messages::{Column, Description, Error, Named, Parameter as Described, Rows, Value};
-use rqlite_storage::command::{self, Parameter};
+use serde::{Serialize, Serializer};
+
+use super::messages::{Column, Description, Error, Parameter, Row, Rows, Value};
+use super::task::{Step, Wanted};
+use rqlite_base::sql::{Class, Verb};
+use rqlite_storage::command::RowCounts;
+use rqlite_storage::db::SqlError;
+use rqlite_storage::db::ledger::Ledger;
 use rqlite_storage::db::query::Progress;
-use rqlite_storage::db::read_memory::{Held, LARGE, Share};
+use rqlite_storage::db::read_memory::Refusal;
 use rqlite_storage::db::readers::Reading;
 use rqlite_storage::db::session;
 use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
 
-/// Whether a client wants the rows of a statement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WantRows {
-    Yes,
-    No,
-}
+/// Memory that a row or a column takes beside its text.
+const OVERHEAD: usize = 64;
 
-/// Memory that a value takes in a response, beside its text.
-const VALUE_BYTES: usize = 48;
+/// A row with more bytes than this is measured before it is written.
+const LARGE_ROW: usize = 16 << 10;
 
-/// Converts the parameters of a statement. Names lose their prefix, because binding tries every prefix.
-pub(crate) fn parameters(args: Vec<Value>, named: Vec<Named>) -> Vec<Parameter> {
-    let value = |value| match value {
-        Value::Null => None,
-        Value::Integer { value } => Some(command::Value::Integer(value)),
-        Value::Float { value } => Some(command::Value::Real(value)),
-        Value::Text { value } => Some(command::Value::Text(value)),
-        Value::Blob { value } => Some(command::Value::Blob(value.into())),
-    };
-    let by_position = args.into_iter().map(|arg| Parameter { value: value(arg), name: String::new() });
-    let by_name = named.into_iter().map(|arg| {
-        let name = arg.name.strip_prefix([':', '@', '$']).unwrap_or(&arg.name).to_owned();
-        Parameter { value: value(arg.value), name }
-    });
-    by_position.chain(by_name).collect()
-}
-
-/// Returns how much memory a parameter takes.
-pub(crate) fn size(parameter: &Parameter) -> usize {
-    let value = match &parameter.value {
-        Some(command::Value::Text(text)) => text.len(),
-        Some(command::Value::Blob(blob)) => blob.len(),
-        _ => 0,
-    };
-    size_of::<Parameter>() + parameter.name.len() + value
-}
-
-/// Converts a result. `is_change` says whether the statement counts changed rows.
+/// Converts the result of a step, after which the connection has these `counts`. `is_final`: the step has written, so its result
+/// must reach the client even if memory is short.
 pub(crate) fn result(
+    step: &Step,
     result: StatementResult,
-    is_change: bool,
-    last_insert_rowid: i64,
-    want_rows: WantRows,
+    counts: RowCounts,
+    is_final: bool,
+    ledger: &mut Ledger,
 ) -> Result<Rows, Error> {
-    let last_insert_rowid = (last_insert_rowid != 0).then_some(last_insert_rowid);
+    let mut done = Rows::default();
     match result {
-        StatementResult::Write { rows_affected, .. } => {
-            let affected_row_count = if is_change { rows_affected as u64 } else { 0 };
-            Ok(Rows { affected_row_count, last_insert_rowid, ..Rows::default() })
-        }
-        StatementResult::Rows { columns, rows, is_read, .. } => Ok(Rows {
-            // RETURNING has a row for each row that was changed.
-            affected_row_count: if is_read { 0 } else { rows.len() as u64 },
-            cols: self::columns(&columns),
-            rows: match want_rows {
-                WantRows::Yes => {
-                    rows.iter().map(|row| row.iter().map(|value| convert(value.borrow())).collect()).collect()
+        StatementResult::Write { .. } => {}
+        StatementResult::Rows { .. } if step.wanted == Wanted::Nothing => {}
+        StatementResult::Rows { columns, rows, .. } => {
+            let mut count = |bytes| {
+                if !is_final {
+                    return ledger.add(bytes);
                 }
-                WantRows::No => Vec::new(),
-            },
-            last_insert_rowid,
-        }),
-        StatementResult::Error(error) | StatementResult::ReadError(error) => Err(Error::sql(&error)),
+                ledger.add_allocated(bytes);
+                Ok(())
+            };
+            done.cols = counted_columns(&columns, &mut count)?;
+            for row in rows.into_iter().filter(|_| step.wanted == Wanted::Rows) {
+                done.rows.push(encode(&row.iter().map(|value| value.borrow()).collect::<Vec<_>>(), &mut count)?);
+            }
+        }
+        StatementResult::Error(error) | StatementResult::ReadError(error) => return Err(error.into()),
     }
+    if step.class.counts_rows() {
+        let inserts = matches!(step.class, Class::Write(Verb::Insert | Verb::Replace, _)) && counts.changes > 0;
+        done.affected_row_count = counts.changes as u64;
+        done.last_insert_rowid = Some(counts.last_insert_rowid).filter(|rowid| *rowid != 0 || inserts);
+    }
+    Ok(done)
 }
 
-/// Reads the rows of a statement. The memory that they take goes to `results`.
-pub(crate) async fn read(reading: Reading, want_rows: WantRows, results: &mut Vec<Held>) -> Result<Rows, Error> {
-    let sink = RowCollector {
-        rows: Rows::default(),
-        want_rows,
-        error: None,
-        memory: reading.memory.clone(),
-        held: Vec::new(),
-        free: 0,
-    };
-    let (sink, progress) = reading.next(sink, usize::MAX).await;
+/// Reads the rows of a statement, and adds their memory to `ledger`.
+pub(crate) async fn read(reading: Reading, wanted: Wanted, ledger: Ledger) -> (Result<Rows, Error>, Ledger) {
+    let before = ledger.used();
+    let sink = RowCollector { rows: Rows::default(), wanted, error: None, ledger };
+    let (RowCollector { rows, error, mut ledger, .. }, progress) = reading.next(sink, usize::MAX).await;
     assert_eq!(progress, Progress::Finished, "the collector never pauses a read");
-    results.extend(sink.held);
-    match sink.error {
-        Some(error) => Err(error),
-        None => Ok(sink.rows),
+    if error.is_some() {
+        ledger.remove(ledger.used() - before);
     }
+    (error.map_or(Ok(rows), Err), ledger)
 }
 
 /// Collects the rows of one statement.
 struct RowCollector {
     rows: Rows,
-    want_rows: WantRows,
+    wanted: Wanted,
     error: Option<Error>,
-    /// The rows' memory is reserved in blocks (`held`), of which `free` bytes are unused.
-    memory: std::sync::Arc<Share>,
-    held: Vec<Held>,
-    free: usize,
+    ledger: Ledger,
 }
 
 impl RowSink for RowCollector {
     fn begin(&mut self, columns: &Columns) {
-        self.rows.cols = self::columns(columns);
+        if self.wanted != Wanted::Nothing {
+            match counted_columns(columns, &mut |bytes| self.ledger.add(bytes)) {
+                Ok(columns) => self.rows.cols = columns,
+                Err(refusal) => self.refuse(refusal),
+            }
+        }
     }
 
     fn row(&mut self, row: &[ValueRef<'_>]) -> Result<(), String> {
-        if self.want_rows == WantRows::No {
-            return Ok(());
+        if self.wanted == Wanted::Rows {
+            let encoded = encode(row, &mut |bytes| self.ledger.add(bytes));
+            let encoded =
+                encoded.inspect_err(|refusal| self.refuse(*refusal)).map_err(|refusal| refusal.to_string())?;
+            self.rows.rows.push(encoded);
         }
-        let bytes = |value: &ValueRef<'_>| match value {
-            // The response is another copy.
-            ValueRef::Text(bytes) | ValueRef::Blob(bytes) => 3 * bytes.len() + VALUE_BYTES,
-            _ => 2 * VALUE_BYTES,
-        };
-        let need: usize = row.iter().map(bytes).sum();
-        if need > self.free {
-            let block = need.max(LARGE);
-            self.held.push(self.memory.take(block as u64).map_err(|refusal| refusal.to_string())?);
-            self.free += block;
-        }
-        self.free -= need;
-        self.rows.rows.push(row.iter().map(|value| convert(*value)).collect());
         Ok(())
     }
 
     fn end(&mut self, _: Duration) {}
 
     fn error(&mut self, text: &str) {
-        self.error = Some(Error::text(text));
+        self.error.get_or_insert_with(|| Error::text(text));
+    }
+
+    fn fail(&mut self, error: &SqlError, text: &str) {
+        self.error = Some(SqlError::new(error.code, text).into());
+    }
+
+    fn refuse(&mut self, refusal: Refusal) {
+        self.error = Some(refusal.into());
     }
 
     fn buffered(&self) -> usize {
@@ -142,36 +118,66 @@ impl RowSink for RowCollector {
     }
 }
 
-fn columns(columns: &Columns) -> Vec<Column> {
-    let types = columns.decltypes.iter().map(|of| Some(of.clone()).filter(|of| !of.is_empty()));
-    columns.names.iter().zip(types).map(|(name, decltype)| Column { name: name.clone(), decltype }).collect()
+/// Reserves memory, or refuses to.
+trait Count: FnMut(usize) -> Result<(), Refusal> {}
+
+impl<F: FnMut(usize) -> Result<(), Refusal>> Count for F {}
+
+/// Writes a row as JSON. It is counted twice, because the response is another copy.
+fn encode(row: &[ValueRef<'_>], count: &mut impl Count) -> Result<Row, Refusal> {
+    struct Values<'a>(&'a [ValueRef<'a>]);
+
+    impl Serialize for Values<'_> {
+        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            to.collect_seq(self.0.iter().copied().map(Value))
+        }
+    }
+
+    let write = || serde_json::value::to_raw_value(&Values(row)).expect("values can be written as JSON");
+    let bytes = |value: &ValueRef<'_>| value.as_bytes().map_or(0, <[u8]>::len);
+    if row.iter().map(bytes).sum::<usize>() > LARGE_ROW {
+        count(2 * json_length(&Values(row)))?;
+        return Ok(write());
+    }
+    let row = write();
+    count(2 * row.get().len() + OVERHEAD).map(|()| row)
 }
 
-fn convert(value: ValueRef<'_>) -> Value {
-    match value {
-        ValueRef::Null => Value::Null,
-        ValueRef::Integer(value) => Value::Integer { value },
-        ValueRef::Real(value) => Value::Float { value },
-        ValueRef::Text(text) => Value::Text { value: String::from_utf8_lossy(text).into_owned() },
-        ValueRef::Blob(blob) => Value::Blob { value: blob.to_vec() },
+/// Returns how many bytes `message` has as JSON.
+pub(crate) fn json_length(message: &impl Serialize) -> usize {
+    struct Length(usize);
+
+    impl io::Write for Length {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len();
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
     }
+
+    let mut length = Length(0);
+    serde_json::to_writer(&mut length, message).expect("messages can be written as JSON");
+    length.0
+}
+
+fn counted_columns(columns: &Columns, count: &mut impl Count) -> Result<Vec<Column>, Refusal> {
+    count(columns.names.iter().chain(&columns.decltypes).map(|text| 2 * text.len() + OVERHEAD).sum())?;
+    let types = columns.decltypes.iter().map(|of| Some(of.clone()).filter(|of| !of.is_empty()));
+    Ok(columns.names.iter().zip(types).map(|(name, decltype)| Column { name: name.clone(), decltype }).collect())
 }
 
 /// Converts what SQLite says about a statement that wasn't run.
-pub(crate) fn description(described: session::Description) -> Description {
+pub(crate) fn description(described: session::Description, ledger: &mut Ledger) -> Result<Description, Refusal> {
     let session::Description { parameters, columns, is_explain, is_readonly } = described;
-    let params = parameters.into_iter().map(|name| Described { name }).collect();
-    Description { params, cols: self::columns(&columns), is_explain, is_readonly }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_lose_their_prefix() {
-        let named = [":a", "@b", "$c", "d"].map(|name| Named { name: name.into(), value: Value::Null });
-        let names: Vec<_> = parameters(vec![Value::Null], named.into()).into_iter().map(|one| one.name).collect();
-        assert_eq!(names, ["", "a", "b", "c", "d"]);
-    }
+    ledger.add(parameters.iter().map(|name| 2 * name.as_ref().map_or(0, String::len) + OVERHEAD).sum())?;
+    let params = parameters.into_iter().map(|name| Parameter { name }).collect();
+    Ok(Description {
+        params,
+        cols: counted_columns(&columns, &mut |bytes| ledger.add(bytes))?,
+        is_explain,
+        is_readonly,
+    })
 }

@@ -1,97 +1,126 @@
 //! The state of a stream between two statements.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::messages::Error;
-use crate::memory::Reservation;
-use rqlite_base::world::World;
-use rqlite_storage::db::read_memory::Held;
-use rqlite_store::transaction::{Transaction, TransactionId};
+use super::baton::{Baton, Ending};
+use super::messages::{Error, SqlRef};
+use rqlite_storage::db::ledger::Ledger;
+use rqlite_storage::db::read_memory::Share;
+use rqlite_store::transaction::Transaction;
+
+/// Memory that a stored text takes beside its bytes.
+const TEXT_OVERHEAD: usize = 64;
 
 /// The equivalent of one client's connection to SQLite.
 pub(crate) struct Stream {
     pub state: TransactionState,
+    /// The part of the state that the client carries.
+    pub baton: Baton,
     /// The name of the user who has opened it.
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
+    /// Everything that the stream holds is charged to this.
+    pub memory: Arc<Share>,
     /// Stored SQL texts, by the client's numbers, and the memory that they take.
-    pub texts: BTreeMap<i32, (String, Reservation)>,
-    /// Memory for the results of the current request.
-    pub results: Vec<Held>,
-    /// Whether the outcome of every COMMIT in the current request is known.
-    pub(crate) is_outcome_known: bool,
+    texts: BTreeMap<i32, Arc<str>>,
+    ledger: Ledger,
 }
 
 pub(crate) enum TransactionState {
-    /// Each statement is its own transaction. `allows_rollback` is set after a failed transaction, because some clients
-    /// still send a ROLLBACK for it.
-    Autocommit {
-        allows_rollback: bool,
-    },
+    /// Each statement is its own transaction.
+    Autocommit,
     Open(Open),
-    /// The transaction was lost. Every statement fails until the client ends it, so that the rest of a pipeline doesn't
-    /// run in autocommit mode.
+    /// The transaction has ended, but the client can't have known that when it sent this request. Its other statements in the
+    /// request fail, so that they don't run by themselves.
+    Skipping(Error),
+    /// The transaction was lost where SQLite would have kept it. Every statement fails until the client ends it.
     Lost(Error),
-    /// An earlier leader had the transaction, and may have committed it.
-    InDoubt(TransactionId),
-    /// An earlier leader committed the transaction, but its results are lost.
-    Committed,
-    /// Like `Lost`, for a transaction that couldn't begin. It lasts only until the client gets the response.
-    NotBegun(Error),
+    /// This node doesn't have the transaction. An earlier request may have committed it.
+    InDoubt,
 }
 
 /// An open transaction.
 pub(crate) struct Open {
-    pub(crate) transaction: Box<Transaction>,
-    /// Whether a statement can have changed the database.
-    pub(crate) has_written: bool,
-    /// The memory that the statements take.
-    pub(crate) held: Reservation,
+    pub transaction: Box<Transaction>,
+    pub is_readonly: bool,
+    /// The names of its savepoints, oldest first.
+    pub savepoints: Vec<String>,
+    /// The client has tried to switch off foreign keys, which has no effect in a transaction.
+    pub expects_no_foreign_keys: bool,
 }
 
-/// The batons of streams whose only state is `allows_rollback`, indexed by it.
-const STATELESS_BATONS: [&str; 2] = ["idle", "ended"];
-
-/// Length of the random part of all other batons. The name of the transaction follows, if one is open.
-const RANDOM_LENGTH: usize = 32;
-
 impl Stream {
-    /// A new stream, or the one that `baton` names if this node doesn't have it.
-    pub(crate) fn new(user: Option<String>, baton: Option<&str>) -> Self {
-        let state = match baton {
-            None => TransactionState::Autocommit { allows_rollback: false },
-            Some(baton) => match STATELESS_BATONS.iter().position(|idle| *idle == baton) {
-                Some(at) => TransactionState::Autocommit { allows_rollback: at == 1 },
-                None => baton
-                    .get(RANDOM_LENGTH..)
-                    .and_then(TransactionId::of_text)
-                    .map_or(TransactionState::Lost(Error::gone()), TransactionState::InDoubt),
-            },
-        };
-        Self { state, user, texts: BTreeMap::new(), results: Vec::new(), is_outcome_known: true }
+    /// Returns the stream that `baton` describes.
+    pub(crate) fn new(user: Option<String>, baton: Baton, memory: Arc<Share>) -> Self {
+        let state = if baton.transaction.is_some() { TransactionState::InDoubt } else { TransactionState::Autocommit };
+        Self { state, baton, user, ledger: Ledger::new(&memory), memory, texts: BTreeMap::new() }
     }
 
-    /// Returns a new baton for a stream that this node keeps.
-    pub(crate) fn baton(&self, world: &World) -> String {
-        let mut random = [0; RANDOM_LENGTH / 2];
-        world.entropy.fill(&mut random);
-        let name = if let TransactionState::Open(open) = &self.state {
-            open.transaction.name().to_text()
-        } else {
-            String::new()
-        };
-        format!("{:032x}{name}", u128::from_le_bytes(random))
+    pub(crate) fn is_autocommit(&self) -> bool {
+        matches!(self.state, TransactionState::Autocommit | TransactionState::Skipping(_))
     }
 
-    /// Ends a request. Returns a baton that encodes the stream's whole state, if that is possible.
-    pub(crate) fn stateless_baton(&mut self) -> Option<&'static str> {
-        if let TransactionState::NotBegun(_) = self.state {
-            self.state = TransactionState::Autocommit { allows_rollback: true };
-        }
-        match self.state {
-            TransactionState::Autocommit { allows_rollback } if self.texts.is_empty() => {
-                Some(STATELESS_BATONS[usize::from(allows_rollback)])
+    /// Whether its baton doesn't say everything.
+    pub(crate) fn must_be_kept(&self) -> bool {
+        !self.is_autocommit() || !self.texts.is_empty()
+    }
+
+    /// Ends the transaction. Returns the state before.
+    pub(crate) fn end_transaction(&mut self, ending: Ending) -> TransactionState {
+        (self.baton.transaction, self.baton.savepoint, self.baton.ending) = (None, None, ending);
+        self.baton.settings.reset("defer_foreign_keys");
+        std::mem::replace(&mut self.state, TransactionState::Autocommit)
+    }
+
+    /// Ends the transaction, and lets its other statements in this request fail with `error`.
+    pub(crate) fn skip_transaction(&mut self, ending: Ending, error: Error) {
+        let savepoint = self.baton.savepoint;
+        self.end_transaction(ending);
+        (self.state, self.baton.savepoint) = (TransactionState::Skipping(error), savepoint);
+    }
+
+    /// Prepares the stream for the pause until its next request.
+    pub(crate) fn pause(&mut self) {
+        match &self.state {
+            TransactionState::Open(Open { transaction, .. }) => {
+                transaction.pause();
+                self.baton.transaction = Some(transaction.name());
             }
-            _ => None,
+            TransactionState::Skipping(_) => drop(self.end_transaction(self.baton.ending)),
+            _ => {}
+        }
+    }
+
+    /// Frees what an abandoned stream holds. Returns whether it had an open transaction.
+    pub(crate) fn expire(&mut self) -> bool {
+        self.texts.clear();
+        self.ledger.remove(self.ledger.used());
+        matches!(std::mem::replace(&mut self.state, TransactionState::Lost(Error::gone())), TransactionState::Open(_))
+    }
+
+    pub(crate) fn store_text(&mut self, id: i32, sql: String) -> Result<(), Error> {
+        if self.texts.contains_key(&id) {
+            return Err(Error::new("SQL_EXISTS", format!("an SQL text is stored with sql_id {id} already")));
+        }
+        self.ledger.add(sql.len() + TEXT_OVERHEAD)?;
+        self.texts.insert(id, sql.into());
+        Ok(())
+    }
+
+    pub(crate) fn close_text(&mut self, id: i32) {
+        if let Some(sql) = self.texts.remove(&id) {
+            self.ledger.remove(sql.len() + TEXT_OVERHEAD);
+        }
+    }
+
+    pub(crate) fn text(&self, text: SqlRef) -> Result<Arc<str>, Error> {
+        match text {
+            SqlRef { sql: Some(sql), sql_id: None } => Ok(sql.into()),
+            SqlRef { sql: None, sql_id: Some(id) } => self.texts.get(&id).cloned().ok_or_else(|| {
+                let why = "texts are lost when another node leads, and after five minutes without a request";
+                Error::new("SQL_NOT_FOUND", format!("no SQL text is stored with sql_id {id}: {why}"))
+            }),
+            _ => Err(Error::text("a statement needs either sql or sql_id")),
         }
     }
 }

@@ -1,23 +1,26 @@
-//! The streams that clients have open on this node. A client names its stream by a baton, which changes with each request.
-//!
-//! Most streams have no transaction and no stored SQL. They aren't kept: their baton encodes their state, and is valid
-//! on every node. So they survive a failover.
+//! The streams that have an open transaction or stored texts on this node, between two of their requests. Of all others, the
+//! [baton](super::baton) says everything.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::commits::{CommitCache, RequestKey, SharedResponse};
+use super::responses::{RequestKey, ResponseCache, SharedResponse};
 use super::state::Stream;
-use crate::error::Failure;
-use rqlite_base::world::{World, spawn};
+use crate::error::{Failure, cause};
+use rqlite_base::world::spawn;
 
-/// A stream that is idle for longer is closed, and its transaction ends.
+/// A stream that is idle for longer loses its transaction and its texts.
 const IDLE_MAX: Duration = Duration::from_secs(300);
+
+/// For this long the node remembers that such a transaction wasn't committed. The log may not reach back that far.
+const EXPIRED_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of streams that are kept.
 const STREAMS_MAX: usize = 10_000;
@@ -28,82 +31,75 @@ pub struct Streams(Arc<Mutex<Registry>>);
 
 #[derive(Default)]
 struct Registry {
-    streams: BTreeMap<String, (Instant, Stream)>,
-    commits: CommitCache,
+    /// By the random parts of their batons.
+    streams: BTreeMap<u128, Kept>,
+    responses: ResponseCache,
     /// Whether a task closes idle streams.
     is_reaping: bool,
 }
 
-/// What a baton stands for.
-pub(crate) enum Lookup {
-    Stream(Stream),
-    /// The request is a retry, and its first attempt may have ended a transaction.
-    Retry(SharedResponse),
-    /// A different request with this baton came first. Until it completes, the log can't show the outcome of the
-    /// transaction.
-    Blocked(SharedResponse, Stream),
+struct Kept {
+    stream: Stream,
+    since: Instant,
+    is_expired: bool,
 }
 
 /// The response to a request.
 pub(crate) struct Completed {
     pub body: Bytes,
-    /// Whether the response states the outcome of its COMMIT.
-    pub is_outcome_known: bool,
+    /// Whether a retry should get it too. Otherwise that looks up the outcome of its transaction again.
+    pub is_final: bool,
 }
 
 impl Streams {
-    /// Returns the stream that `baton` names, for a request with this body. Only the user who began a transaction may
-    /// continue it.
-    pub(crate) fn take(&self, user: Option<String>, baton: Option<&str>, body: &[u8]) -> Lookup {
-        let Some(baton) = baton else { return Lookup::Stream(Stream::new(user, None)) };
-        let mut registry = self.0.lock();
-        if registry.streams.get(baton).is_some_and(|(_, stream)| stream.user == user) {
-            return Lookup::Stream(registry.streams.remove(baton).expect("the stream was just found").1);
-        }
-        match registry.commits.find(baton) {
-            Some((first, answer)) if *first == RequestKey::new(user.clone(), body) => Lookup::Retry(answer.clone()),
-            Some((_, answer)) => Lookup::Blocked(answer.clone(), Stream::new(user, Some(baton))),
-            None => Lookup::Stream(Stream::new(user, Some(baton))),
-        }
+    /// Returns the stream whose baton has this random part, if this node has it. Only the user who has opened it may go on with it.
+    pub(crate) async fn take(&self, baton: u128, user: Option<&str>) -> Option<Stream> {
+        let (kept, earlier) = self.0.lock().take(baton, user);
+        join_all(earlier).await;
+        kept
     }
 
-    /// Runs `work`, which may commit the transaction of `baton`. A retry of the request gets the same response.
-    pub(crate) fn commit(
+    /// Runs a request that may write, and gives it the stream as [`Streams::take`] does. It runs to its end even if the client stops
+    /// waiting, and a retry gets the same response.
+    pub(crate) fn run_once<F: Future<Output = Result<Completed, Failure>> + Send>(
         &self,
-        user: Option<String>,
-        baton: String,
-        body: &[u8],
-        work: impl Future<Output = Result<Completed, Failure>> + Send + 'static,
+        request: RequestKey,
+        user: Option<&str>,
+        work: impl FnOnce(Option<Stream>) -> F + Send + 'static,
     ) -> SharedResponse {
+        let mut registry = self.0.lock();
+        if let Some(response) = registry.responses.get(request) {
+            return response;
+        }
+        let (kept, earlier) = registry.take(request.baton, user);
         let streams = self.clone();
-        let request = RequestKey::new(user, body);
-        let of = baton.clone();
-        let work = async move {
-            let done = work.await;
-            // If the outcome is unknown, a retry looks it up again.
-            let known = done.as_ref().ok().filter(|done| done.is_outcome_known);
-            streams.0.lock().commits.completed(of, known.map(|done| done.body.len()));
+        let running = spawn(async move {
+            join_all(earlier).await;
+            let done = work(kept).await;
+            let length = done.as_ref().ok().filter(|done| done.is_final).map(|done| done.body.len());
+            streams.0.lock().responses.completed(request, length);
             done.map(|done| done.body)
-        };
-        self.0.lock().commits.run(baton, request, work)
+        });
+        let response = async { running.await.unwrap_or_else(|error| Err(Failure::Internal(cause(error)))) };
+        let response = response.boxed().shared();
+        registry.responses.insert(request, response.clone());
+        response
     }
 
-    /// Keeps a stream until its next request, and returns its new baton. If there are too many streams, it is dropped
-    /// and only the next request fails: this one has been executed, so its results must reach the client.
-    pub(crate) fn keep(&self, world: &World, mut stream: Stream) -> String {
-        if let Some(baton) = stream.stateless_baton() {
-            return baton.into();
-        }
-        let baton = stream.baton(world);
+    /// Keeps a stream until its next request. If there are too many streams, it is dropped and only the next request fails: this
+    /// one has been executed, so its results must reach the client.
+    pub(crate) fn keep(&self, stream: Stream) {
         let mut registry = self.0.lock();
         if registry.streams.len() >= STREAMS_MAX {
-            return baton;
+            registry.streams.retain(|_, kept| !kept.is_expired);
         }
-        registry.streams.insert(baton.clone(), (Instant::now(), stream));
+        if registry.streams.len() >= STREAMS_MAX {
+            return;
+        }
+        registry.streams.insert(stream.baton.random, Kept { stream, since: Instant::now(), is_expired: false });
         if !std::mem::replace(&mut registry.is_reaping, true) {
             spawn(self.clone().reap_idle());
         }
-        baton
     }
 
     /// Closes idle streams until none is left.
@@ -111,11 +107,28 @@ impl Streams {
         loop {
             sleep(IDLE_MAX / 10).await;
             let mut registry = self.0.lock();
-            registry.streams.retain(|_, (since, _)| since.elapsed() < IDLE_MAX);
+            registry.streams.retain(|_, kept| {
+                if !kept.is_expired && kept.since.elapsed() >= IDLE_MAX {
+                    kept.is_expired = true;
+                    return kept.stream.expire();
+                }
+                kept.since.elapsed() < EXPIRED_MAX
+            });
             if registry.streams.is_empty() {
                 registry.is_reaping = false;
                 return;
             }
         }
+    }
+}
+
+impl Registry {
+    /// Also returns the responses to other requests with this baton. Until these are complete, the log can't show what they have
+    /// done.
+    fn take(&mut self, baton: u128, user: Option<&str>) -> (Option<Stream>, Vec<SharedResponse>) {
+        if self.streams.get(&baton).is_some_and(|kept| kept.stream.user.as_deref() == user) {
+            return (self.streams.remove(&baton).map(|kept| kept.stream), Vec::new());
+        }
+        (None, self.responses.of_baton(baton))
     }
 }

@@ -24,7 +24,10 @@ impl Machine {
         command: Command,
         wants_rows: bool,
     ) -> Result<Option<Response>, Fault> {
-        let Command { time_ms, seed, limits, kind, author: _ } = command;
+        let Command { time_ms, seed, limits, stream, kind, author: _ } = command;
+        if let Some(request) = stream.map(|stream| stream.request).filter(|request| *request != 0) {
+            self.outcomes.lock().note_request(log_id.index, request);
+        }
         self.applied.time_ms = time_ms;
         let limits = limits.unwrap_or_default();
         if limits.growth_bytes > 0 {
@@ -38,7 +41,7 @@ impl Machine {
             return Ok(None);
         }
         let mut execute = |request: &Execute, reads: Reads| {
-            let options = Options { limits: &limits, reads, wants_rows, shares: self.alone == 0 };
+            let options = Options { limits: &limits, reads, wants_rows, shares: self.alone == 0, stream };
             let executed = entry::scope(time_ms, &seed, || self.execute(log_id, request, &options))?;
             Ok(executed.map(Response::Executed))
         };
@@ -53,7 +56,7 @@ impl Machine {
             Some(Kind::Distrust(_)) => Ok(Response::Done),
             Some(Kind::Inspect(inspect)) => self.inspect(&inspect),
             Some(Kind::Vacuum(part)) => self.vacuum(log_id, &part),
-            Some(Kind::Transaction(transaction)) => self.transact(log_id, &transaction, &limits),
+            Some(Kind::Transaction(transaction)) => self.transact(log_id, &transaction, stream, &limits),
             Some(Kind::LoadBegin(begin)) => Ok(self.load_begin(log_id, &begin)),
             Some(Kind::LoadChunk(chunk)) => Ok(self.load_chunk(&chunk)),
             Some(Kind::LoadCommit(commit)) => match self.take_complete(&commit) {

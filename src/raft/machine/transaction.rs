@@ -2,7 +2,7 @@
 
 use super::{Machine, Response};
 use crate::types::LogId;
-use rqlite_storage::command::{Limits, Transaction};
+use rqlite_storage::command::{Limits, StreamState, Transaction};
 use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::entry;
 use rqlite_storage::db::outcome::Precision;
@@ -17,16 +17,17 @@ impl Machine {
         &mut self,
         log_id: LogId,
         transaction: &Transaction,
+        stream: Option<StreamState>,
         limits: &Limits,
     ) -> Result<Response, Fault> {
         let Transaction { time_ms, seed, foreign_keys, unchanged_since, steps } = transaction;
-        if *foreign_keys != self.applied.foreign_keys {
+        if stream.is_none() && *foreign_keys != self.applied.foreign_keys {
             return Ok(Response::Conflict);
         }
         let is_unchanged = *unchanged_since == self.last_change();
         let precision = self.precision();
         let writer = self.database.writer();
-        let ending = entry::scope(*time_ms, seed, || writer.transact(steps, is_unchanged, precision, limits))?;
+        let ending = entry::scope(*time_ms, seed, || writer.transact(steps, stream, is_unchanged, precision, limits))?;
         Ok(match ending {
             TransactionOutcome::Conflict(_) => Response::Conflict,
             TransactionOutcome::Done(executed) => {

@@ -15,7 +15,10 @@ pub use rusqlite::*;
 
 unsafe extern "C" {
     /// In `sqlite.c`.
-    fn rqlite_forget_changes(db: *mut ffi::sqlite3);
+    fn rqlite_set_changes(db: *mut ffi::sqlite3, changes: i64, total: i64);
+    fn rqlite_journal_bytes(db: *mut ffi::sqlite3) -> i64;
+    fn rqlite_wal_end(db: *mut ffi::sqlite3, salt: *mut c_uint) -> c_uint;
+    fn rqlite_wal_page(db: *mut ffi::sqlite3, frame: c_uint) -> c_uint;
     fn rqlite_changed_column(db: *mut ffi::sqlite3, n: c_int, is_virtual: *mut c_int) -> *const c_char;
     fn rqlite_read_page(db: *mut ffi::sqlite3, n: c_uint, out: *mut u8, size: *mut c_int) -> c_int;
     fn rqlite_locked_page(db: *mut ffi::sqlite3) -> c_uint;
@@ -26,10 +29,38 @@ unsafe extern "C" {
     fn rqlite_describe_schema(db: *mut ffi::sqlite3) -> *mut c_char;
 }
 
-/// Sets what SQL's `changes()` returns to 0.
-pub fn forget_changes(connection: &Connection) {
+/// Sets what SQL's `changes()` and `total_changes()` return.
+pub fn set_changes(connection: &Connection, changes: i64, total: i64) {
     // SAFETY: the connection is open.
-    unsafe { rqlite_forget_changes(connection.handle()) }
+    unsafe { rqlite_set_changes(connection.handle(), changes, total) }
+}
+
+/// Returns how many bytes the journals of the open transaction have: its own, and that of its savepoints.
+pub fn journal_bytes(connection: &Connection) -> usize {
+    // SAFETY: the connection is open.
+    unsafe { rqlite_journal_bytes(connection.handle()) as usize }
+}
+
+/// How much of the WAL a read transaction sees.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WalEnd {
+    /// Changes whenever the WAL begins again.
+    pub salt: u32,
+    pub frames: u32,
+}
+
+/// Returns how much of the WAL the open read transaction sees.
+pub fn wal_end(connection: &Connection) -> WalEnd {
+    let mut salt = 0;
+    // SAFETY: the connection is open.
+    let frames = unsafe { rqlite_wal_end(connection.handle(), &mut salt) };
+    WalEnd { salt, frames }
+}
+
+/// Returns the number of the page in a frame of the WAL, counted from 1. `None`: the open read transaction sees no such frame.
+pub fn wal_page(connection: &Connection, frame: u32) -> Option<u32> {
+    // SAFETY: the connection is open, and the callee checks the frame.
+    Some(unsafe { rqlite_wal_page(connection.handle(), frame) }).filter(|page| *page > 0)
 }
 
 /// Size of SQLite's largest pages, in bytes.

@@ -18,7 +18,7 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 pub use generated::{
     Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
-    LoadContent, Parameter, Recompute, Settings, Statement, Step, Transaction,
+    LoadContent, Parameter, Recompute, RowCounts, Settings, Statement, Step, StreamState, Transaction,
 };
 pub use generated::{Vacuum, VacuumPlace, command::Kind, parameter::Value};
 pub use statements::{Borrowed, Execute, Statements};
@@ -84,8 +84,14 @@ mod tests {
     #[test]
     fn a_choice_of_database_is_recognised_without_decoding() {
         let bytes = |kind| {
-            Command { time_ms: 7, seed: vec![1; 16].into(), limits: Some(Limits::default()), author: None, kind }
-                .to_bytes()
+            Command {
+                time_ms: 7,
+                seed: vec![1; 16].into(),
+                limits: Some(Limits::default()),
+                kind,
+                ..Command::default()
+            }
+            .to_bytes()
         };
         assert!(chooses_database(&bytes(Some(Kind::Recompute(Recompute::default())))));
         assert!(chooses_database(&bytes(Some(Kind::Distrust(Distrust::default())))));

@@ -7,11 +7,12 @@ use std::time::Duration;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use super::{Author, Parameter};
+use super::{Author, Parameter, StreamState};
 
 /// Field numbers of command.proto.
 const TIME: u32 = 1;
 const AUTHOR: u32 = 4;
+const STREAM: u32 = 5;
 const EXECUTE: u32 = 10;
 const LOAD_COMMIT: u32 = 15;
 const REQUEST: u32 = 17;
@@ -69,6 +70,12 @@ pub fn time(command: &[u8]) -> Duration {
 pub fn author(command: &[u8]) -> Author {
     let found = Fields(command).find(|(field, _)| *field == AUTHOR);
     found.and_then(|(_, value)| Author::decode(value.bytes()).ok()).unwrap_or_default()
+}
+
+/// Returns [`StreamState::request`], if a stream has sent the command.
+pub fn request(command: &[u8]) -> Option<u64> {
+    let (_, stream) = Fields(command).find(|(field, _)| *field == STREAM)?;
+    Some(StreamState::decode(stream.bytes()).ok()?.request)
 }
 
 impl<'a> Write<'a> {
@@ -184,7 +191,8 @@ mod tests {
 
     fn command(kind: Kind) -> Vec<u8> {
         let (limits, author) = (Some(Default::default()), Some(Author::new(Some("ada"), None)));
-        Command { time_ms: 1500, seed: vec![7; 16].into(), limits, author, kind: Some(kind) }.encode_to_vec()
+        Command { time_ms: 1500, seed: vec![7; 16].into(), limits, author, stream: None, kind: Some(kind) }
+            .encode_to_vec()
     }
 
     fn execute() -> Execute {

@@ -209,7 +209,7 @@ impl Authorizer {
         self.seen_in_request.swap(0, Ordering::Relaxed)
     }
 
-    fn see(&self, bits: u32) {
+    pub(super) fn see(&self, bits: u32) {
         self.seen.fetch_or(bits, Ordering::Relaxed);
         self.seen_in_request.fetch_or(bits, Ordering::Relaxed);
     }

@@ -82,7 +82,7 @@ impl Database {
         }
         self.write_checkpointing(applied.to_vec(), frames.log)?;
         let recorded = frames.log;
-        let frames = checkpoint(&self.writer.connection, mode)?;
+        let frames = self.unpinned(|| checkpoint(&self.writer.connection, mode))?;
         let was_emptied = mode == ffi::SQLITE_CHECKPOINT_TRUNCATE && frames.log == 0;
         assert!(frames.log == recorded || was_emptied, "a checkpoint copied other frames than db.state records");
         if !frames.all_checkpointed() {
@@ -109,6 +109,8 @@ impl Database {
         }
         self.check_main_file()?;
         self.write_checkpointing(applied.to_vec(), frames.log)?;
+        // From now on, the snapshots rest on the newest state, so they don't hold up the copy.
+        self.unpinned(|| ());
         let open = |role| Connection::open(&self.main_path(), self.vfs(), role).map_err(Fault::of);
         let reader = open(Role::Reader)?;
         reader.run("BEGIN; SELECT count(*) FROM sqlite_schema").map_err(Fault::of)?;
@@ -119,6 +121,11 @@ impl Database {
         let wal = self.open_wal()?;
         self.copy_failed = Arc::default();
         Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed: self.copy_failed.clone() }))
+    }
+
+    /// See [`super::read_snapshot::ReadSnapshots::unpinned`].
+    fn unpinned<R>(&self, checkpoint: impl FnOnce() -> R) -> R {
+        self.snapshots.unpinned(&self.main_path(), &self.writer.connection, checkpoint)
     }
 
     /// Whether a background checkpoint is running, or has failed. After a failed sync, a later one that succeeds

@@ -15,6 +15,7 @@ use super::budget::Budget;
 use super::cache::StatementCache;
 use super::statement::{Prepared, Statement};
 use super::{SqlError, determinism, entry, text_functions};
+use crate::command::RowCounts;
 use rqlite_import::own_dump::TextEncoding;
 
 /// Version of our own rules; a part of the SQLite fingerprint. To be raised with every change that lets an entry
@@ -60,8 +61,10 @@ pub struct Connection {
     pub(super) raw: rusqlite::Connection,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) budget: Arc<Budget>,
-    /// The value of `sqlite3_total_changes64` at the start of the request.
-    pub(super) total_before: Arc<AtomicI64>,
+    /// The part of `sqlite3_total_changes64` that was undone in this request.
+    pub(super) total_undone: Arc<AtomicI64>,
+    /// The part of `total_changes()` that a stream has brought along.
+    pub(super) total_carried: AtomicI64,
     /// Number of transactions that a writer has committed.
     pub(super) commits: Arc<AtomicU64>,
 }
@@ -122,10 +125,10 @@ impl Connection {
             set("journal_mode=memory")?;
             set("synchronous=OFF")?;
         }
-        let total_before = Arc::new(AtomicI64::new(0));
+        let total_undone = Arc::new(AtomicI64::new(0));
         let commits = Arc::<AtomicU64>::default();
         if role.runs_entries() {
-            determinism::install(&raw, &total_before)?;
+            determinism::install(&raw, &total_undone)?;
         }
         if role == Role::Writer {
             let counted = commits.clone();
@@ -137,7 +140,7 @@ impl Connection {
         let authorizer = Authorizer::install(&raw, role);
         let budget = Budget::install(&mut raw)?;
         let statements = StatementCache::new(if role == Role::Writer { WRITER_STATEMENTS } else { READER_STATEMENTS });
-        Ok(Self { statements, raw, authorizer, budget, total_before, commits })
+        Ok(Self { statements, raw, authorizer, budget, total_undone, total_carried: AtomicI64::new(0), commits })
     }
 
     /// Returns SQLite's handle, for calls that rusqlite doesn't offer.
@@ -227,24 +230,32 @@ impl Connection {
     /// (`docs/design/hazards.md#h11`).
     pub(super) fn begin_request(&self) {
         self.authorizer.take_seen_in_request();
-        rusqlite::forget_changes(&self.raw);
+        self.set_row_counts(RowCounts { last_insert_rowid: determinism::NO_ROWID, ..RowCounts::default() });
+    }
+
+    /// Sets what `last_insert_rowid()`, `changes()` and `total_changes()` return.
+    pub(super) fn set_row_counts(&self, counts: RowCounts) {
+        rusqlite::set_changes(&self.raw, counts.changes, counts.total_changes);
         // SAFETY: the connection is open.
-        unsafe {
-            let db = self.handle();
-            ffi::sqlite3_set_last_insert_rowid(db, determinism::NO_ROWID);
-            self.total_before.store(ffi::sqlite3_total_changes64(db), Ordering::Relaxed);
+        unsafe { ffi::sqlite3_set_last_insert_rowid(self.handle(), counts.last_insert_rowid) };
+        self.total_undone.store(0, Ordering::Relaxed);
+        self.total_carried.store(counts.total_changes, Ordering::Relaxed);
+    }
+
+    /// Returns what these functions return now.
+    pub(super) fn row_counts(&self) -> RowCounts {
+        let rowid = self.raw.last_insert_rowid();
+        RowCounts {
+            last_insert_rowid: if rowid == determinism::NO_ROWID { 0 } else { rowid },
+            changes: self.raw.changes() as i64,
+            total_changes: self.raw.total_changes() as i64 - self.total_undone.load(Ordering::Relaxed),
         }
     }
 
-    /// What `total_changes()` and `last_insert_rowid()` return now.
+    /// Returns how many rows the request has changed, and what `last_insert_rowid()` returns.
     pub(super) fn counts(&self) -> [i64; 2] {
-        // SAFETY: the connection is open.
-        let (changes, rowid) = unsafe {
-            let db = self.handle();
-            (ffi::sqlite3_total_changes64(db), ffi::sqlite3_last_insert_rowid(db))
-        };
-        let rowid = if rowid == determinism::NO_ROWID { 0 } else { rowid };
-        [changes - self.total_before.load(Ordering::Relaxed), rowid]
+        let RowCounts { last_insert_rowid, total_changes, .. } = self.row_counts();
+        [total_changes - self.total_carried.load(Ordering::Relaxed), last_insert_rowid]
     }
 
     /// Returns what [`Connection::deleted_since`] needs after a statement in which the authorizer has `seen` this.

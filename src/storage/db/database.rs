@@ -15,6 +15,7 @@ pub use super::fault::Fault;
 use super::frames::checkpoint;
 use super::main_file::{self, MainFile};
 use super::pin::{COPY_FREE_MIN, FilePin, Pins};
+use super::read_snapshot::ReadSnapshots;
 use super::state::{self, DbState};
 use super::wal::{self, Position};
 use super::writer::Writer;
@@ -107,6 +108,7 @@ pub struct Database {
     /// The content of `db.state`.
     pub(super) state: DbState,
     pub(super) pins: Pins,
+    pub(super) snapshots: ReadSnapshots,
     /// Whether the last background checkpoint failed to copy or sync. The running checkpoint holds a second reference
     /// to this value, which shows that it runs.
     pub(super) copy_failed: Arc<AtomicBool>,
@@ -146,6 +148,7 @@ impl Database {
             writer,
             state,
             pins: Pins::default(),
+            snapshots: ReadSnapshots::default(),
             copy_failed: Arc::default(),
         };
         database.complete(is_new).map_err(|fault| OpenError::Fault { path: main, fault })?;
@@ -190,6 +193,11 @@ impl Database {
     /// Returns the pins on the main file.
     pub fn pins(&self) -> &Pins {
         &self.pins
+    }
+
+    /// Returns the snapshots that keep their state across this database's checkpoints.
+    pub fn snapshots(&self) -> &ReadSnapshots {
+        &self.snapshots
     }
 
     /// Whether the main file alone, without the WAL, contains the state of the last checkpoint.

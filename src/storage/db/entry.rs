@@ -71,6 +71,11 @@ pub(crate) fn begin_statement(number: u64) {
     });
 }
 
+/// Sets the time that the following statements see, in ms since 1970.
+pub(crate) fn set_now_ms(now_ms: u64) {
+    with(|entry| entry.now_ms = now_ms as i64);
+}
+
 /// A position in the entry's streams, for [`go_back`].
 pub struct Position(Option<Box<Streams>>);
 

@@ -19,8 +19,8 @@ use super::growth::{self, Count};
 use super::statement::Statement;
 use super::value::{StatementResult, Value, ValueRef};
 use super::writer::{MAKES_CACHE_STALE, Writer};
-use super::{SqlError, budget, entry};
-use crate::command::{Execute, Limits, Parameter};
+use super::{SqlError, budget, entry, read_memory};
+use crate::command::{Execute, Limits, Parameter, RowCounts, StreamState};
 
 /// Limit in bytes on the rows that one request returns. A statement that exceeds it fails, on every node.
 const ROWS_BYTES_MAX: usize = 64 << 20;
@@ -38,8 +38,10 @@ pub struct Executed {
     pub changed: bool,
     /// Size of the returned rows in bytes. They count even if they weren't built because no client waits for them.
     pub rows_bytes: usize,
-    /// What SQL's `total_changes()` and `last_insert_rowid()` return at the end of the request.
+    /// How many rows the request has changed, and what SQL's `last_insert_rowid()` returns at its end.
     pub counts: [i64; 2],
+    /// For a stream: the counts after each of the `results`, and at the end of the request.
+    pub row_counts: Vec<RowCounts>,
     /// The part of `total_changes()` that DELETE statements have caused, also by triggers and foreign keys.
     pub rows_deleted: u64,
     /// For a loaded text: what `total_changes()` was at each of its first reads.
@@ -65,6 +67,8 @@ pub struct Options<'a> {
     pub wants_rows: bool,
     /// Whether the request may share a transaction with those before and after it.
     pub shares: bool,
+    /// The Hrana stream that has sent the request.
+    pub stream: Option<StreamState>,
 }
 
 /// Runs a request once. A shared transaction is still open afterwards. Fails only with a fault, or with
@@ -81,6 +85,7 @@ pub(super) fn run(
         return Err(Failure::Undo);
     }
     run.executed.counts = run.writer.connection.counts();
+    run.note_row_counts();
     Ok(run.executed)
 }
 
@@ -104,6 +109,8 @@ struct Run<'a> {
     began: Instant,
     /// Whether the last statement that failed while it ran has violated a constraint.
     violated_constraint: bool,
+    /// Whether SQLite couldn't prepare the last statement.
+    is_unprepared: bool,
 }
 
 impl<'a> Run<'a> {
@@ -121,6 +128,7 @@ impl<'a> Run<'a> {
             is_only: false,
             began: Instant::now(),
             violated_constraint: false,
+            is_unprepared: false,
         }
     }
 
@@ -134,7 +142,9 @@ impl<'a> Run<'a> {
             if statement.sql.is_empty() {
                 continue;
             }
-            match self.text(statement.sql, &statement.parameters) {
+            let result = self.text(statement.sql, &statement.parameters);
+            self.note_row_counts();
+            match result {
                 Ok(result) => self.executed.results.push(result),
                 // By itself, the statement would undo nothing else, and might even succeed.
                 Err(Failure::Result(_)) if self.writer.is_sharing() => return Err(Failure::Undo),
@@ -157,6 +167,12 @@ impl<'a> Run<'a> {
             self.executed.error.get_or_insert_with(|| error.into());
         }
         Ok(())
+    }
+
+    fn note_row_counts(&mut self) {
+        if self.writer.stream.is_some() {
+            self.executed.row_counts.push(self.writer.connection.row_counts());
+        }
     }
 
     /// Commits the request's transaction.
@@ -190,7 +206,7 @@ impl<'a> Run<'a> {
             if self.writer.connection.budget.is_expired() {
                 return Err(self.timeout());
             }
-            let (cached, tail) = self.writer.prepare(rest)?;
+            let (cached, tail) = self.writer.prepare(rest).inspect_err(|_| self.is_unprepared = true)?;
             let is_first = rest.len() == text.len();
             rest = rest[tail..].trim_start();
             self.is_last = rest.is_empty();
@@ -214,6 +230,10 @@ impl<'a> Run<'a> {
     /// Binds the values that `statement` needs from `parameters[start..]`, and returns their number.
     fn bind(&self, statement: &mut Statement, parameters: &[Parameter], start: usize) -> Result<usize, Failure> {
         let wanted = statement.parameter_count();
+        if self.writer.stream.is_some() {
+            statement.bind_exactly(parameters)?;
+            return Ok(wanted);
+        }
         let left = parameters.len().saturating_sub(start);
         // Quirk: if a write has no arguments at all, rqlite doesn't check their number and binds NULLs, unless there is
         // a `db_timeout`. In its error text, rqlite counts all arguments for a write, but only the remaining ones for a
@@ -293,7 +313,7 @@ impl<'a> Run<'a> {
                 ffi::sqlite3_total_changes64(db) - changes
             };
             // SQLite still counts the rows that its triggers changed, although they were rolled back.
-            self.writer.connection.total_before.fetch_add(undone, Ordering::Relaxed);
+            self.writer.connection.total_undone.fetch_add(undone, Ordering::Relaxed);
             self.writer.count_growth(max, Count::Exact)?;
             result = self.run(cached);
         }
@@ -411,7 +431,7 @@ fn collect(
                 _ => VALUE_BYTES,
             };
         }
-        if *bytes > ROWS_BYTES_MAX {
+        if *bytes > ROWS_BYTES_MAX || (build && !read_memory::allows_rows(*bytes)) {
             // SAFETY: the connection is open. The interrupt makes the next step fail, which rolls the statement back.
             unsafe { ffi::sqlite3_interrupt(db) };
         } else if build {

@@ -34,9 +34,9 @@ pub enum Precision {
 }
 
 impl Outcome {
-    /// Returns the digests of a result. `counts` are the numbers that SQL's `total_changes()` and `last_insert_rowid()` return
-    /// after it.
-    pub(super) fn of(result: &StatementResult, error: Option<&str>, counts: [i64; 2]) -> Self {
+    /// Returns the digests of a result, with two `counts` that belong to it. The `details` may differ in another version of
+    /// SQLite.
+    pub(super) fn of(result: &StatementResult, error: Option<&str>, counts: [i64; 2], details: &str) -> Self {
         let mut head = Sha256::new();
         head.update(counts.map(i64::to_le_bytes).as_flattened());
         let mut exact = 0_u128;
@@ -68,7 +68,7 @@ impl Outcome {
             }
         }
         let digests = [
-            &head.clone().chain_update(exact.to_le_bytes()).finalize()[..EXACT],
+            &head.clone().chain_update(exact.to_le_bytes()).chain_update(details).finalize()[..EXACT],
             &head.chain_update(rough.to_le_bytes()).finalize()[..ROUGH],
             &exact_order.finalize()[..ORDER],
             &rough_order.finalize()[..ORDER],
@@ -136,7 +136,7 @@ mod tests {
         let names = names.iter().map(|name| name.to_string()).collect();
         let columns = Box::new(Columns { names, ..Columns::default() });
         let result = StatementResult::Rows { columns, rows, elapsed: Duration::ZERO, is_read: true };
-        Outcome::of(&result, None, [0, 0])
+        Outcome::of(&result, None, [0, 0], "")
     }
 
     #[test]
@@ -163,12 +163,12 @@ mod tests {
         let write = StatementResult::Write { last_insert_id: 1, rows_affected: 1, elapsed: Duration::ZERO };
         let failed = StatementResult::Error("text".into());
         let all = [
-            Outcome::of(&write, None, [1, 1]),
-            Outcome::of(&write, None, [2, 1]),
-            Outcome::of(&write, None, [1, 2]),
-            Outcome::of(&failed, None, [1, 1]),
-            Outcome::of(&failed, Some("UNIQUE constraint failed: t.a"), [1, 1]),
-            Outcome::of(&failed, Some("UNIQUE constraint failed: t.b"), [1, 1]),
+            Outcome::of(&write, None, [1, 1], ""),
+            Outcome::of(&write, None, [2, 1], ""),
+            Outcome::of(&write, None, [1, 2], ""),
+            Outcome::of(&failed, None, [1, 1], ""),
+            Outcome::of(&failed, Some("UNIQUE constraint failed: t.a"), [1, 1], ""),
+            Outcome::of(&failed, Some("UNIQUE constraint failed: t.b"), [1, 1], ""),
         ];
         assert!((0..all.len()).all(|n| (0..n).all(|m| all[n] != all[m])));
     }

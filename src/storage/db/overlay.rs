@@ -1,29 +1,58 @@
 //! An overlay: a private, writable snapshot of the database. It shows the state as of when it was opened, and what was written in
 //! it. No other connection sees these writes, and they are gone with the overlay.
 //!
-//! Opening an overlay copies nothing, and blocks neither writers nor readers. An overlay holds back a checkpoint as any read
-//! does, so its owner must close it on request (`super::readers`).
+//! Opening an overlay copies nothing, and blocks neither writers, readers nor checkpoints (`super::read_snapshot`).
 
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+use rusqlite::{TransactionState, ffi};
+
 use super::SqlError;
-use super::authorizer::Role;
-use super::connection::Connection;
 use super::execute::step::{self, Replay, StepResult};
 use super::fault::{self, Fault};
+use super::ledger::Ledger;
 use super::outcome::Precision;
 use super::overlay_file::{self, Pages};
-use super::read_memory::{Account, Share};
+use super::read_memory::{Account, Held, Refusal, Share};
+use super::read_snapshot::ReadSnapshots;
 use super::statement::Statement;
-use super::value::Columns;
-use super::writer::Writer;
-use crate::command::{Limits, Parameter, Step};
+use super::value::{Columns, StatementResult};
+use super::writer::{MAKES_CACHE_STALE, Writer};
+use crate::command::{Limits, Step, StreamState};
+
+/// Size of an overlay's page cache, in KiB. The pages that don't fit are counted as memory for reads.
+const CACHE_KIB: usize = 1024;
 
 /// An overlay. A transaction is open in it all the time, and is never committed.
 pub struct Overlay {
     writer: Writer,
+    pages: Arc<Mutex<Pages>>,
     memory: Option<Account>,
+    /// Memory for SQLite's journals.
+    journals: Ledger,
+}
+
+/// What an overlay's statements find on their connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    pub foreign_keys: bool,
+    /// `None`: the cluster's format version has no state of streams.
+    pub stream: Option<StreamState>,
+}
+
+/// Why a step has no result that other nodes would have too.
+#[derive(Debug, PartialEq)]
+pub enum Stop {
+    /// It has done nothing, because it needs to write.
+    WantsToWrite,
+    /// A checkpoint has taken the snapshot. This and all following reasons make the overlay useless.
+    SnapshotLost,
+    Memory(Refusal),
+    /// The step has exceeded a limit.
+    Limit(SqlError),
+    Fault(Fault),
 }
 
 /// What SQLite says about a statement without running it.
@@ -38,36 +67,90 @@ pub struct Description {
 
 impl Overlay {
     /// Opens an overlay of the database at `path`. Its memory is charged to `memory`.
-    pub fn open(path: &Path, vfs: &str, foreign_keys: bool, memory: &Arc<Share>) -> Result<Self, SqlError> {
-        let pin = Connection::open(path, vfs, Role::Reader)?;
-        let connection = overlay_file::open(Pages::pin(pin, memory.clone())?, vfs)?;
-        connection.set_foreign_keys(foreign_keys)?;
-        connection.begin_request();
-        connection.budget.begin_request(0);
-        connection.run("BEGIN")?;
-        Ok(Self { writer: Writer::new(connection), memory: Some(Account::new(memory.clone())) })
+    pub fn open(
+        snapshots: &ReadSnapshots,
+        path: &Path,
+        vfs: &str,
+        start: Start,
+        memory: &Arc<Share>,
+    ) -> Result<Self, SqlError> {
+        let mut pages = Pages::new(snapshots.open(path, vfs)?, memory);
+        pages.begin(snapshots, memory)?;
+        let pages = Arc::new(Mutex::new(pages));
+        let connection = overlay_file::open(pages.clone(), vfs)?;
+        connection.run(&format!("PRAGMA cache_size=-{CACHE_KIB}"))?;
+        Self { writer: Writer::new(connection), pages, memory: None, journals: Ledger::new(memory) }
+            .begin(start, memory)
     }
 
-    /// Limits the page cache to `bytes`.
-    pub(crate) fn limit_cache(&self, bytes: i64) -> Result<(), SqlError> {
-        self.writer.connection.run(&format!("PRAGMA cache_size={}", -bytes / 1024))
+    /// Opens a [closed](Overlay::close) overlay again. That is much faster than [`Overlay::open`], but right only as long as the
+    /// file, the schema and the statistics are the same.
+    pub(super) fn reopen(self, snapshots: &ReadSnapshots, start: Start, memory: &Arc<Share>) -> Result<Self, SqlError> {
+        self.pages.lock().begin(snapshots, memory)?;
+        self.begin(start, memory)
     }
 
-    /// Runs step number `number`, within an entry's time and randomness. A fault concerns only this overlay.
-    pub fn run(
-        &mut self,
-        number: usize,
-        sql: &str,
-        parameters: &[Parameter],
-        limits: &Limits,
-    ) -> Result<StepResult, Fault> {
-        self.charged(|writer| step::run(writer, number, sql, parameters, limits))
+    fn begin(mut self, start: Start, memory: &Arc<Share>) -> Result<Self, SqlError> {
+        let failed = |fault: Fault| SqlError::generic(fault.0);
+        self.memory = Some(Account::new(memory.clone()));
+        self.journals = Ledger::new(memory);
+        self.writer.stream = start.stream;
+        self.writer.set_foreign_keys(start.foreign_keys).map_err(failed)?;
+        self.writer.connection.begin_request();
+        self.writer.resume_stream().map_err(failed)?;
+        self.writer.connection.budget.begin_request(0);
+        self.writer.connection.run("BEGIN")?;
+        Ok(self)
     }
 
-    /// Runs `steps` again, within an entry's time and randomness. Returns the number of the first one that returns something else
-    /// than before, if there is one.
-    pub(crate) fn replay(&mut self, steps: &[Step], limits: &Limits) -> Result<Option<usize>, Fault> {
-        self.charged(|writer| step::replay(writer, steps, Replay::All, Precision::Exact, limits)).map(Result::err)
+    /// Ends the overlay. Returns it if it may be [opened again](Overlay::reopen).
+    pub(super) fn close(mut self) -> Option<Self> {
+        let is_plain = self.writer.connection.authorizer.seen_in_request() & MAKES_CACHE_STALE == 0;
+        let is_small = !self.pages.lock().has_written();
+        if !is_plain || !is_small || !self.has_snapshot() || self.writer.roll_back().is_err() {
+            return None;
+        }
+        self.pages.lock().end();
+        self.journals.remove(self.journals.used());
+        Some(self)
+    }
+
+    /// Lets the following steps write.
+    pub fn allow_writes(&self) {
+        self.pages.lock().may_write = true;
+    }
+
+    /// Runs step number `number`, within an entry's time and randomness. Also returns the memory of its rows.
+    pub fn run(&mut self, number: usize, step: &Step, limits: &Limits) -> Result<(StepResult, Option<Held>), Stop> {
+        let raw = &self.writer.connection.raw;
+        let (changes, total) = (raw.changes() as i64, raw.total_changes() as i64);
+        let ran = self.charged(|writer| {
+            let ran = step::run(writer, number, step, limits)?;
+            Ok(exceeded_limit(&ran).map_or(Ok(ran), Err))
+        });
+        if matches!(ran, Err(Stop::WantsToWrite)) {
+            rusqlite::set_changes(&self.writer.connection.raw, changes, total);
+        }
+        let rows = self.memory.as_mut().and_then(Account::take_rows);
+        Ok((ran?.map_err(Stop::Limit)?, rows))
+    }
+
+    /// Runs `steps` again, within an entry's time and randomness. Returns whether each returns the same as before.
+    pub(super) fn replay(&mut self, steps: &[Step], limits: &Limits) -> Result<bool, Stop> {
+        let replayed = self.charged(|writer| step::replay(writer, steps, Replay::All, Precision::Exact, limits));
+        self.memory.as_mut().and_then(Account::take_rows);
+        Ok(replayed?.is_ok())
+    }
+
+    /// Whether a step has read the database, and whether one has written to it.
+    pub(super) fn access(&self) -> (bool, bool) {
+        let state = self.writer.connection.raw.transaction_state(None::<&str>).unwrap_or(TransactionState::Write);
+        (state != TransactionState::None, state == TransactionState::Write)
+    }
+
+    /// Whether the state under the overlay can still be read.
+    pub(super) fn has_snapshot(&self) -> bool {
+        self.pages.lock().has_snapshot()
     }
 
     /// Describes a statement without running it.
@@ -101,13 +184,32 @@ impl Overlay {
         self.writer.connection.interrupt_handle()
     }
 
-    fn charged<R>(&mut self, work: impl FnOnce(&mut Writer) -> Result<R, Fault>) -> Result<R, Fault> {
+    fn charged<R>(&mut self, work: impl FnOnce(&mut Writer) -> Result<R, Fault>) -> Result<R, Stop> {
         fault::clear();
-        let (result, _) = Account::charge(&mut self.memory, || work(&mut self.writer));
-        match fault::take() {
-            // SQLite ignores some failures.
-            Some(recorded) if result.is_ok() => Err(Fault(recorded)),
-            _ => result,
+        let (result, refusal) = Account::charge(&mut self.memory, || work(&mut self.writer));
+        // SQLite ignores some failures.
+        let result = fault::take().map_or(result, |recorded| Err(Fault(recorded)));
+        let mut pages = self.pages.lock();
+        if !pages.has_snapshot() {
+            return Err(Stop::SnapshotLost);
         }
+        if std::mem::take(&mut pages.wants_to_write) {
+            return Err(Stop::WantsToWrite);
+        }
+        if let Some(refusal) = refusal.or(pages.refusal) {
+            return Err(Stop::Memory(refusal));
+        }
+        self.journals.raise_to(rusqlite::journal_bytes(&self.writer.connection.raw)).map_err(Stop::Memory)?;
+        result.map_err(Stop::Fault)
+    }
+}
+
+/// Returns the error of a step that has failed only because it ran in an overlay, or that has used up its budget.
+fn exceeded_limit(ran: &StepResult) -> Option<SqlError> {
+    let StatementResult::Error(error) = &ran.result else { return None };
+    match error.primary() {
+        ffi::SQLITE_FULL => Some(SqlError::new(ffi::SQLITE_FULL, "the transaction changes too much at once")),
+        ffi::SQLITE_NOMEM | ffi::SQLITE_INTERRUPT | ffi::SQLITE_IOERR => Some(error.clone()),
+        _ => None,
     }
 }

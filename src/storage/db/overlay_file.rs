@@ -1,13 +1,13 @@
 //! The file that SQLite has open in an overlay ([`super::overlay`]): the pages that the overlay has written, and for all others
-//! those of a pinned state.
+//! those of a [snapshot](super::read_snapshot).
 //!
 //! ```text
 //! SQLite ─► this VFS ─┬─► pages that the overlay has written, in memory
-//!                     └─► a reader's connection with an open read transaction ─► WAL, main file
+//!                     └─► a read snapshot ─► WAL, main file
 //! ```
 //!
 //! To SQLite it looks like a database without a WAL that nobody else has open. So it never waits for a lock, and nobody waits for
-//! it. Files for sorting are ordinary temporary ones.
+//! it. SQLite still asks for the lock before it writes, which shows exactly which statements need the write lock. Files for sorting are ordinary temporary ones.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,72 +15,101 @@ use std::ffi::{CStr, CString, c_int, c_void};
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use rusqlite::{PAGE_BYTES_MAX, ffi};
+use parking_lot::{Mutex, MutexGuard};
+use rusqlite::ffi;
 
 use super::authorizer::Role;
 use super::connection::Connection;
-use super::main_file::FORMAT_VERSIONS;
+use super::ledger::Ledger;
+use super::main_file::{COUNTERS, FORMAT_VERSIONS};
 use super::pinned_file::{self, VFS_BASE, register_vfs};
-use super::read_memory::{Held, Share};
+use super::read_memory::{Refusal, Share};
+use super::read_snapshot::{ReadSnapshot, ReadSnapshots};
 use super::vfs::{self, JULIAN_EPOCH_MS};
 use super::{SqlError, entry};
 
-/// Limit on the bytes of pages that an overlay writes. SQLite keeps the former content of these pages too, so that it can undo a
-/// statement.
+/// Limit on the bytes of pages that an overlay writes.
 const WRITTEN_MAX: usize = 64 << 20;
 
-/// Memory for written pages is taken in pieces of this many bytes.
-const PIECE: usize = 1 << 20;
+/// Where the first page has the number of pages.
+const PAGE_COUNT: std::ops::Range<usize> = 28..32;
 
 thread_local! {
     /// The pages of the file that this thread is opening. SQLite only passes on a name.
-    static OPENING: Cell<Option<Box<Pages>>> = const { Cell::new(None) };
+    static OPENING: Cell<Option<Arc<Mutex<Pages>>>> = const { Cell::new(None) };
 }
 
 /// The pages of an overlay.
 pub(super) struct Pages {
-    /// Its read transaction pins the state under the overlay.
-    pin: Connection,
+    snapshot: Arc<Mutex<ReadSnapshot>>,
+    /// How many snapshots were taken. SQLite sees it as the file's change counter, and so empties its cache for each one.
+    version: u32,
     page_size: usize,
-    /// Number of pages of the overlay, and how many of them may still come from the pinned state.
+    /// Number of pages of the overlay, and how many of them may still come from the snapshot.
     count: u32,
     pinned: u32,
     written: BTreeMap<u32, Box<[u8]>>,
-    /// Memory for `written`, and the share from which it comes.
-    held: Vec<[Held; 2]>,
-    memory: Arc<Share>,
-    page: Box<[u8; PAGE_BYTES_MAX]>,
+    /// Memory for `written`.
+    ledger: Ledger,
+    /// Why there was no memory for a page.
+    pub refusal: Option<Refusal>,
+    pub may_write: bool,
+    /// SQLite wanted to write, but wasn't allowed to.
+    pub wants_to_write: bool,
 }
 
 /// What SQLite allocates for an open file: its method table, and our part.
 #[repr(C)]
 struct OpenFile {
     base: ffi::sqlite3_file,
-    /// Owned by the file. SQLite uses it only on the thread that uses the connection.
-    pages: *mut Pages,
+    /// The file owns this reference.
+    pages: *const Mutex<Pages>,
 }
 
 impl Pages {
-    /// Pins the state that `pin` reads now.
-    pub(crate) fn pin(pin: Connection, memory: Arc<Share>) -> Result<Self, SqlError> {
-        // The overlay's own connection keeps the pages that it needs.
-        pin.run("PRAGMA cache_size=8; BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1")?;
-        let number = |pragma| Ok::<_, SqlError>(pin.pragma(pragma)?.unwrap_or_default());
-        let page_size = number("page_size")? as usize;
-        let count = number("page_count")? as u32;
-        let written = BTreeMap::new();
-        let held = Vec::new();
-        let page = Box::new([0; PAGE_BYTES_MAX]);
-        Ok(Self { pin, page_size, count, pinned: count, written, held, memory, page })
+    /// Returns pages that show nothing before [`Pages::begin`].
+    pub(crate) fn new(snapshot: Arc<Mutex<ReadSnapshot>>, memory: &Arc<Share>) -> Self {
+        Self {
+            snapshot,
+            version: 0,
+            page_size: 0,
+            count: 0,
+            pinned: 0,
+            written: BTreeMap::new(),
+            ledger: Ledger::new(memory),
+            refusal: None,
+            may_write: false,
+            wants_to_write: false,
+        }
+    }
+
+    /// Shows the current state of the database. SQLite must have no transaction open on the file.
+    pub(crate) fn begin(&mut self, snapshots: &ReadSnapshots, memory: &Arc<Share>) -> Result<(), SqlError> {
+        let (count, page_size) = snapshots.take(&self.snapshot, memory)?;
+        let version = self.version.wrapping_add(1);
+        *self = Self { version, page_size, count, pinned: count, ..Self::new(self.snapshot.clone(), memory) };
+        Ok(())
+    }
+
+    /// Gives up the snapshot.
+    pub(crate) fn end(&self) {
+        self.snapshot.lock().release();
+    }
+
+    pub(crate) fn has_snapshot(&self) -> bool {
+        self.snapshot.lock().is_taken()
+    }
+
+    pub(crate) fn has_written(&self) -> bool {
+        !self.written.is_empty()
     }
 
     fn size(&self) -> u64 {
         u64::from(self.count) * self.page_size as u64
     }
 
-    /// Fills `out` with the bytes from `offset` on. Returns how many of them are within the file.
-    fn read(&mut self, out: &mut [u8], offset: u64) -> rusqlite::Result<usize> {
+    /// Fills `out` with the bytes from `offset` on. Returns how many of them are within the file; `None` if they can't be read.
+    fn read(&self, out: &mut [u8], offset: u64) -> Option<usize> {
         let there = self.size().saturating_sub(offset).min(out.len() as u64) as usize;
         let mut done = 0;
         while done < there {
@@ -88,26 +117,34 @@ impl Pages {
             let number = (at / self.page_size as u64) as u32 + 1;
             let within = (at % self.page_size as u64) as usize;
             let length = (self.page_size - within).min(there - done);
-            if !self.written.contains_key(&number) {
-                self.read_pinned(number)?;
-            }
-            let page = self.written.get(&number).map_or(&self.page[..], |page| page);
-            out[done..done + length].copy_from_slice(&page[within..within + length]);
+            self.read_page(number, within, &mut out[done..done + length])?;
             done += length;
         }
         out[there..].fill(0);
-        Ok(there)
+        Some(there)
     }
 
-    /// Reads a page that the overlay hasn't written to `self.page`.
-    fn read_pinned(&mut self, number: u32) -> rusqlite::Result<()> {
-        if number > self.pinned || rusqlite::read_page(&self.pin.raw, number, &mut self.page)? == 0 {
-            self.page.fill(0);
-        } else if number == 1 {
-            // Otherwise SQLite would look for a WAL.
-            self.page[FORMAT_VERSIONS].fill(1);
+    /// Fills `out` with the bytes of a page from `within` on.
+    fn read_page(&self, number: u32, within: usize, out: &mut [u8]) -> Option<()> {
+        let part = within..within + out.len();
+        if let Some(page) = self.written.get(&number) {
+            out.copy_from_slice(&page[part]);
+        } else if number > self.pinned {
+            out.fill(0);
+        } else {
+            let mut snapshot = self.snapshot.lock();
+            let page = snapshot.read(number)?;
+            if number == 1 {
+                // Otherwise SQLite would look for a WAL.
+                page[FORMAT_VERSIONS].fill(1);
+                COUNTERS
+                    .into_iter()
+                    .for_each(|counter| page[counter][..4].copy_from_slice(&self.version.to_be_bytes()));
+                page[PAGE_COUNT].copy_from_slice(&self.pinned.to_be_bytes());
+            }
+            out.copy_from_slice(&page[part]);
         }
-        Ok(())
+        Some(())
     }
 
     /// Stores a page. Returns false if there is no memory for it.
@@ -121,15 +158,13 @@ impl Pages {
             page.copy_from_slice(bytes);
             return true;
         }
-        let need = (self.written.len() + 1) * self.page_size;
-        if need > WRITTEN_MAX {
+        if (self.written.len() + 1) * self.page_size > WRITTEN_MAX {
             return false;
         }
-        if need > self.held.len() * PIECE {
-            let (Ok(one), Ok(other)) = (self.memory.take(PIECE as u64), self.memory.take(PIECE as u64)) else {
-                return false;
-            };
-            self.held.push([one, other]);
+        // Within a statement, the journal grows by as much.
+        if let Err(refusal) = self.ledger.raise_to(2 * (self.written.len() + 1) * self.page_size) {
+            self.refusal = Some(refusal);
+            return false;
         }
         self.written.insert(number, bytes.into());
         self.count = self.count.max(number);
@@ -144,9 +179,9 @@ impl Pages {
 }
 
 /// Opens the file with `pages`. Temporary files go through the VFS named `vfs`.
-pub(super) fn open(pages: Pages, vfs: &str) -> Result<Connection, SqlError> {
+pub(super) fn open(pages: Arc<Mutex<Pages>>, vfs: &str) -> Result<Connection, SqlError> {
     let name = register(vfs)?;
-    OPENING.set(Some(Box::new(pages)));
+    OPENING.set(Some(pages));
     let connection = Connection::open(Path::new("view"), name, Role::Overlay);
     OPENING.take();
     connection
@@ -190,6 +225,7 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xWrite: Some(write),
     xTruncate: Some(truncate),
     xFileSize: Some(file_size),
+    xLock: Some(lock),
     xDeviceCharacteristics: Some(device_characteristics),
     ..pinned_file::METHODS
 };
@@ -215,7 +251,7 @@ unsafe extern "C" fn open_file(
             return ffi::SQLITE_CANTOPEN;
         };
         let base = ffi::sqlite3_file { pMethods: &METHODS };
-        file.cast::<OpenFile>().write(OpenFile { base, pages: Box::into_raw(pages) });
+        file.cast::<OpenFile>().write(OpenFile { base, pages: Arc::into_raw(pages) });
         if !out_flags.is_null() {
             *out_flags = flags;
         }
@@ -226,15 +262,15 @@ unsafe extern "C" fn open_file(
 /// Returns the pages of an open file.
 ///
 /// # Safety
-/// `file` was opened by [`open_file`] and not closed yet, and nothing else uses its pages now.
-unsafe fn pages<'a>(file: *mut ffi::sqlite3_file) -> &'a mut Pages {
+/// `file` was opened by [`open_file`] and not closed yet.
+unsafe fn pages<'a>(file: *mut ffi::sqlite3_file) -> MutexGuard<'a, Pages> {
     // SAFETY: the file owns them.
-    unsafe { &mut *(*file.cast::<OpenFile>()).pages }
+    unsafe { &*(*file.cast::<OpenFile>()).pages }.lock()
 }
 
 unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
-    // SAFETY: `open_file` has made the pointer from a `Box`. SQLite closes a file once.
-    unsafe { drop(Box::from_raw((*file.cast::<OpenFile>()).pages)) };
+    // SAFETY: `open_file` has made the pointer from an `Arc`. SQLite closes a file once.
+    unsafe { drop(Arc::from_raw((*file.cast::<OpenFile>()).pages)) };
     ffi::SQLITE_OK
 }
 
@@ -242,15 +278,15 @@ unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, length
     // SAFETY: SQLite passes an open file that no other thread uses, and a buffer of `length` bytes.
     let (pages, buffer) = unsafe { (pages(file), std::slice::from_raw_parts_mut(out.cast::<u8>(), length as usize)) };
     match pages.read(buffer, offset as u64) {
-        Err(_) => ffi::SQLITE_IOERR_READ,
-        Ok(there) if there == buffer.len() => ffi::SQLITE_OK,
-        Ok(_) => ffi::SQLITE_IOERR_SHORT_READ,
+        None => ffi::SQLITE_IOERR_READ,
+        Some(there) if there == buffer.len() => ffi::SQLITE_OK,
+        Some(_) => ffi::SQLITE_IOERR_SHORT_READ,
     }
 }
 
 unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
     // SAFETY: as in `read`.
-    let (pages, bytes) = unsafe { (pages(file), std::slice::from_raw_parts(bytes.cast::<u8>(), length as usize)) };
+    let (mut pages, bytes) = unsafe { (pages(file), std::slice::from_raw_parts(bytes.cast::<u8>(), length as usize)) };
     if pages.write(bytes, offset as u64) { ffi::SQLITE_OK } else { ffi::SQLITE_FULL }
 }
 
@@ -258,6 +294,16 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
     // SAFETY: as in `read`.
     unsafe { pages(file) }.truncate(size as u64);
     ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
+    // SAFETY: as in `read`.
+    let mut pages = unsafe { pages(file) };
+    if level < ffi::SQLITE_LOCK_RESERVED || pages.may_write {
+        return ffi::SQLITE_OK;
+    }
+    pages.wants_to_write = true;
+    ffi::SQLITE_BUSY
 }
 
 unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, out: *mut i64) -> c_int {

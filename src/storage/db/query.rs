@@ -17,7 +17,7 @@ use super::execute::{check_names, too_few_arguments};
 use super::read_memory::{Account, Share};
 use super::statement::Statement;
 use super::value::RowSink;
-use crate::command::{self, Parameter, Statements};
+use crate::command::{self, Parameter, RowCounts, Statements, StreamState};
 use rqlite_base::metrics::Metrics;
 
 /// Options for a request's reads.
@@ -29,6 +29,8 @@ pub struct QueryOptions {
     pub deadline: Option<Instant>,
     /// What `PRAGMA foreign_keys` returns, from the replicated state.
     pub foreign_keys: bool,
+    /// The Hrana stream that has sent the request.
+    pub stream: Option<StreamState>,
     pub metrics: Arc<Metrics>,
     /// The read's share of the memory for reads. `None`: it has no limit.
     pub memory: Option<Arc<Share>>,
@@ -40,7 +42,7 @@ impl QueryOptions {
     /// Returns the options for a request. [`QueryOptions::default`] is for tests: it creates all metrics of a node, which takes
     /// longer than a short read.
     pub fn new(transaction: bool, deadline: Option<Instant>, metrics: Arc<Metrics>) -> Self {
-        Self { transaction, deadline, foreign_keys: false, metrics, memory: None, ended: Arc::default() }
+        Self { transaction, deadline, foreign_keys: false, stream: None, metrics, memory: None, ended: Arc::default() }
     }
 }
 
@@ -109,6 +111,9 @@ impl Cursor {
     pub(crate) fn into_connection(mut self) -> Result<Option<Box<Connection>>, SqlError> {
         self.current = None;
         self.connection.budget.set_deadline(None);
+        if self.options.stream.is_some() {
+            self.connection.set_row_counts(RowCounts::default());
+        }
         if !self.connection.is_autocommit() {
             self.connection.run("ROLLBACK")?;
         }
@@ -118,6 +123,10 @@ impl Cursor {
     fn begin(&mut self) {
         self.began = true;
         self.connection.budget.set_deadline(self.options.deadline);
+        if let Some(stream) = self.options.stream {
+            self.options.foreign_keys = stream.foreign_keys;
+            self.connection.set_row_counts(stream.counts.unwrap_or_default());
+        }
         // This only sets a flag of the connection, so it can't fail.
         let _ = self.connection.set_foreign_keys(self.options.foreign_keys);
         if self.options.transaction {
@@ -138,7 +147,7 @@ impl Cursor {
             return;
         }
         let had_foreign_keys = self.has_foreign_keys();
-        match take_prepared(&mut self.connection, statement) {
+        match take_prepared(&mut self.connection, statement, self.options.stream.is_some()) {
             // What comes next is probably a change that must not delete rows of other tables.
             Ok(Some(_)) if had_foreign_keys && !self.has_foreign_keys() && self.is_at_end() => {
                 db.query_errors.increment();
@@ -153,7 +162,7 @@ impl Cursor {
             }
             Err(error) => {
                 db.query_errors.increment();
-                sink.error(text(&self.connection, &error));
+                sink.fail(&error, text(&self.connection, &error));
             }
         }
     }
@@ -209,8 +218,8 @@ fn step(
             metrics.db.query_errors.increment();
             match (error.primary(), refusal, options.ended.get()) {
                 (ffi::SQLITE_NOMEM, Some(refusal), _) => sink.refuse(refusal),
-                (ffi::SQLITE_INTERRUPT, _, Some(why)) => sink.error(why),
-                _ => sink.error(text(connection, &error)),
+                (ffi::SQLITE_INTERRUPT, _, Some(why)) => sink.fail(&error, why),
+                _ => sink.fail(&error, text(connection, &error)),
             }
         }
     }
@@ -222,8 +231,14 @@ fn step(
 fn take_prepared(
     connection: &mut Connection,
     command::Statement { sql, parameters }: command::Statement,
+    is_of_stream: bool,
 ) -> Result<Option<(Statement, Option<String>)>, SqlError> {
-    check_names(&parameters)?;
+    let bind = |statement: &mut Statement, parameters: &[Parameter], start| {
+        if is_of_stream { statement.bind_exactly(parameters).map(|()| 0) } else { bind(statement, parameters, start) }
+    };
+    if !is_of_stream {
+        check_names(&parameters)?;
+    }
     if let Some(cached) = connection.statements.take(&sql) {
         let mut statement = cached.statement;
         bind(&mut statement, &parameters, 0)?;

@@ -30,6 +30,9 @@ use rqlite_base::world::Host;
 /// Size in bytes from which a block of memory counts.
 pub const LARGE: usize = 2 << 20;
 
+/// Rows are counted in steps of this many bytes.
+const ROWS_BLOCK: usize = 256 << 10;
+
 /// Bytes that reads leave to the rest of the process, if they aren't alone.
 const SPARE: u64 = 64 << 20;
 
@@ -114,6 +117,8 @@ pub(super) struct Account {
     /// Memory for a block that SQLite is about to allocate.
     next: Option<Held>,
     refusal: Option<Refusal>,
+    /// Memory for the rows that a step of a transaction has collected.
+    rows: Option<Held>,
 }
 
 impl ReadMemory {
@@ -172,6 +177,11 @@ impl Share {
         if self.is_alone() { Refusal::Exhausted } else { Refusal::Busy }
     }
 
+    /// Returns how many bytes all reads together may hold.
+    pub(super) fn node_limit(&self) -> u64 {
+        self.memory.limits.together
+    }
+
     fn is_alone(&self) -> bool {
         self.memory.held.load(Ordering::Relaxed) <= self.held.load(Ordering::Relaxed)
     }
@@ -185,7 +195,12 @@ impl fmt::Debug for Share {
 
 impl Account {
     pub(crate) fn new(share: Arc<Share>) -> Self {
-        Self { share, next: None, refusal: None }
+        Self { share, next: None, refusal: None, rows: None }
+    }
+
+    /// Returns the memory that [`allows_rows`] has reserved since the last call.
+    pub(crate) fn take_rows(&mut self) -> Option<Held> {
+        self.rows.take()
     }
 
     /// Runs `work`, a step of the read with this account. Also returns why SQLite didn't get memory in it, if that has happened. A read
@@ -203,11 +218,46 @@ impl Account {
     }
 }
 
+impl Held {
+    pub(super) fn nothing(share: &Arc<Share>) -> Self {
+        Self { share: share.clone(), bytes: 0 }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes as usize
+    }
+
+    pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Refusal> {
+        self.bytes += std::mem::take(&mut self.share.take(bytes as u64)?.bytes);
+        Ok(())
+    }
+
+    pub(super) fn shrink_to(&mut self, bytes: usize) {
+        let excess = self.bytes.saturating_sub(bytes as u64);
+        self.bytes -= excess;
+        self.share.held.fetch_sub(excess, Ordering::Relaxed);
+        self.share.memory.held.fetch_sub(excess, Ordering::Relaxed);
+    }
+}
+
 impl Drop for Held {
     fn drop(&mut self) {
-        self.share.held.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.share.memory.held.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.shrink_to(0);
     }
+}
+
+/// Whether the statement on this thread may hold `bytes` of rows in all. That of a log entry always may.
+pub(super) fn allows_rows(bytes: usize) -> bool {
+    RUNNING.with_borrow_mut(|running| {
+        let Some(Account { share, refusal, rows, .. }) = running else { return true };
+        let rows = rows.get_or_insert_with(|| Held::nothing(share));
+        if bytes < rows.bytes() + ROWS_BLOCK {
+            return true;
+        }
+        let reserved = rows.grow(bytes - rows.bytes());
+        *refusal = refusal.or(reserved.err());
+        reserved.is_ok()
+    })
 }
 
 /// Whether SQLite may allocate `bytes` on this thread.
@@ -216,7 +266,7 @@ pub(super) fn allows(bytes: c_int) -> bool {
         return true;
     }
     RUNNING.with_borrow_mut(|running| {
-        let Some(Account { share, next, refusal }) = running else { return true };
+        let Some(Account { share, next, refusal, .. }) = running else { return true };
         // The last one may not have been used.
         *next = None;
         match share.take_or_wait(bytes as u64) {
@@ -255,7 +305,7 @@ fn retry_allocation(waiting: &AtomicUsize, allocate: impl Fn() -> *mut c_void) -
 /// Records that the system had no memory for a block that SQLite wanted.
 pub(super) fn failed() {
     RUNNING.with_borrow_mut(|running| {
-        if let Some(Account { share, next, refusal }) = running {
+        if let Some(Account { share, next, refusal, .. }) = running {
             *next = None;
             *refusal = Some(share.exhausted());
         }

@@ -27,13 +27,13 @@ use super::SqlError;
 use super::authorizer::Role;
 use super::connection::{CACHE_BYTES, Connection};
 use super::database::Paths;
+use super::overlays::Overlays;
 use super::query::{Class, Cursor, Progress, QueryOptions, classify};
 use super::read_memory::{Limits, ReadMemory, Share};
+use super::read_snapshot::ReadSnapshots;
 use super::spool::{Space, Spool};
 use super::value::RowSink;
-use super::write_lock::WriteLocks;
 use crate::command::Statements;
-use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Lane, World};
 
 /// A read that waits longer than this at the gate is refused.
@@ -57,16 +57,33 @@ pub struct CurrentDatabase {
     generation: AtomicU64,
     foreign_keys: AtomicBool,
     is_faulty: AtomicBool,
+    schema_changes: AtomicU64,
+    snapshots: ReadSnapshots,
 }
 
 impl CurrentDatabase {
     /// Starts with the generation `generation`, and with foreign keys off.
-    pub fn new(generation: u64) -> Self {
+    pub fn new(generation: u64, snapshots: ReadSnapshots) -> Self {
         Self {
             generation: AtomicU64::new(generation),
             foreign_keys: AtomicBool::new(false),
             is_faulty: AtomicBool::new(false),
+            schema_changes: AtomicU64::new(0),
+            snapshots,
         }
+    }
+
+    pub fn snapshots(&self) -> &ReadSnapshots {
+        &self.snapshots
+    }
+
+    /// Sets a number that changes with the schema and the statistics.
+    pub fn set_schema_changes(&self, count: u64) {
+        self.schema_changes.store(count, Ordering::Release);
+    }
+
+    pub(super) fn schema_changes(&self) -> u64 {
+        self.schema_changes.load(Ordering::Acquire)
     }
 
     /// Stops all reads, after the writer failed in the middle of an entry. The database may then contain half an entry,
@@ -116,7 +133,7 @@ pub type Classes = Result<Vec<Result<Class, SqlError>>, SqlError>;
 #[derive(Clone)]
 pub struct Readers {
     pub(super) world: World,
-    pub(super) paths: Paths,
+    paths: Paths,
     pub(super) current: Arc<CurrentDatabase>,
     max_readers: usize,
     permits: Arc<Semaphore>,
@@ -127,43 +144,16 @@ pub struct Readers {
     space: Arc<Space>,
     spools: Arc<AtomicU64>,
     age_max: Duration,
-    pub(super) memory: Arc<ReadMemory>,
+    memory: Arc<ReadMemory>,
     /// Size of a connection's page cache in bytes.
-    pub(super) cache: i64,
-    pub(super) write_locks: WriteLocks,
+    cache: i64,
+    pub(super) overlays: Arc<Overlays>,
 }
 
 /// A read that has passed the gate. It is over when its pass is dropped.
 struct ActiveRead {
     pass: Weak<Pass>,
-    holder: Holder,
-}
-
-/// The owner of an open read transaction.
-#[derive(Clone)]
-enum Holder {
-    Reader(Lane<Reader>),
-    Session(Arc<dyn OverlayOwner>),
-}
-
-/// The pool's interface to a session.
-pub(super) trait OverlayOwner: Send + Sync {
-    /// Closes the session's overlay, so that it holds back no checkpoint.
-    fn close_overlay(&self) -> BoxFuture<'_, ()>;
-}
-
-/// The right of a session to have an overlay open.
-pub(super) struct Admission {
-    pass: Arc<Pass>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Admission {
-    /// Sets the handle that interrupts the running step.
-    pub(crate) fn set_interrupt(&self, interrupt: InterruptHandle) {
-        // This can't fail: an overlay is opened once.
-        let _ = self.pass.interrupt.set(interrupt);
-    }
+    lane: Lane<Reader>,
 }
 
 /// The right to have a read transaction open.
@@ -241,6 +231,7 @@ impl Readers {
         Self {
             world: world.clone(),
             paths: paths.clone(),
+            overlays: Arc::new(Overlays::new(world, paths, current.clone(), bounds.readers)),
             current,
             max_readers: bounds.readers,
             permits: Arc::new(Semaphore::new(bounds.readers)),
@@ -254,13 +245,17 @@ impl Readers {
             // All of them take at most half of what reads may hold.
             cache: i64::try_from(bounds.memory.together / 2 / bounds.readers.max(1) as u64)
                 .map_or(CACHE_BYTES, |bytes| bytes.min(CACHE_BYTES)),
-            write_locks: WriteLocks::default(),
         }
     }
 
     /// Returns the generation of the database that new reads open.
     pub fn generation(&self) -> u64 {
         self.current.generation()
+    }
+
+    /// Returns a share of the memory for reads, which holds nothing yet.
+    pub fn memory(&self) -> Arc<Share> {
+        self.memory.share()
     }
 
     /// Starts to read `statements`. `None`: all readers stayed busy, or the gate stayed closed. If the reads can't
@@ -274,7 +269,7 @@ impl Readers {
         let ended = options.ended.clone();
         let pass = Arc::new(Pass { began: Instant::now(), interrupt, ended, _gate: gate });
         let lane = self.take_idle();
-        self.enter(&pass, Holder::Reader(lane.clone()));
+        self.enter(&pass, lane.clone());
         // Created before the read begins, because a caller can give up at any time, and dropping this ends the read.
         let (idle, reader) = (self.idle.clone(), lane.clone());
         let reading = Reading {
@@ -357,7 +352,7 @@ impl Readers {
     }
 
     /// Waits a while for a permit, because a reader that has just finished returns its permit a moment later.
-    async fn permit(&self) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return Some(permit);
         }
@@ -388,48 +383,29 @@ impl Readers {
         for lane in self.idle.lock().iter() {
             lane.submit(Reader::close_if_stale);
         }
+        let overlays = self.overlays.clone();
+        Lane::serial_queue(&*self.world.lanes, "reader", ()).submit(move |()| overlays.close_stale());
     }
 
-    /// Lets `session` open an overlay. `None`: all readers stayed busy, or the gate stayed closed.
-    pub(super) async fn admit(&self, session: &(impl OverlayOwner + Clone + 'static)) -> Option<Admission> {
-        let permit = self.permit().await?;
-        let gate = self.pass_gate().await?;
-        let (interrupt, ended) = Default::default();
-        let pass = Arc::new(Pass { began: Instant::now(), interrupt, ended, _gate: gate });
-        self.enter(&pass, Holder::Session(Arc::new(session.clone())));
-        Some(Admission { pass, _permit: permit })
-    }
-
-    /// Whether half of the readers are in use, so that sessions should release their slots between two steps.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.permits.available_permits() <= self.max_readers / 2
-    }
-
-    fn enter(&self, pass: &Arc<Pass>, holder: Holder) {
+    fn enter(&self, pass: &Arc<Pass>, lane: Lane<Reader>) {
         let mut active = self.active.lock();
         active.retain(|read| read.pass.strong_count() > 0);
-        active.push(ActiveRead { pass: Arc::downgrade(pass), holder });
+        active.push(ActiveRead { pass: Arc::downgrade(pass), lane });
     }
 
-    /// Makes each running read write the rest of its result to `tmp/`, and each session close its overlay. Returns when all have
-    /// done so.
+    /// Makes each running read write the rest of its result to `tmp/`. Returns when all have done so.
     async fn spool(&self) {
-        let holders: Vec<_> = {
+        let lanes: Vec<_> = {
             let mut active = self.active.lock();
             active.retain(|read| read.pass.strong_count() > 0);
-            active.iter().map(|read| read.holder.clone()).collect()
+            active.iter().map(|read| read.lane.clone()).collect()
         };
         // The jobs run on all lanes at the same time.
-        let spooled = holders.into_iter().map(|holder| {
+        let spooled = lanes.into_iter().map(|lane| {
             let number = self.spools.fetch_add(1, Ordering::Relaxed);
             let path = self.paths.temporary().join(format!("result-{number}"));
             let space = self.space.clone();
-            async move {
-                match holder {
-                    Holder::Reader(lane) => lane.call(move |reader| reader.spool(path, &space)).await,
-                    Holder::Session(session) => session.close_overlay().await,
-                }
-            }
+            async move { lane.call(move |reader| reader.spool(path, &space)).await }
         });
         futures::future::join_all(spooled).await;
     }

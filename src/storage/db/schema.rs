@@ -33,6 +33,7 @@ impl Writer {
         if seen & CHANGES == 0 {
             return Ok(());
         }
+        self.schema_changes += 1;
         // A table that is renamed leaves its statistics behind.
         self.are_statistics_owned &= seen & seen::ALTER == 0;
         let indexes = self.connection.authorizer.take_indexes();

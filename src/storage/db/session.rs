@@ -2,15 +2,13 @@
 //!
 //! ```text
 //! run() ─► session's lane ─► overlay ─► answer
-//!              ▲                   └──► list of steps ─► log entry
-//!              └─ a checkpoint, or a read that needs the slot: the overlay is closed
+//!                               └──► list of steps ─► log entry
 //! ```
 //!
-//! Between two steps, the overlay can be closed at any time. The next step then opens another one, and runs all steps before it
-//! again. If one of them returns something else than before, the transaction couldn't be committed either, and ends. So a client
-//! that is idle for minutes holds only the memory for its steps.
+//! The first step opens the overlay. Between two steps it may be lost, to make room for others. The next step then opens another
+//! one, and runs all steps before it again. If one of them returns something else than before, the transaction couldn't be committed
+//! either, and ends.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -18,22 +16,23 @@ use prost::Message;
 use rusqlite::{InterruptHandle, ffi};
 
 use super::SqlError;
-use super::database::Paths;
 use super::entry;
 use super::execute::step::StepResult;
-pub use super::overlay::Description;
-use super::overlay::Overlay;
-use super::read_memory::{Held, LARGE, Share};
-use super::readers::{Admission, CurrentDatabase, OverlayOwner, Readers};
-use super::value::StatementResult;
-use super::write_lock::{self, ClientActivity};
-use crate::command::{Limits, Parameter, Step, Transaction};
+use super::ledger::Ledger;
+use super::overlay::Stop;
+pub use super::overlay::{Description, Start};
+use super::overlays::{Opened, Overlays, Ticket};
+use super::read_memory::{Held, Refusal, Share};
+use super::readers::{CurrentDatabase, Readers};
+use crate::command::{Limits, Step, Transaction};
 use rqlite_base::sql::{Class, Pragma, classify};
-use rqlite_base::world::net::BoxFuture;
-use rqlite_base::world::{Lane, World};
+use rqlite_base::world::Lane;
 
 /// Limit on the bytes of a transaction's steps.
 const STEPS_BYTES_MAX: usize = 64 << 20;
+
+/// At the commit, the steps are in memory this many times: here, in the log entry, and as the writer decodes them.
+pub const STEP_COPIES: usize = 3;
 
 /// A transaction whose steps take longer than this is checked before its commit, if anything has changed meanwhile.
 const PRECHECK_MS: u64 = 10;
@@ -41,23 +40,36 @@ const PRECHECK_MS: u64 = 10;
 /// Settings that apply to all steps.
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
-    /// The time that SQL sees, in milliseconds since 1970.
+    /// The time that SQL sees in steps that have none, in milliseconds since 1970.
     pub time_ms: u64,
     pub seed: [u8; 16],
     pub limits: Limits,
+    pub start: Start,
+    /// Everything that the session holds is charged to this.
+    pub memory: Arc<Share>,
 }
 
 /// Why a transaction has ended. Nothing of it has happened.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum AbortReason {
     /// What it has read was changed by others.
     #[error("conflict")]
     Conflict,
-    /// No reader slot was free for another overlay.
+    /// Others have all readers, or too much memory.
     #[error("too busy")]
     Busy,
+    /// It has exceeded a limit, and would do so again.
+    #[error("{0}")]
+    Limit(SqlError),
     #[error("{0}")]
     Other(String),
+}
+
+/// What has become of a step.
+pub enum Stepped {
+    Ran(StepResponse),
+    /// It has done nothing, because it needs [`Session::allow_writes`] first.
+    WantsToWrite(Step),
 }
 
 /// What a step has returned.
@@ -65,18 +77,20 @@ pub struct StepResponse {
     pub ran: StepResult,
     /// The step has rolled back the whole transaction, as `INSERT OR ROLLBACK` does if it fails.
     pub is_rolled_back: bool,
-    /// Memory for the rows, and for the response that is made of them.
+    /// Whether this step or an earlier one has read the database, and whether one has written to it.
+    pub has_read: bool,
+    pub has_written: bool,
+    /// Memory for the rows.
     pub held: Option<Held>,
 }
 
 /// A running transaction. Dropping it ends it.
+///
+/// Its methods take `last_change`: the index of the last entry that has changed the database.
 pub struct Session {
     readers: Readers,
     lane: Lane<SessionState>,
     running: Interrupter,
-    /// The tables whose write lock it has waited for.
-    locked_tables: Mutex<BTreeSet<String>>,
-    client: ClientActivity,
 }
 
 /// Interrupts the overlay's current step.
@@ -84,187 +98,93 @@ type Interrupter = Arc<Mutex<Option<InterruptHandle>>>;
 
 /// The state that the session's lane owns.
 struct SessionState {
-    world: World,
-    paths: Paths,
+    overlays: Arc<Overlays>,
     current: Arc<CurrentDatabase>,
-    memory: Arc<Share>,
-    /// Size of an overlay's page cache in bytes.
-    cache: i64,
-    start: SessionOptions,
+    options: SessionOptions,
     steps: Vec<Step>,
-    bytes: usize,
-    /// Whether a step can have changed the database.
+    /// Memory for `steps`.
+    ledger: Ledger,
+    may_write: bool,
+    has_read: bool,
     has_written: bool,
-    /// What all steps take together, in milliseconds (see [`Overlay::cost_ms`]).
+    has_deferred_violations: bool,
+    /// What all steps take together, in milliseconds (see [`super::overlay::Overlay::cost_ms`]).
     cost_ms: u64,
-    /// Whether foreign keys are enforced. `None`: no overlay was opened yet.
-    foreign_keys: Option<bool>,
     /// See [`Transaction::unchanged_since`].
     unchanged_since: u64,
-    open: Option<Open>,
+    parked: Option<Ticket>,
     running: Interrupter,
 }
 
-struct Open {
-    overlay: Overlay,
-    generation: u64,
-    /// Dropped after the overlay.
-    admission: Admission,
-}
-
-/// A step that is to be run.
-struct PendingStep {
-    sql: String,
-    parameters: Vec<Parameter>,
-}
-
 impl Readers {
-    /// Begins a transaction, which sees what is applied now. `last_change` returns the index of the last entry that has changed
-    /// the database.
-    pub async fn begin(&self, start: SessionOptions, last_change: impl Fn() -> u64) -> Result<Session, AbortReason> {
+    /// Begins a transaction. It sees what is applied when it first reads.
+    pub fn begin(&self, options: SessionOptions) -> Session {
         let running = Interrupter::default();
         let state = SessionState {
-            world: self.world.clone(),
-            paths: self.paths.clone(),
+            overlays: self.overlays.clone(),
             current: self.current.clone(),
-            memory: self.memory.share(),
-            cache: self.cache,
-            start,
+            ledger: Ledger::new(&options.memory),
+            options,
             steps: Vec::new(),
-            bytes: 0,
+            may_write: false,
+            has_read: false,
             has_written: false,
+            has_deferred_violations: false,
             cost_ms: 0,
-            foreign_keys: None,
             unchanged_since: 0,
-            open: None,
+            parked: None,
             running: running.clone(),
         };
-        let lane = Lane::serial_queue(&*self.world.lanes, "reader", state);
-        let session = Session {
-            readers: self.clone(),
-            lane,
-            running,
-            locked_tables: Mutex::default(),
-            client: ClientActivity::default(),
-        };
-        session.open(last_change).await?;
-        session.release_if_crowded();
-        Ok(session)
+        Session { readers: self.clone(), lane: Lane::serial_queue(&*self.world.lanes, "reader", state), running }
     }
 }
 
 impl Session {
     /// Runs the next step.
-    pub async fn run(
-        &self,
-        sql: String,
-        parameters: Vec<Parameter>,
-        last_change: impl Fn() -> u64,
-    ) -> Result<StepResponse, AbortReason> {
-        self.client.begin_request();
-        if let Some(table) = write_lock::target(&sql) {
-            self.lock_table(table, &last_change).await;
-        }
-        let answer = self.run_next(PendingStep { sql, parameters }, &last_change).await;
-        self.client.end_request();
-        answer
+    pub async fn run(&self, step: Step, last_change: u64) -> Result<Stepped, AbortReason> {
+        self.call(move |state| state.run(step, last_change)).await
     }
 
-    async fn run_next(
-        &self,
-        mut next: PendingStep,
-        last_change: impl Fn() -> u64,
-    ) -> Result<StepResponse, AbortReason> {
-        loop {
-            let keeps_overlay = !self.readers.is_crowded();
-            let ran = self.lane.call(move |state| {
-                let ran = state.run(next);
-                if !keeps_overlay {
-                    state.release();
-                }
-                ran
-            });
-            match ran.await {
-                Ok(answer) => return answer,
-                // The overlay was closed since the last step.
-                Err(again) => next = again,
-            }
-            self.open(&last_change).await?;
-        }
+    /// Lets the following steps write.
+    pub fn allow_writes(&self) {
+        self.lane.submit_quick(|state| state.may_write = true);
     }
 
-    /// Waits until no other transaction inserts rows into `table`, unless this one has done so before.
-    async fn lock_table(&self, table: String, last_change: impl Fn() -> u64) {
-        if !self.locked_tables.lock().insert(table.clone()) {
-            return;
-        }
-        // Reads can use the overlay's slot meanwhile.
-        self.readers.write_locks.acquire(table, &self.client, || self.lane.submit(SessionState::release)).await;
-        // Others may have inserted rows since the overlay was opened, and the next rowids are those after them.
-        self.release_if_old(last_change(), |_| true).await;
-    }
-
-    /// Closes the overlay if the database has changed since it was opened, and `is_due` holds. Returns whether it did.
-    async fn release_if_old(&self, last_change: u64, is_due: fn(&SessionState) -> bool) -> bool {
-        let release = move |state: &mut SessionState| {
-            let is_old = state.unchanged_since != last_change && is_due(state);
-            if is_old {
-                state.release();
-            }
-            is_old
-        };
-        self.lane.call(release).await
+    /// Moves the transaction to the current state of the database. Returns false if a step would return something else there. The
+    /// transaction then stays where it is.
+    pub async fn catch_up(&self, last_change: u64) -> Result<bool, AbortReason> {
+        self.call(move |state| state.catch_up(last_change)).await
     }
 
     /// Returns the entry that commits the transaction. `None`: it has only read, so there is nothing to commit. After an error of SQL,
     /// the transaction is still open.
-    pub async fn finish(
-        &self,
-        last_change: impl Fn() -> u64,
-    ) -> Result<Result<Option<Transaction>, SqlError>, AbortReason> {
-        self.client.begin_request();
-        // If the database has changed, the reads of the entry run again, and other writes wait meanwhile. So long ones first run in a new
-        // overlay. Other writes then needn't wait if a result differs there, or if nothing changes during this check.
-        let is_long = |state: &SessionState| state.has_written && state.cost_ms >= PRECHECK_MS;
-        if self.release_if_old(last_change(), is_long).await {
-            match self.open(&last_change).await {
-                // Without the check, the entry is still valid.
-                Ok(()) | Err(AbortReason::Busy) => {}
-                Err(lost) => return Err(lost),
-            }
-        }
-        Ok(self.lane.call(SessionState::finish).await)
+    pub async fn finish(&self, last_change: u64) -> Result<Result<Option<Transaction>, SqlError>, AbortReason> {
+        let finished = self.lane.begin_quick(move |state| state.finish(last_change));
+        finished.await.expect("a lane's job panicked")
     }
 
     /// Describes a statement.
-    pub async fn describe(
+    pub async fn describe(&self, sql: String, last_change: u64) -> Result<Result<Description, SqlError>, AbortReason> {
+        self.call(move |state| {
+            let opened = state.overlay(last_change)?;
+            let described = opened.overlay.describe(&sql);
+            state.park(opened);
+            Ok(described)
+        })
+        .await
+    }
+
+    /// Runs `job` as one of the node's reads.
+    async fn call<R: Send + 'static>(
         &self,
-        sql: String,
-        last_change: impl Fn() -> u64,
-    ) -> Result<Result<Description, SqlError>, AbortReason> {
-        loop {
-            let text = sql.clone();
-            let described = self.lane.call(move |state| Some(state.open.as_ref()?.overlay.describe(&text)));
-            if let Some(described) = described.await {
-                self.release_if_crowded();
-                return Ok(described);
-            }
-            self.open(&last_change).await?;
-        }
-    }
-
-    /// Closes the overlay if others may need its slot, since the client may stay idle. The next step opens another one.
-    fn release_if_crowded(&self) {
-        if self.readers.is_crowded() {
-            self.lane.submit(SessionState::release);
-        }
-    }
-
-    async fn open(&self, last_change: impl Fn() -> u64) -> Result<(), AbortReason> {
-        let admission = self.readers.admit(&self.lane).await.ok_or(AbortReason::Busy)?;
-        // The overlay may show later changes too. Then the steps run again when the transaction is committed.
-        let unchanged_since = last_change();
-        self.lane.call(move |state| state.open(admission, unchanged_since)).await
+        job: impl FnOnce(&mut SessionState) -> Result<R, AbortReason> + Send + 'static,
+    ) -> Result<R, AbortReason> {
+        let permit = self.readers.permit().await.ok_or(AbortReason::Busy)?;
+        let done = self.lane.begin_quick(move |state| {
+            let _permit = permit;
+            job(state)
+        });
+        done.await.expect("a lane's job panicked")
     }
 }
 
@@ -274,135 +194,158 @@ impl Drop for Session {
         if let Some(running) = &*self.running.lock() {
             running.interrupt();
         }
-        self.lane.submit(|state| {
-            state.release();
-            state.steps = Vec::new();
-        });
-    }
-}
-
-impl OverlayOwner for Lane<SessionState> {
-    fn close_overlay(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.call(SessionState::release))
+        self.lane.submit(SessionState::close);
     }
 }
 
 impl SessionState {
-    /// Closes the overlay, so that it holds back no checkpoint.
-    fn release(&mut self) {
+    fn close(&mut self) {
+        if let Some(opened) = self.parked.take().and_then(|ticket| self.overlays.take(ticket)) {
+            self.overlays.close(opened);
+        }
+    }
+
+    fn park(&mut self, opened: Opened) {
+        // Another session may get the connection.
         *self.running.lock() = None;
-        self.open = None;
+        self.parked = Some(self.overlays.park(opened));
     }
 
-    fn open(&mut self, admission: Admission, unchanged_since: u64) -> Result<(), AbortReason> {
-        let open = loop {
-            let generation = self.current.generation();
-            let path = self.paths.main(generation);
-            let vfs = self.world.disk.sqlite_vfs();
-            let foreign_keys = self.current.foreign_keys();
-            if *self.foreign_keys.get_or_insert(foreign_keys) != foreign_keys {
-                return Err(AbortReason::Conflict);
-            }
-            let overlay = Overlay::open(&path, vfs, foreign_keys, &self.memory);
-            match overlay.and_then(|overlay| overlay.limit_cache(self.cache).map(|()| overlay)) {
-                Ok(overlay) => break Open { overlay, generation, admission },
-                // A load replaced the file after `generation` was read.
-                Err(_) if self.current.generation() != generation => {}
-                Err(error) => return Err(AbortReason::Other(error.message)),
-            }
+    /// Returns the overlay for the next step.
+    fn overlay(&mut self, last_change: u64) -> Result<Opened, AbortReason> {
+        if !self.has_read {
+            // As in SQLite, the first read decides which state the transaction sees.
+            self.catch_up(last_change)?;
+        }
+        let opened = match self.parked.take().and_then(|ticket| self.overlays.take(ticket)) {
+            Some(opened) => opened,
+            None => self.open(last_change)?.ok_or(AbortReason::Conflict)?,
         };
-        open.admission.set_interrupt(open.overlay.interrupt_handle());
-        *self.running.lock() = Some(open.overlay.interrupt_handle());
-        let Open { overlay, .. } = self.open.insert(open);
-        let (SessionOptions { time_ms, seed, limits }, steps) = (&self.start, &self.steps);
-        match entry::scope(*time_ms, seed, || overlay.replay(steps, limits)) {
-            Ok(None) => {
-                (self.unchanged_since, self.cost_ms) = (unchanged_since, overlay.cost_ms());
-                Ok(())
+        *self.running.lock() = Some(opened.overlay.interrupt_handle());
+        if self.may_write {
+            opened.overlay.allow_writes();
+        }
+        Ok(opened)
+    }
+
+    /// Opens an overlay of the current state, and runs all steps in it. `None`: one of them returns something else than before.
+    fn open(&mut self, last_change: u64) -> Result<Option<Opened>, AbortReason> {
+        let SessionOptions { time_ms, seed, limits, start, memory } = &self.options;
+        let mut opened = self.overlays.open(*start, memory).map_err(|error| AbortReason::Other(error.message))?;
+        if self.has_written {
+            opened.overlay.allow_writes();
+        }
+        *self.running.lock() = Some(opened.overlay.interrupt_handle());
+        let replayed = entry::scope(*time_ms, seed, || opened.overlay.replay(&self.steps, limits));
+        *self.running.lock() = None;
+        match replayed {
+            Ok(true) => {
+                // The overlay may show later changes too. Then the steps run again when the transaction is committed.
+                (self.unchanged_since, self.cost_ms) = (last_change, opened.overlay.cost_ms());
+                Ok(Some(opened))
             }
-            Ok(Some(_)) => {
-                self.release();
-                Err(AbortReason::Conflict)
-            }
-            Err(fault) => {
-                self.release();
-                Err(AbortReason::Other(fault.0))
-            }
+            Ok(false) | Err(Stop::WantsToWrite) => Ok(None),
+            Err(stop) => Err(stop.into()),
         }
     }
 
-    /// Runs a step. Returns it if there is no overlay for it.
-    fn run(&mut self, next: PendingStep) -> Result<Result<StepResponse, AbortReason>, PendingStep> {
-        if self.open.as_ref().is_some_and(|open| open.generation != self.current.generation()) {
-            // The overlay would keep the whole old file on the disk.
-            self.release();
+    fn catch_up(&mut self, last_change: u64) -> Result<bool, AbortReason> {
+        if self.unchanged_since == last_change {
+            return Ok(true);
         }
-        let Some(Open { overlay, .. }) = &mut self.open else { return Err(next) };
+        let Some(opened) = self.open(last_change)? else { return Ok(false) };
+        self.close();
+        self.park(opened);
+        Ok(true)
+    }
+
+    fn run(&mut self, mut step: Step, last_change: u64) -> Result<Stepped, AbortReason> {
+        let bytes = step.encoded_len() + size_of::<Step>();
+        if self.ledger.used() / STEP_COPIES + bytes > STEPS_BYTES_MAX {
+            let message = format!("the statements of the transaction have more than {} MiB", STEPS_BYTES_MAX >> 20);
+            return Err(AbortReason::Limit(SqlError::new(ffi::SQLITE_TOOBIG, message)));
+        }
+        let mut opened = self.overlay(last_change)?;
         if self.current.is_faulty() {
-            return Ok(Err(AbortReason::Other("the node is stopping".into())));
+            return Err(AbortReason::Other("the node is stopping".into()));
         }
-        let (SessionOptions { time_ms, seed, limits }, number) = (&self.start, self.steps.len());
-        let PendingStep { sql, parameters } = next;
-        let mut ran = match entry::scope(*time_ms, seed, || overlay.run(number, &sql, &parameters, limits)) {
+        let (SessionOptions { time_ms, seed, limits, .. }, number) = (&self.options, self.steps.len());
+        let overlay = &mut opened.overlay;
+        let (mut ran, held) = match entry::scope(*time_ms, seed, || overlay.run(number, &step, limits)) {
             Ok(ran) => ran,
-            Err(fault) => return Ok(Err(AbortReason::Other(fault.0))),
+            Err(Stop::WantsToWrite) => {
+                self.park(opened);
+                return Ok(Stepped::WantsToWrite(step));
+            }
+            Err(stop) => return Err(stop.into()),
         };
-        let is_over = overlay.is_rolled_back();
-        self.cost_ms = overlay.cost_ms();
-        if let Some(lost) = abort_reason(&ran) {
-            return Ok(Err(lost));
-        }
-        // The response is another copy, and the text of it one more.
-        let need = 3 * ran.rows_bytes;
-        let held = match (need >= LARGE).then(|| self.memory.take(need as u64)).transpose() {
-            Ok(held) => held,
-            Err(refusal) => return Ok(Err(AbortReason::Other(refusal.to_string()))),
-        };
-        let effect = Effect::of(&sql, ran.is_write);
+        let (is_rolled_back, (has_read, has_written)) = (overlay.is_rolled_back(), overlay.access());
+        (self.cost_ms, self.has_deferred_violations) = (overlay.cost_ms(), overlay.has_deferred_violations());
+        self.has_read |= has_read;
+        self.has_written |= has_written;
+        self.park(opened);
+        let effect = Effect::of(&step.sql, ran.is_write);
         // SQLite says of an EXPLAIN what holds for the statement that it explains.
         ran.is_write &= effect == Effect::Acts;
-        self.has_written |= ran.is_write;
         if effect != Effect::Nothing {
-            let outcome = ran.outcome.as_bytes().to_vec().into();
-            let step = Step { sql, parameters, is_read: effect == Effect::Reads, outcome };
-            self.bytes += step.encoded_len() + size_of::<Step>();
+            self.ledger.add(STEP_COPIES * bytes)?;
+            (step.is_read, step.outcome) = (effect == Effect::Reads, ran.outcome.as_bytes().to_vec().into());
             self.steps.push(step);
         }
-        if self.bytes > STEPS_BYTES_MAX {
-            let max = STEPS_BYTES_MAX >> 20;
-            return Ok(Err(AbortReason::Other(format!("the statements of the transaction have more than {max} MiB"))));
-        }
-        Ok(Ok(StepResponse { ran, is_rolled_back: is_over, held }))
+        let (has_read, has_written) = (self.has_read, self.has_written);
+        Ok(Stepped::Ran(StepResponse { ran, is_rolled_back, has_read, has_written, held }))
     }
 
-    fn finish(&mut self) -> Result<Option<Transaction>, SqlError> {
-        if self.open.as_ref().is_some_and(|open| open.overlay.has_deferred_violations()) {
-            return Err(SqlError::foreign_key());
+    fn finish(&mut self, last_change: u64) -> Result<Result<Option<Transaction>, SqlError>, AbortReason> {
+        if self.has_deferred_violations {
+            return Ok(Err(SqlError::foreign_key()));
         }
-        self.release();
+        self.close();
         if !self.has_written {
-            return Ok(None);
+            return Ok(Ok(None));
         }
-        Ok(Some(Transaction {
-            time_ms: self.start.time_ms,
-            seed: self.start.seed.to_vec().into(),
-            foreign_keys: self.foreign_keys.unwrap_or_default(),
+        // If the database has changed, the reads of the entry run again, and other writes wait meanwhile. So long ones first run in a new
+        // overlay. Other writes then needn't wait if a result differs there, or if nothing changes during this check.
+        if self.cost_ms >= PRECHECK_MS {
+            match self.catch_up(last_change) {
+                // Without the check, the entry is still valid.
+                Ok(true) | Err(AbortReason::Busy) => self.close(),
+                Ok(false) => return Err(AbortReason::Conflict),
+                Err(lost) => return Err(lost),
+            }
+        }
+        Ok(Ok(Some(Transaction {
+            time_ms: self.options.time_ms,
+            seed: self.options.seed.to_vec().into(),
+            foreign_keys: self.options.start.foreign_keys,
             unchanged_since: self.unchanged_since,
             steps: std::mem::take(&mut self.steps),
-        }))
+        })))
     }
 }
 
-/// Returns why the transaction can't go on after a step that has failed because of this node. Its other steps may still be there
-/// in the overlay, but on the other nodes this step would succeed.
-fn abort_reason(ran: &StepResult) -> Option<AbortReason> {
-    let StatementResult::Error(error) = &ran.result else { return None };
-    match error.primary() {
-        ffi::SQLITE_FULL => Some("the transaction changes too much at once".into()),
-        ffi::SQLITE_NOMEM | ffi::SQLITE_INTERRUPT | ffi::SQLITE_IOERR => Some(error.message.clone()),
-        _ => None,
+impl From<Refusal> for AbortReason {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Busy => Self::Busy,
+            Refusal::TooLarge(limit) => {
+                let message = format!("out of memory: the transaction needs more than {} MiB", limit >> 20);
+                Self::Limit(SqlError::new(ffi::SQLITE_NOMEM, message))
+            }
+            Refusal::Exhausted => Self::Limit(SqlError::new(ffi::SQLITE_NOMEM, refusal.to_string())),
+        }
     }
-    .map(AbortReason::Other)
+}
+
+impl From<Stop> for AbortReason {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::WantsToWrite | Stop::SnapshotLost => Self::Conflict,
+            Stop::Memory(refusal) => refusal.into(),
+            Stop::Limit(error) => Self::Limit(error),
+            Stop::Fault(fault) => Self::Other(fault.0),
+        }
+    }
 }
 
 /// What a step means for the log entry.

@@ -29,7 +29,20 @@ impl Writer {
     /// Runs a request. `None`: its shared transaction was undone. All requests since the last commit must then run again,
     /// each by itself.
     pub fn execute(&mut self, request: &Execute, options: &Options<'_>) -> Result<Option<Executed>, Fault> {
-        let may_share = options.shares && !request.transaction;
+        let differs = options.stream.map_or(Ok(false), |stream| self.differs_for(&stream))?;
+        if differs && !self.commit_shared()? {
+            return Ok(None);
+        }
+        let may_share = options.shares && !request.transaction && !differs;
+        self.for_stream(options.stream, |writer| writer.run_request(request, options, may_share))
+    }
+
+    fn run_request(
+        &mut self,
+        request: &Execute,
+        options: &Options<'_>,
+        may_share: bool,
+    ) -> Result<Option<Executed>, Fault> {
         if may_share && self.is_limited_to(options.limits.max_bytes)? && self.is_sharing_allowed()? {
             return self.attempt(request, options, Scope::Requests, Count::Loose);
         }

@@ -42,20 +42,41 @@ impl SqlError {
         self.code & 0xff
     }
 
+    /// Returns SQLite's own error for a write that doesn't get the write lock in time.
+    pub fn locked() -> Self {
+        Self::new(ffi::SQLITE_BUSY, "database is locked")
+    }
+
+    /// Returns the error for the first write of a transaction whose reads are no longer current.
+    pub fn stale_snapshot() -> Self {
+        let message = "database is locked: conflict: another write has changed what this transaction has read; roll it back \
+                       and run it again, or begin it with BEGIN IMMEDIATE";
+        Self::new(ffi::SQLITE_BUSY_SNAPSHOT, message)
+    }
+
+    /// Returns SQLite's own error for a write on a connection that may only read.
+    pub fn readonly() -> Self {
+        Self::new(ffi::SQLITE_READONLY, "attempt to write a readonly database")
+    }
+
+    /// Returns SQLite's own error for a statement that its client may not run.
+    pub fn unauthorized() -> Self {
+        Self::new(ffi::SQLITE_AUTH, "not authorized")
+    }
+
+    /// Whether the arguments of a statement don't match its parameters.
+    pub fn is_about_arguments(&self) -> bool {
+        self.code == ffi::SQLITE_RANGE
+    }
+
     /// Returns the name of the primary error code, as SQLite's documentation has it.
     pub fn name(&self) -> &'static str {
-        match self.primary() {
-            ffi::SQLITE_AUTH => "SQLITE_AUTH",
-            ffi::SQLITE_BUSY => "SQLITE_BUSY",
-            ffi::SQLITE_CONSTRAINT => "SQLITE_CONSTRAINT",
-            ffi::SQLITE_FULL => "SQLITE_FULL",
-            ffi::SQLITE_INTERRUPT => "SQLITE_INTERRUPT",
-            ffi::SQLITE_MISMATCH => "SQLITE_MISMATCH",
-            ffi::SQLITE_MISUSE => "SQLITE_MISUSE",
-            ffi::SQLITE_NOMEM => "SQLITE_NOMEM",
-            ffi::SQLITE_TOOBIG => "SQLITE_TOOBIG",
-            _ => "SQLITE_ERROR",
-        }
+        name(self.primary()).unwrap_or("SQLITE_ERROR")
+    }
+
+    /// Returns the name of the extended error code, if there is one.
+    pub fn extended_name(&self) -> Option<&'static str> {
+        name(self.code).filter(|_| self.code != self.primary())
     }
 
     /// Returns the error of the last call on `db`, which returned `code`.
@@ -67,6 +88,27 @@ impl SqlError {
         // is copied here.
         let message = unsafe { CStr::from_ptr(ffi::sqlite3_errmsg(db)) };
         Self { code, message: message.to_string_lossy().into_owned() }
+    }
+}
+
+/// Returns the name of a code that a statement can cause.
+fn name(code: i32) -> Option<&'static str> {
+    macro_rules! names {
+        ($($name:ident)*) => {
+            match code {
+                $(ffi::$name => Some(stringify!($name)),)*
+                _ => None,
+            }
+        };
+    }
+    names! {
+        SQLITE_ABORT SQLITE_ABORT_ROLLBACK SQLITE_AUTH SQLITE_BUSY SQLITE_BUSY_SNAPSHOT SQLITE_CANTOPEN SQLITE_CONSTRAINT
+        SQLITE_CONSTRAINT_CHECK SQLITE_CONSTRAINT_COMMITHOOK SQLITE_CONSTRAINT_DATATYPE SQLITE_CONSTRAINT_FOREIGNKEY
+        SQLITE_CONSTRAINT_FUNCTION SQLITE_CONSTRAINT_NOTNULL SQLITE_CONSTRAINT_PINNED SQLITE_CONSTRAINT_PRIMARYKEY
+        SQLITE_CONSTRAINT_ROWID SQLITE_CONSTRAINT_TRIGGER SQLITE_CONSTRAINT_UNIQUE SQLITE_CONSTRAINT_VTAB SQLITE_CORRUPT
+        SQLITE_CORRUPT_INDEX SQLITE_CORRUPT_SEQUENCE SQLITE_CORRUPT_VTAB SQLITE_ERROR SQLITE_ERROR_MISSING_COLLSEQ SQLITE_FULL
+        SQLITE_INTERNAL SQLITE_INTERRUPT SQLITE_IOERR SQLITE_LOCKED SQLITE_LOCKED_VTAB SQLITE_MISMATCH SQLITE_MISUSE SQLITE_NOMEM
+        SQLITE_NOTADB SQLITE_PERM SQLITE_RANGE SQLITE_READONLY SQLITE_SCHEMA SQLITE_TOOBIG
     }
 }
 

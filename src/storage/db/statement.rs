@@ -4,7 +4,8 @@
 //! from one job of a lane to the next, because a result is read in pieces while it is sent. They also split a text with
 //! several statements in the same way as rqlite.
 
-use std::ffi::{CStr, c_int};
+use std::collections::BTreeSet;
+use std::ffi::{CStr, CString, c_int};
 use std::ptr::NonNull;
 
 use rusqlite::ffi;
@@ -162,6 +163,50 @@ impl Statement {
             }
         }
         Ok(())
+    }
+
+    /// Binds the arguments of a stream's statement: first those without a name by their positions, then the others. Each argument
+    /// must have a parameter, and each parameter an argument, except in an EXPLAIN.
+    ///
+    /// Source: the specification of Hrana 3, "Statements".
+    pub(crate) fn bind_exactly(&mut self, arguments: &[Parameter]) -> Result<(), SqlError> {
+        const PREFIXES: [char; 4] = [':', '@', '$', '?'];
+        let mismatch = |message: String| Err(SqlError::new(ffi::SQLITE_RANGE, message));
+        // SAFETY: live, and not running.
+        unsafe { ffi::sqlite3_clear_bindings(self.raw()) };
+        let count = self.parameter_count();
+        let (positional, named) = arguments.split_at(arguments.iter().take_while(|one| one.name.is_empty()).count());
+        if positional.len() > count {
+            return mismatch(format!("the statement has {count} parameters, but got {} arguments", positional.len()));
+        }
+        (1..).zip(positional).try_for_each(|(index, argument)| self.bind_value(index, argument))?;
+        let mut missing: BTreeSet<_> = (positional.len() as c_int + 1..=count as c_int).collect();
+        for argument in named {
+            let name = argument.name.as_str();
+            let bare = name.strip_prefix(PREFIXES).unwrap_or(name);
+            let guesses = PREFIXES.iter().filter_map(|prefix| self.parameter_index(&format!("{prefix}{bare}")));
+            let indexes = self.parameter_index(name).map_or_else(|| guesses.collect(), |index| vec![index]);
+            if indexes.is_empty() {
+                return mismatch(format!("the statement has no parameter for the argument {name:?}"));
+            }
+            for index in indexes {
+                self.bind_value(index, argument)?;
+                missing.remove(&index);
+            }
+        }
+        match missing.first().filter(|_| !self.is_explain()) {
+            None => Ok(()),
+            Some(index) => {
+                let name = self.parameter_names().swap_remove(*index as usize - 1).unwrap_or_else(|| index.to_string());
+                mismatch(format!("the statement got no argument for its parameter {name}"))
+            }
+        }
+    }
+
+    fn parameter_index(&self, name: &str) -> Option<c_int> {
+        let name = CString::new(name).ok()?;
+        // SAFETY: live, and the name outlives the call.
+        Some(unsafe { ffi::sqlite3_bind_parameter_index(self.raw(), name.as_ptr()) }).filter(|index| *index > 0)
     }
 
     fn bind_value(&mut self, index: c_int, argument: &Parameter) -> Result<(), SqlError> {

@@ -22,6 +22,6 @@ pub(super) fn writer(path: &Path) -> Writer {
 /// Runs a client's request. See [`Writer::execute`].
 pub(super) fn execute(writer: &mut Writer, sqls: &[&str], shares: bool) -> Option<Executed> {
     let statements = sqls.iter().map(|sql| Statement { sql: sql.to_string(), parameters: Vec::new() }).collect();
-    let options = Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares };
+    let options = Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares, stream: None };
     writer.execute(&Execute { statements, transaction: false }, &options).unwrap()
 }

@@ -8,7 +8,7 @@ use super::fault::{Failure, Fault};
 use super::growth::{self, Count};
 use super::outcome::Precision;
 use super::writer::Writer;
-use crate::command::{Limits, Step};
+use crate::command::{Limits, Step, StreamState};
 
 /// How a transaction has ended.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,6 +25,17 @@ impl Writer {
     pub fn transact(
         &mut self,
         steps: &[Step],
+        stream: Option<StreamState>,
+        is_unchanged: bool,
+        precision: Precision,
+        limits: &Limits,
+    ) -> Result<TransactionOutcome, Fault> {
+        self.for_stream(stream, |writer| writer.run_steps(steps, is_unchanged, precision, limits))
+    }
+
+    fn run_steps(
+        &mut self,
+        steps: &[Step],
         is_unchanged: bool,
         precision: Precision,
         limits: &Limits,
@@ -39,6 +50,7 @@ impl Writer {
             let is_full = growth::is_over();
             self.roll_back()?;
             let counts = self.connection.counts();
+            let row_counts = self.stream.map(|_| self.connection.row_counts()).into_iter().collect();
             self.end()?;
             let ending = match ran {
                 Err(Failure::Fault(fault)) => return Err(fault),
@@ -47,6 +59,7 @@ impl Writer {
                 Ok(Ok(rows_deleted)) => Some(TransactionOutcome::Done(Executed {
                     changed: true,
                     counts,
+                    row_counts,
                     rows_deleted,
                     ..Executed::default()
                 })),

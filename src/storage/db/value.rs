@@ -79,6 +79,10 @@ pub trait RowSink: Send {
     fn end(&mut self, elapsed: Duration);
     /// Called when the statement failed, before or after its first row.
     fn error(&mut self, text: &str);
+    /// Called instead of [`RowSink::error`] when there is a code. `text` is rqlite's wording of the error.
+    fn fail(&mut self, _error: &SqlError, text: &str) {
+        self.error(text);
+    }
     /// Called instead of [`RowSink::error`] when the statement didn't get the memory that it needs.
     fn refuse(&mut self, refusal: Refusal) {
         self.error(&refusal.to_string());

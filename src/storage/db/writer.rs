@@ -16,7 +16,7 @@ use super::growth::{self, Count};
 use super::main_file::COUNTERS;
 use super::value::StatementResult;
 use super::{budget, extensions};
-use crate::command::Limits;
+use crate::command::{Limits, StreamState};
 
 /// SQLite's largest database, in pages.
 const PAGES_MAX: u32 = 4_294_967_294;
@@ -38,6 +38,10 @@ pub struct Writer {
     pub(super) capture: Option<Capture>,
     /// Whether each row of the planner's statistics is known to belong to a table or an index (`schema`).
     pub(super) are_statistics_owned: bool,
+    /// The stream whose request is running.
+    pub(super) stream: Option<StreamState>,
+    /// Number of requests that may have changed the schema or the statistics.
+    pub(super) schema_changes: u64,
     /// Page size of the database. 0: not known yet.
     page_size: u64,
     /// Number of pages of the database. 0: not known yet.
@@ -89,6 +93,8 @@ impl Writer {
             shared: Shared::default(),
             capture: None,
             are_statistics_owned: false,
+            stream: None,
+            schema_changes: 0,
             page_size: 0,
             pages: 0,
             max_page_count: 0,
@@ -98,6 +104,11 @@ impl Writer {
     /// Returns the connection, for reads only.
     pub fn connection(&self) -> &Connection {
         &self.connection
+    }
+
+    /// Returns a number that changes whenever the schema or the statistics may have.
+    pub fn schema_changes(&self) -> u64 {
+        self.schema_changes
     }
 
     /// Whether foreign keys are enforced.
@@ -176,6 +187,7 @@ impl Writer {
         fault::clear();
         self.limit_size(limits.max_bytes)?;
         self.connection.begin_request();
+        self.resume_stream()?;
         self.connection.budget.begin_request(limits.request_steps);
         if is_open {
             growth::join(growth::max_bytes(limits));

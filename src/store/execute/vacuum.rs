@@ -77,6 +77,7 @@ impl Executor {
             let mut from = None;
             let packs = round == 0;
             loop {
+                let turn = self.proposer.write_lock.share().await;
                 let began_part = Instant::now();
                 // What a part writes must not come from the reserve. It may have to put the whole list of free pages in order, which
                 // takes less than a hundredth of the database.
@@ -87,7 +88,8 @@ impl Executor {
                 self.proposer.enqueue().await?;
                 let part = Kind::Vacuum(Vacuum { from, bytes, packs });
                 let Proposed { index, response } =
-                    self.proposer.propose_for(author, None, part, Limits::default()).await?;
+                    self.proposer.propose_for(author.into(), part, Limits::default()).await?;
+                drop(turn);
                 let Response::Vacuumed(vacuumed) = response else { return Err(Error::LeadershipLost) };
                 let Some(vacuumed) = vacuumed else { return Ok(None) };
                 let is_alone = index == last + 1;

@@ -101,7 +101,7 @@ impl Undo {
             Ok(Written::Entry(statements, purpose)) => {
                 let request = Execute { statements, transaction: true };
                 let (executed, index) =
-                    self.executor.run(self.loads.author.as_ref(), request, Kind::Execute, None).await?;
+                    self.executor.run(self.loads.author.as_ref().into(), request, Kind::Execute, None).await?;
                 (purpose.outcome(&executed), index)
             }
             Ok(Written::Text(file, received, purpose)) => {

@@ -63,6 +63,7 @@ pub fn of(seed: u64, index: u64, kind: Kind) -> Command {
         seed: bytes.into(),
         limits: Some(Limits::default()),
         author: None,
+        stream: None,
         kind: Some(kind),
     }
 }

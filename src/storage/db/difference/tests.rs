@@ -77,7 +77,8 @@ impl Fixture {
     }
 
     fn write(&mut self, statements: Statements, purpose: &ResultInterpreter) -> Result<String, String> {
-        let options = Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares: true };
+        let options =
+            Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares: true, stream: None };
         let request = Execute { statements, transaction: true };
         let executed = self.writer.execute(&request, &options).unwrap().expect("it shares no transaction");
         self.writer.connection().run("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();

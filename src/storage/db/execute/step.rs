@@ -1,8 +1,10 @@
 //! Runs a transaction that a client has built up step by step: first in the client's private overlay, later as a log entry. Both
 //! times it is the same code, so a step returns the same if nothing has changed that it depends on.
 
+use rusqlite::ffi;
+
 use super::{Count, Executed, Options, Reads, Run};
-use crate::command::{Execute, Limits, Parameter, Step};
+use crate::command::{Execute, Limits, RowCounts, Step};
 use crate::db::entry;
 use crate::db::fault::{Failure, Fault};
 use crate::db::outcome::{Outcome, Precision};
@@ -14,11 +16,9 @@ pub struct StepResult {
     pub result: StatementResult,
     /// Whether the step can have changed the database.
     pub is_write: bool,
-    /// The row id of the transaction's last insert; 0 if there was none.
-    pub last_insert_rowid: i64,
+    /// The counts after the step.
+    pub counts: RowCounts,
     pub outcome: Outcome,
-    /// About how much memory the rows take.
-    pub(crate) rows_bytes: usize,
     /// See [`super::Executed::rows_deleted`].
     pub(crate) rows_deleted: u64,
 }
@@ -27,30 +27,51 @@ pub struct StepResult {
 pub(in crate::db) fn run(
     writer: &mut Writer,
     number: usize,
-    sql: &str,
-    parameters: &[Parameter],
+    step: &Step,
     limits: &Limits,
 ) -> Result<StepResult, Fault> {
     entry::begin_statement(number as u64);
+    if step.time_ms > 0 {
+        entry::set_now_ms(step.time_ms);
+    }
     let request = Execute::default();
-    let options = Options { limits, reads: Reads::Rows, wants_rows: true, shares: false };
+    let stream = writer.stream;
+    let options = Options { limits, reads: Reads::Rows, wants_rows: !step.hides_rows, shares: false, stream };
     let mut run = Run::new(writer, &request, &options, Count::Exact);
-    let result = match run.text(sql, parameters) {
+    let result = match run.text(&step.sql, &step.parameters) {
         Ok(result) => result,
         Err(Failure::Result(error)) => StatementResult::Error(error),
         Err(Failure::Fault(fault)) => return Err(fault),
         Err(Failure::Undo) => unreachable!("the transaction is shared with nobody"),
     };
-    let Run { executed: Executed { changed: is_write, rows_bytes, rows_deleted, .. }, violated_constraint, .. } = run;
-    let counts = writer.connection.counts();
+    let Run { executed: Executed { changed: is_write, rows_deleted, .. }, violated_constraint, is_unprepared, .. } =
+        run;
+    let counts = writer.connection.row_counts();
     // SQLite's own text names the constraint, which a client may depend on. For other errors, only the failure counts:
     // another version of this program may word them differently.
     let error = match &result {
         StatementResult::Error(error) if violated_constraint => Some(error.message.as_str()),
         _ => None,
     };
-    let outcome = Outcome::of(&result, error, counts);
-    Ok(StepResult { result, is_write, last_insert_rowid: counts[1], outcome, rows_bytes, rows_deleted })
+    let outcome = if stream.is_some() {
+        let has_counts = !step.hides_counts && !matches!(result, StatementResult::Error(_));
+        let learned = if has_counts { [counts.changes, counts.last_insert_rowid] } else { [0; 2] };
+        Outcome::of(&result, error, learned, &details(&result, is_unprepared))
+    } else {
+        Outcome::of(&result, error, writer.connection.counts(), "")
+    };
+    Ok(StepResult { result, is_write, counts, outcome, rows_deleted })
+}
+
+/// Returns what else a client learns from a result: the types of the columns, or the code of an error. If SQLite couldn't prepare
+/// the statement, its text says which table or column is missing.
+fn details(result: &StatementResult, is_unprepared: bool) -> String {
+    match result {
+        StatementResult::Write { .. } => String::new(),
+        StatementResult::Rows { columns, .. } => columns.decltypes.join("\0"),
+        StatementResult::Error(error) if is_unprepared && error.code == ffi::SQLITE_ERROR => error.message.clone(),
+        StatementResult::Error(error) | StatementResult::ReadError(error) => error.code.to_string(),
+    }
 }
 
 /// Which steps are replayed.
@@ -75,7 +96,7 @@ pub(in crate::db) fn replay(
         if again == Replay::Writes && step.is_read {
             continue;
         }
-        let ran = run(writer, number, &step.sql, &step.parameters, limits)?;
+        let ran = run(writer, number, step, limits)?;
         if writer.connection.is_autocommit() || !ran.outcome.is(&step.outcome, &step.sql, precision) {
             return Ok(Err(number));
         }

@@ -88,7 +88,8 @@ impl Log {
             self.index += 1;
             let limits = Some(Limits::default());
             let seed = vec![7; 32].into();
-            let command = Command { time_ms: 1_767_225_600_000, seed, limits, author: None, kind: Some(kind.clone()) };
+            let command =
+                Command { time_ms: 1_767_225_600_000, seed, limits, kind: Some(kind.clone()), ..Command::default() };
             let payload = EntryPayload::Normal(Payload::from(&command));
             (Entry { log_id: log_id(1, self.index), payload }, true)
         };

@@ -1,0 +1,93 @@
+//! Runs a statement outside of a transaction. It takes the same path as in `/db/request`.
+
+use super::messages::{Error, Rows};
+use super::params::StreamParams;
+use super::rows;
+use super::runner::{Outcome, Runner};
+use super::task::Step;
+use crate::params::Parameters;
+use crate::query::{LINEARIZABLE_TIMEOUT, level};
+use rqlite_base::sql::{Class, words};
+use rqlite_storage::command::{Execute, RowCounts, Statement, Statements, StreamState};
+use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::ledger::Ledger;
+use rqlite_storage::db::session::STEP_COPIES;
+use rqlite_storage::db::value::StatementResult;
+use rqlite_store::query::Query;
+use rqlite_store::stream::Sender;
+
+/// The functions that return a connection's counts.
+const COUNTS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
+
+impl Runner<'_> {
+    pub(super) async fn autocommit(&mut self, step: &Step, sql: &str) -> Outcome<Rows> {
+        if !self.is_logged {
+            refuse_counts(sql)?;
+        }
+        let is_read = match step.class {
+            Class::Select | Class::Explain | Class::Empty => true,
+            Class::Write(..) => false,
+            _ => self.store.classify([Statement { sql: sql.into(), parameters: Vec::new() }].into()).await?.reads_only,
+        };
+        if is_read {
+            return self.read(step, sql).await;
+        }
+        if let Some(refusal) = self.write_refusal().await {
+            return Err(refusal.into());
+        }
+        let statements = [Statement { sql: sql.into(), parameters: self.logged_arguments(step) }].into();
+        let mut executed = self.write(Execute { statements, transaction: false }).await?;
+        let result = executed.results.pop();
+        // A VACUUM has no counts, and neither has an entry without the state of the stream.
+        let changes = match &result {
+            Some(StatementResult::Write { rows_affected, .. }) => *rows_affected,
+            Some(StatementResult::Rows { rows, .. }) => rows.len() as i64,
+            _ => 0,
+        };
+        let own = RowCounts { last_insert_rowid: executed.counts[1], changes, total_changes: 0 };
+        let counts = executed.row_counts.pop().inspect(|counts| self.stream.baton.counts = *counts).unwrap_or(own);
+        match (executed.error, result) {
+            (Some(error), _) => Err(error.into()),
+            (None, Some(result)) => rows::result(step, result, counts, true, &mut self.results),
+            (None, None) => Ok(Rows::default()),
+        }
+    }
+
+    /// Runs `sql`, with the arguments of `step`, on a reader.
+    pub(super) async fn read(&mut self, step: &Step, sql: &str) -> Outcome<Rows> {
+        let params = StreamParams::read("", &self.call.query);
+        let query = Query {
+            statements: Statements::from([Statement { sql: sql.into(), parameters: step.arguments.clone() }]),
+            level: level(self.call, params.level),
+            transaction: false,
+            db_timeout: params.time_limit(),
+            linearizable_timeout: LINEARIZABLE_TIMEOUT,
+        };
+        let foreign_keys = self.has_foreign_keys().await?;
+        let reads = self.store.query_for(Some(StreamState { foreign_keys, ..self.state() }), query).await?;
+        let ledger = std::mem::replace(&mut self.results, Ledger::new(&self.stream.memory));
+        let read;
+        (read, self.results) = rows::read(reads.reading, step.wanted, ledger).await;
+        self.store.confirm_lease(reads.basis).await?;
+        read
+    }
+
+    /// Writes one entry.
+    pub(super) async fn write(&mut self, request: Execute) -> Outcome<Executed> {
+        let mut ledger = Ledger::new(&self.stream.memory);
+        // The request has reserved memory for what it contains itself, but a stored text may be used many times.
+        ledger.add(STEP_COPIES * request.statements.size().saturating_sub(self.body_bytes))?;
+        let (term, author) = (self.check_unwritten().await?, self.author());
+        let busy_timeout = self.stream.baton.settings.busy_timeout();
+        let sender = Sender { author: Some(&author), term, stream: self.logged_state(), busy_timeout };
+        let limit = StreamParams::read("", &self.call.query).time_limit();
+        self.store.execute_for(sender, request, limit).await.map_err(|error| self.write_error(error))
+    }
+}
+
+/// Refuses a statement that calls one of [`COUNTS`].
+fn refuse_counts(sql: &str) -> Outcome<()> {
+    let mut calls = words(sql).zip(words(sql).skip(1)).filter(|(_, next)| next.is("("));
+    let called = calls.find_map(|(word, _)| COUNTS.into_iter().find(|name| word.is(name)));
+    called.map_or(Ok(()), |name| Err(Error::needs_upgrade(&format!("outside of a transaction, {name}()"))))
+}

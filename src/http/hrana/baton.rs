@@ -1,0 +1,134 @@
+//! A baton names a stream in its next request, and holds all of its state but an open transaction and stored texts. So every leader
+//! can go on with the stream, however long it was idle. A client could forge one, but would only change its own pragmas and counts.
+
+use std::fmt;
+
+use rqlite_storage::command::RowCounts;
+use rqlite_storage::db::stream_settings::StreamSettings;
+use rqlite_store::transaction::TransactionId;
+
+/// Counts in a baton stay far from an overflow.
+const COUNT_MAX: i64 = 1 << 60;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Baton {
+    /// Makes each baton unique. 0: it isn't.
+    pub random: u128,
+    /// No entry of the next request can have a lower index.
+    pub from: u64,
+    /// The transaction that the client hasn't ended yet.
+    pub transaction: Option<TransactionId>,
+    /// A checksum of the name of the savepoint that has begun this transaction, if one has.
+    pub savepoint: Option<u32>,
+    pub ending: Ending,
+    pub counts: RowCounts,
+    pub settings: StreamSettings,
+}
+
+/// How the last transaction has ended. That decides what a further COMMIT or ROLLBACK is told.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// As it would have in SQLite, so both fail.
+    #[default]
+    Usual,
+    /// It has failed where SQLite would have left it open, so the client may roll it back.
+    Failed,
+    /// The client hasn't got the answer to its COMMIT.
+    Committed,
+    Unknown,
+}
+
+const ENDINGS: [Ending; 4] = [Ending::Usual, Ending::Failed, Ending::Committed, Ending::Unknown];
+
+/// The batons of release 0.2.0 for a stream without a transaction, in the order of [`ENDINGS`].
+const OLD_BATONS: [&str; 2] = ["idle", "ended"];
+
+impl Baton {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let fields: Vec<_> = text.split('.').collect();
+        let [random, from, transaction, savepoint, ending, rowid, changes, total, settings] = fields[..] else {
+            return Self::parse_old(text);
+        };
+        let count = |text: &str| text.parse().ok().filter(|count| (0..COUNT_MAX).contains(count));
+        Some(Self {
+            random: u128::from_str_radix(random, 16).ok()?,
+            from: from.parse().ok()?,
+            transaction: if transaction.is_empty() { None } else { Some(TransactionId::of_text(transaction)?) },
+            savepoint: savepoint.parse().ok(),
+            ending: *ENDINGS.get(ending.parse::<usize>().ok()?)?,
+            counts: RowCounts {
+                last_insert_rowid: rowid.parse().ok()?,
+                changes: count(changes)?,
+                total_changes: count(total)?,
+            },
+            settings: StreamSettings::parse(settings)?,
+        })
+    }
+
+    fn parse_old(text: &str) -> Option<Self> {
+        if let Some(at) = OLD_BATONS.iter().position(|old| *old == text) {
+            return Some(Self { ending: ENDINGS[at], ..Self::default() });
+        }
+        let (random, transaction) = text.split_at_checked(32)?;
+        let transaction = if transaction.is_empty() { None } else { Some(TransactionId::of_text(transaction)?) };
+        Some(Self { random: u128::from_str_radix(random, 16).ok()?, transaction, ..Self::default() })
+    }
+
+    /// Returns the text that a leader of release 0.2.0 understands, if it says all that matters. `is_kept`: this node keeps the
+    /// stream.
+    pub(crate) fn to_old_text(&self, is_kept: bool) -> Option<String> {
+        if is_kept {
+            return Some(format!(
+                "{:032x}{}",
+                self.random,
+                self.transaction.map(TransactionId::to_text).unwrap_or_default()
+            ));
+        }
+        let old = OLD_BATONS.get(self.ending as usize).filter(|_| self.settings == StreamSettings::default());
+        old.map(|old| old.to_string())
+    }
+}
+
+impl fmt::Display for Baton {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { random, from, settings, .. } = self;
+        let transaction = self.transaction.map(TransactionId::to_text).unwrap_or_default();
+        let savepoint = self.savepoint.map(|checksum| checksum.to_string()).unwrap_or_default();
+        let RowCounts { last_insert_rowid, changes, total_changes } = self.counts;
+        let ending = self.ending as usize;
+        write!(
+            f,
+            "{random:x}.{from}.{transaction}.{savepoint}.{ending}.{last_insert_rowid}.{changes}.{total_changes}.{settings}"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batons_are_read_as_they_were_written() {
+        let transaction = TransactionId::of_text("00000000000000ab7");
+        let full = Baton {
+            random: u128::MAX,
+            from: 7,
+            transaction,
+            savepoint: Some(9),
+            ending: Ending::Unknown,
+            counts: RowCounts { last_insert_rowid: i64::MIN, changes: 2, total_changes: 3 },
+            settings: StreamSettings::parse("foreign_keys=1,cache_size=-2000,").unwrap(),
+        };
+        for baton in [Baton::default(), full.clone()] {
+            assert_eq!(Baton::parse(&baton.to_string()), Some(baton));
+        }
+        let failed = Baton { ending: Ending::Failed, ..Baton::default() };
+        for (baton, is_kept) in [(failed, false), (Baton { random: 5, transaction, ..Baton::default() }, true)] {
+            assert_eq!(Baton::parse(&baton.to_old_text(is_kept).unwrap()), Some(baton));
+        }
+        assert_eq!(full.to_old_text(false), None);
+        for wrong in ["", "baton", "1.0...0.0.0.9223372036854775807.", "1.0...7.0.0.0."] {
+            assert_eq!(Baton::parse(wrong), None, "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Caches the responses to requests that may have written. A client that has lost one can't know the outcome, so the same request
+//! with the same baton gets the same response.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, Shared};
+use sha2::{Digest, Sha256};
+
+use crate::error::Failure;
+
+/// Size of the cache. The oldest responses are evicted first.
+const BYTES_MAX: usize = 8 << 20;
+
+/// Memory that a cached response takes besides its body.
+const OVERHEAD_BYTES: usize = 512;
+
+/// Larger responses aren't cached.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 10;
+
+/// A response that may still be pending: a client may retry before its first request is done.
+pub(crate) type SharedResponse = Shared<BoxFuture<'static, Result<Bytes, Failure>>>;
+
+/// Identifies a request, and its retries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequestKey {
+    /// The random part of its baton.
+    pub baton: u128,
+    /// A checksum of its user and its body.
+    pub mark: u64,
+}
+
+impl RequestKey {
+    pub(crate) fn new(baton: u128, user: Option<&str>, body: &[u8]) -> Self {
+        let checksum = Sha256::new_with_prefix(body).chain_update(user.unwrap_or_default()).finalize();
+        Self { baton, mark: u64::from_be_bytes(*checksum.first_chunk().expect("a checksum has 32 bytes")) }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct ResponseCache {
+    responses: BTreeMap<RequestKey, SharedResponse>,
+    /// The requests and sizes of complete responses, oldest first. `bytes` is their total size.
+    complete: VecDeque<(RequestKey, usize)>,
+    bytes: usize,
+}
+
+impl ResponseCache {
+    pub(crate) fn get(&self, request: RequestKey) -> Option<SharedResponse> {
+        self.responses.get(&request).cloned()
+    }
+
+    /// Returns the responses to all requests with this baton.
+    pub(crate) fn of_baton(&self, baton: u128) -> Vec<SharedResponse> {
+        let requests = RequestKey { baton, mark: 0 }..=RequestKey { baton, mark: u64::MAX };
+        self.responses.range(requests).map(|(_, response)| response.clone()).collect()
+    }
+
+    pub(crate) fn insert(&mut self, request: RequestKey, response: SharedResponse) {
+        self.responses.insert(request, response);
+    }
+
+    /// Records the length of the completed response to `request`; `None` drops the response.
+    pub(crate) fn completed(&mut self, request: RequestKey, length: Option<usize>) {
+        let Some(bytes) = length.filter(|length| *length <= RESPONSE_BYTES_MAX).map(|length| length + OVERHEAD_BYTES)
+        else {
+            self.responses.remove(&request);
+            return;
+        };
+        self.bytes += bytes;
+        self.complete.push_back((request, bytes));
+        while self.bytes > BYTES_MAX
+            && let Some((request, bytes)) = self.complete.pop_front()
+        {
+            self.responses.remove(&request);
+            self.bytes -= bytes;
+        }
+    }
+}

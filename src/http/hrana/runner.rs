@@ -1,0 +1,310 @@
+//! Runs one request of a stream: decides which of its statements run, and where.
+
+use super::baton::Ending;
+use super::messages::{BatchResult, Condition, Description, Error, Response, Rows};
+use super::rows;
+use super::state::{Open, Stream, TransactionState};
+use super::task::{Step, Task};
+use crate::api::Call;
+use crate::error::Failure;
+use rqlite_base::sql::{self, Class, Pragma, classify};
+use rqlite_net::auth::Permission;
+use rqlite_storage::command::{Author, Parameter, StreamState};
+use rqlite_storage::db::SqlError;
+use rqlite_storage::db::ledger::Ledger;
+use rqlite_store::Store;
+use rqlite_store::transaction::{Locking, TransactionOutcome};
+
+/// The result of a statement or of a request. Further ones run even after an error.
+pub(super) type Outcome<T> = Result<T, Error>;
+
+/// The results of steps. `None`: the step hasn't run.
+pub(super) type Done = Vec<Option<Outcome<Rows>>>;
+
+/// Memory that a statement and its result take, beside texts and rows.
+pub(super) const STEP_BYTES: usize = 512;
+
+/// A request while it runs.
+pub(super) struct Runner<'a> {
+    pub call: &'a Call,
+    pub store: &'a Store,
+    pub stream: &'a mut Stream,
+    /// Memory for the results.
+    pub results: Ledger,
+    /// Whether log entries have the state of their stream. While older nodes are in the cluster, they don't.
+    pub is_logged: bool,
+    /// Identifies the request in log entries; 0: nothing does, because it has no baton of its own.
+    pub mark: u64,
+    /// Size of the request.
+    pub body_bytes: usize,
+    /// See [`Runner::check_unwritten`].
+    term: Option<u64>,
+    /// Whether the client has the permission `execute`, once that was needed.
+    has_permission: Option<bool>,
+    /// Whether the outcome of every write is known.
+    pub is_outcome_known: bool,
+}
+
+impl<'a> Runner<'a> {
+    pub(super) async fn new(
+        call: &'a Call,
+        stream: &'a mut Stream,
+        mark: u64,
+        body_bytes: usize,
+    ) -> Result<Self, Failure> {
+        let store = call.store()?;
+        let is_logged = store.logs_streams().await?;
+        if is_logged && stream.baton.settings.get("foreign_keys").is_none() {
+            stream.baton.settings.set("foreign_keys", store.has_foreign_keys().await?.into());
+        }
+        let results = Ledger::new(&stream.memory);
+        let mark = if is_logged { mark } else { 0 };
+        Ok(Self {
+            call,
+            store,
+            stream,
+            results,
+            is_logged,
+            mark,
+            body_bytes,
+            term: None,
+            has_permission: None,
+            is_outcome_known: true,
+        })
+    }
+
+    /// Runs the tasks of a request. Returns a response for each of the client's requests.
+    pub(super) async fn tasks(&mut self, tasks: Vec<Task>) -> Result<Vec<Outcome<Response>>, Failure> {
+        if !matches!(tasks[..], [] | [Task::Close]) {
+            self.resolve_transaction().await?;
+        }
+        let mut responses = Vec::with_capacity(tasks.len());
+        let mut tasks = tasks.into_iter();
+        while let Some(task) = tasks.next() {
+            let later = tasks.as_slice();
+            let response = match task {
+                Task::Execute(steps) => {
+                    let done = self.steps(&steps, later).await.into_iter().flatten();
+                    responses.extend(done.map(|result| result.map(|result| Response::Execute { result })));
+                    continue;
+                }
+                Task::Batch(steps) => {
+                    let split = |done: Option<Outcome<Rows>>| match done.transpose() {
+                        Ok(rows) => (rows, None),
+                        Err(error) => (None, Some(error)),
+                    };
+                    let (step_results, step_errors) = self.steps(&steps, later).await.into_iter().map(split).unzip();
+                    Ok(Response::Batch { result: BatchResult { step_results, step_errors } })
+                }
+                Task::Sequence(Ok(text)) => self.sequence(&text, later).await.map(|()| Response::Sequence),
+                Task::Sequence(Err(error)) => Err(self.state_error().unwrap_or(error)),
+                Task::Describe(Ok(text)) => self.describe(&text).await.map(|result| Response::Describe { result }),
+                Task::Describe(Err(error)) | Task::Done(Err(error)) => Err(error),
+                Task::GetAutocommit => Ok(Response::GetAutocommit { is_autocommit: self.stream.is_autocommit() }),
+                Task::Close => {
+                    self.stream.end_transaction(Ending::Usual);
+                    Ok(Response::Close)
+                }
+                Task::Done(Ok(response)) => Ok(response),
+            };
+            responses.push(response);
+        }
+        Ok(responses)
+    }
+
+    /// Looks up the outcome of a transaction that this node doesn't have.
+    async fn resolve_transaction(&mut self) -> Result<(), Failure> {
+        let (TransactionState::InDoubt, Some(name)) = (&self.stream.state, self.stream.baton.transaction) else {
+            return Ok(());
+        };
+        match self.store.transactions().outcome(name).await? {
+            TransactionOutcome::Committed => self.stream.skip_transaction(Ending::Committed, Error::results_lost()),
+            TransactionOutcome::Aborted => self.stream.state = TransactionState::Lost(Error::gone()),
+            TransactionOutcome::Unknown => {
+                self.is_outcome_known = false;
+                self.stream.state = TransactionState::Lost(Error::unknown());
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs those `steps` whose conditions are met. The request goes on with the `later` tasks.
+    async fn steps(&mut self, steps: &[Step], later: &[Task]) -> Done {
+        let mut done = Done::with_capacity(steps.len());
+        while let Some(step) = steps.get(done.len()) {
+            if !step.is_due(&|at| succeeded(&done, at), self.stream.is_autocommit()) {
+                done.push(None);
+                continue;
+            }
+            let begins = matches!(step.class, Class::Begin | Class::Savepoint(_)) && self.stream.is_autocommit();
+            if begins && let Some(whole) = self.whole(steps, &done).await {
+                done.extend(whole);
+                continue;
+            }
+            let following = steps[done.len() + 1..].iter().map(|step| step.class.clone());
+            let is_whole =
+                begins && writes_and_commits(&step.class, following.chain(later.iter().flat_map(Task::classes)));
+            let result = self.step(step, is_whole).await;
+            if let Err(error) = &result {
+                self.results.add_allocated(2 * error.message.len());
+            }
+            done.push(Some(result));
+        }
+        done
+    }
+
+    /// Runs the statements of a text up to the first error. Those of a transaction run together.
+    async fn sequence(&mut self, text: &str, later: &[Task]) -> Outcome<()> {
+        let mut statements = sql::statements(text).peekable();
+        while statements.peek().is_some() {
+            let mut steps: Vec<Step> = Vec::new();
+            let mut ledger = Ledger::new(&self.stream.memory);
+            for sql in statements.by_ref() {
+                ledger.add(sql.len() + STEP_BYTES)?;
+                let mut step = Step::new(Ok(sql.into()));
+                step.condition = steps.len().checked_sub(1).map(|step| Condition::Ok { step });
+                let ends = matches!(step.class, Class::Commit | Class::Rollback);
+                steps.push(step);
+                if ends || !matches!(steps[0].class, Class::Begin | Class::Savepoint(_)) {
+                    break;
+                }
+            }
+            self.steps(&steps, later).await.into_iter().flatten().try_for_each(|result| result.map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Runs one statement. `is_whole`: it begins a transaction that writes, and that this request commits.
+    async fn step(&mut self, step: &Step, is_whole: bool) -> Outcome<Rows> {
+        let sql = step.sql().map_err(|error| self.state_error().unwrap_or(error))?;
+        if let Some(done) = self.control(step, sql, is_whole).await {
+            return done.map(|()| Rows::default());
+        }
+        if let Some(error) = self.state_error() {
+            return Err(error);
+        }
+        self.stream.baton.ending = Ending::Usual;
+        // Fails if the results before have taken more memory than there is.
+        self.results.add(0)?;
+        match &step.class {
+            Class::Pragma(pragma) => self.pragma(step, sql, pragma).await,
+            _ => self.statement(step, sql).await,
+        }
+    }
+
+    /// Runs a statement that doesn't concern the stream itself.
+    pub(super) async fn statement(&mut self, step: &Step, sql: &str) -> Outcome<Rows> {
+        if let TransactionState::Open(_) = self.stream.state {
+            return self.in_transaction(step, sql).await;
+        }
+        let done = self.autocommit(step, sql).await;
+        self.stream.baton.settings.reset("defer_foreign_keys");
+        done
+    }
+
+    /// Returns the error that every statement gets now, if there is one.
+    fn state_error(&self) -> Option<Error> {
+        match &self.stream.state {
+            TransactionState::Autocommit | TransactionState::Open(_) => None,
+            TransactionState::Skipping(error) | TransactionState::Lost(error) => Some(error.clone()),
+            TransactionState::InDoubt => Some(Error::unknown()),
+        }
+    }
+
+    async fn describe(&mut self, sql: &str) -> Outcome<Description> {
+        let described = match &self.stream.state {
+            // Many pragmas take effect when they are prepared.
+            TransactionState::Open(Open { transaction, .. }) if Pragma::named(sql).is_none() => {
+                transaction.describe(sql.into()).await?
+            }
+            _ => {
+                // SQLite doesn't know libSQL's kinds of BEGIN.
+                let sql = if classify(sql) == Class::Begin { "BEGIN" } else { sql };
+                self.new_transaction(Locking::Never).await?.describe(sql.into()).await?
+            }
+        };
+        Ok(rows::description(described, &mut self.results)?)
+    }
+
+    /// Returns what statements find on their connection.
+    pub(super) fn state(&self) -> StreamState {
+        StreamState { request: self.mark, ..self.stream.baton.settings.state(self.stream.baton.counts) }
+    }
+
+    /// Returns the same for a log entry.
+    pub(super) fn logged_state(&self) -> Option<StreamState> {
+        self.is_logged.then(|| self.state())
+    }
+
+    /// Returns the arguments of a step for a log entry.
+    pub(super) fn logged_arguments(&self, step: &Step) -> Vec<Parameter> {
+        let mut arguments = step.arguments.clone();
+        // Without the state of a stream, names have no prefix.
+        for argument in arguments.iter_mut().filter(|_| !self.is_logged) {
+            argument.name = argument.name.trim_start_matches([':', '@', '$']).into();
+        }
+        arguments
+    }
+
+    /// Whether the client has the permission `execute`. The route has already checked `query`.
+    pub(super) async fn has_permission(&mut self) -> bool {
+        if self.has_permission.is_none() {
+            let checked = self.call.api.auth.check(self.call.credentials.as_ref(), &[Permission::Execute]).await;
+            self.has_permission = Some(checked.is_ok());
+        }
+        self.has_permission == Some(true)
+    }
+
+    /// Returns the error that a write gets now, if there is one.
+    pub(super) async fn write_refusal(&mut self) -> Option<SqlError> {
+        let is_readonly = matches!(self.stream.state, TransactionState::Open(Open { is_readonly: true, .. }));
+        if is_readonly || self.stream.baton.settings.is_on("query_only") {
+            return Some(SqlError::readonly());
+        }
+        (!self.has_permission().await).then(SqlError::unauthorized)
+    }
+
+    /// Describes a client that [has the permission](Runner::has_permission).
+    pub(super) fn author(&self) -> Author {
+        self.call.author(&[Permission::Query, Permission::Execute])
+    }
+
+    /// Fails if the client has sent this request before, and it has written then. Otherwise it may write in the returned term, or
+    /// in any if there is none.
+    pub(super) async fn check_unwritten(&mut self) -> Outcome<Option<u64>> {
+        if self.mark != 0 && self.term.is_none() {
+            let term = self.store.check_unwritten(self.mark, self.stream.baton.from).await?;
+            self.term = Some(term.ok_or_else(Error::repeated)?);
+        }
+        Ok(self.term)
+    }
+
+    /// Converts the error of a write that may have been proposed.
+    pub(super) fn write_error(&mut self, error: rqlite_store::Error) -> Error {
+        use rqlite_store::Error::{LeadershipLost, Raft, Stopped};
+        let error = Error::from(if matches!(error, Stopped(_) | Raft(_)) { LeadershipLost } else { error });
+        self.is_outcome_known &= !error.is_unknown();
+        error
+    }
+}
+
+pub(super) fn succeeded(done: &Done, at: usize) -> Option<bool> {
+    Some(done.get(at)?.as_ref()?.is_ok())
+}
+
+/// Whether the transaction that a statement of the class `first` begins has a write, and then its commit, among the `following`
+/// ones.
+fn writes_and_commits(first: &Class, following: impl Iterator<Item = Class>) -> bool {
+    let mut writes = false;
+    for class in following {
+        match (first, class) {
+            (_, Class::Commit) => return writes,
+            (Class::Savepoint(name), Class::Release(released)) if *name == released => return writes,
+            (_, Class::Begin) => break,
+            (_, Class::Write(..)) => writes = true,
+            (_, Class::Pragma(Pragma { name, value: Some(_) })) => writes |= name == "user_version",
+            _ => {}
+        }
+    }
+    false
+}

@@ -1,0 +1,165 @@
+//! What a stream is asked to do, with its stored texts looked up.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::messages::{self, Condition, Error, Named, Request, Response, SqlRef, Statement};
+use super::state::Stream;
+use rqlite_base::sql::{self, Class, classify};
+use rqlite_storage::command::Parameter;
+
+pub(crate) enum Task {
+    /// Requests of the type `execute` that follow each other.
+    Execute(Vec<Step>),
+    Batch(Vec<Step>),
+    Sequence(Result<Arc<str>, Error>),
+    Describe(Result<Arc<str>, Error>),
+    GetAutocommit,
+    Close,
+    /// A request that doesn't depend on the statements before it, and its response.
+    Done(Result<Response, Error>),
+}
+
+/// One statement.
+pub(crate) struct Step {
+    pub condition: Option<Condition>,
+    /// A text with this statement alone. With an error, the step fails if it is to run.
+    text: Result<Arc<str>, Error>,
+    /// Where the statement is in the text.
+    range: Range<usize>,
+    pub class: Class,
+    pub arguments: Vec<Parameter>,
+    pub wanted: Wanted,
+}
+
+/// What a client gets of a statement's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    Rows,
+    /// Everything but the rows.
+    Counts,
+    /// Only whether it has failed.
+    Nothing,
+}
+
+/// Converts the requests of a pipeline, and stores and closes their texts.
+pub(crate) fn tasks(stream: &mut Stream, requests: Vec<Request>) -> Vec<Task> {
+    let mut tasks = Vec::new();
+    let mut is_closed = false;
+    for request in requests {
+        let task = match request {
+            _ if is_closed => Task::Done(Err(Error::new("STREAM_CLOSED", "the stream is closed"))),
+            Request::Execute(statement) => {
+                let step = Step::of(stream, None, statement);
+                if let Some(Task::Execute(steps)) = tasks.last_mut() {
+                    steps.push(step);
+                    continue;
+                }
+                Task::Execute(vec![step])
+            }
+            Request::Batch(batch) => {
+                let step = |step: messages::Step| Step::of(stream, step.condition, step.stmt);
+                Task::Batch(batch.steps.into_iter().map(step).collect())
+            }
+            Request::Sequence(text) => Task::Sequence(stream.text(text)),
+            Request::Describe(text) => Task::Describe(stream.text(text)),
+            Request::StoreSql { sql_id, sql } => {
+                Task::Done(stream.store_text(sql_id, sql).map(|()| Response::StoreSql))
+            }
+            Request::CloseSql { sql_id } => {
+                stream.close_text(sql_id);
+                Task::Done(Ok(Response::CloseSql))
+            }
+            Request::GetAutocommit => Task::GetAutocommit,
+            Request::Close => {
+                is_closed = true;
+                Task::Close
+            }
+        };
+        tasks.push(task);
+    }
+    tasks
+}
+
+/// Whether a request may write or commit, whatever the state of its stream.
+pub(crate) fn may_write(request: &Request) -> bool {
+    let may_write = |statement: &Statement| {
+        let class = statement.sql.as_deref().map(classify);
+        !matches!(class, Some(Class::Select | Class::Explain | Class::Empty | Class::Begin | Class::Rollback))
+    };
+    match request {
+        Request::Execute(statement) => may_write(statement),
+        Request::Batch(batch) => batch.steps.iter().any(|step| may_write(&step.stmt)),
+        Request::Sequence(_) => true,
+        _ => false,
+    }
+}
+
+impl Task {
+    /// Returns the classes of the statements that it may run.
+    pub(crate) fn classes(&self) -> impl Iterator<Item = Class> {
+        let (steps, text) = match self {
+            Task::Execute(steps) | Task::Batch(steps) => (&steps[..], ""),
+            Task::Sequence(Ok(text)) => (&[][..], &**text),
+            _ => (&[][..], ""),
+        };
+        steps.iter().map(|step| step.class.clone()).chain(sql::statements(text).map(classify))
+    }
+}
+
+impl Step {
+    fn of(stream: &Stream, condition: Option<Condition>, statement: Statement) -> Self {
+        let Statement { sql, sql_id, args, named_args, want_rows } = statement;
+        let named = named_args.unwrap_or_default();
+        let mut text = stream.text(SqlRef { sql, sql_id });
+        if named.iter().any(|argument| argument.name.is_empty()) {
+            text = Err(Error::arguments("the name of an argument is empty"));
+        }
+        let by_position = args.into_iter().flatten().map(|value| Parameter { value: value.0, name: String::new() });
+        let by_name = named.into_iter().map(|Named { name, value }| Parameter { value: value.0, name });
+        let wanted = if want_rows == Some(false) { Wanted::Counts } else { Wanted::Rows };
+        Self { condition, arguments: by_position.chain(by_name).collect(), wanted, ..Self::new(text) }
+    }
+
+    /// Returns a step without a condition and without arguments, of whose result nothing is wanted.
+    pub(crate) fn new(text: Result<Arc<str>, Error>) -> Self {
+        let mut range = 0..0;
+        let text = text.and_then(|text| {
+            let mut statements = sql::statements(&text);
+            // As in `/db/request`, a comment or a semicolon after the statement would replace its result with an empty one.
+            if let Some(first) = statements.next() {
+                let start = first.as_ptr().addr() - text.as_ptr().addr();
+                range = start..start + first.len();
+            }
+            match statements.next() {
+                None => Ok(text.clone()),
+                Some(_) => Err(Error::new("SQL_MANY_STATEMENTS", "only one statement may be sent at once")),
+            }
+        });
+        let class = text.as_ref().map_or(Class::Other, |text| classify(text));
+        Self { condition: None, text, range, class, arguments: Vec::new(), wanted: Wanted::Nothing }
+    }
+
+    pub(crate) fn sql(&self) -> Result<&str, Error> {
+        self.text.as_ref().map(|text| &text[self.range.clone()]).map_err(Error::clone)
+    }
+
+    /// Whether the step is to run. `succeeded` says of each earlier step whether it has, or `None` if it hasn't run.
+    pub(crate) fn is_due(&self, succeeded: &impl Fn(usize) -> Option<bool>, is_autocommit: bool) -> bool {
+        self.condition.as_ref().is_none_or(|condition| condition.is_met(succeeded, is_autocommit))
+    }
+}
+
+impl Condition {
+    fn is_met(&self, succeeded: &impl Fn(usize) -> Option<bool>, is_autocommit: bool) -> bool {
+        let is_met = |condition: &Condition| condition.is_met(succeeded, is_autocommit);
+        match self {
+            Condition::Ok { step } => succeeded(*step) == Some(true),
+            Condition::Error { step } => succeeded(*step) == Some(false),
+            Condition::Not { cond } => !is_met(cond),
+            Condition::And { conds } => conds.iter().all(is_met),
+            Condition::Or { conds } => conds.iter().any(is_met),
+            Condition::IsAutocommit => is_autocommit,
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Runs a transaction that comes whole in one request as a single log entry. Its client has seen nothing yet, so there is nothing
+//! to check: it needs no overlay, runs once, and can't conflict.
+//!
+//! The entry has the statements that run if all of them succeed. If one fails, the entry has changed nothing, and the transaction
+//! runs again step by step, because the client decides what follows an error.
+
+use super::baton::Ending;
+use super::messages::Rows;
+use super::rows;
+use super::runner::{Done, Runner, succeeded};
+use super::task::Step;
+use rqlite_base::sql::{BeginMode, Class, is_plain_control};
+use rqlite_storage::command::{Execute, Statement, Statements};
+use rqlite_storage::db::ledger::Ledger;
+use rqlite_storage::db::value::StatementResult;
+
+impl Runner<'_> {
+    /// Runs the transaction that the first step after those that are `done` begins. Returns the results up to its COMMIT; `None` if
+    /// it has to run step by step.
+    pub(super) async fn whole(&mut self, steps: &[Step], done: &Done) -> Option<Done> {
+        let runs = plan(steps, done).filter(|_| self.is_logged)?;
+        if self.write_refusal().await.is_some() || self.results.add(0).is_err() {
+            return None;
+        }
+        let steps = &steps[done.len()..][..runs.len()];
+        let inner = || (1..runs.len() - 1).filter(|at| runs[*at]);
+        let texts: usize = inner().map(|at| steps[at].sql().map_or(0, str::len)).sum();
+        Ledger::new(&self.stream.memory).add(texts.saturating_sub(self.body_bytes)).ok()?;
+        let statement =
+            |at: usize| Some(Statement { sql: steps[at].sql().ok()?.into(), parameters: steps[at].arguments.clone() });
+        let statements = inner().map(statement).collect::<Option<Statements>>()?;
+        let executed = match self.write(Execute { statements, transaction: true }).await {
+            Ok(executed) => executed,
+            Err(error) => {
+                let ending = if error.is_unknown() { Ending::Unknown } else { Ending::Failed };
+                self.stream.skip_transaction(ending, error.clone());
+                return Some(vec![Some(Err(error))]);
+            }
+        };
+        let has_failed =
+            matches!(executed.results.last(), Some(StatementResult::Error(_) | StatementResult::ReadError(_)));
+        if has_failed || executed.error.is_some() {
+            return None;
+        }
+        self.stream.end_transaction(Ending::Usual);
+        self.stream.baton.counts = *executed.row_counts.last().expect("the entry of a stream has counts");
+        let mut whole: Done = runs.iter().map(|runs| runs.then(|| Ok(Rows::default()))).collect();
+        for ((at, result), counts) in inner().zip(executed.results).zip(executed.row_counts) {
+            whole[at] = Some(rows::result(&steps[at], result, counts, true, &mut self.results));
+        }
+        Some(whole)
+    }
+}
+
+/// Returns for each step from the BEGIN to the COMMIT whether it runs if all succeed. `None`: they don't write, or can't be one
+/// entry.
+fn plan(steps: &[Step], done: &Done) -> Option<Vec<bool>> {
+    let (begin, rest) = steps[done.len()..].split_first()?;
+    let is_plain = |step: &Step| step.arguments.is_empty() && step.sql().is_ok_and(is_plain_control);
+    if begin.class != Class::Begin || !(is_plain(begin) || BeginMode::of(begin.sql().ok()?) == BeginMode::Concurrent) {
+        return None;
+    }
+    let (mut runs, mut writes) = (vec![true], false);
+    for step in rest {
+        let succeeds = |at: usize| match at.checked_sub(done.len()) {
+            None => succeeded(done, at),
+            Some(at) => runs.get(at).copied().filter(|runs| *runs),
+        };
+        let is_due = step.is_due(&succeeds, false);
+        runs.push(is_due);
+        match &step.class {
+            _ if !is_due => {}
+            Class::Commit => return (writes && is_plain(step)).then_some(runs),
+            Class::Write(..) => writes = true,
+            Class::Select | Class::Savepoint(_) | Class::Release(_) | Class::RollbackTo(_) => {}
+            Class::Pragma(pragma) if ["user_version", "application_id"].contains(&pragma.name.as_str()) => {}
+            _ => return None,
+        }
+    }
+    None
+}
