@@ -496,7 +496,7 @@ mod tests {
             foreign_keys: false,
             readers_max: Some(256),
             memory: None,
-            write_lock: write_lock::Timeouts::default(),
+            write_lock: Default::default(),
             write_queue: rqlite_cluster::queue::Options {
                 capacity: 1024,
                 batch_size: 128,

@@ -87,13 +87,13 @@ fn its_memory_is_limited() {
 /// An overlay is an old state, but holds back no checkpoint.
 #[test]
 fn it_keeps_its_state_across_checkpoints() {
-    const SUM: &str = "SELECT count(*), sum(length(v)), sum(id * unicode(v)) FROM t";
+    const SUM: &str = "SELECT count(*) || ' ' || sum(length(v)) || ' ' || sum(id * unicode(v)) FROM t";
     let mut node = node();
     let mut random = Random::new(1);
     let mut clients = Vec::new();
     for round in 0..60 {
         // It first reads after the checkpoints, so nothing is in its cache.
-        clients.push((Client::begin(&mut node), node.run(SUM)));
+        clients.push((Client::begin(&mut node), format!("[{}]", node.value(SUM))));
         for _ in 0..random.below(3) {
             node.run(random.one(&[
                 "INSERT INTO t(v) SELECT hex(randomblob(900)) FROM t, (VALUES (1), (2), (3)) LIMIT 200",

@@ -25,6 +25,8 @@ const ROWS: &[Row] = &[
     ("/db/query", "GET", "/db/query?q=SELECT+1", "", &["query"]),
     ("/db/request", "POST", "/db/request", r#"["SELECT 1"]"#, &["execute", "query"]),
     ("/db/request/past", "POST", "/db/request?at=x", r#"["SELECT 1"]"#, &["execute", "history", "query"]),
+    ("/v1/execute", "POST", "/v1/execute", r#"{"stmt": {"sql": "SELECT 1"}}"#, &["query"]),
+    ("/v1/batch", "POST", "/v1/batch", r#"{"batch": {"steps": []}}"#, &["query"]),
     ("/v3", "GET", "/v3", "", &[]),
     ("/v3/pipeline", "POST", "/v3/pipeline", r#"{"requests": []}"#, &["query"]),
     ("/v3/cursor", "POST", "/v3/cursor", r#"{"batch": {"steps": []}}"#, &["query"]),

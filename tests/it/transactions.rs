@@ -1,5 +1,7 @@
 //! Transactions over Hrana (`docs/design/transactions.md`), against real nodes.
 
+mod connection;
+mod locks;
 mod shop;
 
 use std::io::Write;
@@ -51,6 +53,16 @@ impl Stream {
         let rows = result["response"]["result"]["rows"].as_array().unwrap();
         let values = |row: &Value| row.as_array().unwrap().iter().map(|value| value["value"].clone()).collect();
         Ok(rows.iter().map(values).collect())
+    }
+
+    /// Runs a statement that must fail. Returns its code.
+    fn code(&mut self, sql: &str) -> String {
+        self.run(sql).expect_err(sql).split(':').next().unwrap().into()
+    }
+
+    fn script(&mut self, sql: &str) {
+        let results = self.send(json!([{"type": "sequence", "sql": sql}])).unwrap();
+        assert_eq!(results[0]["type"], "ok", "{sql}: {results:?}");
     }
 
     fn number(&mut self, sql: &str) -> Result<i64, String> {
@@ -227,7 +239,7 @@ fn the_whole_protocol() {
 /// A client that thinks for long keeps nobody from reading.
 #[test]
 fn an_idle_transaction_takes_no_place() {
-    let node = Node::started(&["-db-max-ro-conns", "1"]);
+    let node = Node::started(&["-db-max-ro-conns", "1", "-write-lock-idle-timeout", "10ms"]);
     node.execute("CREATE TABLE t(v)");
     let mut streams: Vec<_> = (0..5).map(|_| Stream::new(&node)).collect();
     streams.iter_mut().for_each(|stream| drop(stream.run("BEGIN").unwrap()));
@@ -256,9 +268,12 @@ fn a_commit_that_is_sent_again_gets_the_same_answer() {
     let first = node.post("/v3/pipeline", &body).text();
     assert!(first.contains(r#""type":"ok""#) && !first.contains("error"), "{first}");
     assert_eq!((node.post("/v3/pipeline", &body).text(), count()), (first, 1));
-    // Another request doesn't get this answer.
-    let mut other = Stream { agent: node.agent(), url: node.url("/v3/pipeline"), baton: stream.baton };
-    assert!(other.run("SELECT 1").unwrap_err().starts_with("SQLITE_BUSY"));
+    // Another request doesn't get this answer, but isn't told either that nothing was written.
+    for sql in ["SELECT 1", "INSERT INTO t VALUES (1)", "ROLLBACK"] {
+        let mut other = Stream { baton: stream.baton.clone(), ..Stream::new(&node) };
+        assert!(other.run(sql).unwrap_err().starts_with("ANSWER_LOST"), "{sql}");
+        assert_eq!(other.number("SELECT count(*) FROM t"), Ok(1));
+    }
 
     // This client closes its connection before the answer is there.
     let stream = begin("INSERT INTO t VALUES (2)");
@@ -342,42 +357,6 @@ fn permissions_within_a_transaction() {
     assert_eq!(code(&send("ann", &written["baton"], "COMMIT")), "SQLITE_AUTH");
     let rows = &send("ann", &Value::Null, "SELECT count(*) FROM t")["results"][0]["response"]["result"]["rows"];
     assert_eq!(rows[0][0]["value"], "0");
-}
-
-/// Each order gets the next number. Nobody has to run a transaction again because another order came at the same time.
-#[test]
-fn transactions_that_insert_into_the_same_table_wait_for_the_write_lock() {
-    const CLIENTS: usize = 6;
-    const ORDERS: usize = 15;
-    let node = Node::started(&[]);
-    node.execute("CREATE TABLE customer_order(id INTEGER PRIMARY KEY, customer)");
-    node.execute("CREATE TABLE item(customer_order, name)");
-    let order = |stream: &mut Stream, customer: usize| -> Result<(), String> {
-        stream.run("BEGIN")?;
-        let insert = format!("INSERT INTO customer_order(customer) VALUES ({customer}) RETURNING id");
-        let id = stream.number(&insert)?;
-        stream.run(&format!("INSERT INTO item VALUES ({id}, 'tea'), ({id}, 'milk')"))?;
-        stream.run("COMMIT").map(drop)
-    };
-    let again = AtomicU64::new(0);
-    thread::scope(|scope| {
-        for customer in 0..CLIENTS {
-            let (mut stream, again) = (Stream::new(&node), &again);
-            scope.spawn(move || {
-                for _ in 0..ORDERS {
-                    while let Err(error) = order(&mut stream, customer) {
-                        assert!(error.contains("conflict"), "{error}");
-                        again.fetch_add(1, Ordering::Relaxed);
-                    }
-                }
-            });
-        }
-    });
-    // On a busy machine, a write lock may expire before its transaction does.
-    let (again, orders) = (again.into_inner(), (CLIENTS * ORDERS) as u64);
-    assert!(again < orders / 2, "{again} conflicts");
-    let all = "SELECT count(*), max(id), (SELECT count(*) FROM item JOIN customer_order ON id = customer_order) FROM customer_order";
-    assert_eq!(node.query(all), [json!([orders, orders, 2 * orders])]);
 }
 
 /// Clients move money between accounts, each through another node, while leaders are killed.

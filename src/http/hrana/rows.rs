@@ -20,6 +20,10 @@ use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
 /// Memory that a row or a column takes beside its text.
 const OVERHEAD: usize = 64;
 
+/// A row counts this many times: its block may be twice as large as its JSON, the response is another copy, and the allocator keeps
+/// some of what the row was made from.
+const COPIES: usize = 4;
+
 /// A row with more bytes than this is measured before it is written.
 const LARGE_ROW: usize = 16 << 10;
 
@@ -123,7 +127,7 @@ trait Count: FnMut(usize) -> Result<(), Refusal> {}
 
 impl<F: FnMut(usize) -> Result<(), Refusal>> Count for F {}
 
-/// Writes a row as JSON. It is counted twice, because the response is another copy.
+/// Writes a row as JSON.
 fn encode(row: &[ValueRef<'_>], count: &mut impl Count) -> Result<Row, Refusal> {
     struct Values<'a>(&'a [ValueRef<'a>]);
 
@@ -136,11 +140,11 @@ fn encode(row: &[ValueRef<'_>], count: &mut impl Count) -> Result<Row, Refusal> 
     let write = || serde_json::value::to_raw_value(&Values(row)).expect("values can be written as JSON");
     let bytes = |value: &ValueRef<'_>| value.as_bytes().map_or(0, <[u8]>::len);
     if row.iter().map(bytes).sum::<usize>() > LARGE_ROW {
-        count(2 * json_length(&Values(row)))?;
+        count(COPIES * json_length(&Values(row)))?;
         return Ok(write());
     }
     let row = write();
-    count(2 * row.get().len() + OVERHEAD).map(|()| row)
+    count(COPIES * row.get().len() + OVERHEAD).map(|()| row)
 }
 
 /// Returns how many bytes `message` has as JSON.

@@ -19,9 +19,10 @@ const REQUEST: u32 = 17;
 const BOOT: u32 = 18;
 const TRANSACTION: u32 = 23;
 const VACUUM: u32 = 24;
-/// Fields of the messages in them: the statements of a request, the steps of a transaction and its seed, the size of a load, and
-/// where a part of a VACUUM begins.
+/// Fields of the messages in them: the statements of a request and whether they are atomic, the steps of a transaction and its
+/// seed, the size of a load, and where a part of a VACUUM begins.
 const STATEMENTS: u32 = 1;
+const IS_TRANSACTION: u32 = 2;
 const STEPS: u32 = 5;
 const SEED: u32 = 2;
 const SIZE: u32 = 2;
@@ -51,6 +52,8 @@ pub struct Write<'a> {
     /// Whether the command isn't cut off.
     pub is_whole: bool,
     content: &'a [u8],
+    /// The field of `content` that has the statements.
+    list: Option<u32>,
 }
 
 /// A statement of a write.
@@ -87,6 +90,8 @@ impl<'a> Write<'a> {
         let number = |wanted| Fields(content).find(|(field, _)| *field == wanted).map(|(_, value)| value);
         let origin = match field {
             EXECUTE => Origin::Execute,
+            // A stream has sent this transaction whole.
+            REQUEST if request(command).is_some() && number(IS_TRANSACTION).is_some() => Origin::Transaction,
             REQUEST => Origin::Request,
             TRANSACTION => Origin::Transaction,
             LOAD_COMMIT => Origin::Load(number(SIZE).map_or(0, |size| size.number())),
@@ -94,23 +99,23 @@ impl<'a> Write<'a> {
             VACUUM if number(FROM).is_none() => Origin::Vacuum,
             _ => return None,
         };
-        Some(Self { origin, is_whole, content })
+        let list = match field {
+            EXECUTE | REQUEST => Some(STATEMENTS),
+            TRANSACTION => Some(STEPS),
+            _ => None,
+        };
+        Some(Self { origin, is_whole, content, list })
     }
 
     /// Returns the seed of a transaction, which no other one has.
     pub fn seed(&self) -> Option<&'a [u8]> {
-        let is_seed = |(field, _): &(u32, Value<'_>)| self.origin == Origin::Transaction && *field == SEED;
+        let is_seed = |(field, _): &(u32, Value<'_>)| self.list == Some(STEPS) && *field == SEED;
         Fields(self.content).find(is_seed).map(|(_, value)| value.bytes())
     }
 
-    /// Returns the statements. Those of a transaction that only read are left out.
+    /// Returns the statements. The steps of a transaction that only read are left out.
     pub fn statements(self) -> impl Iterator<Item = Written<'a>> {
-        let statements = match self.origin {
-            Origin::Execute | Origin::Request => Some(STATEMENTS),
-            Origin::Transaction => Some(STEPS),
-            Origin::Load(_) | Origin::Boot | Origin::Vacuum => None,
-        };
-        let of_statements = Fields(self.content).filter(move |(field, _)| Some(*field) == statements);
+        let of_statements = Fields(self.content).filter(move |(field, _)| Some(*field) == self.list);
         let of_vacuum = (self.origin == Origin::Vacuum).then_some(Written { sql: "VACUUM".into(), content: &[] });
         of_statements.filter_map(|(_, value)| Written::of(value.bytes())).chain(of_vacuum)
     }

@@ -228,7 +228,13 @@ impl Held {
     }
 
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Refusal> {
-        self.bytes += std::mem::take(&mut self.share.take(bytes as u64)?.bytes);
+        let (own, together) = (self.share.held.load(Ordering::Relaxed), self.share.node_limit());
+        // Some stream or other nearly always holds memory, so waiting until this one is alone wouldn't help.
+        let explain = |refusal| match refusal {
+            Refusal::Busy if own + bytes as u64 > together => Refusal::TooLarge(together),
+            refusal => refusal,
+        };
+        self.bytes += std::mem::take(&mut self.share.take(bytes as u64).map_err(explain)?.bytes);
         Ok(())
     }
 
