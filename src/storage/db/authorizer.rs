@@ -76,7 +76,7 @@ const TEMPORARY: &str = "not authorized: nothing temporary outlasts its request;
 
 /// State that a connection shares with its authorizer callback.
 pub(super) struct Authorizer {
-    role: Role,
+    pub role: Role,
     /// Our own statements are running; they aren't checked.
     internal: AtomicBool,
     stepping: AtomicBool,

@@ -61,8 +61,8 @@ pub struct Connection {
     pub(super) raw: rusqlite::Connection,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) budget: Arc<Budget>,
-    /// The part of `sqlite3_total_changes64` that was undone in this request.
-    pub(super) total_undone: Arc<AtomicI64>,
+    /// The part of `sqlite3_total_changes64` that `total_changes()` leaves out, such as earlier requests.
+    pub(super) total_before: Arc<AtomicI64>,
     /// The part of `total_changes()` that a stream has brought along.
     pub(super) total_carried: AtomicI64,
     /// Number of transactions that a writer has committed.
@@ -125,10 +125,10 @@ impl Connection {
             set("journal_mode=memory")?;
             set("synchronous=OFF")?;
         }
-        let total_undone = Arc::new(AtomicI64::new(0));
+        let total_before = Arc::new(AtomicI64::new(0));
         let commits = Arc::<AtomicU64>::default();
         if role.runs_entries() {
-            determinism::install(&raw, &total_undone)?;
+            determinism::install(&raw, &total_before)?;
         }
         if role == Role::Writer {
             let counted = commits.clone();
@@ -140,7 +140,7 @@ impl Connection {
         let authorizer = Authorizer::install(&raw, role);
         let budget = Budget::install(&mut raw)?;
         let statements = StatementCache::new(if role == Role::Writer { WRITER_STATEMENTS } else { READER_STATEMENTS });
-        Ok(Self { statements, raw, authorizer, budget, total_undone, total_carried: AtomicI64::new(0), commits })
+        Ok(Self { statements, raw, authorizer, budget, total_before, total_carried: AtomicI64::new(0), commits })
     }
 
     /// Returns SQLite's handle, for calls that rusqlite doesn't offer.
@@ -235,10 +235,13 @@ impl Connection {
 
     /// Sets what `last_insert_rowid()`, `changes()` and `total_changes()` return.
     pub(super) fn set_row_counts(&self, counts: RowCounts) {
-        rusqlite::set_changes(&self.raw, counts.changes, counts.total_changes);
+        // A reader has SQLite's own functions. On a writer, the simulation needs a total that only rises.
+        let total =
+            if self.authorizer.role.runs_entries() { self.raw.total_changes() as i64 } else { counts.total_changes };
+        rusqlite::set_changes(&self.raw, counts.changes, total);
         // SAFETY: the connection is open.
         unsafe { ffi::sqlite3_set_last_insert_rowid(self.handle(), counts.last_insert_rowid) };
-        self.total_undone.store(0, Ordering::Relaxed);
+        self.total_before.store(total - counts.total_changes, Ordering::Relaxed);
         self.total_carried.store(counts.total_changes, Ordering::Relaxed);
     }
 
@@ -248,7 +251,7 @@ impl Connection {
         RowCounts {
             last_insert_rowid: if rowid == determinism::NO_ROWID { 0 } else { rowid },
             changes: self.raw.changes() as i64,
-            total_changes: self.raw.total_changes() as i64 - self.total_undone.load(Ordering::Relaxed),
+            total_changes: self.raw.total_changes() as i64 - self.total_before.load(Ordering::Relaxed),
         }
     }
 

@@ -26,8 +26,8 @@ pub(super) const LENGTH_MAX: i64 = 1_000_000_000;
 /// request. A row that is really inserted with this rowid is taken for the marker.
 pub(super) const NO_ROWID: i64 = i64::MIN + 0x7271_6c69_7465;
 
-/// Installs the functions. `total_undone` is the part of `sqlite3_total_changes64` that doesn't count.
-pub(super) fn install(connection: &Connection, total_undone: &Arc<AtomicI64>) -> Result<()> {
+/// Installs the functions. `total_before` is the part of `sqlite3_total_changes64` that doesn't count.
+pub(super) fn install(connection: &Connection, total_before: &Arc<AtomicI64>) -> Result<()> {
     connection.create_scalar_function("random", 0, FLAGS, |_| {
         let mut bytes = [0; 8];
         fill(&mut bytes);
@@ -44,9 +44,9 @@ pub(super) fn install(connection: &Connection, total_undone: &Arc<AtomicI64>) ->
         fill(&mut blob);
         Ok(blob)
     })?;
-    let undone = total_undone.clone();
+    let before = total_before.clone();
     connection.create_scalar_function("total_changes", 0, FLAGS, move |context| {
-        Ok(total_changes(context)? - undone.load(Ordering::Relaxed))
+        Ok(total_changes(context)? - before.load(Ordering::Relaxed))
     })?;
     connection.create_scalar_function("last_insert_rowid", 0, FLAGS, |context| {
         // SAFETY: the function runs on this open connection.
