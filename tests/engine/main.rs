@@ -6,6 +6,7 @@
 mod client;
 mod node;
 
+mod alter_column;
 mod changes;
 mod damaged_files;
 mod execute;

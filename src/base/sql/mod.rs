@@ -3,12 +3,14 @@
 //! Where a statement is prepared on a connection, SQLite itself says what it does, through its authorizer. This module is for the
 //! places before that: a client, a file, or a request that hasn't reached a database. Its tests compare it with SQLite.
 
+mod alter_column;
 mod class;
 mod quote;
 pub mod split;
 mod token;
 mod virtual_table;
 
+pub use alter_column::{AlterColumn, ColumnDefinition, TableDefinition};
 pub use class::{BeginMode, Class, Pragma, Verb, classify, is_plain_control};
 pub use quote::{identifier, identifier_bytes, literal, write_quoted};
 pub use split::{Splitter, statements};

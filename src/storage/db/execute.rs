@@ -1,8 +1,8 @@
 //! Runs the statements of a request on the writer.
 //!
 //! Each request runs exactly as its client asked: in one transaction, or statement by statement. SQLite tells whether a
-//! statement reads, writes or returns rows; the SQL text is never examined here. [`super::shared`] decides which writes
-//! share a transaction.
+//! statement reads, writes or returns rows; the SQL text is examined only for [`super::alter_column`].
+//! [`super::shared`] decides which writes share a transaction.
 
 pub mod step;
 
@@ -19,8 +19,9 @@ use super::growth::{self, Count};
 use super::statement::Statement;
 use super::value::{StatementResult, Value, ValueRef};
 use super::writer::{MAKES_CACHE_STALE, Writer};
-use super::{SqlError, budget, entry, read_memory};
+use super::{SqlError, alter_column, budget, entry, read_memory};
 use crate::command::{Execute, Limits, Parameter, RowCounts, StreamState};
+use rqlite_base::sql::AlterColumn;
 
 /// Limit in bytes on the rows that one request returns. A statement that exceeds it fails, on every node.
 const ROWS_BYTES_MAX: usize = 64 << 20;
@@ -206,6 +207,15 @@ impl<'a> Run<'a> {
             if self.writer.connection.budget.is_expired() {
                 return Err(self.timeout());
             }
+            // In an entry without a stream, the statement has always been a syntax error, and must remain one.
+            if let Some(statement) = self.writer.stream.and_then(|_| AlterColumn::of(rest)) {
+                let result = self.alter_column(&statement, parameters)?;
+                rest = rest[statement.tail..].trim_start();
+                if rest.is_empty() {
+                    return Ok(result);
+                }
+                continue;
+            }
             let (cached, tail) = self.writer.prepare(rest).inspect_err(|_| self.is_unprepared = true)?;
             let is_first = rest.len() == text.len();
             rest = rest[tail..].trim_start();
@@ -225,6 +235,33 @@ impl<'a> Run<'a> {
                 return Ok(result);
             }
         }
+    }
+
+    /// Runs libSQL's ALTER COLUMN, which SQLite can't prepare.
+    fn alter_column(&mut self, statement: &AlterColumn, parameters: &[Parameter]) -> Result<StatementResult, Failure> {
+        if !parameters.is_empty() {
+            let message = format!("the statement has 0 parameters, but got {} arguments", parameters.len());
+            return Err(Failure::Result(SqlError::new(ffi::SQLITE_RANGE, message)));
+        }
+        self.writer.stop_sharing()?;
+        let is_autocommit = self.writer.connection.is_autocommit();
+        if is_autocommit {
+            // The statement commits by itself, so the request can't be undone as a whole any more.
+            self.count = Count::Exact;
+            let max = growth::max_bytes(self.options.limits).saturating_sub(self.grown);
+            self.writer.count_growth(max, Count::Exact)?;
+        }
+        self.executed.changed = true;
+        let altered = self.writer.alter_column(statement, self.options.limits)?;
+        if is_autocommit {
+            self.grown += growth::used();
+            self.writer.note_pages();
+        }
+        altered.map_err(|error| {
+            self.violated_constraint = error.primary() == ffi::SQLITE_CONSTRAINT;
+            self.failure(error)
+        })?;
+        Ok(self.writer.written(alter_column::SEEN, false))
     }
 
     /// Binds the values that `statement` needs from `parameters[start..]`, and returns their number.
@@ -313,7 +350,7 @@ impl<'a> Run<'a> {
                 ffi::sqlite3_total_changes64(db) - changes
             };
             // SQLite still counts the rows that its triggers changed, although they were rolled back.
-            self.writer.connection.total_undone.fetch_add(undone, Ordering::Relaxed);
+            self.writer.connection.total_before.fetch_add(undone, Ordering::Relaxed);
             self.writer.count_growth(max, Count::Exact)?;
             result = self.run(cached);
         }

@@ -1,5 +1,6 @@
 //! The SQLite database of one node. This module knows neither Raft nor HTTP.
 
+mod alter_column;
 pub mod authorizer;
 mod auto_vacuum;
 pub mod backup;
