@@ -146,11 +146,18 @@ pub const SLICES: &[Slice] = &[
     Slice {
         name: "clients",
         about: "transfers of money through libSQL's client libraries",
-        steps: &[Step {
-            name: "transfers",
-            minutes: 15,
-            work: Work::Tests(&["no_money_is_lost_in_three_languages_for_long"], Release, TIMED),
-        }],
+        steps: &[
+            Step {
+                name: "transfers",
+                minutes: 15,
+                work: Work::Tests(&["no_money_is_lost_in_three_languages_for_long"], Release, TIMED),
+            },
+            Step {
+                name: "streams, compared with SQLite",
+                minutes: 4,
+                work: Work::Tests(&["streams_answer_like_connections_to_sqlite"], Release, Seeds("SEEDS")),
+            },
+        ],
     },
     Slice {
         name: "stores",

@@ -1,0 +1,220 @@
+//! What a stream has to answer: what a connection to SQLite answers, with these exceptions.
+//!
+//! 1. A write doesn't fail with `SQLITE_BUSY_SNAPSHOT` if all that its transaction has read is still the same.
+//! 2. After a BEGIN has failed, or a statement has rolled back its transaction, the other statements of that transaction in the
+//!    same request are refused. A ROLLBACK after a failed BEGIN succeeds.
+//! 3. A deferred transaction that writes and commits in one request asks for the lock when it begins.
+//! 4. Arguments that don't match are refused ([`Connection::run`]).
+//! 5. DROP TABLE ends a transaction in which `PRAGMA foreign_keys=OFF` was ignored.
+//! 6. There are no attached databases and no temporary tables, so the workload has none.
+//! 7. A write that fails with `SQLITE_BUSY` or `SQLITE_READONLY` leaves `changes()` as it was. SQLite sets it to 0.
+
+use std::path::{Path, PathBuf};
+
+use super::connection::{Connection, Counts, PRAGMAS};
+use super::request::{Answer, Codes, Condition, Form, Request, Response, Rows, Statement};
+
+pub(super) struct Model {
+    file: PathBuf,
+    connection: Connection,
+    transaction: Transaction,
+    refusal: Option<Refusal>,
+    /// Whether the last statement was a BEGIN that has failed, or one that was refused after it.
+    has_begin_failed: bool,
+}
+
+/// The last transaction that was begun.
+#[derive(Default)]
+struct Transaction {
+    /// The values of [`PRAGMAS`] before it.
+    pragmas: [bool; 5],
+    /// Its statements, each with the counts before it and what the client has learned from it.
+    steps: Vec<(Statement, Counts, Answer)>,
+    /// The statement that commits it, if it began with a savepoint.
+    release: Option<String>,
+    has_ignored_pragma: bool,
+}
+
+/// The error for the remaining statements of a transaction that has ended.
+enum Refusal {
+    InThisRequest(Codes),
+    UntilTheClientEndsIt(Codes),
+}
+
+impl Model {
+    pub(super) fn new(file: &Path) -> Self {
+        let (connection, transaction) = (Connection::open(file), Transaction::default());
+        Self { file: file.into(), connection, transaction, refusal: None, has_begin_failed: false }
+    }
+
+    pub(super) fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    pub(super) fn is_autocommit(&self) -> bool {
+        self.connection.is_autocommit() && !matches!(self.refusal, Some(Refusal::UntilTheClientEndsIt(_)))
+    }
+
+    /// Whether a statement of the open transaction couldn't be prepared, and none has read the database.
+    pub(super) fn has_failed_before_reading(&self) -> bool {
+        let has_failed =
+            self.transaction.steps.iter().any(|(_, _, answer)| *answer == Err(Codes::primary("SQLITE_ERROR")));
+        has_failed && !self.connection.is_autocommit() && !self.connection.has_snapshot()
+    }
+
+    pub(super) fn answer(&mut self, request: &Request) -> Response {
+        let mut answers = Vec::new();
+        for (at, statement) in request.statements.iter().enumerate() {
+            let is_due = statement.condition.as_ref().is_none_or(|condition| self.is_met(condition, &answers));
+            answers.push(is_due.then(|| self.statement(statement, &request.statements[at + 1..])));
+            if request.form == Form::Sequence && matches!(answers[at], Some(Err(_))) {
+                break;
+            }
+        }
+        if request.form == Form::Sequence {
+            answers = vec![answers.pop().flatten().filter(Result::is_err)];
+        }
+        self.refusal.take_if(|refusal| matches!(refusal, Refusal::InThisRequest(_)));
+        let response = Response { answers, is_autocommit: self.is_autocommit() };
+        if request.closes {
+            *self = Self::new(&self.file);
+        }
+        response
+    }
+
+    fn is_met(&self, condition: &Condition, answers: &[Option<Answer>]) -> bool {
+        match condition {
+            Condition::Ok(step) => matches!(answers[*step], Some(Ok(_))),
+            Condition::Error(step) => matches!(answers[*step], Some(Err(_))),
+            Condition::Not(inner) => !self.is_met(inner, answers),
+            Condition::And(all) => all.iter().all(|inner| self.is_met(inner, answers)),
+            Condition::Or(any) => any.iter().any(|inner| self.is_met(inner, answers)),
+            Condition::IsAutocommit => self.is_autocommit(),
+        }
+    }
+
+    /// Answers a statement. The `following` ones are in the same request.
+    fn statement(&mut self, statement: &Statement, following: &[Statement]) -> Answer {
+        if statement.sql == "ROLLBACK" {
+            let is_lost = matches!(self.refusal.take(), Some(Refusal::UntilTheClientEndsIt(_)));
+            if std::mem::take(&mut self.has_begin_failed) || is_lost {
+                return Ok(Rows::default());
+            }
+        }
+        if statement.starts_with(&["BEGIN"]) {
+            self.refusal = None;
+        }
+        if let Some(Refusal::InThisRequest(codes) | Refusal::UntilTheClientEndsIt(codes)) = &self.refusal {
+            let codes = codes.clone();
+            if statement.commits() || self.transaction.release.as_ref() == Some(&statement.sql) {
+                self.has_begin_failed |= !self.is_autocommit();
+                self.refusal = None;
+            }
+            return Err(codes);
+        }
+        self.has_begin_failed &= statement.commits();
+        if !self.connection.is_autocommit() {
+            return self.in_transaction(statement);
+        }
+        self.load_schema();
+        if statement.starts_with(&["BEGIN", "SAVEPOINT"]) {
+            return self.begin(statement, following);
+        }
+        run(&self.connection, statement)
+    }
+
+    fn load_schema(&self) {
+        // The end of a read would switch this pragma off.
+        let is_deferred = self.connection.pragma("defer_foreign_keys");
+        self.connection.load_schema();
+        if is_deferred {
+            self.connection.set_pragma("defer_foreign_keys", true);
+        }
+    }
+
+    fn begin(&mut self, statement: &Statement, following: &[Statement]) -> Answer {
+        let release = statement.sql.strip_prefix("SAVEPOINT").map(|name| format!("RELEASE{name}"));
+        let ends = |next: &Statement| next.commits() || release.as_ref() == Some(&next.sql);
+        let end = following.iter().position(|next| ends(next) || next.starts_with(&["BEGIN"]));
+        let is_whole = end.is_some_and(|end| ends(&following[end]) && following[..end].iter().any(Statement::writes));
+        let pragmas = PRAGMAS.map(|name| self.connection.pragma(name));
+        self.transaction = Transaction { pragmas, release, ..Transaction::default() };
+
+        let mut answer = self.connection.run(statement);
+        // This pragma takes the write lock, and does nothing else here.
+        if answer.is_ok()
+            && is_whole
+            && !self.connection.pragma("query_only")
+            && let Err(busy) = self.connection.run(&Statement::new("PRAGMA incremental_vacuum"))
+        {
+            self.roll_back();
+            answer = Err(busy);
+        }
+        match &answer {
+            Ok(_) => self.transaction.steps.push((statement.clone(), self.connection.counts(), answer.clone())),
+            Err(codes) => (self.refusal, self.has_begin_failed) = (Some(Refusal::InThisRequest(codes.clone())), true),
+        }
+        answer
+    }
+
+    fn in_transaction(&mut self, statement: &Statement) -> Answer {
+        if self.transaction.has_ignored_pragma && statement.starts_with(&["DROP TABLE"]) {
+            self.roll_back();
+            self.refusal = Some(Refusal::UntilTheClientEndsIt(Codes::primary("SQLITE_MISUSE")));
+            return Err(Codes::primary("SQLITE_MISUSE"));
+        }
+        if let Some(value) = statement.sql.strip_prefix("PRAGMA foreign_keys=") {
+            self.transaction.has_ignored_pragma = value == "OFF" && self.connection.pragma("foreign_keys");
+        }
+        let counts = self.connection.counts();
+        if !self.connection.has_snapshot() {
+            // The schema may have changed since the transaction began.
+            self.move_to_current_state(counts);
+        }
+        let mut answer = run(&self.connection, statement);
+        let is_stale = matches!(&answer, Err(Codes(_, Some(code))) if code == "SQLITE_BUSY_SNAPSHOT");
+        if is_stale && self.move_to_current_state(counts) {
+            answer = run(&self.connection, statement);
+        }
+        if !answer.as_ref().is_err_and(Codes::is_busy) {
+            self.transaction.steps.push((statement.clone(), counts, answer.clone()));
+        }
+        if answer.is_err() && self.connection.is_autocommit() {
+            self.refusal = Some(Refusal::InThisRequest(Codes::primary("SQLITE_ABORT")));
+        }
+        answer
+    }
+
+    /// Runs the transaction again on a new connection. If the client would have learned the same there, it goes on there with
+    /// `counts`.
+    fn move_to_current_state(&mut self, counts: Counts) -> bool {
+        let connection = Connection::open(&self.file);
+        connection.load_schema();
+        for (name, is_on) in PRAGMAS.into_iter().zip(self.transaction.pragmas) {
+            connection.set_pragma(name, is_on);
+        }
+        let is_same = self.transaction.steps.iter().all(|(statement, counts, answer)| {
+            connection.set_counts(*counts);
+            run(&connection, statement) == *answer
+        });
+        if is_same {
+            connection.set_counts(counts);
+            self.connection = connection;
+        }
+        is_same
+    }
+
+    fn roll_back(&self) {
+        self.connection.run(&Statement::new("ROLLBACK")).unwrap();
+    }
+}
+
+/// Runs a statement. If it may not write, the counts stay as they are.
+fn run(connection: &Connection, statement: &Statement) -> Answer {
+    let counts = connection.counts();
+    let answer = connection.run(statement);
+    if answer.as_ref().is_err_and(|codes| codes.is_busy() || codes.0 == "SQLITE_READONLY") {
+        connection.set_counts(counts);
+    }
+    answer
+}
