@@ -39,6 +39,7 @@ use super::state::Api;
 use super::{proxy, response, trace};
 use rqlite_base::panics;
 use rqlite_base::world::net::BoxFuture;
+use rqlite_cluster::client;
 use rqlite_cluster::forward::{ClientAddress, NotLeader};
 use rqlite_net::auth::{Credentials, Denied};
 
@@ -60,6 +61,10 @@ pub(crate) struct Client {
     /// Marks the client's connection as idle.
     pub idle: Idle,
 }
+
+/// The extension of a response that reports that its request could not be sent to the leader, so nothing was done.
+#[derive(Clone)]
+pub(crate) struct Unsent;
 
 /// The layer.
 pub(crate) struct Checks {
@@ -271,6 +276,11 @@ fn fail(call: &Call, failure: Failure) -> Response {
         Failure::LeaderNotFound => call.api.metrics.http.leader_not_found.increment(),
         Failure::Panicked => call.api.metrics.http.num_panics.increment(),
         Failure::OtherLeader(address) => drop(response.extensions_mut().insert(NotLeader(address))),
+        Failure::Transport(cause) => {
+            if matches!(cause.downcast_ref(), Some(client::Error::Peer(error)) if error.is_unsent()) {
+                response.extensions_mut().insert(Unsent);
+            }
+        }
         _ => {}
     }
     response
@@ -278,7 +288,7 @@ fn fail(call: &Call, failure: Failure) -> Response {
 
 /// Parses the header `Authorization`: `Basic` and the base64 of `username:password`. libSQL's clients can only send a
 /// token, so `Bearer` with the same text is accepted too.
-fn credentials(value: &HeaderValue) -> Option<Credentials> {
+pub(crate) fn credentials(value: &HeaderValue) -> Option<Credentials> {
     let (scheme, encoded) = value.to_str().ok()?.split_once(' ')?;
     let is_known = ["basic", "bearer"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
     let decoded = BASE64_STANDARD.decode(encoded).ok().filter(|_| is_known)?;

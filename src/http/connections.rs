@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Sleep, sleep, timeout};
@@ -69,7 +69,7 @@ pub(crate) struct Idle {
 }
 
 /// Marks a connection as busy until this value is dropped.
-struct Busy(Idle);
+pub(crate) struct Busy(Idle);
 
 impl Connections {
     /// Allows `limit` connections at the same time.
@@ -158,6 +158,7 @@ impl Connection {
         MonitoredStream {
             stream,
             unread: BytesMut::new(),
+            has_heads: true,
             phase: 0,
             head: 0,
             held: all.heads.reservation(),
@@ -204,6 +205,11 @@ impl Drop for Connection {
 }
 
 impl Idle {
+    /// Marks the connection as busy. `None`: it has been evicted.
+    pub(crate) fn busy(&self) -> Option<Busy> {
+        self.activity.begin().then(|| Busy(self.clone()))
+    }
+
     /// Runs `waiting`. Meanwhile the connection counts as idle, and may be evicted.
     pub(crate) async fn during(&self, waiting: impl Future<Output = ()>) {
         self.activity.end(self.all.next_number());
@@ -252,6 +258,8 @@ pub(crate) struct MonitoredStream {
     activity: Arc<Activity>,
     /// Bytes that the next reads return again.
     unread: BytesMut,
+    /// Whether the connection carries HTTP, not a WebSocket.
+    has_heads: bool,
     /// The connection's `Activity::phase` at the last read.
     phase: u64,
     /// Bytes of the next request that have arrived so far.
@@ -265,6 +273,24 @@ impl MonitoredStream {
     /// Makes the next reads return `bytes`, which were read before.
     pub(crate) fn unread(&mut self, bytes: BytesMut) {
         self.unread = bytes;
+    }
+
+    /// Whether the next bytes are `prefix`. They stay unread.
+    pub(crate) async fn begins_with(&mut self, prefix: &[u8]) -> bool {
+        let mut read = std::mem::take(&mut self.unread);
+        while read.len() < prefix.len() && prefix.starts_with(&read) {
+            if !matches!(self.read_buf(&mut read).await, Ok(1..)) {
+                break;
+            }
+        }
+        self.unread = read;
+        self.unread.starts_with(prefix)
+    }
+
+    /// Returns the stream for a WebSocket, which counts its own memory. Its first bytes have been `read` already.
+    pub(crate) fn upgraded(self, read: &[u8]) -> Self {
+        let unread = BytesMut::from(&[read, &self.unread[..]].concat()[..]);
+        Self { unread, has_heads: false, head: 0, held: self.all.heads.reservation(), ..self }
     }
 
     /// Counts `read` more bytes of a request head.
@@ -304,7 +330,7 @@ impl AsyncRead for MonitoredStream {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
         let read = buf.filled().len() - before;
-        Poll::Ready(if phase <= BUSY_MAX { Ok(()) } else { self.count(read) })
+        Poll::Ready(if phase <= BUSY_MAX || !self.has_heads { Ok(()) } else { self.count(read) })
     }
 }
 

@@ -10,6 +10,7 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 
 use super::api::{Call, Failure, Params, Response, Route};
+use super::hrana::websocket;
 use super::params::{AnyNode, NoParameters};
 use super::response;
 
@@ -75,8 +76,11 @@ pub(crate) async fn add_slash(_: Call, _: Params<NoParameters>) -> Response {
     to_console(StatusCode::MOVED_PERMANENTLY, Response::default())
 }
 
-/// Redirects from `/`. Source: Go `net/http` `Redirect`.
+/// Redirects from `/`, unless the client asks for a WebSocket. Source: Go `net/http` `Redirect`.
 pub(crate) async fn root(call: Call, _: Params<NoParameters>) -> Response {
+    if let Some(response) = websocket::accept(&call) {
+        return response;
+    }
     let response = match call.method {
         Method::GET => response::ok("text/html; charset=utf-8", "<a href=\"/console/\">Found</a>.\n\n"),
         Method::HEAD => response::ok("text/html; charset=utf-8", ""),

@@ -3,7 +3,7 @@
 //! A browser adds the console's password to every request to this node, whichever page makes it, and any page may
 //! submit a form to any address. So a cross-site write is refused if it looks like a form. For any other Content-Type,
 //! such as JSON, the browser sends a CORS preflight, which only the origin in `-http-allow-origin` passes. Programs
-//! send no `Origin`, so they aren't affected.
+//! send no `Origin`, so they aren't affected. A WebSocket has no preflight either, so its handshake counts as a form.
 //!
 //! With DNS rebinding, an attacker points a name of their own at this node. The browser then treats their page as the
 //! node's, but doesn't give it the password. So by default only a node without users checks the host name
@@ -20,6 +20,7 @@ use hyper::{Method, Uri};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::hrana::websocket;
 use rqlite_config::Config;
 
 /// The content types of forms. A page may send them to any site without a preflight.
@@ -79,15 +80,19 @@ impl Guard {
                 "this node isn't known as {requested_host:?}; set -http-allow-hosts, or give it users (-auth)"
             ));
         }
-        if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) || !is_form(headers) {
+        let action = if websocket::is_handshake(method, headers) {
+            "open a WebSocket"
+        } else if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) && is_form(headers) {
+            "send forms"
+        } else {
             return None;
-        }
+        };
         let origin = foreign_origin(headers, &requested_host)?;
         let is_allowed = self.origin.as_deref().is_some_and(|allowed| {
             allowed == "*" || normalize(allowed).is_some_and(|allowed| normalize(&origin) == Some(allowed))
         });
         (!is_allowed).then(|| {
-            format!("a page of another site ({origin}) may not send forms here; -http-allow-origin can allow it")
+            format!("a page of another site ({origin}) may not {action} here; -http-allow-origin can allow it")
         })
     }
 }

@@ -1,13 +1,13 @@
 //! Accepts connections and serves HTTP/1.1 and HTTP/2 on them until the node stops. Requests that run at that moment
 //! are still answered, if they don't take too long.
 //!
-//! A connection starts on the fast path ([`small`]), and moves to hyper when it needs to.
+//! A connection starts on the fast path ([`small`]), and moves to hyper when it needs to. From there it may become a
+//! [`websocket`].
 
 mod small;
 
 use std::future::Future;
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,8 +17,10 @@ use futures::future::{BoxFuture, Either};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::Builder;
+use hyper_util::server::conn::auto::upgrade::downcast;
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use tokio::io::AsyncWriteExt;
@@ -30,6 +32,7 @@ use self::small::Next;
 use super::api::{Request, Response};
 use super::checks::Client;
 use super::connections::{Connection, Connections, Idle, MonitoredStream, ResponseBody};
+use super::hrana::websocket::{self, Accepted};
 use super::pace;
 use super::streams::StreamExecutor;
 use rqlite_base::world::{Listener, spawn};
@@ -40,6 +43,9 @@ const HEADERS_MAX: usize = 1 << 20;
 
 /// Maximum number of requests that run at once on a connection with HTTP/2.
 const STREAMS_MAX: u32 = 250;
+
+/// The first bytes of a connection with HTTP/2. Source: RFC 9113, 3.4.
+const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Pause after a connection could not be accepted: the process may have no free file descriptor.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -161,38 +167,68 @@ async fn serve_connection<F: Future<Output = Response> + Send + 'static>(
     }
 }
 
-/// Serves a connection with hyper. If there is a `response` already, it is the one to the first request.
+/// Serves a connection with hyper, and then as a WebSocket if it becomes one. If there is a `response` already, it is the
+/// one to the first request.
 async fn with_hyper<F: Future<Output = Response> + Send + 'static>(
-    stream: MonitoredStream,
+    mut stream: MonitoredStream,
     connection: Connection,
     server: Builder<StreamExecutor>,
     answer: impl Fn(Request, Idle) -> F + Send + Sync + 'static,
     mut stopping: watch::Receiver<()>,
     response: Option<hyper::Response<ResponseBody>>,
 ) {
-    let response = Mutex::new(response);
-    let service = service_fn(move |request: hyper::Request<Incoming>| {
-        match response.lock().take() {
-            // hyper closes the connection if nobody reads the request's body.
-            Some(response) => Either::Left(async {
-                let _ = request.into_body().collect().await;
-                Ok(response)
-            }),
-            None => Either::Right(connection.respond(answer(request.map(pace::limit), connection.idle()))),
+    // With upgrades, hyper-util ignores `http1_only`.
+    if !server.is_http2_available() {
+        tokio::select! {
+            biased;
+            is_http_2 = stream.begins_with(HTTP_2_PREFACE) => if is_http_2 { return },
+            _ = stopping.changed() => return,
+        }
+    }
+    // The connection keeps its slot until this function returns.
+    let (connection, answer) = (Arc::new(connection), Arc::new(answer));
+    let handshake = Arc::new(Mutex::new(None));
+    let service = service_fn({
+        let (connection, answer, handshake) = (connection.clone(), answer.clone(), handshake.clone());
+        let response = Mutex::new(response);
+        move |mut request: hyper::Request<Incoming>| {
+            if let Some(response) = response.lock().take() {
+                // hyper closes the connection if nobody reads the request's body.
+                return Either::Left(async {
+                    let _ = request.into_body().collect().await;
+                    Ok(response)
+                });
+            }
+            let upgrade = request.extensions_mut().remove::<OnUpgrade>().map(|upgrade| (upgrade, handshake.clone()));
+            let answering = answer(request.map(pace::limit), connection.idle()).map(|mut response: Response| {
+                if let Some((upgrade, handshake)) = upgrade {
+                    *handshake.lock() = response.extensions_mut().remove::<Accepted>().zip(Some(upgrade));
+                }
+                response
+            });
+            Either::Right(connection.respond(answering))
         }
     });
-    let mut serving = pin!(server.serve_connection(TokioIo::new(stream), service));
+    let mut serving = Box::pin(server.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let ended = tokio::select! {
         biased;
         ended = serving.as_mut() => ended,
         _ = stopping.changed() => {
             serving.as_mut().graceful_shutdown();
-            serving.await
+            stopping.mark_changed();
+            serving.as_mut().await
         }
     };
+    drop(serving);
     if let Err(error) = ended {
-        tracing::debug!(%error, "HTTP connection ended");
+        return tracing::debug!(%error, "HTTP connection ended");
     }
+    let Some((accepted, upgrade)) = handshake.lock().take() else { return };
+    let Ok(Ok(parts)) = upgrade.await.map(downcast::<TokioIo<MonitoredStream>>) else { return };
+    let stream = parts.io.into_inner().upgraded(&parts.read_buf);
+    let idle = connection.idle();
+    let endpoints: websocket::Endpoints = Arc::new(move |request| answer(request, idle.clone()).boxed());
+    Box::pin(websocket::serve(accepted, stream, endpoints, connection.idle(), &mut stopping)).await;
 }
 
 /// Whether the error concerns only one connection, which ended before it was accepted.

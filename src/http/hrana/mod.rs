@@ -21,6 +21,7 @@ mod state;
 pub(crate) mod streams;
 mod task;
 mod transaction;
+pub(crate) mod websocket;
 mod whole;
 
 use bytes::Bytes;

@@ -1,0 +1,81 @@
+//! Hrana over WebSocket, in JSON. It is an adapter on the node that the client has reached: each request becomes one of
+//! Hrana over HTTP, and passes the same checks. So permissions, forwarding, failover and metrics are those of HTTP.
+//!
+//! ```text
+//! GET / ─► accept ─► socket ─► session ─┬─► stream ─► pipeline ─► POST /v3/pipeline, /v3/cursor
+//!                              (texts)  └─► stream ─► …
+//! ```
+//!
+//! Source: the specification of Hrana 3 (<https://github.com/tursodatabase/libsql>); RFC 6455.
+
+mod messages;
+mod pipeline;
+mod session;
+mod socket;
+mod stream;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use hyper::header::{
+    CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
+    SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use hyper::{Method, StatusCode, Version};
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+
+use crate::api::{Call, Request, Response};
+use crate::response;
+pub(crate) use session::serve;
+
+/// The subprotocols, best first. Each includes the later ones, so all are served alike.
+const PROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
+
+/// Answers a request as if the WebSocket's client had sent it over HTTP.
+pub(crate) type Endpoints = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// The extension of a response after which its connection is a WebSocket. It holds the handshake.
+#[derive(Clone)]
+pub(crate) struct Accepted(Call);
+
+/// Whether a request asks for a WebSocket.
+pub(crate) fn is_handshake(method: &Method, headers: &HeaderMap) -> bool {
+    method == Method::GET && tokens(headers, UPGRADE).any(|token| token.eq_ignore_ascii_case("websocket"))
+}
+
+/// Answers a handshake. `None`: the request isn't one.
+pub(crate) fn accept(call: &Call) -> Option<Response> {
+    let headers = &call.headers;
+    if !is_handshake(&call.method, headers) || call.is_forwarded || call.version != Version::HTTP_11 {
+        return None;
+    }
+    let is_upgrade = tokens(headers, CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
+    let Some(key) = headers.get(SEC_WEBSOCKET_KEY).filter(|_| is_upgrade) else {
+        let why = "a WebSocket handshake needs the headers Connection: Upgrade and Sec-WebSocket-Key";
+        return Some(response::plain(StatusCode::BAD_REQUEST, why));
+    };
+    if !tokens(headers, SEC_WEBSOCKET_VERSION).eq(["13"]) {
+        let mut response = response::plain(StatusCode::UPGRADE_REQUIRED, "only version 13 of WebSocket is supported");
+        response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        return Some(response);
+    }
+    let protocol = PROTOCOLS.into_iter().find(|ours| tokens(headers, SEC_WEBSOCKET_PROTOCOL).any(|name| name == *ours));
+    // The first clients of Hrana name no subprotocol.
+    if protocol.is_none() && headers.contains_key(SEC_WEBSOCKET_PROTOCOL) {
+        let why = format!("only these subprotocols are supported: {}", PROTOCOLS.join(", "));
+        return Some(response::plain(StatusCode::BAD_REQUEST, &why));
+    }
+    let mut response = response::empty(StatusCode::SWITCHING_PROTOCOLS);
+    response.extensions_mut().insert(Accepted(call.clone()));
+    let headers = response.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()).try_into().expect("base64 is ASCII"));
+    headers.extend(protocol.map(|protocol| (SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol))));
+    Some(response)
+}
+
+/// Returns the items of a header that is a list.
+fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    headers.get_all(name).into_iter().flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim)
+}

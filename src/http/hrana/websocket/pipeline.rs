@@ -1,0 +1,178 @@
+//! Sends the requests of one stream to the endpoints of Hrana over HTTP, and carries its baton from one to the next.
+//!
+//! If a request fails as a whole, the baton stays. With it, the leader finds out what has become of the transaction.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use hyper::{Method, StatusCode, Uri};
+use serde::Deserialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use super::{Endpoints, messages};
+use crate::api::{Body, Failure, Request};
+use crate::checks::Unsent;
+use crate::hrana::baton::Baton;
+use crate::hrana::messages::Error;
+use crate::hrana::responses::RESPONSE_BYTES_MAX;
+use crate::memory::Reservation;
+use crate::response;
+use crate::state::Api;
+
+/// The header `Authorization` that stands for a client's `hello`, if that had a token.
+pub(super) type Token = Option<HeaderValue>;
+
+pub(super) struct Pipeline {
+    api: Arc<Api>,
+    endpoints: Endpoints,
+    baton: Option<String>,
+    /// The token with which the baton was received. Only its user can close the stream.
+    token: Token,
+    /// Whether a request in the transaction has got no response, and no later one has either.
+    is_in_doubt: bool,
+}
+
+/// A value, and the memory that it takes.
+pub(super) struct Held<T> {
+    pub value: T,
+    pub memory: Reservation,
+}
+
+/// The response of a pipeline, or the first line of a cursor's.
+#[derive(Deserialize)]
+struct Head<'a> {
+    baton: Option<String>,
+    #[serde(borrow, default)]
+    results: Vec<StreamResult<'a>>,
+}
+
+#[derive(Deserialize)]
+struct StreamResult<'a> {
+    #[serde(borrow)]
+    response: Option<&'a RawValue>,
+    #[serde(borrow)]
+    error: Option<&'a RawValue>,
+}
+
+impl Pipeline {
+    pub(super) fn new(api: Arc<Api>, endpoints: Endpoints) -> Self {
+        Self { api, endpoints, baton: None, token: None, is_in_doubt: false }
+    }
+
+    pub(super) fn has_transaction(&self) -> bool {
+        self.baton.as_deref().and_then(Baton::parse).is_some_and(|baton| baton.transaction.is_some())
+    }
+
+    /// Runs a request, which is JSON. Returns the message that answers it.
+    pub(super) async fn run(&mut self, request_id: i32, request: String, token: Token) -> Result<Held<String>, Error> {
+        let body = format!(r#"{{"baton":{},"requests":[{request}]}}"#, json!(self.baton));
+        drop(request);
+        let Held { value, memory } = self.post("/v3/pipeline", body, &token).await?;
+        let value = match self.advance(&value, token)?[..] {
+            [StreamResult { response: Some(response), .. }] => messages::ok(request_id, response),
+            [StreamResult { error: Some(error), .. }] => messages::error(request_id, &error),
+            _ => return Err(self.unknown("the response has no result")),
+        };
+        Ok(Held { value, memory })
+    }
+
+    /// Runs a batch, which is JSON. Returns a line for each entry of its cursor.
+    pub(super) async fn cursor(&mut self, batch: String, token: Token) -> Result<Held<Bytes>, Error> {
+        let body = format!(r#"{{"baton":{},"batch":{batch}}}"#, json!(self.baton));
+        drop(batch);
+        let mut lines = self.post("/v3/cursor", body, &token).await?;
+        let head = lines.value.split_to(memchr::memchr(b'\n', &lines.value).map_or(0, |at| at + 1));
+        self.advance(&head, token)?;
+        Ok(lines)
+    }
+
+    /// Rolls back the transaction, if there is one. If the leader can't be reached, it drops the transaction later.
+    pub(super) async fn close(&mut self) {
+        if self.has_transaction() {
+            let _ = self.run(0, json!({"type": "close"}).to_string(), self.token.clone()).await;
+        }
+        self.baton = None;
+    }
+
+    /// Returns the error of a request that certainly hasn't run. After a COMMIT without a response, it must not tell the
+    /// client to run the transaction again.
+    pub(super) fn refusal(&mut self, error: Error) -> Error {
+        if self.is_in_doubt { self.unknown(&error.message) } else { error }
+    }
+
+    /// Returns the body of a response with the status 200.
+    async fn post(&mut self, path: &'static str, body: String, token: &Token) -> Result<Held<Bytes>, Error> {
+        let mut request = Request::new(Body::from(body));
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = Uri::from_static(path);
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
+        request.headers_mut().extend(token.clone().map(|token| (AUTHORIZATION, token)));
+        let (head, body) = (self.endpoints)(request).await.into_parts();
+        let body = collect(&self.api, body).await.map_err(|why| self.unknown(&why))?;
+        if head.status == StatusCode::OK {
+            return Ok(body);
+        }
+        let text = String::from_utf8_lossy(body.value.trim_ascii());
+        let error = match head.status {
+            StatusCode::BAD_REQUEST => Error::text(text),
+            StatusCode::UNAUTHORIZED => unauthorized(),
+            StatusCode::PAYLOAD_TOO_LARGE => no_memory(&Failure::TooLarge),
+            StatusCode::SERVICE_UNAVAILABLE => busy(&text),
+            _ if head.extensions.get::<Unsent>().is_some() => busy(&text),
+            _ => return Err(self.unknown(&text)),
+        };
+        Err(self.refusal(error))
+    }
+
+    /// Takes the baton from the head of a response, and returns its results.
+    fn advance<'a>(&mut self, head: &'a [u8], token: Token) -> Result<Vec<StreamResult<'a>>, Error> {
+        let Head { baton, results } = serde_json::from_slice(head).map_err(|error| self.unknown(&error.to_string()))?;
+        self.baton = baton;
+        self.token = token;
+        self.is_in_doubt = false;
+        Ok(results)
+    }
+
+    fn unknown(&mut self, why: &str) -> Error {
+        self.is_in_doubt = self.has_transaction();
+        Error::new("OUTCOME_UNKNOWN", format!("{why}: the outcome is unknown"))
+    }
+}
+
+/// Receives a response, and reserves memory for it and for the message that is made of it. A small one never fails for
+/// lack of memory, since it may report a commit.
+async fn collect(api: &Api, mut body: Body) -> Result<Held<Bytes>, String> {
+    let mut memory = api.memory.reservation();
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let Ok(piece) = frame.map_err(|error| error.to_string())?.into_data() else { continue };
+        let length = bytes.len() + piece.len();
+        if length > RESPONSE_BYTES_MAX {
+            api.memory.grow(&mut memory, 2 * length).map_err(|_| "the node has no memory for the results")?;
+        }
+        bytes.extend_from_slice(&piece);
+    }
+    if bytes.len() <= RESPONSE_BYTES_MAX {
+        memory = api.memory.reserve_allocated(2 * bytes.len());
+    }
+    Ok(Held { value: bytes.into(), memory })
+}
+
+pub(super) fn unauthorized() -> Error {
+    Error::new("SQLITE_AUTH", "not authorized: the token must be the base64 of user:password, of a user who may query")
+}
+
+pub(super) fn busy(why: &str) -> Error {
+    Error::new("SQLITE_BUSY", format!("{why}; the request has not run"))
+}
+
+/// Converts the failure of a reservation.
+pub(super) fn no_memory(failure: &Failure) -> Error {
+    match failure {
+        Failure::TooLarge => Error::new("SQLITE_TOOBIG", failure.to_string()),
+        _ => busy(&failure.to_string()),
+    }
+}
