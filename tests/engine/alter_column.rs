@@ -33,7 +33,10 @@ fn the_text_of_the_column_is_replaced() {
     check("(a INTEGER PRIMARY KEY)", "a TO a integer PRIMARY KEY CHECK(a)", "(a integer PRIMARY KEY CHECK(a))");
     check("(b, a AS (b + 1))", "a TO a AS (b+1) NOT NULL", "(b, a AS (b+1) NOT NULL)");
     check("(a)", "a TO a INT; ALTER TABLE main.T ALTER COLUMN a TO a REAL", "(a REAL)");
-    check("(a)", "a SET NOT NULL", "(a NOT NULL)");
+    // This one is SQLite's own, and has a result without rows.
+    let mut own = node("CREATE TABLE t(a)");
+    assert_eq!(run(&mut own, &format!("{ALTER} a SET NOT NULL")), "[]");
+    assert_eq!(own.value(TEXT), "CREATE TABLE t(a NOT NULL)");
 
     #[track_caller]
     fn check(columns: &str, change: &str, want: &str) {

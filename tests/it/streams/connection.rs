@@ -63,7 +63,7 @@ impl Connection {
             answer.rows.push((0..row.as_ref().column_count()).map(|at| value(row.get_ref_unwrap(at))).collect());
         }
         drop(rows);
-        answer.columns = prepared.column_names().into_iter().map(String::from).collect();
+        answer.columns = prepared.column_names().map(String::from).collect();
         if !statement.wants_rows {
             answer.rows.clear();
         }
