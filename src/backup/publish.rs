@@ -86,7 +86,7 @@ impl<'a> PendingObject<'a> {
     /// Makes the object visible. If the store has an outage, compares again before each attempt.
     async fn commit(&mut self) -> Result<(), Error> {
         // Small objects without labels are frequent, and never replaced. The condition alone protects them.
-        let is_guarded =
+        let mut is_guarded =
             self.capabilities.is_conditional && self.labels.is_empty() && self.bytes < SINGLE_REQUEST_BYTES;
         loop {
             if !is_guarded {
@@ -100,6 +100,8 @@ impl<'a> PendingObject<'a> {
             if !self.upload.wait_for_retry().await {
                 return Err(error);
             }
+            // That took long enough for another leader to write the object, and the store may not have been tested yet.
+            is_guarded = false;
         }
     }
 }
