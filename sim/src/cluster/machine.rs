@@ -189,6 +189,8 @@ impl Machine {
         self.shared.trace.line(format_args!("{} stop {reason}", self.name));
         let mut history = self.shared.history();
         if let Some(copied) = &state.copied {
+            // Nobody restarts this machine, which would end the tasks that still answer other nodes.
+            self.gate.close_after(0);
             history.reached.note("members: a copy refused");
             history.record_check(stops::check_copy(copied, &self.shared.raft_addr(copied), &reason));
         } else if std::mem::take(&mut state.is_recovering_alone) {
