@@ -68,6 +68,7 @@ mod encryption;
 mod extensions;
 mod flags;
 mod forwarding;
+mod frameworks;
 mod http_cases;
 mod identity;
 mod killed_node;

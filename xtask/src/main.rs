@@ -10,6 +10,7 @@ mod dist;
 #[cfg(test)]
 mod documents;
 mod fix;
+mod frameworks;
 mod fuzz;
 mod install;
 #[cfg(test)]
@@ -40,6 +41,7 @@ const VERBS: &[Verb] = &[
     ("prepare", "only installs what the tests need", |_| test::install_all()),
     ("ci", "[SLICE... | --oldest | --all] [--minutes N]: runs the long checks, or lists them", ci::run),
     ("servers", "unpacks Ceph, SeaweedFS, nginx and HAProxy in target, for the tests that need them", servers::run),
+    ("frameworks", "installs SQLAlchemy, Django, Drizzle and GORM in target, for their tests", frameworks::run),
     ("console", "[--check | --test [--pictures]]: builds the console, checks it, or tests it", console::run),
     ("licenses", "updates the list that /licenses shows; run it after a change of dependencies", licenses::run),
     ("fix", "formats the code, and applies clippy's automatic fixes", fix::run),

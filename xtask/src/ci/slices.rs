@@ -145,11 +145,13 @@ pub const SLICES: &[Slice] = &[
     },
     Slice {
         name: "clients",
-        about: "transfers of money through libSQL's client libraries",
+        about: "frameworks, and transfers of money, through libSQL's client libraries",
         steps: &[
+            xtask("install the frameworks", &["frameworks"]),
+            tests("frameworks", &["rqlite::it::frameworks::"], Release),
             Step {
                 name: "transfers",
-                minutes: 15,
+                minutes: 10,
                 work: Work::Tests(&["no_money_is_lost_in_three_languages_for_long"], Release, TIMED),
             },
             Step {
