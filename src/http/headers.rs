@@ -1,7 +1,8 @@
-//! The headers that every response to a client has.
+//! Headers that concern all endpoints: those of every response to a client, and those that ask for a WebSocket.
 
 use std::time::Duration;
 
+use hyper::Method;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 
@@ -46,4 +47,14 @@ fn date(seconds: u64) -> (u64, HeaderValue) {
     let date = chrono::DateTime::from_timestamp(seconds as i64, 0).unwrap_or_default();
     let text = date.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
     (seconds, HeaderValue::try_from(text).expect("a date is a valid header"))
+}
+
+/// Whether a request asks for a WebSocket.
+pub(crate) fn is_websocket_handshake(method: &Method, headers: &HeaderMap) -> bool {
+    method == Method::GET && tokens(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case("websocket"))
+}
+
+/// Returns the items of a header that is a list.
+pub(crate) fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    headers.get_all(name).into_iter().flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim)
 }

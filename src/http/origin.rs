@@ -20,7 +20,7 @@ use hyper::{Method, Uri};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::hrana::websocket;
+use super::headers::is_websocket_handshake;
 use rqlite_config::Config;
 
 /// The content types of forms. A page may send them to any site without a preflight.
@@ -80,7 +80,7 @@ impl Guard {
                 "this node isn't known as {requested_host:?}; set -http-allow-hosts, or give it users (-auth)"
             ));
         }
-        let action = if websocket::is_handshake(method, headers) {
+        let action = if is_websocket_handshake(method, headers) {
             "open a WebSocket"
         } else if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) && is_form(headers) {
             "send forms"

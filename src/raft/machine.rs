@@ -43,10 +43,10 @@ use rqlite_peer::Cluster;
 use rqlite_storage::changes::{self, Queue};
 use rqlite_storage::db::capture::Capture;
 use rqlite_storage::db::checkpoint::{Background, Outcome};
+use rqlite_storage::db::current::CurrentDatabase;
 use rqlite_storage::db::database::{Database, Fault, OpenError, Paths};
 use rqlite_storage::db::fingerprint;
 use rqlite_storage::db::pin::{FilePin, Pins};
-use rqlite_storage::db::readers::CurrentDatabase;
 use rqlite_storage::db::value::StatementResult;
 pub use steps::{Progress, Step};
 

@@ -25,10 +25,11 @@ use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Lane, World};
 use rqlite_raft::machine::Machine;
 use rqlite_storage::db::backup::Format;
+use rqlite_storage::db::current::CurrentDatabase;
 use rqlite_storage::db::database::Paths;
 use rqlite_storage::db::query::QueryOptions;
 use rqlite_storage::db::read_memory::Limits;
-use rqlite_storage::db::readers::{CurrentDatabase, PoolLimits, Readers};
+use rqlite_storage::db::readers::{PoolLimits, Readers};
 use rqlite_storage::db::temporary::TemporaryDirectory;
 
 /// Number of reads of a copy at the same time, and the part of the memory for reads that they may hold.

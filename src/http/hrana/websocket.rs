@@ -18,13 +18,14 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use hyper::header::{
-    CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
-    SEC_WEBSOCKET_VERSION, UPGRADE,
+    CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
+    UPGRADE,
 };
-use hyper::{Method, StatusCode, Version};
+use hyper::{StatusCode, Version};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::api::{Call, Request, Response};
+use crate::headers::{is_websocket_handshake, tokens};
 use crate::response;
 pub(crate) use session::serve;
 
@@ -38,15 +39,10 @@ pub(crate) type Endpoints = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> 
 #[derive(Clone)]
 pub(crate) struct Accepted(Call);
 
-/// Whether a request asks for a WebSocket.
-pub(crate) fn is_handshake(method: &Method, headers: &HeaderMap) -> bool {
-    method == Method::GET && tokens(headers, UPGRADE).any(|token| token.eq_ignore_ascii_case("websocket"))
-}
-
 /// Answers a handshake. `None`: the request isn't one.
 pub(crate) fn accept(call: &Call) -> Option<Response> {
     let headers = &call.headers;
-    if !is_handshake(&call.method, headers) || call.is_forwarded || call.version != Version::HTTP_11 {
+    if !is_websocket_handshake(&call.method, headers) || call.is_forwarded || call.version != Version::HTTP_11 {
         return None;
     }
     let is_upgrade = tokens(headers, CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
@@ -73,9 +69,4 @@ pub(crate) fn accept(call: &Call) -> Option<Response> {
     headers.insert(SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()).try_into().expect("base64 is ASCII"));
     headers.extend(protocol.map(|protocol| (SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol))));
     Some(response)
-}
-
-/// Returns the items of a header that is a list.
-fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    headers.get_all(name).into_iter().flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim)
 }

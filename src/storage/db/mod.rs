@@ -10,6 +10,7 @@ pub mod capture;
 pub mod check;
 pub mod checkpoint;
 pub mod connection;
+pub mod current;
 pub mod database;
 mod determinism;
 pub mod difference;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::SqlError;
+use super::current::CurrentDatabase;
 use super::database::Paths;
 use super::overlay::{Overlay, Start};
 use super::read_memory::Share;
-use super::readers::CurrentDatabase;
 use rqlite_base::world::World;
 
 /// Number of closed overlays that are kept. At least as many open ones are.

@@ -16,6 +16,7 @@ use prost::Message;
 use rusqlite::{InterruptHandle, ffi};
 
 use super::SqlError;
+use super::current::CurrentDatabase;
 use super::entry;
 use super::execute::step::StepResult;
 use super::ledger::Ledger;
@@ -23,7 +24,7 @@ use super::overlay::Stop;
 pub use super::overlay::{Description, Start};
 use super::overlays::{Opened, Overlays, Ticket};
 use super::read_memory::{Held, Refusal, Share};
-use super::readers::{CurrentDatabase, Readers};
+use super::readers::Readers;
 use crate::command::{Limits, Step, Transaction};
 use rqlite_base::sql::{Class, Pragma, classify};
 use rqlite_base::world::Lane;

@@ -1,0 +1,76 @@
+//! What the writer tells readers and overlays about the database.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use super::read_snapshot::ReadSnapshots;
+
+/// The database that readers open. The writer sets it.
+pub struct CurrentDatabase {
+    generation: AtomicU64,
+    foreign_keys: AtomicBool,
+    is_faulty: AtomicBool,
+    schema_changes: AtomicU64,
+    snapshots: ReadSnapshots,
+}
+
+impl CurrentDatabase {
+    /// Starts with the generation `generation`, and with foreign keys off.
+    pub fn new(generation: u64, snapshots: ReadSnapshots) -> Self {
+        Self {
+            generation: AtomicU64::new(generation),
+            foreign_keys: AtomicBool::new(false),
+            is_faulty: AtomicBool::new(false),
+            schema_changes: AtomicU64::new(0),
+            snapshots,
+        }
+    }
+
+    pub fn snapshots(&self) -> &ReadSnapshots {
+        &self.snapshots
+    }
+
+    /// Sets a number that changes with the schema and the statistics.
+    pub fn set_schema_changes(&self, count: u64) {
+        self.schema_changes.store(count, Ordering::Release);
+    }
+
+    pub(super) fn schema_changes(&self) -> u64 {
+        self.schema_changes.load(Ordering::Acquire)
+    }
+
+    /// Stops all reads, after the writer failed in the middle of an entry. The database may then contain half an entry,
+    /// which no client may see.
+    pub fn set_faulty(&self) {
+        self.is_faulty.store(true, Ordering::Release);
+    }
+
+    /// Whether the database may contain half an entry.
+    pub(super) fn is_faulty(&self) -> bool {
+        self.is_faulty.load(Ordering::Acquire)
+    }
+
+    /// Lets reads go on, because the database contains no half entry.
+    pub fn clear_faulty(&self) {
+        self.is_faulty.store(false, Ordering::Release);
+    }
+
+    /// Sets the generation that readers open from now on.
+    pub fn set_generation(&self, generation: u64) {
+        self.generation.store(generation, Ordering::Release);
+    }
+
+    /// Returns the current generation.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Sets what `PRAGMA foreign_keys` returns to readers.
+    pub fn set_foreign_keys(&self, on: bool) {
+        self.foreign_keys.store(on, Ordering::Release);
+    }
+
+    /// Returns what `PRAGMA foreign_keys` returns to readers.
+    pub(crate) fn foreign_keys(&self) -> bool {
+        self.foreign_keys.load(Ordering::Acquire)
+    }
+}
