@@ -22,7 +22,12 @@ impl Store {
     /// Whether log entries may have the state of a stream.
     pub async fn logs_streams(&self) -> Result<bool, Error> {
         let version = &self.parts.format_version;
-        Ok(version.current() >= FORMAT_VERSION_MIN || version.is_at_least(FORMAT_VERSION_MIN).await?)
+        if version.current() >= FORMAT_VERSION_MIN {
+            return Ok(true);
+        }
+        // A new leader may not have applied the entry yet that has raised the version.
+        self.parts.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
+        version.is_at_least(FORMAT_VERSION_MIN).await
     }
 
     /// Whether the cluster enforces foreign keys.

@@ -44,11 +44,11 @@ impl Error {
         Self::new(ANSWER_LOST, "the transaction was committed, but the results of its last statements are lost")
     }
 
-    /// The client has sent this request before.
+    /// The client has sent this request before. Its entry may have failed, or hold only one of its writes.
     pub(crate) fn repeated() -> Self {
         let message =
-            "this request was sent before, and has written then; its results are lost, and it doesn't write again";
-        Self::new(ANSWER_LOST, message)
+            "this request was sent before, and may have written then; its results are lost, and it doesn't write again";
+        Self::new(OUTCOME_UNKNOWN, message)
     }
 
     /// An earlier leader may have committed the transaction, and the log no longer reaches back that far.

@@ -37,12 +37,20 @@ pub(super) struct Runner<'a> {
     pub mark: u64,
     /// Size of the request.
     pub body_bytes: usize,
-    /// See [`Runner::check_unwritten`].
-    term: Option<u64>,
+    history: History,
     /// Whether the client has the permission `execute`, once that was needed.
     has_permission: Option<bool>,
     /// Whether the outcome of every write is known.
     pub is_outcome_known: bool,
+}
+
+/// Whether the log has an entry of an earlier attempt of a request.
+#[derive(Clone, Copy)]
+enum History {
+    Unchecked,
+    /// It has none as long as this term lasts.
+    New(u64),
+    Repeated,
 }
 
 impl<'a> Runner<'a> {
@@ -67,7 +75,7 @@ impl<'a> Runner<'a> {
             is_logged,
             mark,
             body_bytes,
-            term: None,
+            history: History::Unchecked,
             has_permission: None,
             is_outcome_known: true,
         })
@@ -75,6 +83,10 @@ impl<'a> Runner<'a> {
 
     /// Runs the tasks of a request. Returns a response for each of the client's requests.
     pub(super) async fn tasks(&mut self, tasks: Vec<Task>) -> Result<Vec<Outcome<Response>>, Failure> {
+        if self.stream.is_autocommit() {
+            // A failure here must not become the error of a statement, which would say that nothing was written.
+            self.check_history().await?;
+        }
         if !matches!(tasks[..], [] | [Task::Close]) {
             self.resolve_transaction().await?;
         }
@@ -269,14 +281,23 @@ impl<'a> Runner<'a> {
         self.call.author(&[Permission::Query, Permission::Execute])
     }
 
-    /// Fails if the client has sent this request before, and it has written then. Otherwise it may write in the returned term, or
-    /// in any if there is none.
-    pub(super) async fn check_unwritten(&mut self) -> Outcome<Option<u64>> {
-        if self.mark != 0 && self.term.is_none() {
+    async fn check_history(&mut self) -> Result<(), rqlite_store::Error> {
+        if self.mark != 0 && matches!(self.history, History::Unchecked) {
             let term = self.store.check_unwritten(self.mark, self.stream.baton.from).await?;
-            self.term = Some(term.ok_or_else(Error::repeated)?);
+            self.history = term.map_or(History::Repeated, History::New);
         }
-        Ok(self.term)
+        Ok(())
+    }
+
+    /// Fails if an earlier attempt of this request has reached the log. Otherwise it may write in the returned term, or in any if
+    /// there is none.
+    pub(super) async fn check_unwritten(&mut self) -> Outcome<Option<u64>> {
+        self.check_history().await?;
+        match self.history {
+            History::Unchecked => Ok(None),
+            History::New(term) => Ok(Some(term)),
+            History::Repeated => Err(Error::repeated()),
+        }
     }
 
     /// Converts the error of a write that may have been proposed.

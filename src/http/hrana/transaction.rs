@@ -121,7 +121,10 @@ impl Runner<'_> {
             if !self.has_permission().await {
                 return Err(SqlError::unauthorized().into());
             }
-            self.check_unwritten().await?;
+            if let Err(error) = self.check_unwritten().await {
+                self.stream.baton.ending = if error.is_unknown() { Ending::Unknown } else { Ending::Failed };
+                return Err(error);
+            }
         }
         match open.transaction.commit(self.author(), self.mark).await {
             Ok(counts) => {

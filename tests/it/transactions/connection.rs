@@ -95,17 +95,19 @@ fn arguments_must_match_their_parameters() {
 fn a_repeated_request_writes_once() {
     let mut node = Node::started(&[]);
     let mut stream = Stream::new(&node);
-    stream.run("CREATE TABLE t(v)").unwrap();
-    let insert = |node: &Node| {
-        Stream { baton: stream.baton.clone(), ..Stream::new(node) }.run("INSERT INTO t VALUES (random()) RETURNING v")
-    };
-    assert_eq!(insert(&node).unwrap(), insert(&node).unwrap());
-    // The next process applies the entry again, and the one after it finds it in the log.
+    stream.run("CREATE TABLE t(v NOT NULL)").unwrap();
+    let send = |node: &Node, sql: &str| Stream { baton: stream.baton.clone(), ..Stream::new(node) }.run(sql);
+    let (insert, failing) = ("INSERT INTO t VALUES (random()) RETURNING v", "INSERT INTO t VALUES (NULL)");
+    assert_eq!(send(&node, insert).unwrap(), send(&node, insert).unwrap());
+    assert!(send(&node, failing).unwrap_err().starts_with("SQLITE_CONSTRAINT"));
+    // The next process applies the entries again, and the one after it finds them in the log.
     for signal in [libc::SIGKILL, libc::SIGTERM] {
         node.signal(signal);
         node.wait();
         node.start();
-        assert!(insert(&node).unwrap_err().starts_with("ANSWER_LOST"));
+        for sql in [insert, failing] {
+            assert!(send(&node, sql).unwrap_err().starts_with("OUTCOME_UNKNOWN"), "{sql}");
+        }
     }
     assert_eq!(node.query("SELECT count(*) FROM t"), [json!([1])]);
 }
