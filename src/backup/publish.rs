@@ -206,3 +206,46 @@ pub(crate) async fn may_read(bucket: &dyn Bucket, name: &str) -> bool {
     }
     false
 }
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+
+    use super::*;
+    use rqlite_net::objects::folder::Folder;
+
+    /// An upload to a store that ignores its condition. While its first attempt times out, another leader writes the object.
+    struct Overtaken {
+        folder: Folder,
+        attempts: usize,
+    }
+
+    #[async_trait]
+    impl Upload for Overtaken {
+        async fn push(&mut self, _: Bytes) -> Result<(), Error> {
+            Ok(())
+        }
+
+        async fn finish(&mut self) -> Result<(), Error> {
+            self.attempts += 1;
+            put(&self.folder, "segment", &Labels::new(), Condition::None, "entries".into()).await?;
+            if self.attempts == 1 { Err(Error::Failed("timeout".into())) } else { Ok(()) }
+        }
+
+        async fn wait_for_retry(&mut self) -> bool {
+            true
+        }
+
+        async fn abort(&mut self) {}
+    }
+
+    #[tokio::test]
+    async fn a_retry_does_not_replace_what_another_leader_has_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Folder::open(&rqlite_os::world(), directory.path());
+        let bucket = open();
+        let pending = PendingObject::begin(&bucket, "segment", Labels::new(), None, Capabilities::USUAL, 1).await;
+        let pending = PendingObject { upload: Box::new(Overtaken { folder: open(), attempts: 0 }), ..pending.unwrap() };
+        assert!(matches!(pending.finish(Ok(())).await, Err(Error::Changed)));
+    }
+}
