@@ -58,6 +58,12 @@ pub const ALL: &[&str] = &[
     "writes: forwarded, then unknown",
     "writes: pending when the lease expired",
     "writes: waited for the log",
+    "transactions: committed",
+    "transactions: whole",
+    "transactions: only read",
+    "transactions: commit refused",
+    "transactions: sent again",
+    "transactions: lost the write lock",
     "reads",
     "reads: of a slow client",
     "reads: client vanished",
@@ -134,7 +140,6 @@ const SCENARIOS: &[&str] = &[
     "members: kept out",
     "members: a replaced leader was asked",
     "members: refused",
-    "transactions: lost the write lock",
     "vacuums: done in parts",
 ];
 

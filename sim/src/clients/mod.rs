@@ -1,4 +1,4 @@
-//! What clients do: writes, reads at all consistency levels, backups, and loads of valid and invalid files.
+//! What clients do: writes, transactions, reads at all consistency levels, backups, and loads of valid and invalid files.
 
 mod backups;
 pub mod http;
@@ -6,6 +6,8 @@ pub mod loads;
 pub mod progress;
 pub mod reads;
 mod registers;
+mod stream;
+mod transactions;
 pub mod writes;
 
 use std::time::Duration;
@@ -18,6 +20,7 @@ use http::Client;
 #[derive(Clone, Copy)]
 enum Call {
     Write,
+    Transaction,
     Read,
     Backup,
     Load,
@@ -49,6 +52,7 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
         (Call::Load, options.loads),
         (Call::Text, options.texts),
         (Call::BadLoad, options.bad_loads),
+        (Call::Transaction, options.transactions),
     ];
     while shared.phase() == Phase::Chaos {
         if client.servers() > 1 && random.chance(1, 8) {
@@ -64,6 +68,7 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
                 0 => registers::call(number, &mut client, &mut random, &shared).await,
                 _ => writes::write(&mut client, &mut random, &options, &shared).await,
             },
+            Call::Transaction => transactions::call(&mut client, &mut random, options.value_bytes, &shared).await,
             Call::Read => reads::read(&mut client, &mut random, &shared).await,
             Call::Backup => backups::backup(&mut client, &mut random, &shared).await,
             Call::Load => match random.below(4) {

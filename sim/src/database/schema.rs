@@ -61,9 +61,40 @@ pub fn write(op: OpId, random: &mut Random, value_bytes: u64) -> (Vec<Statement>
     // This statement fails: within a transaction all others are undone, otherwise only this one has no effect.
     if random.chance(1, 16) {
         let at = random.between(1, statements.len() as u64 + 1) as usize;
-        statements.insert(at, statement("INSERT INTO counter VALUES (1, 0)", vec![]));
+        statements.insert(at, statement(FAILING, vec![]));
     }
     (statements, transaction)
+}
+
+/// Reads whose answers other writes change, some more often than others.
+const READS: [&str; 5] = [
+    "SELECT n FROM counter",
+    "SELECT id, balance FROM account ORDER BY id",
+    "SELECT id FROM account ORDER BY balance DESC, id",
+    "SELECT count(*) FROM kv",
+    "SELECT k FROM kv ORDER BY n DESC, k LIMIT 2",
+];
+
+/// Violates a constraint.
+const FAILING: &str = "INSERT INTO counter VALUES (1, 0)";
+
+/// Returns the statements of a transaction that reads and writes. None of them depends on the pragmas of its stream.
+pub fn transaction(op: OpId, random: &mut Random, value_bytes: u64) -> Vec<Statement> {
+    let mut statements = changes(op, random, value_bytes);
+    if random.chance(1, 3) {
+        statements.extend(risky(op, random).into_iter().filter(|risky| !risky.sql.contains("parent")));
+    }
+    statements.extend(random.chance(1, 10).then(|| statement(FAILING, vec![])));
+    for _ in 0..random.below(3) {
+        let at = if random.chance(1, 2) { 0 } else { random.below(statements.len() as u64 + 1) as usize };
+        statements.insert(at, statement(random.one_of(READS), vec![]));
+    }
+    statements
+}
+
+/// Whether a transaction can go on after this statement has failed. Half a transfer would lose money.
+pub fn may_fail(statement: &Statement) -> bool {
+    statement.sql == FAILING
 }
 
 /// Counts up to a number, which may take longer than `db_timeout` allows. Whether it does must be the same on all nodes. The column isn't
@@ -161,7 +192,7 @@ pub fn text(op: OpId, random: &mut Random, value_bytes: u64) -> Text {
 }
 
 /// Returns the statement with its parameters written into the SQL.
-fn inlined(statement: Statement) -> Statement {
+pub fn inlined(statement: Statement) -> Statement {
     let mut parts = statement.sql.split('?');
     let mut sql = parts.next().unwrap_or_default().to_string();
     for (part, parameter) in parts.zip(&statement.parameters) {

@@ -79,6 +79,7 @@ impl Options {
             clients: random.between(3, 7),
             workload: Workload {
                 writes: 60,
+                transactions: Random::new(seed).fork("transactions").one_of([0, 5, 15, 40]),
                 reads,
                 backups,
                 loads,

@@ -24,6 +24,7 @@ const PARTS: &[Part] = &[
     ("clients-over-2", |options| options.clients = options.clients.min(2)),
     ("clients-over-1", |options| options.clients = 1),
     ("probes", |options| options.workload.probes = 0),
+    ("transactions", |options| options.workload.transactions = 0),
     ("reads", |options| options.workload.reads = 0),
     ("backups", |options| options.workload.backups = 0),
     ("loads", |options| options.workload.loads = 0),

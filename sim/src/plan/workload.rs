@@ -10,6 +10,7 @@ pub const PROBED: &[&str] = &["none", "weak", "strong", "linearizable", FRESH];
 /// Mostly writes, without loads.
 pub const WRITES: Workload = Workload {
     writes: 60,
+    transactions: 0,
     reads: 20,
     backups: 2,
     loads: 0,
@@ -31,6 +32,8 @@ pub const WRITES: Workload = Workload {
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
     pub writes: u64,
+    /// Transactions over Hrana.
+    pub transactions: u64,
     pub reads: u64,
     pub backups: u64,
     pub loads: u64,

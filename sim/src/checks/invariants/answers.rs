@@ -1,5 +1,6 @@
 //! A write returns what plain SQLite returns for the same statements at the same position in the log: the number of
-//! affected rows, the id of the inserted row, the rows of a RETURNING clause, the text of an error.
+//! affected rows, the id of the inserted row, the rows of a RETURNING clause or of a read in a transaction, the text
+//! of an error.
 //!
 //! This is checked at the end, when the position of every answer in the log is known.
 //!
@@ -14,6 +15,9 @@ use crate::database::execute::{Statement, StatementResult, execute};
 use crate::database::ops::OpId;
 use crate::database::schema::{LONG, TIMEOUT};
 use crate::database::scratch::Scratch;
+
+/// Stands for the result of a statement of which the client has learned only that it has succeeded.
+pub const UNSEEN: &str = "unseen";
 
 /// Runs all operations of the log again in plain SQLite, and compares the answers.
 pub fn check_end(operations: &Operations, scratch: &Scratch) -> Result<(), String> {
@@ -55,6 +59,7 @@ fn check(statements: &[Statement], expected: &[StatementResult], answered: &[Val
         let number = |name: &str| answer[name].as_i64().unwrap_or(0);
         let is_right = match expected {
             StatementResult::Error(text) => answer["error"] == text.as_str(),
+            _ if answer == UNSEEN => true,
             StatementResult::Rows(rows) => {
                 // Answers leave out an empty list.
                 let is_empty = answer["values"].is_null() && rows == &Value::Array(vec![]);

@@ -12,7 +12,7 @@
 //! | [`registers`] | the calls on each register are linearizable | at the end |
 //! | [`backups`] | a backup is the state at its index, and holds all that was acknowledged before | at each backup |
 //! | [`integrity`] | SQLite finds no damage | at each backup, at the end |
-//! | [`answers`] | a write is answered with what its own statements did | at the end |
+//! | [`answers`] | a write or a transaction is answered with what its own statements did | at the end |
 //! | [`metadata`] | nodes agree on the replicated metadata | at each applied entry |
 //! | [`model`] | the database is what plain SQLite makes of the same operations | at each backup, at the end |
 //! | [`loads`] | a load replaces the whole database by the loaded file | at each applied load |

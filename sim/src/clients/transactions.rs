@@ -1,0 +1,184 @@
+//! Transactions over Hrana, and what their answers mean.
+//!
+//! A transaction is an operation like any write. So the invariants show that transactions are strictly serializable: a committed
+//! one has a place in the log between its beginning and its answer, and there plain SQLite gives the answers that its client got,
+//! also to reads. One that only reads sees a single state, which is no older than what was seen before.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::http::Client;
+use super::stream::{Failed, Stream};
+use crate::checks::invariants::answers::UNSEEN;
+use crate::checks::invariants::reads;
+use crate::checks::operations::{Answer, Work};
+use crate::cluster::shared::Shared;
+use crate::database::execute::{Statement, statement};
+use crate::database::ops::{MARK, OpId, append, mark_in};
+use crate::database::schema;
+use crate::random::Random;
+
+/// The statements that begin a transaction, and those that commit it.
+const FORMS: [(&str, &str); 5] = [
+    ("BEGIN IMMEDIATE", "COMMIT"),
+    ("BEGIN IMMEDIATE", "END"),
+    ("BEGIN", "COMMIT"),
+    ("BEGIN CONCURRENT", "COMMIT"),
+    ("SAVEPOINT s", "RELEASE s"),
+];
+
+/// How often a client sends a request that commits, until it knows the outcome.
+const TRIES: usize = 3;
+
+/// A client with its stream.
+struct Caller<'a> {
+    stream: Stream<'a>,
+    random: &'a mut Random,
+    shared: &'a Shared,
+}
+
+/// Runs a random transaction on a new stream. Returns whether it has ended with an answer.
+pub async fn call(client: &mut Client, random: &mut Random, value_bytes: u64, shared: &Shared) -> bool {
+    let mut caller = Caller { stream: Stream::new(client), random, shared };
+    // If a pragma reached other clients, the model would differ.
+    let pragma =
+        caller.random.one_of(["foreign_keys=ON", "foreign_keys=OFF", "recursive_triggers=ON", "busy_timeout=300"]);
+    if caller.random.chance(1, 2) && caller.run(&format!("PRAGMA {pragma}")).await.is_none() {
+        return false;
+    }
+    let kind = caller.random.below(6);
+    if kind == 0 {
+        return caller.report().await.is_some();
+    }
+    let op = shared.history().next_id();
+    let statements = schema::transaction(op, caller.random, value_bytes);
+    // In the model, a statement that fails doesn't undo the others.
+    shared.history().call(Work::Execute { statements: statements.clone(), transaction: false });
+    if kind < 3 { caller.whole(op, &statements).await } else { caller.step_by_step(op, &statements).await }
+}
+
+impl Caller<'_> {
+    async fn run(&mut self, sql: &str) -> Option<Result<Value, Failed>> {
+        self.stream.execute(&statement(sql, vec![])).await
+    }
+
+    /// Waits between two requests, now and then for so long that the write lock is lost. The next one may go to another node.
+    async fn pause(&mut self) {
+        let longest_ms = if self.random.chance(1, 25) { 2_000 } else { 10 };
+        sleep(Duration::from_millis(self.random.below(longest_ms))).await;
+        if self.random.chance(1, 8) {
+            self.stream.client.switch_to(self.random.below(self.stream.client.servers() as u64) as usize);
+        }
+    }
+
+    /// Reads the state of the database several times in one transaction.
+    async fn report(&mut self) -> Option<()> {
+        let begin = self.random.one_of(["BEGIN", "BEGIN TRANSACTION READONLY"]);
+        self.run(begin).await?.ok()?;
+        let (baseline, mut marks) = (self.shared.history().baseline(), Vec::new());
+        for _ in 0..3 {
+            let row = self.run(MARK).await?.ok()?["values"][0].take();
+            marks.push(mark_in(&row));
+            {
+                let (mut history, first) = (self.shared.history(), marks[0].unwrap_or_default());
+                history.record_check(reads::check_rows(marks.iter().copied(), first));
+                history.record_check(reads::check_total(row[3].as_i64()));
+                history.read("weak", baseline, first);
+            }
+            self.pause().await;
+        }
+        self.shared.history().reached.note("transactions: only read");
+        self.run("COMMIT").await.map(drop)
+    }
+
+    /// Sends a transaction in one request, and the same request again while the outcome is unknown.
+    async fn whole(&mut self, op: OpId, statements: &[Statement]) -> bool {
+        // This fails while older nodes are in the cluster. Then a request that is sent again may write again.
+        let is_upgraded = matches!(self.run("SELECT last_insert_rowid()").await, Some(Ok(_)));
+        let (baton, tries) = (self.stream.baton.clone(), if is_upgraded { TRIES } else { 1 });
+        for earlier in 0..tries {
+            self.stream.baton.clone_from(&baton);
+            match self.stream.batch(statements).await {
+                Some(Ok(results)) => {
+                    self.committed(op, results, "transactions: whole");
+                    return true;
+                }
+                // An earlier request may still be on its way.
+                Some(Err(failed)) if !failed.is_unknown() && earlier > 0 => return true,
+                Some(Err(failed)) if !failed.is_unknown() => {
+                    self.shared.history().refuse(op);
+                    return true;
+                }
+                _ => self.before_another_try().await,
+            }
+        }
+        false
+    }
+
+    async fn step_by_step(&mut self, op: OpId, statements: &[Statement]) -> bool {
+        let (begin, commit) = self.random.one_of(FORMS);
+        let results = self.steps(begin, op, statements).await;
+        let Some(results) = results.filter(|_| !self.random.chance(1, 10)) else {
+            self.shared.history().refuse(op);
+            // Some clients vanish, and leave their transaction open.
+            return self.random.chance(7, 8) && self.run("ROLLBACK").await.is_some();
+        };
+        let baton = self.stream.baton.clone();
+        for _ in 0..TRIES {
+            self.stream.baton.clone_from(&baton);
+            match self.run(commit).await {
+                Some(Ok(_)) => {
+                    self.committed(op, results, "transactions: committed");
+                    return true;
+                }
+                Some(Err(failed)) if !failed.is_unknown() => {
+                    let mut history = self.shared.history();
+                    history.reached.note("transactions: commit refused");
+                    history.refuse(op);
+                    return true;
+                }
+                _ => self.before_another_try().await,
+            }
+        }
+        false
+    }
+
+    /// Runs a transaction up to its commit. Returns its results; `None` if it can't be committed.
+    async fn steps(&mut self, begin: &str, op: OpId, statements: &[Statement]) -> Option<Vec<Value>> {
+        self.run(begin).await?.ok()?;
+        let mut results = Vec::new();
+        for statement in statements {
+            self.pause().await;
+            // A client that learns the id of this row has a conflict with every other write.
+            let ran = if *statement == append(op) && self.random.chance(3, 4) {
+                self.stream.sequence(&schema::inlined(statement.clone()).sql).await?.map(|()| UNSEEN.into())
+            } else {
+                self.stream.execute(statement).await?
+            };
+            results.push(match ran {
+                Ok(result) => result,
+                Err(Failed { code, message }) if code == "SQLITE_CONSTRAINT" && schema::may_fail(statement) => {
+                    json!({"error": message})
+                }
+                Err(_) => return None,
+            });
+        }
+        self.pause().await;
+        Some(results)
+    }
+
+    async fn before_another_try(&mut self) {
+        self.shared.history().reached.note("transactions: sent again");
+        sleep(Duration::from_millis(self.random.below(1_500))).await;
+    }
+
+    fn committed(&self, op: OpId, results: Vec<Value>, event: &'static str) {
+        let mut history = self.shared.history();
+        history.reached.note(event);
+        history.reached.note("writes");
+        history.answer(op, Answer { index: None, results });
+        history.acknowledge(op, None);
+    }
+}
