@@ -66,7 +66,7 @@ impl Cluster {
         let nodes = &members.nodes;
         let created = nodes[0].post("/db/execute", json!(SCHEMA).to_string());
         assert!(created.is_success(), "{}", created.text());
-        let writers = Writers::start(nodes.iter().map(|node| node.url("/db/execute")).collect());
+        let writers = Writers::start(nodes.iter().map(|node| node.url("")).collect());
         Self { writers, members, stop, usual_gap: None }
     }
 

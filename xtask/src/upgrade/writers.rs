@@ -6,11 +6,20 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use harness::node::try_post;
-use serde_json::json;
+use serde_json::{Value, json};
 use ureq::Agent;
 
-/// Each client begins with another node, and continues with the next one after a failure.
-const WRITERS: usize = 4;
+/// How each client writes. Each begins with another node, and continues with the next one after a failure.
+const WRITERS: [Form; 6] = [Form::Execute, Form::Execute, Form::Execute, Form::Execute, Form::Steps, Form::Whole];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Execute,
+    /// A transaction over Hrana, with a request for each statement. Versions before 0.2.0 refuse it.
+    Steps,
+    /// The same in one request.
+    Whole,
+}
 
 /// After this time without an answer, a client asks another node.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,7 +32,7 @@ pub struct Writers {
 }
 
 struct Shared {
-    /// Where the nodes take writes.
+    /// The nodes' URLs, without a path.
     urls: Vec<String>,
     is_over: AtomicBool,
     /// Each write holds this lock for reading.
@@ -47,7 +56,7 @@ impl Writers {
             let shared = shared.clone();
             thread::spawn(move || shared.write(writer))
         };
-        Self { threads: (0..WRITERS).map(writer).collect(), shared }
+        Self { threads: (0..WRITERS.len()).map(writer).collect(), shared }
     }
 
     /// Runs `action` while nothing is written.
@@ -95,10 +104,8 @@ impl Shared {
             if self.is_over.load(Ordering::Relaxed) {
                 return;
             }
-            let body = json!([["INSERT INTO written(writer, number) VALUES (?, ?)", writer, number]]).to_string();
             let gate = self.gate.read().unwrap();
-            let answer = try_post(&agent, &self.urls[at % self.urls.len()], body.as_bytes());
-            if answer.is_ok_and(|answer| answer.is_success()) {
+            if insert(&agent, &self.urls[at % self.urls.len()], writer, number) {
                 let mut written = self.written.lock().unwrap();
                 written.acknowledged.push((writer, number));
                 written.longest_gap = written.longest_gap.max(written.last.elapsed());
@@ -111,4 +118,22 @@ impl Shared {
             thread::sleep(PAUSE);
         }
     }
+}
+
+/// Inserts a row. Returns whether that was acknowledged.
+fn insert(agent: &Agent, url: &str, writer: usize, number: u64) -> bool {
+    let post = |path: &str, body: Value| try_post(agent, &format!("{url}{path}"), body.to_string().as_bytes()).ok();
+    if WRITERS[writer] == Form::Execute {
+        let body = json!([["INSERT INTO written(writer, number) VALUES (?, ?)", writer, number]]);
+        return post("/db/execute", body).is_some_and(|answer| answer.is_success());
+    }
+    let insert = format!("INSERT INTO written(writer, number) VALUES ({writer}, {number})");
+    let steps = ["BEGIN IMMEDIATE", "SELECT count(*) FROM written", &insert, "COMMIT"].map(String::from);
+    let texts = if WRITERS[writer] == Form::Whole { vec![steps.join(";")] } else { steps.into() };
+    let send = |baton: Value, sql: String| {
+        let answer = post("/v3/pipeline", json!({"baton": baton, "requests": [{"type": "sequence", "sql": sql}]}))?;
+        let mut answer = (answer.status == 200).then(|| answer.json())?;
+        (answer["results"][0]["type"] == "ok").then(|| answer["baton"].take())
+    };
+    texts.into_iter().try_fold(Value::Null, send).is_some()
 }

@@ -31,7 +31,7 @@ pub async fn run(directory: &Path) {
     create(&alone);
     requests(&alone).await;
     transactions::create(&alone);
-    transactions::transact(alone.http().to_owned(), 0, Instant::now() + TIME).await;
+    transactions::transact(alone.http().to_owned(), transactions::Form::Steps("BEGIN"), 0, Instant::now() + TIME).await;
     alone.stop();
 
     let mut cluster = three(&directory.join("three"));
