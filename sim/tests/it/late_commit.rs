@@ -195,3 +195,22 @@ fn a_commit_that_waits_for_disk_space_is_not_denied() {
         }
     });
 }
+
+/// The next leader has the entry, but applies it only after a read has stopped waiting.
+#[test]
+fn a_write_that_the_next_leader_has_not_applied_is_not_denied() {
+    small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [_, disk]| {
+        let baton = insert(&mut leader, &mut follower).await;
+        let (baton, _) = send(&mut leader, &baton, "ROLLBACK").await;
+        retry_get(&mut follower, "/readyz?sync").await;
+        disk.hold_up("writer", Duration::from_secs(4));
+        assert_eq!(send(&mut leader, &baton, "INSERT INTO t VALUES(2)").await.1, None);
+        let again = async {
+            sleep(Duration::from_secs(1)).await;
+            send(&mut follower, &baton, "INSERT INTO t VALUES(2)").await
+        };
+        let ((_, error), ()) = tokio::join!(again, hand_over(&mut leader, VOTER));
+        assert_eq!(error.as_deref(), Some("OUTCOME_UNKNOWN"));
+        assert_eq!(rows(&mut follower).await, 1);
+    });
+}

@@ -83,7 +83,7 @@ impl<'a> Runner<'a> {
 
     /// Runs the tasks of a request. Returns a response for each of the client's requests.
     pub(super) async fn tasks(&mut self, tasks: Vec<Task>) -> Result<Vec<Outcome<Response>>, Failure> {
-        if self.stream.is_autocommit() {
+        if !matches!(self.stream.state, TransactionState::Open(_)) {
             // A failure here must not become the error of a statement, which would say that nothing was written.
             self.check_history().await?;
         }
