@@ -103,6 +103,27 @@ impl Pragma {
     pub fn named(sql: &str) -> Option<(String, bool)> {
         first_pragma(sql)?.pragma_name()
     }
+
+    /// Whether the pragma that begins `sql` names the schema `temp`.
+    pub fn is_for_temp(sql: &str) -> bool {
+        first_pragma(sql).is_some_and(|mut pragma| {
+            let first = pragma.0.next().and_then(|word| word.name());
+            first.is_some_and(|name| name.eq_ignore_ascii_case("temp")) && pragma.take(".")
+        })
+    }
+
+    /// Returns the pragmas whose table-valued functions `sql` names.
+    pub fn functions(sql: &str) -> impl Iterator<Item = String> {
+        const PREFIX: &str = "pragma_";
+        // Few statements have to be split into words.
+        let ends_prefix = |(at, _): (usize, &str)| {
+            let start = (at + 1).saturating_sub(PREFIX.len());
+            sql.as_bytes()[start..=at].eq_ignore_ascii_case(PREFIX.as_bytes())
+        };
+        let names = words(if sql.match_indices('_').any(ends_prefix) { sql } else { "" });
+        let names = names.filter(|word| !word.text.starts_with('\''));
+        names.filter_map(|word| Some(word.name()?.to_ascii_lowercase().strip_prefix(PREFIX)?.into()))
+    }
 }
 
 /// Returns the words after `PRAGMA`. Most pragmas have their effect as soon as they are prepared, so one after `EXPLAIN` counts too.

@@ -32,6 +32,11 @@ impl Error {
         Self::new(ARGUMENTS, message)
     }
 
+    /// SQLite would run the statement, but a stream can't.
+    pub(crate) fn refused(why: &str) -> Self {
+        Self::new("SQLITE_AUTH", format!("not authorized: {why}"))
+    }
+
     /// This node doesn't know the stream's transaction.
     pub(crate) fn gone() -> Self {
         let message = "the transaction is gone, because it was idle for too long or another node leads now; nothing of it has \

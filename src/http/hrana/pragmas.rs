@@ -7,10 +7,10 @@ use super::state::TransactionState;
 use super::task::Step;
 use rqlite_base::sql::Pragma;
 use rqlite_import::foreign_keys::switched_to;
-use rqlite_storage::db::stream_settings::{LOGGED, StreamSettings};
+use rqlite_storage::db::stream_settings::{LOGGED, StreamSettings, sets_default};
 
 /// Pragmas that describe the file or the program. A transaction doesn't change them, so a reader answers them.
-const CONSTANT: [&str; 9] = [
+const CONSTANT: [&str; 11] = [
     "auto_vacuum",
     "collation_list",
     "compile_options",
@@ -18,9 +18,14 @@ const CONSTANT: [&str; 9] = [
     "encoding",
     "function_list",
     "journal_mode",
+    "locking_mode",
     "module_list",
     "pragma_list",
+    "trusted_schema",
 ];
+
+/// Limits of the whole node. SQLite answers a request for another limit with the one that holds, and so does a stream.
+const LIMITS: [&str; 4] = ["hard_heap_limit", "mmap_size", "soft_heap_limit", "threads"];
 
 impl Runner<'_> {
     pub(super) async fn pragma(&mut self, step: &Step, sql: &str, pragma: &Pragma) -> Outcome<Rows> {
@@ -29,7 +34,14 @@ impl Runner<'_> {
             return self.setting(step, sql, name, pragma.value.is_some()).await;
         }
         let is = |wanted: &str| pragma.value.as_ref().is_some_and(|value| value.eq_ignore_ascii_case(wanted));
+        let is_default = if pragma.value.is_some() { sets_default(name, sql)? } else { None };
         match (name, &pragma.value) {
+            _ if is_default == Some(true) => Ok(Rows::default()),
+            _ if is_default == Some(false) => {
+                Err(Error::refused(&format!("PRAGMA {name} can't be changed on a stream")))
+            }
+            _ if LIMITS.contains(&name) => self.read(step, &format!("PRAGMA {name}")).await,
+            ("locking_mode", _) if is("normal") => self.read(step, "PRAGMA locking_mode").await,
             (_, None) if CONSTANT.contains(&name) => self.read(step, sql).await,
             ("journal_mode", _) if is("wal") => self.read(step, "PRAGMA journal_mode").await,
             ("journal_mode", _) => Err(Error::text("disallowed pragma: the journal mode is always WAL")),

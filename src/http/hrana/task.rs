@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use super::messages::{self, Condition, Error, Named, Request, Response, SqlRef, Statement};
 use super::state::Stream;
-use rqlite_base::sql::{self, Class, classify};
+use rqlite_base::sql::{self, Class, Pragma, classify};
 use rqlite_storage::command::Parameter;
+use rqlite_storage::db::stream_settings::StreamSettings;
 
 pub(crate) enum Task {
     /// Requests of the type `execute` that follow each other.
@@ -136,7 +137,12 @@ impl Step {
                 Some(_) => Err(Error::new("SQL_MANY_STATEMENTS", "only one statement may be sent at once")),
             }
         });
-        let class = text.as_ref().map_or(Class::Other, |text| classify(text));
+        let classified = text.and_then(|text| {
+            let class = classify(&text);
+            refuse_misleading(&class, &text).map(|()| (text, class))
+        });
+        let (text, class) =
+            classified.map_or_else(|error| (Err(error), Class::Other), |(text, class)| (Ok(text), class));
         Self { condition: None, text, range, class, arguments: Vec::new(), wanted: Wanted::Nothing }
     }
 
@@ -148,6 +154,27 @@ impl Step {
     pub(crate) fn is_due(&self, succeeded: &impl Fn(usize) -> Option<bool>, is_autocommit: bool) -> bool {
         self.condition.as_ref().is_none_or(|condition| condition.is_met(succeeded, is_autocommit))
     }
+}
+
+/// Refuses a statement that would use the state of the connection on which it happens to run, instead of the stream's.
+fn refuse_misleading(class: &Class, sql: &str) -> Result<(), Error> {
+    let why = match class {
+        Class::Explain if Pragma::named(sql).is_some_and(|(name, _)| StreamSettings::known(&name).is_some()) => {
+            "send this pragma without EXPLAIN".into()
+        }
+        Class::Pragma(Pragma { name, value: Some(_) })
+            if ["application_id", "user_version"].contains(&name.as_str()) && Pragma::is_for_temp(sql) =>
+        {
+            "a stream has no temporary database".into()
+        }
+        _ => {
+            match Pragma::functions(sql).find(|name| name != "foreign_keys" && StreamSettings::known(name).is_some()) {
+                Some(name) => format!("pragma_{name} doesn't know the stream; use PRAGMA {name}"),
+                None => return Ok(()),
+            }
+        }
+    };
+    Err(Error::refused(&why))
 }
 
 impl Condition {

@@ -16,7 +16,7 @@ use rqlite_store::transaction::{Begin, Locking, Transaction};
 const ROLLED_BACK: &str =
     "an earlier statement of this request has rolled back the transaction, so its other statements don't run";
 
-const DROP_REFUSED: &str = "PRAGMA foreign_keys=OFF has no effect in a transaction, and DROP TABLE would delete rows of other tables. \
+const DROP_REFUSED: &str = "PRAGMA foreign_keys=OFF has no effect in a transaction, and DROP TABLE could delete rows of other tables. \
                             Nothing was written. Send the pragma before BEGIN";
 
 impl Runner<'_> {

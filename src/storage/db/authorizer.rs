@@ -236,6 +236,10 @@ impl Authorizer {
         if is_reader && !has_value && !is_in(ACTING_PRAGMAS) {
             return Verdict::Allow;
         }
+        if self.role == Role::Overlay && lists(READER_PRAGMAS, name, has_value) {
+            self.refuse(format!("PRAGMA {name} is refused in a transaction: its result may differ between nodes"));
+            return Verdict::Deny;
+        }
         let instead = if name.eq_ignore_ascii_case("optimize") { "; send it to /db/execute" } else { "" };
         self.refuse(format!("PRAGMA {} is refused: it would change a single node{instead}", name.to_ascii_lowercase()));
         Verdict::Deny
@@ -357,11 +361,7 @@ impl Authorizer {
     }
 
     fn allows_pragma(&self, name: &str, has_value: bool) -> bool {
-        let rule = |list: &[(&str, Value)]| {
-            list.iter()
-                .find(|(known, _)| known.eq_ignore_ascii_case(name))
-                .is_some_and(|(_, value)| *value == Value::Any || !has_value)
-        };
+        let rule = |list| lists(list, name, has_value);
         // ALTER TABLE ADD COLUMN runs a quick_check of the existing rows. No statement of a client is prepared while it
         // runs.
         let is_sqlites_own = self.altering.load(Ordering::Relaxed) && name.eq_ignore_ascii_case("quick_check");
@@ -446,6 +446,11 @@ fn written(table: &str) -> u32 {
 enum Value {
     Any,
     No,
+}
+
+/// Whether `list` allows the pragma `name` in this form.
+fn lists(list: &[(&str, Value)], name: &str, has_value: bool) -> bool {
+    list.iter().any(|(known, value)| known.eq_ignore_ascii_case(name) && (*value == Value::Any || !has_value))
 }
 
 /// Pragmas that are allowed on writers and readers.

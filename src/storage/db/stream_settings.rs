@@ -16,7 +16,7 @@ pub const LOGGED: [&str; 4] = ["defer_foreign_keys", "foreign_keys", "legacy_alt
 const OBEYED: [&str; 2] = ["busy_timeout", "query_only"];
 
 /// Pragmas that tune a connection. They keep their values, but have no effect here.
-const TUNING: [&str; 12] = [
+const TUNING: [&str; 11] = [
     "analysis_limit",
     "automatic_index",
     "cache_size",
@@ -27,8 +27,20 @@ const TUNING: [&str; 12] = [
     "read_uncommitted",
     "synchronous",
     "temp_store",
-    "trusted_schema",
     "wal_autocheckpoint",
+];
+
+/// Pragmas that a stream can't change. Many applications set them to SQLite's default when they connect.
+const FIXED: [&str; 9] = [
+    "auto_vacuum",
+    "case_sensitive_like",
+    "count_changes",
+    "encoding",
+    "ignore_check_constraints",
+    "page_size",
+    "reverse_unordered_selects",
+    "trusted_schema",
+    "writable_schema",
 ];
 
 /// How long a transaction waits for the write lock, unless its stream has set `busy_timeout`.
@@ -110,6 +122,19 @@ impl fmt::Display for StreamSettings {
     }
 }
 
+/// Whether `sql`, which sets the pragma `name`, leaves it at SQLite's default. `None`: the pragma isn't one of [`FIXED`].
+pub fn sets_default(name: &str, sql: &str) -> Result<Option<bool>, SqlError> {
+    if !FIXED.contains(&name) {
+        return Ok(None);
+    }
+    let connection = scratch()?;
+    let probe = if name == "case_sensitive_like" { "SELECT 'a' LIKE 'A'".into() } else { format!("PRAGMA {name}") };
+    let read = || connection.query_row(&probe, [], |row| row.get::<_, rusqlite::types::Value>(0));
+    let before = read()?;
+    prepare(&connection, sql)?.ok_or("the text has no statement")?.step()?;
+    Ok(Some(read()? == before))
+}
+
 /// Returns SQLite's error for a statement that begins or ends a transaction, if it has one.
 pub fn check_syntax(sql: &str) -> Result<(), SqlError> {
     let connection = scratch()?;
@@ -123,7 +148,7 @@ fn scratch() -> Result<rusqlite::Connection, SqlError> {
 
 /// The statement must be dropped before the connection.
 fn prepare(connection: &rusqlite::Connection, sql: &str) -> Result<Option<Statement>, SqlError> {
-    // SAFETY: the connection is open, and both callers keep it for longer than the statement.
+    // SAFETY: the connection is open, and all callers keep it for longer than the statement.
     Ok(unsafe { Statement::prepare(connection.handle(), sql.as_bytes(), 0) }?.statement)
 }
 

@@ -27,6 +27,34 @@ fn pragmas_and_counts_belong_to_their_stream_and_outlast_a_restart() {
 }
 
 #[test]
+fn a_pragma_has_its_effect_or_is_refused() {
+    let node = Node::started(&[]);
+    let mut stream = Stream::new(&node);
+    for begin in ["SELECT 1", "BEGIN"] {
+        stream.script(begin);
+        stream.script(
+            "PRAGMA page_size=4096; PRAGMA encoding='utf8'; PRAGMA auto_vacuum=NONE; PRAGMA case_sensitive_like=false; \
+             PRAGMA ignore_check_constraints=0; PRAGMA writable_schema=OFF; PRAGMA trusted_schema=ON; SELECT 'pragma_query_only'",
+        );
+        assert_eq!(stream.run("PRAGMA locking_mode=NORMAL").unwrap(), [["normal"]]);
+        assert_eq!(stream.number("PRAGMA mmap_size=1000000"), Ok(0));
+        for (sql, why) in [
+            ("PRAGMA trusted_schema=OFF", "can't be changed"),
+            ("PRAGMA case_sensitive_like=1", "can't be changed"),
+            ("PRAGMA page_size=8192", "can't be changed"),
+            ("PRAGMA \"Temp\".user_version=3", "no temporary database"),
+            ("SELECT * FROM Pragma_Query_Only", "use PRAGMA query_only"),
+            ("EXPLAIN PRAGMA foreign_keys=0", "without EXPLAIN"),
+        ] {
+            let error = stream.run(sql).expect_err(sql);
+            assert!(error.starts_with("SQLITE_AUTH") && error.contains(why), "{sql}: {error}");
+        }
+        assert_eq!(stream.number("PRAGMA trusted_schema"), Ok(1));
+    }
+    assert!(stream.run("PRAGMA quick_check").unwrap_err().contains("is refused in a transaction"));
+}
+
+#[test]
 fn a_savepoint_begins_a_transaction() {
     let node = Node::started(&[]);
     let mut stream = Stream::new(&node);
