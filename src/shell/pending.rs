@@ -5,7 +5,7 @@ use super::error::{Error, LENGTH_MAX};
 use super::hrana::Stream;
 use super::runnable::Runnable;
 use super::source::Position;
-use rqlite_base::sql::Class;
+use rqlite_base::sql::{BeginMode, Class};
 
 /// Number of buffered bytes after which statements are sent, once the transaction is open on a node.
 const FLUSH_BYTES: usize = 1 << 20;
@@ -13,6 +13,7 @@ const FLUSH_BYTES: usize = 1 << 20;
 #[derive(Default)]
 pub(crate) struct Transaction {
     pub stage: Stage,
+    pub mode: BeginMode,
     /// The Hrana stream to the node that has the transaction.
     pub stream: Stream,
     buffered: Vec<BufferedStatement>,
@@ -53,6 +54,11 @@ pub(crate) struct BufferedStatement {
 }
 
 impl Transaction {
+    /// A transaction that begins with `BEGIN`.
+    pub(crate) fn of_mode(mode: BeginMode) -> Transaction {
+        Transaction { mode, ..Transaction::default() }
+    }
+
     /// A transaction that begins with `SAVEPOINT`.
     pub(crate) fn of_savepoint(name: String) -> Transaction {
         Transaction { savepoints: vec![name], ..Transaction::default() }

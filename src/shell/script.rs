@@ -9,7 +9,7 @@ use super::error::{Error, LENGTH_MAX};
 use super::pending::{Stage, Transaction};
 use super::runnable::Runnable;
 use super::source::Position;
-use rqlite_base::sql::{Class, Pragma, Splitter, classify};
+use rqlite_base::sql::{BeginMode, Class, Pragma, Splitter, classify, surplus_word};
 use rqlite_import::dump::{self, Action};
 use rqlite_import::stray_characters;
 
@@ -84,13 +84,17 @@ impl Script {
         let refused = |text: &str| Err(Error::Sql(text.to_string()));
         let class = match classify(&statement) {
             Class::Empty => return Ok(None),
+            // No node sees these as they were typed.
+            Class::Begin | Class::Commit | Class::Rollback if let Some(word) = surplus_word(&statement) => {
+                return refused(&format!("near \"{word}\": syntax error"));
+            }
             class if self.transaction.as_mut().is_some_and(|open| open.is_ended_by(&class)) => Class::Commit,
             class => class,
         };
         let position = self.position.clone();
         match (class, &mut self.transaction) {
             (Class::Begin, None | Some(Transaction { stage: Stage::Aborted, .. })) => {
-                self.transaction = Some(Transaction::default());
+                self.transaction = Some(Transaction::of_mode(BeginMode::of(&statement)));
                 Ok(None)
             }
             (Class::Begin, Some(_)) => refused("cannot start a transaction within a transaction"),
@@ -124,6 +128,16 @@ impl Script {
             return Ok(Some(Runnable::Refused));
         }
         let statements: Vec<String> = ended.take()?.into_iter().map(|buffered| buffered.statement).collect();
+        let may_write = |statement: &String| {
+            use Class::{Release, RollbackTo, Savepoint};
+            !matches!(
+                classify(statement),
+                Savepoint(_) | Release(_) | RollbackTo(_) | Class::Pragma(Pragma { value: None, .. })
+            )
+        };
+        if ended.mode == BeginMode::Readonly && statements.iter().any(may_write) {
+            return Err(Error::Sql("attempt to write a readonly database".into()));
+        }
         Ok(Some(Runnable::Transaction(statements)).filter(|runnable| *runnable != Runnable::Transaction(Vec::new())))
     }
 }
@@ -178,6 +192,16 @@ mod tests {
         check("BEGIN; \u{1b}[31ma; COMMIT;", "| the text has ANSI colour codes; save it again without them");
         check("BEGIN; BEGIN;", "cannot start a transaction within a transaction");
         check("ROLLBACK;", "cannot rollback - no transaction is active");
+    }
+
+    #[test]
+    fn no_word_of_a_begin_or_a_commit_is_dropped() {
+        check("BEGIN\nDELETE FROM t;", "near \"DELETE\": syntax error");
+        check("BEGIN TRANSACTION\nDELETE FROM t;", "near \"DELETE\": syntax error");
+        check("BEGIN; a; COMMIT\nb; END;", r#"near "b": syntax error Transaction(["a;"])"#);
+        check("BEGIN; ROLLBACK\nb;", "near \"b\": syntax error");
+        check("BEGIN EXCLUSIVE TRANSACTION t; a; END TRANSACTION t;", r#"Transaction(["a;"])"#);
+        check("BEGIN TRANSACTION READONLY; DELETE FROM t; COMMIT;", "attempt to write a readonly database");
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
             if !session.sources.is_empty() && !affects_cluster(&statement)? {
                 return Ok(());
             }
-            refuse_last_insert_rowid(&statement)?;
+            refuse_counts(&statement)?;
             (vec![statement], false)
         }
         Runnable::Discarded(count) => {
@@ -119,21 +119,19 @@ fn without_no_ops(session: &Session, mut statements: Vec<String>) -> Result<Vec<
     Ok(statements)
 }
 
-/// Fails if a statement calls `last_insert_rowid()` outside of a transaction. Each statement is a request of its own, so
-/// the value would be 0, and a script would continue with it.
-fn refuse_last_insert_rowid(statement: &str) -> Result<(), Error> {
+/// Fails if a statement calls `last_insert_rowid()`, `changes()` or `total_changes()` outside of a transaction. Each statement is a
+/// request of its own, so the value would be 0, and a script would continue with it.
+fn refuse_counts(statement: &str) -> Result<(), Error> {
     // A trigger calls the function when it fires, not now.
     if matches!(classify(statement), Class::Write(Verb::Create, _)) {
         return Ok(());
     }
-    let mut called = words(statement).zip(words(statement).skip(1)).filter(|(_, next)| next.is("("));
-    match called
-        .find(|(function, _)| function.name().is_some_and(|name| name.eq_ignore_ascii_case("last_insert_rowid")))
-    {
-        Some(_) => Err(Error::Usage(
-            "last_insert_rowid() would be 0 here; write BEGIN before the INSERT, and COMMIT after this statement"
-                .into(),
-        )),
+    let called = words(statement).zip(words(statement).skip(1)).filter(|(_, next)| next.is("("));
+    let mut names = called.filter_map(|(function, _)| Some(function.name()?.to_ascii_lowercase()));
+    match names.find(|name| ["last_insert_rowid", "changes", "total_changes"].contains(&name.as_str())) {
+        Some(name) => Err(Error::Usage(format!(
+            "{name}() would be 0 here; write BEGIN before the INSERT, and COMMIT after this statement"
+        ))),
         None => Ok(()),
     }
 }

@@ -22,6 +22,7 @@ use super::session::Session;
 use super::settings::{Settings, shows_bytes};
 use super::source::Position;
 use super::time_travel;
+use rqlite_base::sql::BeginMode;
 
 /// Number of statements and bytes that a script sends at once.
 const STATEMENTS_MAX: usize = 1000;
@@ -215,7 +216,13 @@ async fn begin(session: &mut Session) -> Result<bool, Error> {
         Some(Stage::Buffered) => {}
         stage => return Ok(stage.is_some_and(Stage::is_on_a_node)),
     }
-    let stage = match send(session, &["BEGIN".into()], false).await? {
+    let begin = match session.script.transaction().as_ref().map(|open| open.mode).unwrap_or_default() {
+        BeginMode::Deferred => "BEGIN",
+        BeginMode::Immediate => "BEGIN IMMEDIATE",
+        BeginMode::Concurrent => "BEGIN CONCURRENT",
+        BeginMode::Readonly => "BEGIN TRANSACTION READONLY",
+    };
+    let stage = match send(session, &[begin.into()], false).await? {
         BatchOutcome::Done(_) if session.is_typed() => Stage::Typed,
         BatchOutcome::Done(_) => Stage::Script,
         BatchOutcome::Failed(_, failure) if failure.is_refusal => {

@@ -147,6 +147,22 @@ fn a_conflict_is_reported_and_nothing_is_written() {
 }
 
 #[test]
+fn the_node_gets_the_kind_of_a_transaction() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let run = |script: &str| run(node.address, directory.path(), &[], script).stderr;
+    let said = run("BEGIN TRANSACTION READONLY; CREATE TABLE t(a); SELECT 1; COMMIT;");
+    assert!(said.contains("attempt to write a readonly database"), "{said}");
+
+    let stub = Stub::start(|request| {
+        let is_immediate = String::from_utf8_lossy(&request.body).contains("BEGIN IMMEDIATE");
+        Reply::status("400 Bad Request", if is_immediate { "takes the lock" } else { "takes none" })
+    });
+    let said = run_exact(directory.path(), stub.address, &[], "begin immediate; SELECT 1;").stderr;
+    assert!(said.contains("takes the lock"), "{said}");
+}
+
+#[test]
 fn a_transaction_ends_with_its_node() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();

@@ -54,8 +54,9 @@ impl Class {
 }
 
 /// How a transaction begins. libSQL has the last two.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BeginMode {
+    #[default]
     Deferred,
     /// In WAL mode, `EXCLUSIVE` means the same.
     Immediate,
@@ -77,6 +78,20 @@ impl BeginMode {
         statement.take("TRANSACTION");
         mode.filter(|_| statement.0.next().is_none()).unwrap_or(Self::Deferred)
     }
+}
+
+/// Returns the first word that doesn't belong to a `BEGIN`, `COMMIT` or `ROLLBACK`, as after a forgotten semicolon.
+pub fn surplus_word(sql: &str) -> Option<&str> {
+    let mut statement = first_statement(sql);
+    if statement.0.next()?.is("BEGIN") {
+        let modes = ["DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT", "READONLY"];
+        statement.0.next_if(|word| modes.iter().any(|mode| word.is(mode)));
+    }
+    // A transaction may have a name.
+    let may_have_name = statement.take("TRANSACTION");
+    let next = statement.0.next()?;
+    let is_name = may_have_name && next.name().is_some() && statement.0.next().is_none();
+    (!is_name).then_some(next.text)
 }
 
 /// Whether a statement is a `BEGIN`, `COMMIT` or `ROLLBACK` in a usual spelling, whose syntax needs no check.

@@ -11,7 +11,7 @@ mod token;
 mod virtual_table;
 
 pub use alter_column::{AlterColumn, ColumnDefinition, TableDefinition};
-pub use class::{BeginMode, Class, Pragma, Verb, classify, is_plain_control};
+pub use class::{BeginMode, Class, Pragma, Verb, classify, is_plain_control, surplus_word};
 pub use quote::{identifier, identifier_bytes, literal, write_quoted};
 pub use split::{Splitter, statements};
 pub use token::{Token, TokenKind, tokens, words};
