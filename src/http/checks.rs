@@ -39,7 +39,6 @@ use super::state::Api;
 use super::{proxy, response, trace};
 use rqlite_base::panics;
 use rqlite_base::world::net::BoxFuture;
-use rqlite_cluster::client;
 use rqlite_cluster::forward::{ClientAddress, NotLeader};
 use rqlite_net::auth::{Credentials, Denied};
 
@@ -61,10 +60,6 @@ pub(crate) struct Client {
     /// Marks the client's connection as idle.
     pub idle: Idle,
 }
-
-/// The extension of a response that reports that its request could not be sent to the leader, so nothing was done.
-#[derive(Clone)]
-pub(crate) struct Unsent;
 
 /// The layer.
 pub(crate) struct Checks {
@@ -276,11 +271,6 @@ fn fail(call: &Call, failure: Failure) -> Response {
         Failure::LeaderNotFound => call.api.metrics.http.leader_not_found.increment(),
         Failure::Panicked => call.api.metrics.http.num_panics.increment(),
         Failure::OtherLeader(address) => drop(response.extensions_mut().insert(NotLeader(address))),
-        Failure::Transport(cause) => {
-            if matches!(cause.downcast_ref(), Some(client::Error::Peer(error)) if error.is_unsent()) {
-                response.extensions_mut().insert(Unsent);
-            }
-        }
         _ => {}
     }
     response

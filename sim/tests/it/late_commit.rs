@@ -214,3 +214,17 @@ fn a_write_that_the_next_leader_has_not_applied_is_not_denied() {
         assert_eq!(rows(&mut follower).await, 1);
     });
 }
+
+/// The client sends its request once, as a program for SQLite would.
+#[test]
+fn a_request_waits_for_the_end_of_an_election() {
+    small_cluster::run(1, &small_cluster::NODES, &[], async |mut nodes, mut disks| {
+        let [leader, follower, other] = small_cluster::begin_with_table(&mut nodes, &mut disks).await;
+        for node in [follower, other] {
+            turmoil::partition(leader, node);
+        }
+        let body = json!({"requests": [{"type": "execute", "stmt": {"sql": "SELECT count(*) FROM t"}}]});
+        let answer = nodes[1].post("/v3/pipeline", body.to_string(), Duration::from_secs(60)).await.unwrap();
+        assert_eq!((answer.status, &answer.json().unwrap_or_default()["results"][0]["type"]), (200, &json!("ok")));
+    });
+}

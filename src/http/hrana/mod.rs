@@ -10,6 +10,7 @@
 
 mod autocommit;
 mod baton;
+mod election;
 mod errors;
 mod messages;
 mod params;
@@ -28,6 +29,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
@@ -109,16 +111,27 @@ async fn answer<T: DeserializeOwned>(
     split: fn(T) -> (Option<String>, Vec<Request>),
 ) -> Result<Response, Failure> {
     let (bytes, mut held) = receive::collect(&call, body).await?;
-    if let Some(response) = proxy::forward(&call, params.forwarding, bytes.clone()).await? {
-        return Ok(response);
-    }
+    let began = Instant::now();
+    let failure = match proxy::forward(&call, params.forwarding, bytes.clone()).await {
+        Ok(Some(response)) => return Ok(response),
+        Ok(None) => None,
+        Err(failure @ (Failure::LeaderNotFound | Failure::Transport(_))) => Some(failure),
+        Err(failure) => return Err(failure),
+    };
     call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
     let parsed = contain(|| serde_json::from_slice(&bytes))?;
     let (baton, requests) = split(parsed.map_err(|error| Failure::InvalidJson(cause(error)))?);
     let baton = baton.map_or(Some(Baton::default()), |text| Baton::parse(&text));
     let baton = baton.ok_or_else(|| Failure::invalid("invalid baton"))?;
+    let may_write = requests.iter().any(task::may_write);
+    if let Some(failure) = failure {
+        let request = election::Undelivered { failure, began, may_write, busy_timeout: baton.settings.busy_timeout() };
+        if let Some(response) = Box::pin(request.forward(&call, params.forwarding, &bytes)).await? {
+            return Ok(response);
+        }
+    }
     let (streams, user, random) = (&call.api.streams, user(&call), baton.random);
-    let key = (random != 0 && requests.iter().any(task::may_write)).then(|| RequestKey::new(random, user, &bytes));
+    let key = (random != 0 && may_write).then(|| RequestKey::new(random, user, &bytes));
     let mark = key.map_or(0, |key| key.mark);
     let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
     drop(bytes);

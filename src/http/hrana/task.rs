@@ -162,6 +162,9 @@ fn refuse_misleading(class: &Class, sql: &str) -> Result<(), Error> {
         Class::Explain if Pragma::named(sql).is_some_and(|(name, _)| StreamSettings::known(&name).is_some()) => {
             "send this pragma without EXPLAIN".into()
         }
+        Class::Pragma(Pragma { name, .. }) if name == "data_version" => {
+            "data_version can't tell a stream's own writes from those of others".into()
+        }
         Class::Pragma(Pragma { name, value: Some(_) })
             if ["application_id", "user_version"].contains(&name.as_str()) && Pragma::is_for_temp(sql) =>
         {

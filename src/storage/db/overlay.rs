@@ -21,6 +21,7 @@ use super::statement::Statement;
 use super::value::{Columns, StatementResult};
 use super::writer::{MAKES_CACHE_STALE, Writer};
 use crate::command::{Limits, Step, StreamState};
+use rqlite_base::sql::AlterColumn;
 
 /// Size of an overlay's page cache, in KiB. The pages that don't fit are counted as memory for reads.
 const CACHE_KIB: usize = 1024;
@@ -155,6 +156,12 @@ impl Overlay {
 
     /// Describes a statement without running it.
     pub(crate) fn describe(&self, sql: &str) -> Result<Description, SqlError> {
+        // SQLite can't prepare it.
+        if let Some(AlterColumn { definition, .. }) = AlterColumn::of(sql) {
+            definition.map_err(SqlError::generic)?;
+            let (parameters, columns) = Default::default();
+            return Ok(Description { parameters, columns, is_explain: false, is_readonly: false });
+        }
         let statement = self.writer.connection.prepare(sql, 0)?.0.statement;
         Ok(Description {
             parameters: statement.as_ref().map_or_else(Vec::new, Statement::parameter_names),

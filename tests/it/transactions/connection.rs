@@ -44,6 +44,7 @@ fn a_pragma_has_its_effect_or_is_refused() {
             ("PRAGMA page_size=8192", "can't be changed"),
             ("PRAGMA \"Temp\".user_version=3", "no temporary database"),
             ("SELECT * FROM Pragma_Query_Only", "use PRAGMA query_only"),
+            ("PRAGMA data_version", "own writes"),
             ("EXPLAIN PRAGMA foreign_keys=0", "without EXPLAIN"),
         ] {
             let error = stream.run(sql).expect_err(sql);
@@ -52,6 +53,15 @@ fn a_pragma_has_its_effect_or_is_refused() {
         assert_eq!(stream.number("PRAGMA trusted_schema"), Ok(1));
     }
     assert!(stream.run("PRAGMA quick_check").unwrap_err().contains("is refused in a transaction"));
+}
+
+#[test]
+fn alter_column_can_be_described() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(a)");
+    let described =
+        Stream::new(&node).send(json!([{"type": "describe", "sql": "ALTER TABLE t ALTER COLUMN a TO a TEXT"}]));
+    assert_eq!(described.unwrap()[0]["response"]["result"]["is_readonly"], false);
 }
 
 #[test]

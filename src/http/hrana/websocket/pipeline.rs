@@ -14,7 +14,6 @@ use serde_json::value::RawValue;
 
 use super::{Endpoints, messages};
 use crate::api::{Body, Failure, Request};
-use crate::checks::Unsent;
 use crate::hrana::baton::Baton;
 use crate::hrana::messages::Error;
 use crate::hrana::responses::RESPONSE_BYTES_MAX;
@@ -121,7 +120,6 @@ impl Pipeline {
             StatusCode::UNAUTHORIZED => unauthorized(),
             StatusCode::PAYLOAD_TOO_LARGE => no_memory(&Failure::TooLarge),
             StatusCode::SERVICE_UNAVAILABLE => busy(&text),
-            _ if head.extensions.get::<Unsent>().is_some() => busy(&text),
             _ => return Err(self.unknown(&text)),
         };
         Err(self.refusal(error))
