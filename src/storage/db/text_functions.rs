@@ -6,6 +6,7 @@
 //!
 //! Source: SQLite `func.c`: `instrFunc`, `replaceFunc`, `trimFunc`; 3.54.1.
 
+use std::collections::BTreeMap;
 use std::ffi::{CStr, c_int, c_void};
 
 use memchr::memmem;
@@ -207,8 +208,8 @@ unsafe fn answer(context: *mut ffi::sqlite3_context, text: &[u8]) {
 /// The characters that trim() removes. If a text isn't UTF-8, one character can be the beginning of another. Then the
 /// one that comes first in the argument is used.
 struct Characters<'a> {
-    /// The characters in sorted order, each with its position in the argument.
-    sorted: Vec<(&'a [u8], usize)>,
+    /// The first position of each character in the argument. Repetitions take no memory, and there may be millions.
+    positions: BTreeMap<&'a [u8], usize>,
     /// The lengths of the characters, sorted.
     lengths: Vec<usize>,
 }
@@ -216,25 +217,23 @@ struct Characters<'a> {
 impl<'a> Characters<'a> {
     fn new(text: &'a [u8]) -> Self {
         let mut rest = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
-        let mut sorted = Vec::new();
+        let mut positions = BTreeMap::new();
         while !rest.is_empty() {
             let (character, after) = rest.split_at(length_of_first(rest));
-            sorted.push((character, sorted.len()));
+            let position = positions.len();
+            positions.entry(character).or_insert(position);
             rest = after;
         }
-        sorted.sort_unstable();
-        sorted.dedup_by_key(|(character, _)| *character);
-        let mut lengths: Vec<_> = sorted.iter().map(|(character, _)| character.len()).collect();
+        let mut lengths: Vec<_> = positions.keys().map(|character| character.len()).collect();
         lengths.sort_unstable();
         lengths.dedup();
-        Self { sorted, lengths }
+        Self { positions, lengths }
     }
 
     /// Returns the position of a character in the argument. `None`: it isn't removed.
     fn find(&self, character: &[u8]) -> Option<usize> {
         self.lengths.binary_search(&character.len()).ok()?;
-        let at = self.sorted.binary_search_by_key(&character, |(known, _)| known).ok()?;
-        Some(self.sorted[at].1)
+        self.positions.get(character).copied()
     }
 
     fn trim_start<'t>(&self, mut text: &'t [u8]) -> &'t [u8] {
