@@ -10,7 +10,7 @@ const LONG: &str = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SEL
                     SELECT max(n) FROM n";
 
 /// The index of the first entry that is being applied, as the node notes it in a file; 0 if there is none.
-fn applying(node: &Node) -> u64 {
+pub fn applying(node: &Node) -> u64 {
     let note = fs::read(node.data_dir.join("applying")).unwrap_or_default();
     note.get(..8).map_or(0, |first| u64::from_le_bytes(first.try_into().unwrap()))
 }

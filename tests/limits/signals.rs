@@ -6,6 +6,8 @@ use harness::node::{Node, try_post};
 use harness::programs::program;
 use serde_json::json;
 
+use crate::fatal_entries::applying;
+
 /// In rqlite these signals do nothing either, except for SIGHUP.
 const HARMLESS: &[libc::c_int] = &[
     libc::SIGHUP,
@@ -37,12 +39,12 @@ fn most_signals_end_nothing() {
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_stop_takes_a_minute_at_most() {
     let mut node = Node::started(&[]);
-    node.execute("CREATE TABLE t(a)");
+    let created =
+        node.post("/db/execute?raft_index", r#"["CREATE TABLE t(a)"]"#).json()["raft_index"].as_u64().unwrap();
     let (agent, url) = (node.agent(), node.url("/db/execute"));
     let endless = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n) SELECT max(n) FROM n";
     let client = thread::spawn(move || try_post(&agent, &url, json!([endless]).to_string().as_bytes()).is_ok());
-    let applying = node.data_dir.join("applying");
-    node.wait_until(|_| std::fs::read(&applying).is_ok_and(|note| note.iter().any(|byte| *byte != 0)));
+    node.wait_until(|node| applying(node) > created);
     node.signal(libc::SIGTERM);
     assert_eq!(node.wait().code(), Some(0));
     assert!(node.log().contains("stopping without a last checkpoint"), "{}", node.log());

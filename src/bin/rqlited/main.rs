@@ -102,6 +102,12 @@ fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> En
         }
     };
     log::begin(&config.log, log_writer, profiles.trace());
+    // Whoever sees the first line of the log can stop the node in the ordinary way.
+    let (stop, stopped) = watch::channel(false);
+    let runtime = match signals::listen(stop, log_writer.clone()).and_then(|()| os::runtime()) {
+        Ok(runtime) => runtime,
+        Err(error) => return End::Exit(failed(&error)),
+    };
     tracing::info!("rqlited starting, version {}, SQLite {}", version::RQLITE_VERSION, rusqlite::version());
     let shown: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     tracing::info!("launch command: rqlited {}", secret::command_line(&shown).join(" "));
@@ -109,12 +115,6 @@ fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> En
         tracing::warn!("{warning}");
     }
 
-    let (stop, stopped) = watch::channel(false);
-    let runtime = signals::listen(stop, log_writer.clone()).and_then(|()| os::runtime());
-    let runtime = match runtime {
-        Ok(runtime) => runtime,
-        Err(error) => return End::Exit(failed(&error)),
-    };
     os::raise_descriptors();
     os::keep_files_private();
     let seed = world.entropy.next_u64();

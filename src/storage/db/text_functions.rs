@@ -6,7 +6,7 @@
 //!
 //! Source: SQLite `func.c`: `instrFunc`, `replaceFunc`, `trimFunc`; 3.54.1.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ffi::{CStr, c_int, c_void};
 
 use memchr::memmem;
@@ -208,32 +208,49 @@ unsafe fn answer(context: *mut ffi::sqlite3_context, text: &[u8]) {
 /// The characters that trim() removes. If a text isn't UTF-8, one character can be the beginning of another. Then the
 /// one that comes first in the argument is used.
 struct Characters<'a> {
-    /// The first position of each character in the argument. Repetitions take no memory, and there may be millions.
-    positions: BTreeMap<&'a [u8], usize>,
+    text: &'a [u8],
+    /// Where each character first occurs in `text`, sorted by the character. There may be millions, and this memory isn't SQLite's.
+    starts: Vec<u32>,
     /// The lengths of the characters, sorted.
     lengths: Vec<usize>,
 }
 
+fn character_at(text: &[u8], start: u32) -> &[u8] {
+    let rest = &text[start as usize..];
+    &rest[..length_of_first(rest)]
+}
+
 impl<'a> Characters<'a> {
     fn new(text: &'a [u8]) -> Self {
-        let mut rest = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
-        let mut positions = BTreeMap::new();
-        while !rest.is_empty() {
-            let (character, after) = rest.split_at(length_of_first(rest));
-            let position = positions.len();
-            positions.entry(character).or_insert(position);
-            rest = after;
+        let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
+        let tidy = |starts: &mut Vec<u32>| {
+            starts.sort_unstable_by_key(|&start| (character_at(text, start), start));
+            starts.dedup_by_key(|start| character_at(text, *start));
+        };
+        let (mut starts, mut lengths) = (Vec::new(), BTreeSet::new());
+        // Characters that are among the first `sorted` ones aren't added again.
+        let (mut start, mut sorted) = (0, 0);
+        while start < text.len() {
+            let character = character_at(text, start as u32);
+            if starts[..sorted].binary_search_by_key(&character, |&start| character_at(text, start)).is_err() {
+                starts.push(start as u32);
+                lengths.insert(character.len());
+                if starts.len() > 2 * sorted {
+                    tidy(&mut starts);
+                    sorted = starts.len();
+                }
+            }
+            start += character.len();
         }
-        let mut lengths: Vec<_> = positions.keys().map(|character| character.len()).collect();
-        lengths.sort_unstable();
-        lengths.dedup();
-        Self { positions, lengths }
+        tidy(&mut starts);
+        Self { text, starts, lengths: lengths.into_iter().collect() }
     }
 
     /// Returns the position of a character in the argument. `None`: it isn't removed.
-    fn find(&self, character: &[u8]) -> Option<usize> {
+    fn find(&self, character: &[u8]) -> Option<u32> {
         self.lengths.binary_search(&character.len()).ok()?;
-        self.positions.get(character).copied()
+        let at = self.starts.binary_search_by_key(&character, |&start| character_at(self.text, start)).ok()?;
+        Some(self.starts[at])
     }
 
     fn trim_start<'t>(&self, mut text: &'t [u8]) -> &'t [u8] {
@@ -296,6 +313,15 @@ mod tests {
             // A blob, or a text that may not be UTF-8.
             9 => (bytes, proptest::bool::weighted(0.8)).prop_map(|(bytes, is_text)| (Value::Blob(bytes), is_text)),
         ]
+    }
+
+    /// A failed allocation outside of SQLite ends the process.
+    #[test]
+    fn repeated_characters_take_no_memory() {
+        let text = "abé€".repeat(100_000);
+        let characters = Characters::new(text.as_bytes());
+        assert_eq!(characters.starts, [0, 1, 2, 4]);
+        assert!(characters.starts.capacity() < 16);
     }
 
     proptest! {
