@@ -209,48 +209,50 @@ unsafe fn answer(context: *mut ffi::sqlite3_context, text: &[u8]) {
 /// one that comes first in the argument is used.
 struct Characters<'a> {
     text: &'a [u8],
-    /// Where each character first occurs in `text`, sorted by the character. There may be millions, and this memory isn't SQLite's.
-    starts: Vec<u32>,
+    /// Where each character first occurs in `text`, sorted by the character. There may be millions, so they take little memory.
+    places: Vec<Place>,
     /// The lengths of the characters, sorted.
     lengths: Vec<usize>,
 }
 
-fn character_at(text: &[u8], start: u32) -> &[u8] {
-    let rest = &text[start as usize..];
-    &rest[..length_of_first(rest)]
+/// Start and end of a character. One that isn't UTF-8 can have any length, so its end is found only once.
+type Place = (u32, u32);
+
+fn character_at(text: &[u8], (start, end): Place) -> &[u8] {
+    &text[start as usize..end as usize]
 }
 
 impl<'a> Characters<'a> {
     fn new(text: &'a [u8]) -> Self {
         let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
-        let tidy = |starts: &mut Vec<u32>| {
-            starts.sort_unstable_by_key(|&start| (character_at(text, start), start));
-            starts.dedup_by_key(|start| character_at(text, *start));
+        let tidy = |places: &mut Vec<Place>| {
+            places.sort_unstable_by_key(|&place| (character_at(text, place), place));
+            places.dedup_by_key(|place| character_at(text, *place));
         };
-        let (mut starts, mut lengths) = (Vec::new(), BTreeSet::new());
+        let (mut places, mut lengths) = (Vec::new(), BTreeSet::new());
         // Characters that are among the first `sorted` ones aren't added again.
         let (mut start, mut sorted) = (0, 0);
         while start < text.len() {
-            let character = character_at(text, start as u32);
-            if starts[..sorted].binary_search_by_key(&character, |&start| character_at(text, start)).is_err() {
-                starts.push(start as u32);
-                lengths.insert(character.len());
-                if starts.len() > 2 * sorted {
-                    tidy(&mut starts);
-                    sorted = starts.len();
+            let end = start + length_of_first(&text[start..]);
+            if places[..sorted].binary_search_by_key(&&text[start..end], |&place| character_at(text, place)).is_err() {
+                places.push((start as u32, end as u32));
+                lengths.insert(end - start);
+                if places.len() > 2 * sorted {
+                    tidy(&mut places);
+                    sorted = places.len();
                 }
             }
-            start += character.len();
+            start = end;
         }
-        tidy(&mut starts);
-        Self { text, starts, lengths: lengths.into_iter().collect() }
+        tidy(&mut places);
+        Self { text, places, lengths: lengths.into_iter().collect() }
     }
 
     /// Returns the position of a character in the argument. `None`: it isn't removed.
     fn find(&self, character: &[u8]) -> Option<u32> {
         self.lengths.binary_search(&character.len()).ok()?;
-        let at = self.starts.binary_search_by_key(&character, |&start| character_at(self.text, start)).ok()?;
-        Some(self.starts[at])
+        let at = self.places.binary_search_by_key(&character, |&place| character_at(self.text, place)).ok()?;
+        Some(self.places[at].0)
     }
 
     fn trim_start<'t>(&self, mut text: &'t [u8]) -> &'t [u8] {
@@ -320,8 +322,16 @@ mod tests {
     fn repeated_characters_take_no_memory() {
         let text = "abé€".repeat(100_000);
         let characters = Characters::new(text.as_bytes());
-        assert_eq!(characters.starts, [0, 1, 2, 4]);
-        assert!(characters.starts.capacity() < 16);
+        assert_eq!(characters.places, [(0, 1), (1, 2), (2, 4), (4, 7)]);
+        assert!(characters.places.capacity() < 16);
+    }
+
+    /// If each search read the long character again, this would take many minutes.
+    #[test]
+    fn a_long_character_does_not_slow_down_the_search_for_others() {
+        let short = vec![b'a'; 1 << 20];
+        let argument = [&[0xc3][..], &vec![0x80; 1 << 20], &short].concat();
+        assert_eq!(Characters::new(&argument).trim_start(&short), b"");
     }
 
     proptest! {
