@@ -85,7 +85,9 @@ fn survivors_wait_for_the_one_that_has_most() {
         cluster.nodes[at].kill();
     }
     eventually("a write succeeds", || write(&cluster.nodes[0], 7)["results"][0]["rows_affected"] == 1);
-    eventually("the survivor has the write", || sum(&cluster.nodes[2], "none") == json!(7));
+    for at in [0, 2] {
+        eventually("the node has the write", || sum(&cluster.nodes[at], "none") == json!(7));
+    }
     for at in [0, 1, 2] {
         cluster.nodes[at].kill();
     }
