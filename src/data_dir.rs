@@ -35,7 +35,8 @@ const DIRECTORIES: &[&str] = &["db", "raft", "raft/log", "tmp"];
 /// has the name before, it isn't the node's own, and the node would change or remove it.
 fn is_needed(directory: &str, name: &str) -> bool {
     match directory {
-        "" => ["applying", "cdc", "db.state", "db.state.tmp", "extensions", "forming.json", "reserve"].contains(&name),
+        "" => ["applying", "cdc", "db.state", "db.state.tmp", "extensions", "forming.json", "past", "reserve"]
+            .contains(&name),
         "db" => generation_of(name).is_some(),
         "raft" => ["peers.info", "peers.json", "vote", "vote.tmp"].contains(&name),
         "raft/log" => name.ends_with(".seg"),

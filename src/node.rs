@@ -493,6 +493,7 @@ async fn open(
             wal_bytes: config.snapshot.wal_bytes.unwrap_or(0),
             interval: config.snapshot.interval,
         },
+        recent_past: config.recent_past,
         maintenance: maintenance::Options {
             optimize: config.optimize_interval,
             vacuum: config.vacuum_interval,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::archive;
+use super::archive::{self, tiers::Tiers};
 use super::error::Cause;
 use super::target::Target;
 use rqlite_base::go;
@@ -25,6 +25,10 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Default of `history.every`.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Defaults of `history.base_every` and `history.renew_after`.
+const BASE_INTERVAL: Duration = Duration::from_secs(3600);
+const RENEW_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -140,7 +144,13 @@ struct File {
 #[serde(default)]
 struct History {
     every: Value,
+    base_every: Value,
+    renew_after: Value,
     keep: Value,
+    keep_hourly: Value,
+    keep_daily: Value,
+    keep_weekly: Value,
+    keep_monthly: Value,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -302,15 +312,32 @@ fn archive_settings(value: Value) -> Result<Option<archive::Settings>, Cause> {
     if value.is_null() {
         return Ok(None);
     }
-    let History { every, keep } = decode(value).map_err(|why| format!("history: {why}"))?;
-    let every = duration(&every)?.filter(|every| !every.is_zero()).unwrap_or(ARCHIVE_INTERVAL);
-    let invalid = || format!("invalid keep {keep} of history: use a time such as \"7d\"");
-    let keep = match &keep {
-        Value::Null => None,
-        Value::String(text) => Some(period(text).ok_or_else(invalid)?),
-        _ => return Err(invalid().into()),
+    let history: History = decode(value).map_err(|why| format!("history: {why}"))?;
+    let every = duration(&history.every)?.filter(|every| !every.is_zero()).unwrap_or(ARCHIVE_INTERVAL);
+    let time = |key: &str, value: &Value, example: &str| {
+        let invalid = || format!("invalid {key} {value} of history: use a time such as \"{example}\"");
+        (!value.is_null()).then(|| value.as_str().and_then(period).ok_or_else(invalid)).transpose()
     };
-    Ok(Some(archive::Settings { every, keep }))
+    let count = |key: &str, value: &Value| {
+        let count = if value.is_null() { Some(0) } else { value.as_u64().and_then(|count| u32::try_from(count).ok()) };
+        count.ok_or_else(|| format!("invalid {key} {value} of history: use a number of base backups"))
+    };
+    let keep = time("keep", &history.keep, "7d")?;
+    let tiers = Tiers {
+        hourly: count("keep_hourly", &history.keep_hourly)?,
+        daily: count("keep_daily", &history.keep_daily)?,
+        weekly: count("keep_weekly", &history.keep_weekly)?,
+        monthly: count("keep_monthly", &history.keep_monthly)?,
+    };
+    if keep.is_none() && !tiers.is_empty() {
+        return Err(
+            "keep_hourly, keep_daily, keep_weekly and keep_monthly need keep in history: without it nothing is removed"
+                .into(),
+        );
+    }
+    let base_every = time("base_every", &history.base_every, "1h")?.unwrap_or(BASE_INTERVAL);
+    let renew_after = time("renew_after", &history.renew_after, "30d")?.unwrap_or(RENEW_AFTER);
+    Ok(Some(archive::Settings { every, keep, tiers, base_every, renew_after }))
 }
 
 /// Parses a duration that isn't zero: `30d`, or a Go duration.
@@ -379,7 +406,7 @@ mod tests {
             assert_eq!(parsed(&file), parsed(&plain), "{key}");
             checked += 1;
         }
-        assert_eq!(checked, 10);
+        assert_eq!(checked, 16);
     }
 
     #[test]
@@ -401,7 +428,15 @@ mod tests {
         let settings =
             parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":7,"history":{{"keep":"7d"}}}}"#)).unwrap();
         assert_eq!(settings.keep, Keep::Newest(7));
-        assert_eq!(settings.history, Some(archive::Settings { every: ARCHIVE_INTERVAL, keep: Some(DAY * 7) }));
+        let (every, base_every, renew_after) = (ARCHIVE_INTERVAL, BASE_INTERVAL, RENEW_AFTER);
+        let history =
+            archive::Settings { every, keep: Some(DAY * 7), tiers: Tiers::default(), base_every, renew_after };
+        assert_eq!(settings.history, Some(history.clone()));
+        let tiers = r#""keep_hourly":1,"keep_daily":2,"keep_weekly":3,"keep_monthly":4"#;
+        let settings =
+            parse_backup(&format!(r#"{{{file},"history":{{"keep":"7d","base_every":"1d",{tiers}}}}}"#)).unwrap();
+        let tiers = Tiers { hourly: 1, daily: 2, weekly: 3, monthly: 4 };
+        assert_eq!(settings.history, Some(archive::Settings { tiers, base_every: DAY, ..history }));
     }
 
     #[test]
@@ -431,6 +466,15 @@ mod tests {
         );
         let invalid = "invalid keep 7 of history: use a time such as \"7d\"";
         check(&s3(r#""interval":"1s","history":{"keep":7}"#), invalid);
+        check(
+            &s3(r#""history":{"base_every":"0s"}"#),
+            "invalid base_every \"0s\" of history: use a time such as \"1h\"",
+        );
+        let invalid = "invalid keep_daily \"7d\" of history: use a number of base backups";
+        check(&s3(r#""history":{"keep":"1d","keep_daily":"7d"}"#), invalid);
+        let alone =
+            "keep_hourly, keep_daily, keep_weekly and keep_monthly need keep in history: without it nothing is removed";
+        check(&s3(r#""history":{"keep_daily":7}"#), alone);
         check(r#"{"type":"s3","interval":"1s"}"#, "bucket is missing");
         let alone = "encrypt_to and decrypt_with must be given together: backups are read back to check them";
         check(&s3(r#""interval":"1s","encrypt_to":["age1x"]"#), alone);

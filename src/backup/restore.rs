@@ -217,6 +217,6 @@ impl Restore {
         let recovered =
             recovery::recover(&self.world, &self.http, settings, directory.path(), received, on_progress).await?;
         self.world.disk.rename(&recovered.path, file.path())?;
-        Ok(Recovered { path: file.path().into(), ..recovered })
+        Ok(Recovered { path: file.path().into(), file: file.path().to_path_buf().into(), ..recovered })
     }
 }

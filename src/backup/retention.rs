@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 
-use super::archive::timelines::{Indexed, Segments, Timeline};
+use super::archive::timelines::{Indexed, Segments};
 use super::config::Keep;
-use rqlite_net::objects::{Bucket, Error, ListedObject};
+use rqlite_net::objects::Error;
 
 /// Adds up the time that has passed between objects.
 struct Elapsed {
@@ -43,29 +43,6 @@ pub(crate) fn expired(times: &[Duration], keep: Keep) -> Vec<bool> {
     (0..times.len()).map(is_old).collect()
 }
 
-impl Timeline {
-    /// Removes what isn't needed to restore any recovery point of the last `keep`.
-    pub(crate) async fn clean_up(&mut self, bucket: &dyn Bucket, keep: Duration) -> Result<(), Error> {
-        let Some(kept) = first_kept(&self.bases, self.segments(bucket, 0), keep).await? else { return Ok(()) };
-        let bases = self.bases.extract_if(.., |(index, _)| *index < kept);
-        let proofs = self.proofs.extract_if(.., |(index, _)| *index < kept);
-        for (_, object) in bases.chain(proofs) {
-            bucket.remove(&object.name).await?;
-        }
-        // A segment ends where the next one begins.
-        let mut segments = self.segments(bucket, 0);
-        let mut before = None::<ListedObject>;
-        while let Some((first, segment)) = segments.try_next().await?
-            && first <= kept + 1
-        {
-            if let Some(before) = before.replace(segment) {
-                bucket.remove(&before.name).await?;
-            }
-        }
-        Ok(())
-    }
-}
-
 /// Returns the index of the second newest of the `bases` that are older than `keep`. No recovery point since then needs anything before
 /// it, even if one base backup is damaged.
 ///
@@ -97,6 +74,7 @@ mod tests {
     use futures::{FutureExt, StreamExt, stream};
 
     use super::*;
+    use rqlite_net::objects::ListedObject;
 
     #[test]
     fn a_jump_of_the_clock_is_capped() {

@@ -1,13 +1,13 @@
-//! Time-travel queries: restores recovery points to copies beside the database, and caches these for a while. Files that a client has
-//! opened are cached in the same way.
+//! Time-travel queries: opens the database as of recovery points, and caches these *copies* for a while. Files that a client has opened
+//! are cached in the same way.
 //!
 //! ```text
-//! get ─► known? ─┬─ yes ► wait until it is restored ───────────────────────┬─► PastDatabase ─► 10 minutes without a read ─► removed
-//!                └─ no ─► which entry? ─┬─ since the last checkpoint ► log ─┤
-//!                                       └─ older ► archive ─────────────────┘
+//! get ─► known? ─┬─ yes ► wait until it is open ───────────────────────────────────┬─► DatabaseCopy ─► 10 minutes without a read ─► removed
+//!                └─ no ─► which entry? ─┬─ in the recent past ► the node's own files ┤
+//!                                       └─ older ► pages from the archive, on demand ┘
 //! ```
 //!
-//! The live database is not involved. Recovery points are restored one at a time, because each restore keeps a processor busy.
+//! Recovery points in the archive are opened one at a time, and so are those in the recent past: each replay keeps a processor busy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,17 +18,20 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::archiver::{Archiver, has_begun};
 use super::archive::ranges::{Range, ranges};
-use super::archive::restore::{RecoveryPoint, Restored, restore};
+use super::archive::restore::{Access, LocalPages, LostObjects, RecoveryPoint, Replaying, Restored};
+use super::archive::timelines::is_paged;
 use super::error::Cause;
+use super::store_errors::explain;
+use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{World, spawn};
-use rqlite_net::objects::Location;
+use rqlite_net::objects::{Bucket, Location};
 use rqlite_storage::db::temporary::TemporaryDirectory;
 use rqlite_store::Store;
-use rqlite_store::time_travel::{self, DatabaseCopy};
+use rqlite_store::time_travel::{self, DatabaseCopy, RECENT};
 use rqlite_store::writes::AppliedEnd;
 
 /// Number of copies at the same time.
-const COPIES_MAX: usize = 3;
+pub const COPIES_MAX: usize = 3;
 
 /// A copy that nobody has read for this long is removed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -38,6 +41,9 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Longest wait until the archive has the last writes. It usually takes one upload interval.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The error of a node without a log archive.
+pub const PITR_OFF: &str = "point-in-time recovery is off; set `history` in the file of -auto-backup";
 
 /// Why there is no copy.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -61,8 +67,10 @@ fn failed(error: impl Into<Cause>) -> Error {
 #[derive(Default)]
 pub struct TimeTravelCache {
     cached: Mutex<Vec<CachedCopy>>,
-    /// Held by the restore that runs now.
-    restore_lock: tokio::sync::Mutex<()>,
+    /// Held by the replays that run now: one in the recent past, and one in the archive.
+    recent_lock: tokio::sync::Mutex<()>,
+    archive_lock: tokio::sync::Mutex<()>,
+    lost: LostObjects,
 }
 
 struct CachedCopy {
@@ -84,11 +92,11 @@ impl TimeTravelCache {
     /// `wait_max`.
     pub async fn get(
         self: &Arc<Self>,
-        archiver: &Archiver,
+        source: CopySource,
         point: RecoveryPoint,
         wait_max: Duration,
     ) -> Result<Arc<DatabaseCopy>, Error> {
-        let mut state = self.state(archiver, point)?;
+        let mut state = self.state(source, point)?;
         let done = timeout(wait_max, state.wait_for(|state| matches!(state, CopyState::Done(_)))).await;
         if done.is_ok_and(|state| state.is_err()) {
             return Err(failed("the node is stopping"));
@@ -111,7 +119,7 @@ impl TimeTravelCache {
     /// Returns the copy of a file.
     pub fn held(&self, point: &RecoveryPoint) -> Result<Arc<DatabaseCopy>, Error> {
         match used(&mut self.cached(), point).map(|state| state.borrow().clone()) {
-            Some(CopyState::Done(copy)) => copy,
+            Some(CopyState::Done(copy)) if !copy.as_ref().is_ok_and(|copy| copy.failure().is_some()) => copy,
             _ => Err(Error::Unknown(
                 "this file isn't open any more: nobody has used it for ten minutes, its space was needed, or another node leads".into(),
             )),
@@ -123,27 +131,25 @@ impl TimeTravelCache {
     }
 
     /// Returns the state of the copy for `point`, and starts its restore if there is none.
-    fn state(self: &Arc<Self>, archiver: &Archiver, point: RecoveryPoint) -> Result<watch::Receiver<CopyState>, Error> {
+    fn state(self: &Arc<Self>, source: CopySource, point: RecoveryPoint) -> Result<watch::Receiver<CopyState>, Error> {
         let mut cached = self.cached();
         // After a failure, the next request tries again.
-        cached.retain(|copy| !matches!(&*copy.state.borrow(), CopyState::Done(Err(_))));
+        cached.retain(|copy| match &*copy.state.borrow() {
+            CopyState::Preparing(_) => true,
+            CopyState::Done(copy) => copy.as_ref().is_ok_and(|copy| copy.failure().is_none()),
+        });
         if let Some(state) = used(&mut cached, &point) {
             return Ok(state);
         }
         let sender = add(&mut cached, &point, CopyState::Preparing("it begins".into()))?;
         let state = sender.subscribe();
-        let Archiver { world, store, location, .. } = archiver;
-        let source = CopySource { world: world.clone(), store: store.clone(), location: location.clone() };
         spawn(self.clone().make(source, point, sender));
         Ok(state)
     }
 
     /// Restores a copy, and caches it.
     async fn make(self: Arc<Self>, source: CopySource, point: RecoveryPoint, state: watch::Sender<CopyState>) {
-        let copy = {
-            let _restoring = self.restore_lock.lock().await;
-            source.copy(&point, &state).await
-        };
+        let copy = source.copy(&self, &point, &state).await;
         if let Err(error @ Error::Failed(_)) = &copy {
             tracing::warn!("a time-travel query has failed: {error}");
         }
@@ -193,68 +199,131 @@ fn add(
 }
 
 /// Where copies come from.
-struct CopySource {
+pub struct CopySource {
     world: World,
     store: Store,
-    location: Location,
+    /// `None`: this node has no log archive.
+    location: Option<Location>,
 }
 
 impl CopySource {
-    async fn copy(&self, point: &RecoveryPoint, state: &watch::Sender<CopyState>) -> Result<DatabaseCopy, Error> {
-        self.store.free_space().ensure_space_for_copy().map_err(failed)?;
+    pub fn new(world: &World, store: &Store, archiver: Option<&Archiver>) -> Self {
+        Self {
+            world: world.clone(),
+            store: store.clone(),
+            location: archiver.map(|archiver| archiver.location.clone()),
+        }
+    }
+
+    async fn copy(
+        &self,
+        cache: &TimeTravelCache,
+        point: &RecoveryPoint,
+        state: &watch::Sender<CopyState>,
+    ) -> Result<DatabaseCopy, Error> {
+        self.store.free_space().ensure_space_for_layer().map_err(failed)?;
         let AppliedEnd { timeline, .. } = self.store.log().applied_end();
+        let own_name = own_timeline(&timeline);
+        let is_own = |name: &str| name == own_name || name == RECENT;
         let index = match point {
-            RecoveryPoint::Time { timeline: None, time } => self.store.log().entry_at(*time).await.map_err(failed)?,
-            RecoveryPoint::Entry { timeline: wanted, index } if *wanted == timeline => Some(*index),
+            RecoveryPoint::Time { timeline: wanted, time } if wanted.as_deref().is_none_or(|name| name == RECENT) => {
+                self.store.log().entry_at(*time).await.map_err(failed)?
+            }
+            RecoveryPoint::Entry { timeline: wanted, index } if is_own(wanted) => Some(*index),
             _ => None,
         };
-        // Before the archive has begun, a recovery point would be gone with the next checkpoint.
-        if let Some(index) = index.filter(|_| has_begun(&timeline)) {
-            match self.store.time_travel().restore_recent(&timeline, index).await {
+        // Without a recent past or an archive, a recovery point would be gone with the next checkpoint.
+        let has_recent_past = self.store.time_travel().has_recent_past();
+        if let Some(index) = index.filter(|_| has_recent_past || has_begun(&timeline)) {
+            let _replaying = cache.recent_lock.lock().await;
+            match self.store.time_travel().restore_recent(own_name, index).await {
                 Ok(Some(copy)) => return Ok(copy),
                 Ok(None) => {}
+                Err(error) if self.location.is_none() => return Err(failed(error)),
                 Err(error) => tracing::debug!("cannot restore log entry {index} without the log archive: {error}"),
             }
         }
-        let point = self.find(point, &timeline, index).await?;
+        let Some(location) = &self.location else { return Err(self.not_recent(point)) };
+        let _replaying = cache.archive_lock.lock().await;
+        let (bucket, range, point) = self.find(location, point, &timeline, index).await?;
+        if !range.timeline.bases.iter().all(|(_, base)| is_paged(&base.name)) {
+            self.store.free_space().ensure_space_for_copy().map_err(failed)?;
+        }
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
-        let on_progress = &mut |message: &str| drop(state.send_replace(CopyState::Preparing(message.into())));
-        let restored = restore(&self.world, &self.location, &point, directory.path(), &mut 0, on_progress).await;
-        let Restored { path, timeline, index, time } = restored.map_err(failed)?;
-        self.store
-            .time_travel()
-            .open_copy(directory, &path, time_travel::RestoredPoint { timeline, index, time: Some(time) })
-            .map_err(failed)
+        let past = self.store.archive().recent_past().clone();
+        let local: LocalPages = Arc::new(move |page, offset| past.peek(page, offset));
+        let mut replaying = Replaying {
+            world: &self.world,
+            bucket: &bucket,
+            directory: directory.path(),
+            access: &Access::OnDemand { local: Some(local), lost: cache.lost.clone() },
+            received: &mut 0,
+            on_progress: &mut |message: &str| drop(state.send_replace(CopyState::Preparing(message.into()))),
+        };
+        let Restored { file, timeline, index, time, .. } =
+            replaying.restore_in(&range, &point).await.map_err(failed)?;
+        let point = time_travel::RestoredPoint { timeline, index, time: Some(time) };
+        self.store.time_travel().open_copy(directory, &file, point).map_err(failed)
     }
 
-    /// Returns a recovery point with the same state in this cluster's own timelines; other clusters may use the same location. `index`
-    /// is the entry of the recovery point, if it is known to be in the current `timeline`.
-    async fn find(&self, wanted: &RecoveryPoint, timeline: &str, index: Option<u64>) -> Result<RecoveryPoint, Error> {
+    /// Returns the error of a node without a log archive for a recovery point that isn't in its recent past.
+    fn not_recent(&self, point: &RecoveryPoint) -> Error {
+        let begins = self.store.time_travel().recent_past_begins();
+        let is_recent = |(index, time): &(u64, Duration)| match point {
+            RecoveryPoint::Entry { index: wanted, .. } => wanted >= index,
+            RecoveryPoint::Time { time: wanted, .. } => *index > 0 && wanted >= time,
+        };
+        if let RecoveryPoint::Entry { timeline, .. } | RecoveryPoint::Time { timeline: Some(timeline), .. } = point
+            && timeline != RECENT
+        {
+            return Error::Unknown(format!(
+                "{PITR_OFF}, to reach timeline {timeline}. Without it, name a time or {RECENT}/INDEX"
+            ));
+        }
+        let Some((index, time)) = begins.filter(|begins| !is_recent(begins)) else {
+            return Error::Preparing("this node is busy with a checkpoint, or isn't ready".into());
+        };
+        let time = if index == 0 { "the cluster's first write".into() } else { rfc3339(Some(time)) };
+        Error::Unknown(format!(
+            "this node doesn't have this recovery point: its recent past begins with {time} ({RECENT}/{index}). To reach further back, \
+             raise -recent-past, or set `history` in the file of -auto-backup"
+        ))
+    }
+
+    /// Returns a recovery point with the same state in this cluster's own timelines, and its timeline; other clusters may use the same
+    /// location. `index` is the entry of the recovery point, if it is known to be in the current `timeline`.
+    async fn find(
+        &self,
+        location: &Location,
+        wanted: &RecoveryPoint,
+        timeline: &str,
+        index: Option<u64>,
+    ) -> Result<(Arc<dyn Bucket>, Range, RecoveryPoint), Error> {
         let mut candidates = vec![wanted.clone()];
         // The last writes may not be in the archive yet. A time is only known there once something was written after it.
         if let Some(index) = index {
-            let Some(index) = self.store.archive().wait_until_archived(index, ARCHIVE_TIMEOUT).await else {
+            let Some(changed) = self.store.archive().wait_until_archived(index, ARCHIVE_TIMEOUT).await else {
                 return Err(failed("the log archive doesn't have the last writes yet"));
             };
-            candidates.insert(0, RecoveryPoint::Entry { timeline: timeline.into(), index });
+            // The two have the same state, but a base backup may lie between them.
+            candidates
+                .splice(..0, [index, changed].map(|index| RecoveryPoint::Entry { timeline: timeline.into(), index }));
         }
-        let (_, ranges, _) = ranges(&self.world, &self.location).await.map_err(failed)?;
+        let (bucket, ranges, _) = ranges(&self.world, location)
+            .await
+            .map_err(|error| failed(explain(&self.world, location, error.into())))?;
         let own = own(&ranges, timeline);
         for candidate in &candidates {
             if let Some(range) = own.iter().find(|range| range.has(candidate)) {
-                return Ok(match candidate {
-                    RecoveryPoint::Time { time, .. } => {
-                        RecoveryPoint::Time { timeline: Some(range.timeline.name.clone()), time: *time }
-                    }
-                    entry @ RecoveryPoint::Entry { .. } => entry.clone(),
-                });
+                return Ok((bucket.into(), (*range).clone(), candidate.clone()));
             }
             // The first base backup of a timeline may contain entries after its last change. They all have the same state.
             if let RecoveryPoint::Entry { timeline, index } = candidate
                 && let Some(range) = own.iter().find(|range| range.timeline.name == *timeline)
                 && (range.base.changed..range.first.0).contains(index)
             {
-                return Ok(RecoveryPoint::Entry { timeline: timeline.clone(), index: range.first.0 });
+                let first = RecoveryPoint::Entry { timeline: timeline.clone(), index: range.first.0 };
+                return Ok((bucket.into(), (*range).clone(), first));
             }
         }
         if own.is_empty() {
@@ -263,6 +332,11 @@ impl CopySource {
         let points: Vec<String> = own.iter().map(|range| range.describe()).collect();
         Err(Error::Unknown(format!("the log archive doesn't have this recovery point. It has:\n{}", points.join("\n"))))
     }
+}
+
+/// Returns the name under which clients get the recovery points of the cluster's own log, whose timeline is `timeline`.
+pub fn own_timeline(timeline: &str) -> &str {
+    if has_begun(timeline) { timeline } else { RECENT }
 }
 
 /// Returns the timeline `name` and its predecessors, the newest first.

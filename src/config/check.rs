@@ -30,6 +30,8 @@ pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
     let advice =
         if args.has("auto-restore") { "; for -auto-restore, set \"at\" in its configuration file" } else { "" };
     refuse(args.0.given("at").is_some() && !args.has("restore-from"), format!("-at needs -restore-from{advice}"))?;
+    refuse(args.0.given("query").is_some() && !args.has("restore-from"), "-query needs -restore-from and -at")?;
+    refuse(args.duration("recent-past") < Duration::ZERO, "-recent-past must not be negative")?;
     refuse(args.flag("prove") && !args.has("history"), "-prove needs -history")?;
 
     let Some(task) = TASKS.into_iter().find(is_set) else { return Ok(()) };

@@ -182,6 +182,8 @@ mod tests {
             	Skip verification of the OTLP collector's certificate
           -prove
             	With -history: also replay the log archive between the two newest base backups, and compare the result. Not in rqlite
+          -query string
+            	With -restore-from and -at: print the result of this SQL query as of the recovery point, as CSV, instead of restoring a file. Only the pages that it reads are downloaded. Not in rqlite
           -raft-addr string
             	Raft communication bind address (default "localhost:4002")
           -raft-adv-addr string
@@ -216,6 +218,8 @@ mod tests {
             	Snapshot threshold check interval (default 10s)
           -raft-snap-wal-size uint
             	SQLite WAL file size in bytes which triggers Raft snapshot, 0 to disable (default 4194304)
+          -recent-past duration
+            	How long a node keeps overwritten pages and its log on its own disk, for time-travel queries and undo without a log archive. 0s: not at all. Not in rqlite (default 1h0m0s)
           -restore-from string
             	Point-in-time recovery: restore the database from the store that this automatic backup configuration file names to the file given in place of the data directory, and exit. Not in rqlite
           -skip-entry string

@@ -63,6 +63,8 @@ pub struct Config {
 
     pub write_queue: queue::Options,
     pub snapshot: Snapshot,
+    /// How long the node keeps what its checkpoints overwrite; zero: not at all.
+    pub recent_past: Duration,
     /// Time between two runs of `PRAGMA optimize`; zero: never.
     pub optimize_interval: Duration,
     pub attest_interval: Duration,
@@ -146,6 +148,13 @@ pub enum Outcome {
         file: PathBuf,
         extensions: Vec<PathBuf>,
     },
+    /// Print the result of `sql` as of the recovery point `at`, then exit.
+    Query {
+        config: PathBuf,
+        at: String,
+        sql: String,
+        extensions: Vec<PathBuf>,
+    },
     /// Recover the database from the store that the configuration file of automatic backups names, report it, then exit.
     Drill {
         config: PathBuf,
@@ -197,15 +206,24 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
     }
 
     if args.has("restore-from") {
-        let [file] = args.0.positionals.as_slice() else {
-            return exit(1, "fatal: -restore-from needs a file to write the database to, after all flags\n");
+        let is_query = args.0.given("query").is_some();
+        let file = match (args.0.positionals.as_slice(), is_query) {
+            ([file], false) => Some(absolute(cwd, file)),
+            ([], true) => None,
+            (_, true) => {
+                return exit(1, "fatal: -query prints its result, and writes no file; put the SQL in quotes\n");
+            }
+            _ => return exit(1, "fatal: -restore-from needs a file to write the database to, after all flags\n"),
         };
         if !args.has("at") {
             return exit(1, "fatal: -restore-from needs -at; -history lists the recovery points\n");
         }
-        let config = absolute(cwd, args.text("restore-from"));
-        let at = args.text("at").into();
-        return Outcome::Restore { config, at, file: absolute(cwd, file), extensions: extensions(&args, cwd) };
+        let (config, at) = (absolute(cwd, args.text("restore-from")), args.text("at").into());
+        let extensions = extensions(&args, cwd);
+        return match file {
+            Some(file) => Outcome::Restore { config, at, file, extensions },
+            None => Outcome::Query { config, at, sql: args.text("query").into(), extensions },
+        };
     }
 
     if args.has("drill") {
@@ -352,6 +370,7 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
             key: args.optional("otlp-key"),
         }),
         extensions: extensions(args, cwd),
+        recent_past: args.duration("recent-past").to_std(),
         cdc: args.optional("cdc-config"),
         auto_backup: args.optional("auto-backup"),
         auto_restore: args.optional("auto-restore"),
@@ -481,6 +500,7 @@ mod tests {
     #[test]
     fn a_bare_directory_gets_the_defaults() {
         let want = Config {
+            recent_past: Duration::from_secs(3600),
             data_dir: "/home/user/node.1".into(),
             http_addr: "localhost:4001".into(),
             http_adv: "localhost:4001".into(),
@@ -716,6 +736,15 @@ mod tests {
         );
         let error = "fatal: -restore-from needs -at; -history lists the recovery points";
         check("-restore-from /c new.db", error);
+        check("-restore-from /c -query x", error);
+        let query = Outcome::Query { config: "/c".into(), at: "a/7".into(), sql: "x".into(), extensions: Vec::new() };
+        assert_eq!(outcome("-restore-from /c -at a/7 -query x"), query);
+        check(
+            "-restore-from /c -at a/7 -query SELECT 1",
+            "fatal: -query prints its result, and writes no file; put the SQL in quotes",
+        );
+        check("-query x d", "fatal: -query needs -restore-from and -at");
+        check("-recent-past -1h d", "fatal: -recent-past must not be negative");
         let show = Outcome::ShowHistory { config: config.into(), prove: true, extensions };
         assert_eq!(outcome("-history /c -prove -extensions-path /x"), show);
     }

@@ -8,12 +8,10 @@ use hyper::Method;
 use super::api::Content::{self, Backup, Database, Json, JsonLines, Metrics, Nothing, Text};
 use super::api::{Endpoint as E, Permission as P, Route};
 use super::checks::{Checks, Guarded};
+use super::past::{compare, log, open, restore, time_travel};
 use super::state::Api;
-use super::{
-    attest, backup, boot, compare, console, debug, execute, hour, hrana, leader, licenses, load, log, metrics,
-};
-use super::{nodes, open, openapi, pprof, query, queue, readyz, remove, request, restore, snapshot, sql, status};
-use super::{table, time_travel};
+use super::{attest, backup, boot, console, debug, execute, hour, hrana, leader, licenses, load, metrics};
+use super::{nodes, openapi, pprof, query, queue, readyz, remove, request, snapshot, sql, status, table};
 
 const ANY: &[Method] = &[];
 const GET: &[Method] = &[Method::GET];

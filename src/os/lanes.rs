@@ -49,11 +49,15 @@ pub fn runtime() -> std::io::Result<Runtime> {
 }
 
 /// Starts lanes as threads.
+#[derive(Clone)]
 pub(crate) struct Threads {
-    serial_queues: Arc<Pool>,
+    serial_queues: Arc<SerialQueues>,
     /// Whether a job has taken a tokio thread.
     is_taken: Arc<AtomicBool>,
 }
+
+/// Lets the threads of the pool end when it is dropped.
+struct SerialQueues(Arc<Pool>);
 
 /// Handle of a lane that has a thread. The thread ends after the handle is dropped.
 struct Thread(Arc<Queue>);
@@ -89,14 +93,14 @@ impl Threads {
     pub(crate) fn new() -> Self {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let is_taken = Arc::default();
-        Self { serial_queues: Pool::new(cores.div_ceil(2), Arc::clone(&is_taken)), is_taken }
+        Self { serial_queues: Arc::new(SerialQueues(Pool::new(cores.div_ceil(2), Arc::clone(&is_taken)))), is_taken }
     }
 }
 
 impl Threads {
     /// Starts a lane whose thread first calls `begin`.
     fn start_thread(&self, name: &str, begin: fn()) -> Arc<dyn Jobs> {
-        self.serial_queues.begin();
+        self.serial_queues.0.begin();
         let state =
             QueueState { jobs: VecDeque::new(), runner: Runner::Nobody, calm: 0, watched: None, is_closed: false };
         let queue =
@@ -115,7 +119,7 @@ impl Threads {
                     "cannot start a thread for {name}: {error}; it now shares the threads of reads; raise the limit on \
                      threads (`ulimit -u`, or that of the container)"
                 );
-                self.serial_queues.serial_queue()
+                self.serial_queues.0.serial_queue()
             }
         }
     }
@@ -139,13 +143,47 @@ impl Lanes for Threads {
     }
 
     fn serial_queue(&self, _name: &str) -> Arc<dyn Jobs> {
-        self.serial_queues.serial_queue()
+        self.serial_queues.0.serial_queue()
+    }
+
+    fn waiting(&self) -> Option<Arc<dyn Lanes>> {
+        Some(Arc::new(WaitingThreads(self.clone())))
     }
 }
 
-impl Drop for Threads {
+/// Starts lanes whose jobs never run on a thread that tasks or other reads need.
+struct WaitingThreads(Threads);
+
+/// A lane without quick jobs.
+struct OwnThread(Arc<dyn Jobs>);
+
+impl Lanes for WaitingThreads {
+    fn start(&self, name: &str) -> Arc<dyn Jobs> {
+        Arc::new(OwnThread(self.0.start(name)))
+    }
+
+    fn start_background(&self, name: &str) -> Arc<dyn Jobs> {
+        Arc::new(OwnThread(self.0.start_background(name)))
+    }
+
+    fn cores(&self) -> usize {
+        self.0.cores()
+    }
+
+    fn waiting(&self) -> Option<Arc<dyn Lanes>> {
+        self.0.waiting()
+    }
+}
+
+impl Jobs for OwnThread {
+    fn submit(&self, job: Job) {
+        self.0.submit(job);
+    }
+}
+
+impl Drop for SerialQueues {
     fn drop(&mut self) {
-        self.serial_queues.close();
+        self.0.close();
     }
 }
 

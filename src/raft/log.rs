@@ -13,6 +13,7 @@
 mod error;
 mod memory;
 mod newest;
+mod purged;
 mod reader;
 pub mod record;
 pub mod segment;

@@ -44,8 +44,9 @@ use rqlite_storage::changes::{self, Queue};
 use rqlite_storage::db::capture::Capture;
 use rqlite_storage::db::checkpoint::{Background, Outcome};
 use rqlite_storage::db::current::CurrentDatabase;
-use rqlite_storage::db::database::{Database, Fault, OpenError, Paths};
+use rqlite_storage::db::database::{Database, Fault, OpenError, Paths, Replacement};
 use rqlite_storage::db::fingerprint;
+use rqlite_storage::db::past::RecentPast;
 use rqlite_storage::db::pin::{FilePin, Pins};
 use rqlite_storage::db::value::StatementResult;
 pub use steps::{Progress, Step};
@@ -244,6 +245,14 @@ impl Machine {
         self.cluster.set(applied.cluster_info());
         (self.last_checkpoint, self.applied) = (applied.clone(), applied);
         Ok(())
+    }
+
+    /// From now on, keeps what checkpoints overwrite for the time `keep`. To be called before anything is applied.
+    pub fn keep_past(&mut self, keep: Duration) -> Arc<RecentPast> {
+        self.database.keep_past(keep, |applied| {
+            let applied = Applied::decode(applied).expect("a node can read what it writes");
+            (applied.last_applied.map_or(0, |id| id.index + 1), Duration::from_millis(applied.time_ms))
+        })
     }
 
     /// Sets the name of the node's data directory, by which an entry may choose this node.
@@ -480,8 +489,9 @@ impl Machine {
                 let adopted = changes::adopt(&machine.world.disk, machine.paths.changes(), changes);
                 adopted.map_err(Fault::io("cannot take over the recorded changes"))?;
             }
+            let is_distrusted = machine.passed_over.as_ref().is_some_and(|over| over.is_distrusted);
             machine
-                .replace(staged, applied)
+                .replace(staged, applied, if is_distrusted { Replacement::Repair } else { Replacement::Snapshot })
                 .map_err(|fault| Fault(format!("cannot install the snapshot at index {index}: {}", fault.0)))?;
             machine.load = None;
             machine.restart_attestation();
@@ -664,10 +674,10 @@ impl Machine {
     }
 
     /// Makes the prepared file at `staged` the database, and `applied` the replicated state that belongs to it.
-    fn replace(&mut self, staged: &Path, applied: Applied) -> Result<(), Fault> {
+    fn replace(&mut self, staged: &Path, applied: Applied, replacement: Replacement) -> Result<(), Fault> {
         self.sync_changes()?;
         self.database.raise_format_version(applied.format_version)?;
-        self.database.adopt(staged, &applied.encode())?;
+        self.database.adopt(staged, &applied.encode(), replacement)?;
         self.applied = applied;
         self.last_checkpoint = self.applied.clone();
         self.assert_checkpoint_is_stored();
@@ -678,9 +688,9 @@ impl Machine {
         self.set_capture()?;
         self.current.set_generation(self.database.generation());
         self.observe(None);
-        if self.passed_over.as_ref().is_some_and(|over| over.is_distrusted) {
+        if replacement == Replacement::Repair {
             self.database.quarantine_replaced()?;
         }
-        self.database.remove_replaced()
+        self.database.remove_replaced(replacement)
     }
 }

@@ -15,16 +15,20 @@ use tokio::time::{Instant, sleep};
 use super::Error;
 use super::backup::{self, Backup, Backups, DatabaseState, Options};
 use super::consistency::Consistency;
+use super::format_version::FormatVersion;
 use super::proposer::Proposer;
 use super::role::Leadership;
 use rqlite_base::version;
 use rqlite_raft::Raft;
 use rqlite_raft::applied::Applied;
 use rqlite_raft::convert::{self, log_id};
+use rqlite_raft::machine::{Machine, Pinned};
 use rqlite_raft::observed::Observed;
 use rqlite_raft::types::proto;
 use rqlite_storage::command::{Kind, Settings};
 use rqlite_storage::db::backup::Format;
+use rqlite_storage::db::past::{Changes, Image, RecentPast};
+use rqlite_storage::db::pin::{FilePin, RunningBackup};
 
 pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
 
@@ -36,6 +40,27 @@ const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Pause before the end of the archive is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// From this format version on, base backups consist of pages. An older leader would take such a timeline for one without any.
+const PAGES_FORMAT_VERSION: u32 = 6;
+
+/// The database for a base backup.
+pub enum BaseContent {
+    /// The compressed file.
+    Whole(Box<Backup>),
+    Pages(BasePages),
+}
+
+/// The pages of the database, in two forms.
+pub struct BasePages {
+    /// For reading all of them, in order. A checkpoint has to copy what is left.
+    pub pin: Arc<FilePin>,
+    /// For reading some of them. A checkpoint only has to save what it overwrites.
+    pub image: Arc<dyn Image>,
+    /// Which of them have changed since the last base backup that this process began.
+    pub changes: Changes,
+    pub running: RunningBackup,
+}
 
 /// What there is to archive, and how far the archive has got.
 #[derive(Clone, Debug)]
@@ -153,6 +178,7 @@ pub struct Archive {
     pub(crate) raft: Raft,
     pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) leadership: Arc<Leadership>,
+    pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) backups: Arc<Backups>,
@@ -259,13 +285,35 @@ impl Archive {
         }
     }
 
-    /// Starts to read the leader's whole database for the archive. The caller adds what only the archive knows.
-    pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, Backup), Error> {
-        let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
-        let (backup, applied) = self.backups.backup_with_state(options).await?;
+    /// Whether base backups consist of pages, because all members know them.
+    pub fn has_paged_bases(&self) -> bool {
+        self.format_version.current() >= PAGES_FORMAT_VERSION
+    }
+
+    /// Returns the node's recent past.
+    pub fn recent_past(&self) -> &Arc<RecentPast> {
+        &self.backups.past
+    }
+
+    /// Starts to read the leader's database for the archive. The caller adds what only the archive knows.
+    pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, BaseContent), Error> {
+        let (content, applied) = if self.format_version.is_at_least(PAGES_FORMAT_VERSION).await? {
+            let deadline = Instant::now() + timeout;
+            self.consistency.read_index(timeout).await?;
+            let past = self.backups.past.clone();
+            let with =
+                move |machine: &Machine| (machine.applied().clone(), past.image_before(u64::MAX), past.take_changes());
+            let (Pinned { pin, .. }, (applied, image, changes), running) =
+                self.backups.pin_with(deadline, with).await?;
+            let (image, _) = image.ok_or(Error::NotReady)?;
+            (BaseContent::Pages(BasePages { pin, image, changes, running }), applied)
+        } else {
+            let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
+            let (backup, applied) = self.backups.backup_with_state(options).await?;
+            (BaseContent::Whole(Box::new(backup)), applied)
+        };
         let version = format!("{} (commit {})", version::RELEASE, version::COMMIT);
-        let base = BaseBackup::new(applied, version).ok_or(Error::NotReady)?;
-        Ok((base, backup))
+        Ok((BaseBackup::new(applied, version).ok_or(Error::NotReady)?, content))
     }
 
     /// Waits until the archive has everything that has changed the database up to the entry at `index`. Returns the last entry that

@@ -24,6 +24,7 @@ use rqlite_raft::applied::Applied;
 use rqlite_raft::machine::{Checkpoint, Machine, Pinned};
 use rqlite_storage::db::backup::{BackupDigest, Format, Piece, Producer, Spool};
 use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::past::{DatabaseFile, RecentPast};
 use rqlite_storage::db::pin::{FilePin, Pins, RunningBackup};
 use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::temporary::is_temporary;
@@ -37,11 +38,15 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to check whether the copies for slow clients leave enough disk space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Ends backups whose clients have stopped reading, when disk space is short. Never returns.
+/// Trims the recent past, and ends backups whose clients have stopped reading when disk space is short. Never returns.
 pub async fn watch(store: Store) {
-    let Backups { world, paths, machine, .. } = &**store.backups();
+    let Backups { world, paths, machine, past, .. } = &**store.backups();
     loop {
         tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+        if past.bytes() > 0 {
+            let past = past.clone();
+            Lane::background(&*world.lanes, "spool", ()).call(move |()| past.trim()).await;
+        }
         let pins = machine.call(|machine| machine.pins().clone()).await;
         if !pins.is_empty() {
             let disk = world.disk.clone();
@@ -105,6 +110,7 @@ pub struct Backups {
     pub(crate) machine: Lane<Machine>,
     pub(crate) readers: Readers,
     pub(crate) pins: Pins,
+    pub(crate) past: Arc<RecentPast>,
     pub(crate) fatal: Fatal,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) temporaries: Arc<Temporaries>,
@@ -136,26 +142,27 @@ impl Backups {
             Some(self.leadership.term())
         };
         let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
-        let producer = self.producer(pin, options.format).await?;
-        let backup = Backup::new(self, producer, options.compress, running);
+        let producer = self.producer(&self.world, pin, options.format).await?;
+        let backup = Backup::new(self, &self.world, producer, options.compress, running);
         Ok((Backup { index: index.unwrap_or(0), term, ..backup }, applied))
     }
 
     /// Starts a backup of another database file, which nobody changes and `source` keeps.
     pub(crate) async fn backup_of_file(
         &self,
-        file: PathBuf,
+        file: DatabaseFile,
         source: Arc<dyn Send + Sync>,
         format: Format,
         compress: bool,
     ) -> Result<Backup, Error> {
         let running = self.pins.begin_backup();
-        let disk = self.world.disk.clone();
-        let opener = Lane::background(&*self.world.lanes, "backup", ());
+        let world = DatabaseFile::world(&self.world, [&file]);
+        let disk = world.disk.clone();
+        let opener = Lane::background(&*world.lanes, "backup", ());
         // No checkpoint waits for this pin.
-        let pin = opener.call(move |()| Pins::default().take(&file, disk.sqlite_vfs())).await?;
-        let producer = self.producer(pin, format).await?;
-        Ok(Backup { _source: Some(source), ..Backup::new(self, producer, compress, running) })
+        let pin = opener.call(move |()| Pins::default().take(&file.path, disk.sqlite_vfs())).await?;
+        let producer = self.producer(&world, pin, format).await?;
+        Ok(Backup { _source: Some(source), ..Backup::new(self, &world, producer, compress, running) })
     }
 
     /// Starts a backup of the leader's database whose checksum and size are known before it is sent. Returns `None` if
@@ -166,8 +173,8 @@ impl Backups {
         let term = Some(self.leadership.term());
         let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
         let Some(state) = state(&applied) else { return Ok(None) };
-        let producer = self.producer(pin, options.format).await?;
-        let backup = Backup::new(self, producer, options.compress, running);
+        let producer = self.producer(&self.world, pin, options.format).await?;
+        let backup = Backup::new(self, &self.world, producer, options.compress, running);
         let seal = backup.lane.call(Producer::digest).await.map_err(Error::io("backup"))?;
         Ok(Some(SealedBackup { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
     }
@@ -184,7 +191,7 @@ impl Backups {
             running.check_not_stopping()?;
             spool = lane.call(move |()| spool.append(&piece).map(|()| spool)).await?;
         }
-        Ok(Backup::new(self, spool.into(), false, running))
+        Ok(Backup::new(self, &self.world, spool.into(), false, running))
     }
 
     /// Returns the state of the leader's database, and the SHA-256 of the file that was loaded last. Returns `None` if
@@ -235,10 +242,10 @@ impl Backups {
         self.free_space.ensure_free(size.saturating_mul(2)).is_ok().then(|| self.temporaries.path("backup"))
     }
 
-    async fn producer(&self, pin: Arc<FilePin>, format: Format) -> Result<Producer, Error> {
+    async fn producer(&self, world: &World, pin: Arc<FilePin>, format: Format) -> Result<Producer, Error> {
         let disk = self.world.disk.clone();
         let copy = self.temporaries.path("backup");
-        let opener = Lane::background(&*self.world.lanes, "backup", ());
+        let opener = Lane::background(&*world.lanes, "backup", ());
         opener.call(move |_| Producer::start(pin, &format, &disk, copy)).await.map_err(Error::io("backup"))
     }
 
@@ -247,15 +254,27 @@ impl Backups {
     /// If a quorum has confirmed before that this node leads, the file has everything that was acknowledged until then. So the
     /// backup stays valid if another node leads later, and goes on.
     pub(crate) async fn pin_main_file(&self, deadline: Instant) -> Result<(Pinned, Applied, RunningBackup), Error> {
+        self.pin_with(deadline, |machine| machine.applied().clone()).await
+    }
+
+    /// Does the same, but returns what `with` finds in the same job of the writer's lane.
+    pub(crate) async fn pin_with<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        with: impl Fn(&Machine) -> T + Clone + Send + 'static,
+    ) -> Result<(Pinned, T, RunningBackup), Error> {
         let running = self.pins.begin_backup();
         let mut readers = BlockingReaders::default();
         let mut checkpoints = 0;
         loop {
             running.check_not_stopping().map_err(|error| Error::Stopped(error.to_string()))?;
-            let pinned =
-                self.machine.call(move |machine| (machine.pin_if_quick(checkpoints), machine.applied().clone())).await;
-            let refused = match pinned.0.map_err(|fault| self.fatal.stop(fault))? {
-                Some(Ok(pin)) => return Ok((pin, pinned.1, running)),
+            let with = with.clone();
+            let pinned = self.machine.call(move |machine| {
+                let pinned = machine.pin_if_quick(checkpoints)?;
+                Ok(pinned.map(|pinned| pinned.map(|pin| (pin, with(machine)))))
+            });
+            let refused = match pinned.await.map_err(|fault| self.fatal.stop(fault))? {
+                Some(Ok((pin, found))) => return Ok((pin, found, running)),
                 Some(Err(refused)) => refused,
                 None => {
                     checkpoints += 1;
@@ -300,11 +319,11 @@ fn gzip(world: &World) -> Gzip {
 }
 
 impl Backup {
-    fn new(backups: &Backups, producer: Producer, compress: bool, running: RunningBackup) -> Self {
+    fn new(backups: &Backups, world: &World, producer: Producer, compress: bool, running: RunningBackup) -> Self {
         Self {
             index: 0,
             size: producer.size().filter(|_| !compress),
-            lane: Lane::background(&*backups.world.lanes, "backup", producer),
+            lane: Lane::background(&*world.lanes, "backup", producer),
             gzip: compress.then(|| gzip(&backups.world)),
             world: backups.world.clone(),
             consistency: backups.consistency.clone(),

@@ -227,6 +227,11 @@ impl Consistency {
         self.raft.wait_applied(Some(index), timeout).await.is_ok()
     }
 
+    /// Returns the index of the last entry that this node has applied.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.raft.state().applied().map_or(0, |id| id.index)
+    }
+
     /// Returns the index of the last entry that this node knows to be committed.
     pub fn commit_index(&self) -> u64 {
         self.raft.state().local_committed().map_or(0, |id| id.index)

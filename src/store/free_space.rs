@@ -13,6 +13,7 @@ use rqlite_base::world::World;
 use rqlite_base::world::disk::{FREE_MIN, shortage};
 use rqlite_raft::observed::Observed;
 use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::past::RecentPast;
 
 /// How long a measurement is used, unless [`STEP_BYTES`] bytes are written meanwhile.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -30,6 +31,7 @@ pub struct FreeSpace {
     world: World,
     paths: Paths,
     observed: Arc<Mutex<Observed>>,
+    past: Arc<RecentPast>,
     last: Mutex<Option<Cached>>,
     /// Whether a write has failed for lack of space, so that nothing can be written before the next start.
     is_full: AtomicBool,
@@ -65,11 +67,12 @@ pub(crate) struct Allowance {
 
 impl FreeSpace {
     /// Measures the disk of the data directory behind `paths`.
-    pub(crate) fn new(world: &World, paths: &Paths, observed: Arc<Mutex<Observed>>) -> Self {
+    pub(crate) fn new(world: &World, paths: &Paths, observed: Arc<Mutex<Observed>>, past: Arc<RecentPast>) -> Self {
         Self {
             world: world.clone(),
             paths: paths.clone(),
             observed,
+            past,
             last: Mutex::new(None),
             is_full: AtomicBool::default(),
         }
@@ -90,11 +93,26 @@ impl FreeSpace {
         self.world.disk.free_space(&self.paths.directory())
     }
 
+    /// Returns how many bytes are free now. The recent past gives up its space if only then `need` bytes are.
+    fn bytes_for(&self, need: u64) -> std::io::Result<u64> {
+        let free = self.bytes()?;
+        if free >= need || free + self.past.bytes() < need {
+            return Ok(free);
+        }
+        self.past.give_up();
+        self.bytes()
+    }
+
+    /// Fails if there is no space for the few files that a state of the past needs.
+    pub fn ensure_space_for_layer(&self) -> Result<(), Error> {
+        self.ensure_free(FREE_MIN)
+    }
+
     /// Fails if writing `more` bytes now would nearly fill the disk.
     pub(crate) fn ensure_free(&self, more: u64) -> Result<(), Error> {
-        // If the disk can't tell how much is free, the write itself will show it.
-        let free = self.bytes().unwrap_or(u64::MAX);
         let need = more.saturating_add(FREE_MIN);
+        // If the disk can't tell how much is free, the write itself will show it.
+        let free = self.bytes_for(need).unwrap_or(u64::MAX);
         if free < need { Err(Error::DiskSpace { need, free }) } else { Ok(()) }
     }
 
@@ -141,7 +159,7 @@ impl FreeSpace {
             let (wal, all) = self.files()?;
             // A checkpoint empties the WAL, and the main file grows by the new pages in it.
             let main = all - wal;
-            let free = self.bytes()?;
+            let free = self.bytes_for(FREE_MIN)?;
             Ok(Measurement {
                 free: (free + wal).saturating_sub(database.saturating_sub(main)),
                 used: database.max(main),

@@ -92,6 +92,8 @@ pub struct Options {
     pub memory: u64,
     pub readers: PoolLimits,
     pub checkpoint: checkpoint::Options,
+    /// How long the node keeps what its checkpoints overwrite (`-recent-past`).
+    pub recent_past: Duration,
     pub maintenance: maintenance::Options,
     pub timing: Timing,
     pub write_lock: write_lock::Timeouts,

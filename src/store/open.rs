@@ -20,6 +20,7 @@ use rqlite_raft::machine::{Attempt, Machine};
 use rqlite_raft::state_machine::OnFatal;
 use rqlite_raft::types::Membership;
 use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::past::RecentPast;
 use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::{fingerprint, setup};
 
@@ -34,7 +35,7 @@ impl Store {
             let on_fatal = fatal.callback();
             // Reading the whole log and the database blocks, so it runs on a lane.
             let lane = Lane::start(&*world.lanes, "open", ());
-            let data = read(&lane, world, &options, on_fatal.clone()).await?;
+            let (data, past) = read(&lane, world, &options, on_fatal.clone()).await?;
             let client = client(world, &options, &data.1);
             let (log, machine) = recover(&lane, world, &options, &client, data).await?;
             if let Some(suspect) = machine.suspect() {
@@ -64,25 +65,32 @@ impl Store {
             // A sole voter commits an entry as soon as the entry is in its log. So clients may have seen more than the
             // saved commit index covers, and the whole log must be applied again.
             let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
-            let opened = Opened { raft, client, readers, pins, observed, outcomes, fatal, ready_at };
+            let opened = Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at };
             Ok(Self { parts: Arc::new(Parts::new(world, options, opened)), author: None })
         })
     }
 }
 
 /// Reads the log and the database.
-async fn read(lane: &Lane<()>, world: &World, options: &Options, on_fatal: OnFatal) -> Result<(Log, Machine), Error> {
+async fn read(
+    lane: &Lane<()>,
+    world: &World,
+    options: &Options,
+    on_fatal: OnFatal,
+) -> Result<((Log, Machine), Arc<RecentPast>), Error> {
     let world = world.clone();
     let paths = Paths::new(&options.data_dir);
     let directory = options.data_dir.join("raft");
     let (skipped, metrics) = (options.skipped_entries.clone(), options.metrics.clone());
-    let changes_max = options.changes_max;
+    let (changes_max, recent_past) = (options.changes_max, options.recent_past);
     let instance = options.node.instance.clone();
     let reading = lane.call(move |()| {
         let settings = log::Options { sync: metrics.times.log_sync.clone(), ..Default::default() };
         let log = Log::open(&world, &directory, settings, move |why| on_fatal(why))?;
         let mut machine = Machine::open(&world, &paths, metrics)?;
         check_log_reaches_database(&log, &machine, &directory)?;
+        let past = machine.keep_past(recent_past);
+        log.keep_purged(past.clone());
         if let Some(most) = changes_max {
             machine.limit_changes(most);
         }
@@ -97,7 +105,7 @@ async fn read(lane: &Lane<()>, world: &World, options: &Options, on_fatal: OnFat
             ),
         }
         log.discard_memberships(machine.applied().recovered);
-        Ok((log, machine))
+        Ok(((log, machine), past))
     });
     reading.await
 }

@@ -38,6 +38,7 @@ use rqlite_raft::observed::Observed;
 use rqlite_raft::outcomes::Outcomes;
 use rqlite_raft::types::LogId;
 use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::past::RecentPast;
 use rqlite_storage::db::pin::Pins;
 use rqlite_storage::db::readers::Readers;
 
@@ -47,6 +48,7 @@ pub(crate) struct Opened {
     pub client: rqlite_peer::Client,
     pub readers: Readers,
     pub pins: Pins,
+    pub past: Arc<RecentPast>,
     pub observed: Arc<Mutex<Observed>>,
     pub outcomes: Arc<Mutex<Outcomes>>,
     pub fatal: Fatal,
@@ -97,12 +99,12 @@ macro_rules! part {
 
 impl Parts {
     pub(crate) fn new(world: &World, options: Options, opened: Opened) -> Self {
-        let Opened { raft, client, readers, pins, observed, outcomes, fatal, ready_at } = opened;
+        let Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at } = opened;
         let paths = Paths::new(&options.data_dir);
         let options = Arc::new(options);
         let metrics = options.metrics.clone();
         let machine = raft.machine.clone();
-        let free_space = Arc::new(FreeSpace::new(world, &paths, observed.clone()));
+        let free_space = Arc::new(FreeSpace::new(world, &paths, observed.clone(), past.clone()));
         let temporaries = part!(Temporaries { world, paths });
         let leadership = part!(Leadership { options, raft, free_space; lease: ReadLease::default() });
         let members = part!(Members {
@@ -136,6 +138,7 @@ impl Parts {
             machine,
             readers,
             pins,
+            past,
             fatal,
             free_space,
             temporaries,
@@ -144,25 +147,13 @@ impl Parts {
             checkpointer
         });
         let archive = part!(Archive {
-            options, raft, observed, leadership, proposer, consistency, backups;
+            options, raft, observed, leadership, format_version, proposer, consistency, backups;
             archive_wanted: Default::default()
         });
-        let log = part!(AppliedLog { raft, observed, outcomes, members });
+        let log = part!(AppliedLog { raft, past, observed, outcomes, members });
         let uploads = part!(Uploads { world, machine, observed, fatal, free_space, temporaries, proposer });
-        let time_travel = part!(TimeTravel {
-            world,
-            options,
-            metrics,
-            machine,
-            fatal,
-            free_space,
-            temporaries,
-            consistency,
-            backups,
-            archive,
-            log,
-            uploads
-        });
+        let time_travel =
+            part!(TimeTravel { world, options, metrics, past, temporaries, consistency, backups, log, uploads });
         let transactions = part!(Transactions {
             world,
             readers,
@@ -307,9 +298,8 @@ impl Store {
             world: parts.world.clone(),
             machine: parts.machine.clone(),
             temporaries: parts.temporaries.clone(),
-            consistency: parts.consistency.clone(),
             executor: parts.executor.clone(),
-            backups: parts.backups.clone(),
+            time_travel: parts.time_travel.clone(),
             uploads: parts.uploads.clone(),
             loads: self.loads(),
         }

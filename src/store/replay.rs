@@ -1,7 +1,7 @@
 //! Applies archived entries to a copy of the database, with the code that applies them on a node, but apart from any
 //! node.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::Error;
@@ -14,11 +14,15 @@ use rqlite_storage::db::authorizer::Role;
 use rqlite_storage::db::connection::Connection;
 use rqlite_storage::db::database::{Fault, Paths};
 use rqlite_storage::db::digest::digest;
+use rqlite_storage::db::past::DatabaseFile;
 use rqlite_storage::db::{SqlError, check, fingerprint};
 
 /// Number of entries that are applied at once, unless their commands have more than this many bytes.
 const BATCH: usize = 64;
 const BATCH_BYTES: usize = 4 << 20;
+
+/// The generation that a base backup becomes. A new machine has an empty one before it.
+const FIRST_GENERATION: u64 = 2;
 
 /// What comes before the checksum of the extensions in a fingerprint.
 const EXTENSIONS: &str = " extensions ";
@@ -35,10 +39,6 @@ impl Chaos for ReplayChaos {
         self.0.restored(state);
     }
 
-    fn reached(&self, what: &'static str) {
-        self.0.reached(what);
-    }
-
     fn engine(&self, real: String) -> String {
         self.0.engine(real)
     }
@@ -52,34 +52,52 @@ impl Chaos for ReplayChaos {
 pub struct Replay {
     paths: Paths,
     lane: Lane<Option<Machine>>,
+    /// The file that the replay began with, under its name in `paths`.
+    first: Option<DatabaseFile>,
     waiting: Vec<(Entry, bool)>,
     waiting_bytes: usize,
 }
 
 impl Replay {
-    /// Begins with the database at `file`, which `base` describes. `directory` is empty, and on the same disk.
-    pub async fn begin(world: &World, directory: &Path, file: PathBuf, base: &BaseBackup) -> Result<Self, Error> {
+    /// Begins with the database `file`, which `base` describes. `directory` is empty, and on the same disk.
+    pub async fn begin(world: &World, directory: &Path, file: DatabaseFile, base: &BaseBackup) -> Result<Self, Error> {
         fingerprint_warning(world, base)?;
-        let paths = Paths::new(directory);
-        let lane = Lane::start(&*world.lanes, "replay", None);
+        let first = file.at(&*world.disk, Paths::new(directory).main(FIRST_GENERATION));
+        let world = DatabaseFile::world(world, [&file]);
+        let replay = Self { first: Some(first), ..Self::begin_empty(&world, directory).await? };
         // Without an agreement on a certain SQLite, any may apply the entries.
         let applied = Applied { fingerprint: String::new(), ..base.applied.clone() };
-        let world = World { chaos: Arc::new(ReplayChaos(world.chaos.clone())), ..world.clone() };
-        let (of_lane, written_for) = (paths.clone(), base.fingerprint.clone());
-        let begun = lane.call(move |machine: &mut Option<Machine>| {
-            let disk = &world.disk;
-            for directory in [of_lane.directory(), of_lane.temporary()] {
-                disk.create_dir(&directory).map_err(Error::io("creating a directory for the replay"))?;
+        let written_for = base.fingerprint.clone();
+        let installed = replay.lane.call(move |machine| {
+            // An image comes from a main file, which is prepared already.
+            if !file.is_layer() {
+                check::prepare(&*world.disk, &file.path).map_err(Error::Sql)?;
             }
-            check::prepare(&**disk, &file).map_err(Error::Sql)?;
-            let mut opened = Machine::open(&world, &of_lane, Default::default())?;
-            opened.set_log_fingerprint(&written_for);
-            opened.install(&file, None, applied).map_err(Error::Replay)?;
-            *machine = Some(opened);
+            let machine = machine.as_mut().expect("opened before");
+            machine.set_log_fingerprint(&written_for);
+            machine.install(&file.path, None, applied).map_err(Error::Replay)?;
+            assert_eq!(machine.current().generation(), FIRST_GENERATION);
+            Ok::<_, Error>(())
+        });
+        installed.await?;
+        Ok(replay)
+    }
+
+    /// Begins before the first entry of a log.
+    pub(crate) async fn begin_empty(world: &World, directory: &Path) -> Result<Self, Error> {
+        let paths = Paths::new(directory);
+        let lane = Lane::start(&*world.lanes, "replay", None);
+        let world = World { chaos: Arc::new(ReplayChaos(world.chaos.clone())), ..world.clone() };
+        let of_lane = paths.clone();
+        let begun = lane.call(move |machine: &mut Option<Machine>| {
+            for directory in [of_lane.directory(), of_lane.temporary()] {
+                world.disk.create_dir(&directory).map_err(Error::io("creating a directory for the replay"))?;
+            }
+            *machine = Some(Machine::open(&world, &of_lane, Default::default())?);
             Ok::<_, Error>(())
         });
         begun.await?;
-        Ok(Self { paths, lane, waiting: Vec::new(), waiting_bytes: 0 })
+        Ok(Self { paths, lane, first: None, waiting: Vec::new(), waiting_bytes: 0 })
     }
 
     /// Applies the next entry, together with others.
@@ -110,8 +128,8 @@ impl Replay {
         applied.await.map_err(Error::Replay)
     }
 
-    /// Ends the replay, and returns the path of the database. If a load isn't complete, that is the state before it.
-    pub async fn finish(mut self) -> Result<PathBuf, Error> {
+    /// Ends the replay, and returns the database. If a load isn't complete, that is the state before it.
+    pub async fn finish(mut self) -> Result<DatabaseFile, Error> {
         self.flush().await?;
         let ended = self.lane.call(|machine| {
             let mut machine = machine.take().expect("opened before");
@@ -122,7 +140,8 @@ impl Replay {
             }
         });
         let generation = ended.await.map_err(Error::Replay)?;
-        Ok(self.paths.main(generation))
+        let path = self.paths.main(generation);
+        Ok(self.first.filter(|first| first.path == path).unwrap_or(path.into()))
     }
 }
 
@@ -149,12 +168,15 @@ pub fn fingerprint_warning(world: &World, base: &BaseBackup) -> Result<Option<St
 }
 
 /// Whether two databases have the same content. Nobody else uses the files.
-pub async fn are_equal(world: &World, files: [PathBuf; 2]) -> Result<bool, Error> {
-    let lane = Lane::start(&*world.lanes, "compare", ());
-    let disk = world.disk.clone();
+pub async fn are_equal(world: &World, files: [DatabaseFile; 2]) -> Result<bool, Error> {
+    let World { disk, lanes, .. } = DatabaseFile::world(world, &files);
+    let lane = Lane::start(&*lanes, "compare", ());
     let compared = lane.call(move |()| {
-        let [one, other] =
-            files.map(|file| Connection::open(&file, disk.sqlite_vfs(), Role::Internal)?.inspect(digest));
+        let [one, other] = files.map(|file| {
+            let digest = Connection::open(&file.path, disk.sqlite_vfs(), Role::Internal)
+                .and_then(|opened| opened.inspect(digest));
+            digest.map_err(|error| file.failure().map_or(error, SqlError::generic))
+        });
         Ok::<_, SqlError>(one? == other?)
     });
     Ok(compared.await?)

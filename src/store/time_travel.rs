@@ -4,29 +4,25 @@ mod open;
 mod recent;
 pub mod undo;
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Error;
-use super::archive::Archive;
 use super::backup::{Backup, Backups};
 use super::consistency::{Consistency, ReadBasis};
 use super::execute::check_pragmas;
-use super::fatal::Fatal;
-use super::free_space::FreeSpace;
 use super::query::{Query, Reads};
 use super::temporaries::Temporaries;
 use super::upload::Uploads;
 use super::writes::AppliedLog;
 use rqlite_base::metrics::Metrics;
-use rqlite_base::world::{Lane, World};
-use rqlite_raft::machine::Machine;
+use rqlite_base::world::World;
 use rqlite_storage::db::backup::Format;
 use rqlite_storage::db::current::CurrentDatabase;
 use rqlite_storage::db::database::Paths;
+use rqlite_storage::db::past::{DatabaseFile, RecentPast};
 use rqlite_storage::db::query::QueryOptions;
 use rqlite_storage::db::read_memory::Limits;
 use rqlite_storage::db::readers::{PoolLimits, Readers};
@@ -39,10 +35,13 @@ const MEMORY_PART: u64 = 8;
 /// Stands for the timeline of a copy that comes from a file.
 pub const FILE: &str = "file";
 
+/// Stands for the cluster's own log, which needs no log archive.
+pub const RECENT: &str = "recent";
+
 /// A copy of the database as it was. Its files are removed when it is dropped.
 pub struct DatabaseCopy {
     pub point: RestoredPoint,
-    file: PathBuf,
+    file: DatabaseFile,
     readers: Readers,
     metrics: Arc<Metrics>,
     _directory: TemporaryDirectory,
@@ -51,7 +50,7 @@ pub struct DatabaseCopy {
 /// The recovery point of a copy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RestoredPoint {
-    /// The timeline that it comes from, or [`FILE`].
+    /// The timeline that it comes from, [`RECENT`] or [`FILE`].
     pub timeline: String,
     /// The last entry that it contains, and when that was proposed, as time since 1970. A file has a random number instead, and
     /// may have no time.
@@ -71,35 +70,26 @@ pub struct TimeTravel {
     pub(crate) world: World,
     pub(crate) options: Arc<crate::Options>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) machine: Lane<Machine>,
-    pub(crate) fatal: Fatal,
-    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) past: Arc<RecentPast>,
     pub(crate) temporaries: Arc<Temporaries>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) backups: Arc<Backups>,
-    pub(crate) archive: Arc<Archive>,
     pub(crate) log: Arc<AppliedLog>,
     pub(crate) uploads: Arc<Uploads>,
 }
 
 impl TimeTravel {
-    /// Opens the database at `file`, which is in `directory`. Nobody else uses it.
+    /// Opens the database `file`, which is in `directory`. Nobody else uses it.
     pub fn open_copy(
         &self,
         directory: TemporaryDirectory,
-        file: &Path,
+        file: &DatabaseFile,
         point: RestoredPoint,
     ) -> Result<DatabaseCopy, Error> {
-        let paths = Paths::new(directory.path());
-        // Readers look for this name.
-        let disk = &self.world.disk;
-        let renamed = disk.create_dir(&paths.directory()).and_then(|()| disk.rename(file, &paths.main(0)));
-        renamed.map_err(Error::io("renaming the copy of the database"))?;
         let PoolLimits { memory: Limits { together, alone }, .. } = self.options.readers;
         let memory = Limits { together: together / MEMORY_PART, alone: alone / MEMORY_PART };
         let bounds = PoolLimits { readers: READERS, memory, ..self.options.readers };
-        let readers = Readers::new(&self.world, &paths, Arc::new(CurrentDatabase::new(0, Default::default())), bounds);
-        Ok(DatabaseCopy { point, file: paths.main(0), readers, metrics: self.metrics.clone(), _directory: directory })
+        DatabaseCopy::open(&self.world, directory, file, point, bounds, self.metrics.clone())
     }
 
     /// Starts a backup of a copy. With `compress`, it is compressed with gzip.
@@ -109,6 +99,31 @@ impl TimeTravel {
 }
 
 impl DatabaseCopy {
+    /// Opens the database `file`, which is in `directory`, with or without a node.
+    pub fn open(
+        world: &World,
+        directory: TemporaryDirectory,
+        file: &DatabaseFile,
+        point: RestoredPoint,
+        bounds: PoolLimits,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, Error> {
+        let paths = Paths::new(directory.path());
+        // Readers look for this name.
+        let disk = &*world.disk;
+        let renamed = disk.create_dir(&paths.directory()).and_then(|()| disk.rename(&file.path, &paths.main(0)));
+        renamed.map_err(Error::io("renaming the copy of the database"))?;
+        let file = file.at(disk, paths.main(0));
+        let current = Arc::new(CurrentDatabase::new(0, Default::default()));
+        let readers = Readers::new(&DatabaseFile::world(world, [&file]), &paths, current, bounds);
+        Ok(Self { point, file, readers, metrics, _directory: directory })
+    }
+
+    /// Returns why a part of the copy could not be read, if one couldn't.
+    pub fn failure(&self) -> Option<String> {
+        self.file.failure()
+    }
+
     /// Starts a read. Its consistency level makes no difference.
     pub async fn query(&self, query: Query) -> Result<Reads, Error> {
         check_pragmas(&query.statements)?;

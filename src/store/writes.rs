@@ -12,6 +12,7 @@ use rqlite_raft::archive::Archived;
 use rqlite_raft::observed::Observed;
 use rqlite_raft::outcomes::Outcomes;
 use rqlite_storage::command::writes;
+use rqlite_storage::db::past::RecentPast;
 
 pub use rqlite_raft::outcomes::Outcome;
 
@@ -32,6 +33,7 @@ pub struct AppliedEnd {
 /// Reads the entries that this node has applied.
 pub struct AppliedLog {
     pub(crate) raft: Raft,
+    pub(crate) past: Arc<RecentPast>,
     pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) outcomes: Arc<Mutex<Outcomes>>,
     pub(crate) members: Arc<Members>,
@@ -53,7 +55,25 @@ impl AppliedLog {
     /// Returns the last entries before the one at `end` as the archive has them, in the order of the log, up to [`READ_BYTES_MAX`] bytes.
     /// An empty list means that the log begins there. The caller makes sure that they are applied.
     pub async fn entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
-        let mut entries = self.raft.log.before(end, READ_BYTES_MAX).await.map_err(Error::io("reading the log"))?;
+        self.before(u64::MAX, end).await
+    }
+
+    /// Does the same as [`AppliedLog::entries_before`], but goes on in the recent past where the log begins.
+    pub async fn recent_entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
+        self.before(self.past.points().first().map_or(u64::MAX, |oldest| oldest.next), end).await
+    }
+
+    /// Returns the first entries of `from..=upto` as the archive has them. They follow a point of the recent past, and are applied.
+    pub(crate) async fn recent_entries_from(&self, from: u64, upto: u64) -> Result<Vec<Archived>, Error> {
+        let entries = self.raft.log.recent_from(from, upto).await.map_err(Error::io("reading the log"))?;
+        let skipped = self.members.identity().hello().skipped.into();
+        Ok(entries.into_iter().map(|entry| Archived::of(entry, &skipped)).collect())
+    }
+
+    /// `least` is the first entry that may be a purged one.
+    async fn before(&self, least: u64, end: u64) -> Result<Vec<Archived>, Error> {
+        let entries = self.raft.log.recent_before(least, end, READ_BYTES_MAX).await;
+        let mut entries = entries.map_err(Error::io("reading the log"))?;
         let skipped = self.members.identity().hello().skipped;
         for entry in entries.iter_mut().filter(|entry| skipped.contains(&entry.index)) {
             entry.command = None;
@@ -85,17 +105,24 @@ impl AppliedLog {
         Ok(is_found)
     }
 
-    /// Returns the last entry that was proposed at `time` or before, as time since 1970. `None`: the log doesn't reach back to then.
+    /// Returns the last entry that was proposed at `time` or before, as time since 1970. `None`: neither the log nor the recent past
+    /// reaches back to then.
     pub async fn entry_at(&self, time: Duration) -> Result<Option<u64>, Error> {
         let mut end = self.applied_end().next;
-        loop {
-            let entries = self.entries_before(end).await?;
+        // Only the entries between two points have to be read.
+        let points = self.past.points();
+        let before = points.iter().rposition(|point| point.time <= time);
+        end = points.get(before.map_or(0, |before| before + 1)).map_or(end, |after| after.next.min(end));
+        let least = before.map(|before| points[before].next);
+        while least.is_none_or(|least| end > least) {
+            let entries = self.before(least.unwrap_or(u64::MAX), end).await?;
             let Some(first) = entries.first() else { return Ok(None) };
             end = first.index;
             let is_found = |proposed: Duration| proposed <= time;
             if let Some(found) = entries.iter().rev().find(|entry| entry.time().is_some_and(is_found)) {
-                return Ok(Some(found.index));
+                return Ok(Some(found.index.max(least.unwrap_or(0).saturating_sub(1))));
             }
         }
+        Ok(least.and_then(|least| least.checked_sub(1)))
     }
 }

@@ -49,7 +49,7 @@ pub fn config_file(directory: &TempDir) -> String {
     directory.path().join("backup.json").display().to_string()
 }
 
-fn rqlited(arguments: &[&str]) -> Output {
+pub fn rqlited(arguments: &[&str]) -> Output {
     Command::new(programs::rqlited()).args(arguments).output().unwrap()
 }
 
@@ -502,6 +502,7 @@ fn a_restore_goes_on_while_old_base_backups_are_removed() {
         *expiring.0.lock() = (old.clone(), reads);
         assert_eq!(restored(&directory, end, &format!("{reads}.db")), [1]);
     }
+    store.objects.remove(&bucket, &old);
     *expiring.0.lock() = (newest, 1);
     let said = refused(&directory, end);
     assert!(said.contains("this recovery point has just been removed from the log archive"), "{said}");

@@ -24,7 +24,7 @@ fn run(program: impl AsRef<Path>, arguments: &[&str]) -> Output {
 }
 
 /// Makes a key. Returns the path of its file, and the public key.
-fn key(directory: &Path, name: &str) -> (String, String) {
+pub fn key(directory: &Path, name: &str) -> (String, String) {
     let path = directory.join(name).display().to_string();
     assert!(run(format!("{AGE}-keygen"), &["-o", &path]).status.success());
     let text = fs::read_to_string(&path).unwrap();

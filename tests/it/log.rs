@@ -46,6 +46,7 @@ fn writes_are_listed_with_what_they_did() {
         let write = write.as_object_mut().unwrap();
         let index = write.remove("index").unwrap().as_u64().unwrap();
         assert!(index < std::mem::replace(&mut before, index), "the newest comes first");
+        assert_eq!(write.remove("before").unwrap(), format!("recent/{}", index - 1));
         assert!(write.remove("time").unwrap().as_str().unwrap().ends_with('Z'));
         assert_eq!(
             ["address", "tables"].map(|key| write.remove(key).unwrap()),
@@ -77,7 +78,7 @@ fn comparable(time: &Value) -> String {
 
 #[test]
 fn writes_are_found_by_text_table_and_time() {
-    let (node, _directory) = written();
+    let (mut node, _directory) = written();
     assert_eq!(texts(&log(&node, "text=where+CUSTOMER")), ["DELETE FROM orders WHERE customer = 'Fiona'"]);
     assert_eq!(texts(&log(&node, "table=Orders")).len(), 5);
     assert!(texts(&log(&node, "table=order")).is_empty(), "this is only a part of the name");
@@ -90,8 +91,13 @@ fn writes_are_found_by_text_table_and_time() {
     assert_eq!(texts(&log(&node, "from=10m")).len(), 5);
     assert!(texts(&log(&node, "until=10m")).is_empty());
 
-    // A load empties the log, and only a log archive would know what came before.
+    // A load empties the log, and only the recent past or a log archive knows what came before.
     assert_eq!(node.post("/db/load", "CREATE TABLE other(a);").status, 200);
+    node.post("/snapshot", "");
+    assert_eq!(texts(&log(&node, "table=orders&text=orders")).len(), 5);
+    node.stop();
+    node.add_flags(&["-recent-past", "0s"]);
+    node.start();
     eventually("the log is empty", || texts(&log(&node, "")).is_empty());
     assert!(comparable(&log(&node, "")["known_since"]) >= comparable(time(0)));
 
@@ -133,7 +139,9 @@ fn writes_are_found_by_the_rows_that_they_have_deleted() {
     assert_eq!(texts(&log(&node, "deleted=3")), [cascade]);
     assert_eq!(log(&node, "deleted=3")["writes"][0]["rows_deleted"], 4);
     assert_eq!(texts(&log(&node, "changed=4")), [many]);
-    shell(&node, ".log --deleted 3 --from 10m --table customers gone", &format!("rows changed: 4\n    {cascade}\n"));
+    let before = log(&node, "deleted=3&text=gone")["writes"][0]["before"].take();
+    let shown = format!("rows changed: 4, before it: {}\n    {cascade}\n", before.as_str().unwrap());
+    shell(&node, ".log --deleted 3 --from 10m --table customers gone", &shown);
     shell(&node, ".log --changed 9", "nothing found\n");
 }
 
@@ -204,11 +212,9 @@ fn pages_lead_from_the_log_into_the_archive() {
 #[test]
 fn the_shell_shows_what_was_written() {
     let (node, _directory) = written();
-    shell(
-        &node,
-        ".log delete",
-        "Z  execute from 127.0.0.1, rows changed: 1\n    DELETE FROM orders WHERE customer = 'Fiona'\n",
-    );
+    let before = log(&node, "text=delete")["writes"][0]["before"].take();
+    let head = format!("Z  execute from 127.0.0.1, rows changed: 1, before it: {}", before.as_str().unwrap());
+    shell(&node, ".log delete", &format!("{head}\n    DELETE FROM orders WHERE customer = 'Fiona'\n"));
     shell(&node, ".log customer) VALUES(?)", "    INSERT INTO orders(customer) VALUES(?), (?)  [7,\"Fiona\"]\n");
     shell(&node, ".log nowhere", "nothing found\n");
 }

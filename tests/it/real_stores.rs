@@ -14,6 +14,7 @@ use tempfile::{TempDir, tempdir};
 
 use crate::archive::wait_for_archive;
 use crate::auto_backups::{NAME, counter, status, wait_until_backed_up};
+use crate::encryption::key;
 use crate::store_differences::tested;
 
 const CEPH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ceph");
@@ -29,6 +30,7 @@ fn a_database_is_recovered_from_ceph() {
     let said = store.recover();
     assert!(said.contains("ok      conditional write (replace), with the ETag of If-Match unquoted"), "{said}");
     assert_eq!(said.matches("multipart): the store ignores the condition").count(), 2, "{said}");
+    store.reads_encrypted_pages();
     store.warns_of_its_settings();
 }
 
@@ -38,6 +40,7 @@ fn a_database_is_recovered_from_seaweedfs() {
     let Some(store) = Store::seaweedfs() else { return };
     let said = store.recover();
     assert!(said.lines().all(|line| line.starts_with("ok ")), "{said}");
+    store.reads_encrypted_pages();
     store.warns_of_its_settings();
 }
 
@@ -270,6 +273,36 @@ impl Store {
         restored.start();
         assert_eq!(restored.query(sum), [json!([5, 20_000_004])]);
         said
+    }
+
+    /// Makes encrypted base backups that share pages, proves them, and queries each state without a node.
+    fn reads_encrypted_pages(&self) {
+        let directory = tempdir().unwrap();
+        let (key_file, public) = key(directory.path(), "key");
+        let mut config: Value = serde_json::from_slice(&fs::read(self.config(Value::Null)).unwrap()).unwrap();
+        config["sub"]["path"] = "encrypted/db.gz".into();
+        config["history"] = json!({"every": "100ms", "base_every": "1ms"});
+        (config["encrypt_to"], config["decrypt_with"]) = (json!([public]), key_file.into());
+        let config = write_config(directory.path(), "backup.json", &config);
+        let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
+        node.start();
+        let create = "CREATE TABLE t AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9000) SELECT 0 AS a, randomblob(900) AS b FROM n";
+        let update = "UPDATE t SET a = a + 1 WHERE rowid % 900 = 0";
+        let points = [create, update, update].map(|sql| {
+            let index = node.post("/db/execute?raft_index", json!([sql]).to_string()).json()["raft_index"].as_u64();
+            eventually("there is a base backup", || status(&node)["history"]["base_index"].as_u64() >= index);
+            format!("{}/{}", status(&node)["history"]["line"].as_str().unwrap(), index.unwrap())
+        });
+        wait_until_backed_up(&node);
+        node.kill();
+        let rqlited = || Command::new(programs::rqlited());
+        assert!(succeed(rqlited().args(["-history", &config, "-prove"])).contains("is verified up to entry"));
+        succeed(rqlited().args(["-drill", &config]));
+        for (at, sum) in points.iter().zip([0, 10, 20]).skip(1) {
+            let said =
+                succeed(rqlited().args(["-restore-from", &config, "-at", at, "-query", "SELECT sum(a) AS a FROM t"]));
+            assert!(said.starts_with(&format!("a\n{sum}\n")), "{said}");
+        }
     }
 
     /// Turns versioning and a harmful lifecycle rule on. The test of the store and a node have to warn of both.

@@ -212,7 +212,7 @@ fn wishes_that_mean_nothing_are_refused() {
     assert_eq!(node.query("SELECT count(*) FROM orders"), [json!([4])]);
 
     let other = tempfile::tempdir().unwrap();
-    let mut without = Node::new(other.path(), &[]);
+    let mut without = Node::new(other.path(), &["-recent-past", "0s"]);
     without.start();
     let answer = restore(&without, &format!("at={before}"));
     assert!(answer.status == 400 && answer.text().starts_with("point-in-time recovery is off"), "{}", answer.text());

@@ -14,13 +14,13 @@ use crate::archive::{config_file, configure, now, start, wait_for_archive};
 use crate::system_sqlite;
 
 /// Runs a query at a recovery point.
-fn query(node: &Node, at: &str, sql: &str) -> Answer {
+pub fn query(node: &Node, at: &str, sql: &str) -> Answer {
     node.post(&format!("/db/query?at={}", at.replace('+', "%2B")), json!([sql]).to_string())
 }
 
 /// The value that a query returns at a recovery point.
 #[track_caller]
-fn value(node: &Node, at: &str, sql: &str) -> Value {
+pub fn value(node: &Node, at: &str, sql: &str) -> Value {
     let answer = query(node, at, sql);
     assert!(answer.is_success(), "{at}: {}", answer.text());
     answer.json()["results"][0]["values"][0][0].clone()
@@ -126,7 +126,7 @@ fn recovery_points_that_nobody_knows_are_refused() {
         let answer = query(&node, at, COUNT);
         assert!(answer.status == 400 && answer.text().starts_with(why), "{at}: {} {}", answer.status, answer.text());
     }
-    let without = Node::started(&[]);
+    let without = Node::started(&["-recent-past", "0s"]);
     let answer = query(&without, &now(), "SELECT 1");
     assert!(answer.status == 400 && answer.text().starts_with("point-in-time recovery is off"), "{}", answer.text());
 }
@@ -187,7 +187,9 @@ fn a_node_that_does_not_know_the_log_archive_asks_the_leader() {
 #[test]
 fn a_recovery_point_since_the_last_checkpoint_needs_no_store() {
     let directory = tempfile::tempdir().unwrap();
-    let node = start(&directory);
+    configure(&directory, "50ms");
+    let mut node = Node::new(directory.path(), &["-auto-backup", &config_file(&directory), "-recent-past", "0s"]);
+    node.start();
     node.execute("CREATE TABLE t(a)");
     wait_for_archive(&node);
     // Each backup makes a checkpoint.

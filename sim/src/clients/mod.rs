@@ -3,6 +3,7 @@
 mod backups;
 pub mod http;
 pub mod loads;
+pub mod past;
 pub mod progress;
 pub mod reads;
 mod registers;

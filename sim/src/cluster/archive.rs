@@ -1,15 +1,18 @@
 //! Checks point-in-time recovery (PITR). At the end of a run, recovery points are restored from the log archive. After
 //! each entry that a restore applies, the database must be as it was when the nodes applied that entry.
 
+use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
 use rqlite::backup::archive::ranges::{self, Range, ranges};
-use rqlite::backup::archive::restore::{self, RecoveryPoint};
-use rqlite::backup::archive::timelines;
+use rqlite::backup::archive::restore::{self, Access, RecoveryPoint};
+use rqlite::backup::archive::{prove, timelines};
 use rqlite::backup::config;
-use rqlite::world::{Look, Open, World};
+use rqlite::db::past::DatabaseFile;
+use rqlite::db::pin::Pins;
+use rqlite::world::{Lane, Look, World};
 
 use super::object_store::CONFIG;
 use super::shared::Shared;
@@ -27,6 +30,9 @@ const TIMES: u64 = 3;
 
 /// Longest time from the proposal of an entry until it is applied.
 const APPLY_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// Longest time in which a leader finds a lost object and makes the next base backup. The guide promises a minute for the first.
+const HEALING_MAX: Duration = Duration::from_secs(90);
 
 /// Prefix of the error for a time that is ambiguous because a clock was wrong.
 const AMBIGUOUS_TIME: &str = "the clock of a leader was wrong";
@@ -58,11 +64,12 @@ impl Observer for RestoreObserver {
 /// Waits until the last change, `changed`, is archived, and checks that this happened by the time `due`. Then restores
 /// recovery points of the timelines, each with the SQLite that it needs: `worlds` has the old one and the new one. If
 /// the nodes' clocks agree, a restore by time must have everything that was applied before that time, and nothing from
-/// long after it.
+/// long after it. Recovery points that need one of the `lost` objects may be gone, but the leader has to heal the newest one.
 pub async fn check(
     worlds: &[World; 2],
     (changed, due): (Index, Duration),
     clocks_agree: bool,
+    lost: &[String],
     mut random: Random,
     shared: &Shared,
 ) {
@@ -84,6 +91,12 @@ pub async fn check(
         let violation = format!("archive: the change at {changed} was archived after {archived:?}, and not by {due:?}");
         return shared.history().record_violation(violation);
     }
+    let is_lost = |why: &str| lost.iter().any(|name| why.contains(name));
+    if !lost.is_empty()
+        && let Err(why) = wait_until_healed(worlds, changed, shared).await
+    {
+        return shared.history().record_violation(format!("archive: lost pages aren't healed: {why}"));
+    }
     shared.history().reached.add("history: lines", found.len() as u64);
     shared.history().reached.add("history: ends", ranges::ends(&found).len() as u64);
     note_gaps(&found, shared);
@@ -100,7 +113,8 @@ pub async fn check(
         let range = found.iter().find(|range| range.has(&point)).expect("the point comes from a range");
         let world = &worlds[usize::from(fingerprints::is_upgraded(&range.base.fingerprint))];
         let directory = format!("/moment-{number}");
-        match check_point(world, &wanted, &point, Path::new(&directory), shared).await {
+        match check_point(world, &wanted, &point, Path::new(&directory), number % 2 == 1, shared).await {
+            Err(why) if is_lost(&why) => {}
             Err(why)
                 if why.starts_with(AMBIGUOUS_TIME)
                     && shared.history().reached.count("members: clock set wrong") > 0 =>
@@ -117,7 +131,7 @@ pub async fn check(
     for range in &found {
         for index in [range.first.0 - 1, range.last.0 + 1] {
             let point = RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index };
-            let restored = check_point(world, &(index..=index), &point, Path::new("/no-moment"), shared).await;
+            let restored = check_point(world, &(index..=index), &point, Path::new("/no-moment"), false, shared).await;
             // The leader may have archived another entry meanwhile.
             let is_there =
                 async || find(world, index).await.is_ok_and(|(found, _)| found.iter().any(|it| it.has(&point)));
@@ -130,10 +144,31 @@ pub async fn check(
         if found.iter().any(|range| range.timeline.bases.len() > 1) {
             match prove(world, shared).await {
                 Ok(()) => shared.history().reached.note("history: proved"),
+                Err(why) if why.lines().all(is_lost) => {}
                 Err(why) => shared.history().record_violation(format!("archive: {why}")),
             }
         }
     }
+}
+
+/// Waits until the end of the timeline that has the entry at `changed` can be restored.
+async fn wait_until_healed(worlds: &[World; 2], changed: Index, shared: &Shared) -> Result<(), String> {
+    let mut restored = Ok(());
+    for attempt in 0..HEALING_MAX.as_secs() / 10 {
+        let (found, _) = find(&worlds[0], changed).await?;
+        let range = found.iter().max_by_key(|range| range.last.0).expect("the change is archived");
+        let world = &worlds[usize::from(fingerprints::is_upgraded(&range.base.fingerprint))];
+        let index = range.last.0;
+        let point = RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index };
+        restored =
+            check_point(world, &(index..=index), &point, Path::new(&format!("/healed-{attempt}")), false, shared).await;
+        if restored.is_ok() {
+            shared.history().reached.note("history: pages healed");
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    restored
 }
 
 /// Whether retention has just removed this recovery point. [`retention`](crate::checks::invariants::retention) checks
@@ -194,7 +229,7 @@ fn draw_time(
 async fn prove(world: &World, shared: &Shared) -> Result<(), String> {
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let mut log = |line: &str| shared.trace.line(format_args!("archive {line}"));
-    restore::prove(world, &location, Path::new("/proof"), &mut log).await.map_err(|error| error.to_string())
+    prove::prove(world, &location, Path::new("/proof"), &mut log).await.map_err(|error| error.to_string())
 }
 
 /// Restores a recovery point. The last entry in it must be one of those that are `wanted`.
@@ -203,20 +238,33 @@ async fn check_point(
     wanted: &RangeInclusive<Index>,
     point: &RecoveryPoint,
     directory: &Path,
+    is_on_demand: bool,
     shared: &Shared,
 ) -> Result<(), String> {
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let mut log = |line: &str| shared.trace.line(format_args!("archive {line}"));
-    let restored = restore::restore(world, &location, point, directory, &mut 0, &mut log)
+    let access = if is_on_demand { Access::OnDemand { local: None, lost: Default::default() } } else { Access::Whole };
+    let restored = restore::open(world, &location, point, &access, directory, &mut 0, &mut log)
         .await
         .map_err(|error| error.to_string())?;
     let is_time = matches!(point, RecoveryPoint::Time { .. });
     if !wanted.contains(&restored.index) {
         return Err(format!("the state after entry {} was restored", restored.index));
     }
-    let file = world.disk.open(&restored.path, Open::Read).map_err(|error| error.to_string())?;
-    let mut bytes = vec![0; file.len().map_err(|error| error.to_string())? as usize];
-    file.read_at(&mut bytes, 0).map_err(|error| error.to_string())?;
+    if restored.file.is_layer() {
+        shared.history().reached.note("history: moments read on demand");
+    }
+    let World { disk, lanes, .. } = DatabaseFile::world(world, [&restored.file]);
+    let file = restored.file.clone();
+    let bytes = Lane::start(&*lanes, "read", ())
+        .call(move |()| {
+            let read = Pins::default()
+                .take(&file.path, disk.sqlite_vfs())
+                .map_err(io::Error::other)
+                .and_then(|pin| pin.read(usize::MAX));
+            read.map_err(|error| file.failure().unwrap_or(error.to_string()))
+        })
+        .await?;
     shared.check_backup(None, Form::PLAIN, Some(restored.index), &bytes);
     shared.history().reached.note(if is_time { "history: times restored" } else { "history: moments restored" });
     Ok(())

@@ -428,6 +428,10 @@ impl Machine {
             // A new leader begins after a tenth of this.
             "-attest-int=20s".into(),
         ];
+        if self.options.scenario.is_none() {
+            let time = Random::new(self.options.seed).fork("recent past").one_of(["0s", "3s", "1h", "1h"]);
+            arguments.push(format!("-recent-past={time}"));
+        }
         arguments.extend(node.flags.iter().map(ToString::to_string));
         arguments.extend(self.options.cluster.arguments(&id, |name| self.shared.raft_addr(name)));
         arguments.extend(self.options.storage.map(|_| format!("-auto-backup={}", object_store::CONFIG)));

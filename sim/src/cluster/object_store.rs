@@ -12,13 +12,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use bucket::{Faults, Name, Object, Objects, Outcome};
 use parking_lot::Mutex;
 use rqlite::backup::archive::archiver::FIRST_BACKOFF_FACTOR;
+use rqlite::backup::archive::pages::needed_objects;
 use rqlite::world::Net;
 use rqlite::world::disk::replace_small;
 use serde_json::{Value, json};
 
 use super::shared::{Phase, Shared};
-use crate::checks::invariants::retention;
 use crate::checks::invariants::uploads::{self, Upload};
+use crate::checks::invariants::{retention, roots};
 use crate::clients::http::Client;
 use crate::database::backup_form::{Form, Format};
 use crate::plan::storage::Storage;
@@ -64,7 +65,11 @@ pub fn configure(storage: &Storage, disk: &SimDisk) {
         "sub": location(PORT, NAME),
         "no_compress": !storage.is_compressed, "vacuum": storage.is_vacuumed,
         "history": storage.archive_ms.map(|every| {
-            json!({"every": format!("{every}ms"), "keep": storage.keep_ms.map(|keep| format!("{keep}ms"))})
+            let time = |ms: Option<u64>| ms.map(|ms| format!("{ms}ms"));
+            json!({
+                "every": time(Some(every)), "keep": time(storage.keep_ms), "keep_hourly": storage.keep_ms.map(|keep| keep % 3),
+                "base_every": time(storage.base_ms), "renew_after": time(storage.renew_ms),
+            })
         }),
     });
     let written = replace_small(disk, Path::new(CONFIG), config.to_string().as_bytes());
@@ -88,6 +93,8 @@ pub struct Store {
     storage: Storage,
     objects: Objects,
     faults: Arc<StoreFaults>,
+    /// Names of the objects of pages that were removed or damaged on purpose.
+    lost: Arc<Mutex<Vec<String>>>,
     shared: Shared,
 }
 
@@ -122,7 +129,7 @@ impl Faults for StoreFaults {
             Outcome::Stale => "uploads: old answer",
             Outcome::Never => {
                 // After the first base backup has failed, the leader pauses for as long as that took (`FIRST_BACKOFF_FACTOR`).
-                let pauses = if key.contains("/base/") { FIRST_BACKOFF_FACTOR } else { 0 };
+                let pauses = if key.contains("/base/") || key.contains("/pages/") { FIRST_BACKOFF_FACTOR } else { 0 };
                 let mut until = self.waiting_until.lock();
                 *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + pauses)).max(*until);
                 "uploads: no answer"
@@ -144,7 +151,7 @@ impl Store {
         let faults = Arc::new(StoreFaults { storage, random, waiting_until, shared: shared.clone() });
         let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());
-        Self { storage, objects, faults, shared: shared.clone() }
+        Self { storage, objects, faults, lost: Arc::default(), shared: shared.clone() }
     }
 
     /// Answers requests until the run ends.
@@ -170,6 +177,55 @@ impl Store {
         }
     }
 
+    /// Removes or damages objects of pages during the chaos phase, as a lifecycle rule or a bad disk does.
+    pub async fn lose_pages(self, mut random: Random) {
+        self.shared.wait_for(Phase::Chaos).await;
+        for _ in 0..self.storage.losses {
+            tokio::time::sleep(Duration::from_millis(random.between(1_000, 10_000))).await;
+            let names = self.objects.names().into_iter().map(|(_, name)| name);
+            let names: Vec<String> =
+                names.filter(|name| name.contains("/pages/") && !self.lost.lock().contains(name)).collect();
+            if names.is_empty() || self.shared.phase() != Phase::Chaos {
+                continue;
+            }
+            let name = &names[random.below(names.len() as u64) as usize];
+            let mut body = self.objects.get(BUCKET, name).expect("it was listed").body.to_vec();
+            if random.chance(1, 2) {
+                self.objects.remove(BUCKET, name);
+            } else {
+                let at = random.below(body.len() as u64) as usize;
+                body[at] ^= 1 << random.below(8);
+                self.objects.put(BUCKET, name, body, BTreeMap::new());
+            }
+            self.shared.trace.line(format_args!("{HOST} loses {name}"));
+            self.shared.history().reached.note("history: pages lost");
+            self.lost.lock().push(name.clone());
+        }
+    }
+
+    /// Returns the names of the objects that [`Store::lose_pages`] has hit.
+    pub fn lost(&self) -> Vec<String> {
+        self.lost.lock().clone()
+    }
+
+    /// Checks that no root came before its pages, or has outlived them.
+    fn check_roots(&self) -> Result<(), String> {
+        let names = self.objects.names().into_iter().chain(self.objects.removed());
+        let read = |(_, name): Name| {
+            let versions = self.objects.versions(BUCKET, &name);
+            let first = versions.iter().flatten().next()?;
+            let needs =
+                name.ends_with(".root.gz").then(|| needed_objects(&name, &first.body).expect("nobody damages roots"));
+            let (written, exists) = (first.modified.duration_since(UNIX_EPOCH).ok()?, versions.last()?.is_some());
+            let exists = exists || self.lost.lock().contains(&name);
+            Some((name, roots::Object { written, exists, needs: needs.unwrap_or_default() }))
+        };
+        let objects: BTreeMap<String, roots::Object> = names.filter_map(read).collect();
+        let collected = objects.iter().filter(|(name, object)| name.contains("/retired/") && !object.exists).count();
+        self.shared.history().reached.add("history: pages collected", collected as u64);
+        roots::check(&objects, self.storage.keep_ms.map_or(Duration::ZERO, Duration::from_millis))
+    }
+
     /// Whether a node may still wait for an answer that never comes. That fault lasts until the node tries again.
     pub fn blocks_a_node(&self) -> bool {
         clock::elapsed() < *self.faults.waiting_until.lock()
@@ -187,6 +243,9 @@ impl Store {
         let read = |((_, name), exists): (Name, bool)| {
             let (directory, file) = name.rsplit_once('/')?;
             let (timeline, kind) = directory.strip_prefix(NAME)?.rsplit_once('/')?;
+            if matches!(kind, "kept" | "retired") {
+                return None;
+            }
             let last = self.objects.versions(BUCKET, &name).into_iter().flatten().next_back()?;
             Some(retention::Object {
                 timeline: timeline.into(),
@@ -213,7 +272,9 @@ impl Store {
         tokio::time::sleep(Duration::from_millis(self.storage.interval_ms) * 3).await;
         let versions: Vec<Object> = self.objects.versions(BUCKET, NAME).into_iter().flatten().collect();
         let read = versions.iter().map(|object| uploads::read(&object.metadata)).collect::<Result<Vec<Upload>, _>>();
+        let roots = self.check_roots();
         let mut history = self.shared.history();
+        history.record_check(roots);
         history.reached.add("uploads", versions.len() as u64);
         let Some(states) = history.record_check(read) else { return };
         let result = uploads::check(&states, index, self.storage.is_conditional);

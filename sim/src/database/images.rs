@@ -22,13 +22,18 @@ pub fn good(op: OpId, random: &mut Random, filler_bytes: u64, scratch: &Scratch)
         let database = scratch.open(b"")?;
         let connection = &database.connection;
         connection.execute_batch(&format!("PRAGMA page_size = {page_size}"))?;
-        if random.chance(1, 2) {
+        let has_auto_vacuum = random.chance(1, 2);
+        if has_auto_vacuum {
             connection.execute_batch("PRAGMA auto_vacuum = FULL")?;
         }
         if random.chance(1, 2) {
             connection.execute_batch("PRAGMA journal_mode = WAL")?;
         }
         execute(connection, &schema::create(op, filler_bytes), true)?;
+        if has_auto_vacuum {
+            // SQLite's own VACUUM runs on such a database, and renumbers the rows of a table without an index. The model knows no VACUUM.
+            connection.execute_batch("CREATE INDEX noise_op ON noise(op) WHERE op < 0")?;
+        }
         let (rows, size) = match random.below(4) {
             0 => (random.below(3), 100),
             1 => (random.below(60), 3000),

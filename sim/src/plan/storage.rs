@@ -14,6 +14,11 @@ pub struct Storage {
     pub archive_ms: Option<u64>,
     /// Retention period of the log archive. `None`: forever.
     pub keep_ms: Option<u64>,
+    /// Time between two base backups, and the age at which their objects are renewed. `None`: the defaults.
+    pub base_ms: Option<u64>,
+    pub renew_ms: Option<u64>,
+    /// Number of objects of pages that somebody removes or damages.
+    pub losses: u64,
     /// How many of a thousand requests are refused. The next four fields count those that are done although the answer
     /// is lost, answered with an old object, cut short, and not answered at all.
     pub refused: u64,
@@ -35,6 +40,9 @@ impl Storage {
             is_conditional: random.chance(3, 4),
             archive_ms: archive.chance(1, 2).then(|| archive.between(200, 2_000)),
             keep_ms: archive.chance(1, 2).then(|| archive.between(2_000, 20_000)),
+            base_ms: archive.chance(2, 3).then(|| archive.between(500, 8_000)),
+            renew_ms: archive.chance(1, 4).then(|| archive.between(5_000, 30_000)),
+            losses: if archive.chance(1, 4) { archive.between(1, 4) } else { 0 },
             refused,
             lost,
             stale,

@@ -7,6 +7,8 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 
+use rqlite::backup::time_travel::COPIES_MAX;
+
 use crate::checks::invariants;
 use crate::clients::http::{Answer, CallOptions, Client, Disconnect};
 use crate::clients::loads::disconnect_during_load;
@@ -84,7 +86,7 @@ pub async fn check_everything(
                 let random = Random::new(shared.history().next_id()).fork("history");
                 let clocks_agree = machines.iter().all(|machine| machine.clock.is_right());
                 let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded));
-                archive::check(&worlds, (index, ready + every * 2), clocks_agree, random, &shared).await;
+                archive::check(&worlds, (index, ready + every * 2), clocks_agree, &store.lost(), random, &shared).await;
             }
         }
     }
@@ -214,7 +216,13 @@ async fn check_convergence(client: &mut Client, names: &[String], shared: &Share
 
 /// Makes calls whose clients disconnect, then checks that no temporary file is left over.
 async fn check_temporary_files(client: &mut Client, machines: &[Machine], shared: &Shared) {
-    let temporary_files = || machines.iter().flat_map(Machine::temporary_files).collect::<Vec<_>>();
+    // A node keeps the last few states of the past for ten minutes, if a client has asked for some.
+    let copies = shared.history().reached.count("past: asked for").min(COPIES_MAX as u64) as usize;
+    let without_copies = |machine: &Machine| {
+        let mut allowed = 0..copies;
+        machine.temporary_files().into_iter().filter(move |name| !name.contains("restore-") || allowed.next().is_none())
+    };
+    let temporary_files = || machines.iter().flat_map(without_copies).collect::<Vec<_>>();
     let mut random = Random::new(shared.history().next_id());
     for format in Format::ALL {
         let path = Form { format, ..Form::PLAIN }.path();

@@ -136,7 +136,12 @@ fn callers(
     }
     if let Some(store) = outside.0.clone().filter(|_| options.scenario.is_none()) {
         let seed = Random::new(options.seed).fork("monitoring").next();
+        callers.push(scope(seed, store.clone().lose_pages(Random::new(options.seed).fork("losses"))).boxed());
         callers.push(scope(seed, store.watch(client("monitoring"))).boxed());
+    }
+    let mut random = Random::new(options.seed).fork("past");
+    if options.scenario.is_none() && random.chance(1, 2) {
+        callers.push(scope(random.next(), clients::past::travel(client("past"), random, shared.clone())).boxed());
     }
     let check = final_checks::check_everything(client("check"), machines.to_vec(), outside, shared.clone());
     callers.push(scope(options.seed, check).boxed());

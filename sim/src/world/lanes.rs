@@ -2,22 +2,28 @@
 //!
 //! Fault model: service times are random, so that the jobs of different lanes interleave in ever new ways. A slow disk
 //! (`SimDisk::set_slowness`) delays every job. A crash loses the jobs that are still waiting.
+//!
+//! A job that may wait for the network runs on a [`worker`] instead.
+
+mod worker;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rqlite::world::lanes::{Job, Jobs, Lanes};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::disk::SimDisk;
 use crate::random::Random;
+use worker::Worker;
 
 /// Starts the lanes of a node.
 pub struct SimLanes {
     random: Mutex<Random>,
     disk: SimDisk,
     longest_ms: u64,
+    may_wait: bool,
 }
 
 struct Task(mpsc::UnboundedSender<Job>);
@@ -25,7 +31,7 @@ struct Task(mpsc::UnboundedSender<Job>);
 impl SimLanes {
     /// Lanes on which most jobs take no time, some up to 2 ms, and a few up to `longest_ms`.
     pub fn new(random: Random, disk: SimDisk, longest_ms: u64) -> Self {
-        Self { random: Mutex::new(random), disk, longest_ms }
+        Self { random: Mutex::new(random), disk, longest_ms, may_wait: false }
     }
 }
 
@@ -34,7 +40,9 @@ impl Lanes for SimLanes {
         let (sender, mut receiver) = mpsc::unbounded_channel::<Job>();
         let mut random = Random::new(self.random.lock().next()).fork(name);
         let (disk, longest_ms, name) = (self.disk.clone(), self.longest_ms, name.to_string());
+        let may_wait = self.may_wait;
         rqlite::world::spawn(async move {
+            let mut worker = None;
             while let Some(job) = receiver.recv().await {
                 let drawn_ms = match random.below(16) {
                     0..12 => 0,
@@ -48,10 +56,23 @@ impl Lanes for SimLanes {
                 } else {
                     tokio::time::sleep(service).await;
                 }
-                job();
+                if may_wait {
+                    worker.get_or_insert_with(|| Worker::start(random.next())).run(job).await;
+                } else {
+                    job();
+                }
             }
         });
         Arc::new(Task(sender))
+    }
+
+    fn waiting(&self) -> Option<Arc<dyn Lanes>> {
+        let random = Random::new(self.random.lock().next());
+        Some(Arc::new(Self { may_wait: true, ..Self::new(random, self.disk.clone(), self.longest_ms) }))
+    }
+
+    fn wait(&self, signal: oneshot::Receiver<()>) {
+        worker::wait(signal);
     }
 }
 

@@ -45,7 +45,7 @@ fn a_base_backup_outlives_its_leader() {
         let mut nodes = scene.start_three(&settings, BACKUP).await;
         for node in &mut nodes {
             call(node, Method::GET, "/readyz?sync", Value::Null).await;
-            // A piece of the database takes this long, and there are eight.
+            // Each step of a base backup takes this long, and there are at least eight.
             node.slow_down("backup", Duration::from_secs(3));
         }
         let first = [
@@ -81,6 +81,9 @@ async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
     call(new, Method::GET, "/readyz?sync", Value::Null).await;
     let written = call(new, Method::GET, "/db/log?limit=1", Value::Null).await["writes"][0]["index"].as_u64().unwrap();
     lead(new).await;
+    // Its tree may have more levels than that of the next leader, which would then be first.
+    nodes[old].slow_down("backup", Duration::from_millis(200));
+    let new = &mut nodes[(old + 1) % 3];
     new.write().await;
     let point = new.wait_for_archive().await;
     sleep(Duration::from_secs(60)).await;

@@ -90,6 +90,7 @@ impl SingleStore {
             readers: PoolLimits { readers: 1000, spool_bytes, age: Duration::from_secs(300), memory: Limits::NONE },
             // Checkpoints come only when the test asks for one.
             checkpoint: checkpoint::Options { entries: 1 << 40, wal_bytes: 0, interval: Duration::from_secs(1 << 30) },
+            recent_past: Duration::from_secs(3600),
             maintenance: maintenance::Options {
                 optimize: Duration::ZERO,
                 vacuum: Duration::ZERO,

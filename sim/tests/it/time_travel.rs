@@ -67,7 +67,7 @@ struct Story {
 }
 
 async fn travel(scene: Scene) {
-    let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
+    let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s", "base_every": "5s"}}));
     let nodes = scene.start_three(&settings, BACKUP).await;
     let random = Random::new(scene.seed).fork("past");
     let clock = SimClock::new(0, Options::draw(scene.seed).clock_drift_ms);
@@ -109,18 +109,14 @@ impl Story {
             .wait_for("the tables", async |client| results(client, "/db/execute", body.clone()).await?.ok())
             .await;
         // The log archive begins shortly after the first write, and has nothing from before.
-        loop {
-            self.write().await;
-            let (point, wanted) = self.points.pop().expect("just written");
-            let path = at(&point);
-            let found = self.node().wait_for("an answer", async |client| Some(rows(client, &path).await)).await;
-            if let Some(found) = found {
-                assert_eq!(found, wanted);
-                self.changes.clear();
-                return;
-            }
-            sleep(Duration::from_secs(1)).await;
-        }
+        self.write().await;
+        let has_begun = async |client: &mut Client| {
+            let writes = answer(client, Method::GET, "/db/log?limit=1").await?;
+            (!writes["writes"][0]["before"].as_str()?.starts_with("recent/")).then_some(())
+        };
+        self.node().wait_for("the log archive", has_begun).await;
+        self.points.clear();
+        self.changes.clear();
     }
 
     /// Adds a recovery point to the model: a time after all writes so far, and before all later ones.
@@ -320,7 +316,10 @@ async fn results(client: &mut Client, path: &str, body: Bytes) -> Option<Result<
 }
 
 async fn rows(client: &mut Client, path: &str) -> Option<Rows> {
-    let found = results(client, path, Bytes::new()).await?.expect("the table exists since the log archive began");
+    let found = match results(client, path, Bytes::new()).await? {
+        Err(why) if why.contains("cannot read the database as it was") => return None,
+        found => found.expect("the table exists since the log archive began"),
+    };
     let Some(values) = found["results"][0]["values"].as_array() else { return Some(Rows::new()) };
     Some(values.iter().map(|row| (row[0].as_u64().unwrap(), row[1].as_str().unwrap().into())).collect())
 }

@@ -5,7 +5,9 @@
 //!                                                    └─ no ─► new timeline: base backup, then segments
 //! ```
 
+use std::collections::BTreeSet;
 use std::iter;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -13,12 +15,15 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Settings;
+use super::garbage::Collector;
+use super::pages::{ObjectId, Predecessor};
 pub use super::placeholder::has_begun;
 use super::ranges::range;
 use super::timelines::{self, Timeline};
 use crate::failure::Failure;
 use crate::publisher::{Job, Publisher, QUORUM_TIMEOUT};
 use rqlite_base::go::time::rfc3339;
+use rqlite_net::objects::Bucket;
 use rqlite_store::archive::ArchiveProgress;
 
 /// Bytes of entries in a segment, before compression. A segment ends with the entry that reaches this size.
@@ -38,9 +43,14 @@ const SIZE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_FACTOR: u32 = 10;
 pub const FIRST_BACKOFF_FACTOR: u32 = 1;
 
-/// A new base backup is due after this time if the database has changed, or after entries that took [`APPLYING_MAX`] to apply.
-const BASE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-const APPLYING_MAX: f64 = 3600.0;
+/// A base backup of pages is due before its time after entries that took this many seconds to apply, or had this many bytes. A
+/// time-travel query has to replay them.
+const APPLYING_MAX: f64 = 60.0;
+const COMMAND_BYTES_MAX: u64 = 256 << 20;
+
+/// A whole base backup is due after this time if the database has changed, or after entries that took this many seconds to apply.
+const WHOLE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+const WHOLE_APPLYING_MAX: f64 = 3600.0;
 
 /// Writes the log archive.
 pub type Archiver = Publisher<LogArchive>;
@@ -57,6 +67,7 @@ struct ArchiveStatus {
     timeline: String,
     directory: String,
     index: u64,
+    base_index: u64,
     /// The first and the last recovery point that can be restored, and the last one that was proved.
     first: Option<Duration>,
     last: Option<Duration>,
@@ -81,6 +92,8 @@ pub(crate) struct Gaps {
     pub(crate) open_gap: Option<(u64, Option<Duration>)>,
     /// The time from which on there is no gap, except for an unhealed one.
     pub(crate) unbroken_from: Option<Duration>,
+    /// The objects of pages that are lost or damaged.
+    pub(crate) unsound: BTreeSet<ObjectId>,
 }
 
 /// What a leader remembers between rounds.
@@ -91,6 +104,23 @@ pub struct ArchiveMemory {
     pub first_base_after: Instant,
     /// Whether this leader has begun to upload a first base backup before.
     pub has_tried: bool,
+    pub(super) pages: PagesMemory,
+}
+
+/// What a leader remembers from one base backup of pages to the next.
+#[derive(Default)]
+pub(super) struct PagesMemory {
+    pub last: Option<LastPages>,
+    /// Whether the last attempt has failed.
+    pub has_failed: bool,
+}
+
+pub(super) struct LastPages {
+    pub name: String,
+    pub base: Predecessor,
+    /// See `Changes::until`.
+    pub changes: u64,
+    pub hashed_at: Instant,
 }
 
 /// Where this leader continues the timeline.
@@ -106,14 +136,22 @@ pub(crate) struct Position {
     pub previous: (String, u64),
     /// Index of the newest base backup, and when it was made, as Unix time.
     pub base: (u64, Duration),
-    /// Seconds that this process had spent on applying entries when the last base backup was made.
-    pub(crate) applying: f64,
+    pub(crate) base_name: String,
+    /// What this process had applied when that was made.
+    pub(crate) work: Work,
     /// When the end of the timeline was last compared with this node's log, as Unix time.
     pub(crate) compared: Duration,
     /// First entry of the newest segment, if there is one.
     pub(crate) segment: Option<u64>,
     /// Number of the next segment.
     pub number: u64,
+}
+
+/// How much a process has applied.
+#[derive(Clone, Copy)]
+pub(crate) struct Work {
+    seconds: f64,
+    command_bytes: u64,
 }
 
 /// Returns the end of a pause that is `times` as long as the time since `began`.
@@ -132,7 +170,13 @@ impl Archiver {
     pub(crate) async fn watch(&self) {
         let every = self.job.settings.every;
         let now = Instant::now();
-        let memory = ArchiveMemory { position: None, base_after: now, first_base_after: now, has_tried: false };
+        let memory = ArchiveMemory {
+            position: None,
+            base_after: now,
+            first_base_after: now,
+            has_tried: false,
+            pages: PagesMemory::default(),
+        };
         tokio::join!(self.run(every, every * UPLOADS_PER_CHECK, memory), self.scan_periodically(), self.watch_gaps());
     }
 
@@ -149,6 +193,10 @@ impl Archiver {
         self.archive_status().gaps = gaps;
     }
 
+    pub(super) fn unsound(&self) -> BTreeSet<ObjectId> {
+        self.archive_status().gaps.unsound.clone()
+    }
+
     /// Returns the number of gaps in the timeline.
     pub fn gaps(&self) -> usize {
         self.archive_status().gaps.reasons.len()
@@ -160,10 +208,12 @@ impl Archiver {
         if status.timeline != at.timeline {
             status.gaps = Gaps::default();
         }
-        status.gaps.open_gap.take_if(|(base, _)| *base < at.base.0);
+        if status.gaps.open_gap.take_if(|(base, _)| *base < at.base.0).is_some() {
+            status.gaps.unbroken_from = Some(at.time);
+        }
         (status.timeline, status.directory) = (at.timeline.clone(), at.directory.clone());
-        (status.index, status.last) = (at.next - 1, Some(at.time));
-        let base = timelines::base_name(&at.directory, at.base.0);
+        (status.index, status.base_index, status.last) = (at.next - 1, at.base.0, Some(at.time));
+        let base = at.base_name.clone();
         let segment = at.segment;
         let mut health = self.health();
         health.complete_at = Some(time);
@@ -185,7 +235,7 @@ impl Archiver {
             known => {
                 let mut found = self.find(&*bucket, progress, memory).await?;
                 if let Some(known) = known.filter(|at| at.timeline == found.timeline) {
-                    (found.applying, found.latest) = (known.applying, found.latest.max(known.latest));
+                    (found.work, found.latest) = (known.work, found.latest.max(known.latest));
                 }
                 found
             }
@@ -203,10 +253,12 @@ impl Archiver {
         self.record_complete(&at, now);
         let began = Instant::now();
         if began >= memory.base_after && self.needs_base(&at, progress) {
-            let added = self.add_base(&*bucket, &mut at).await;
+            let added = self.add_base(&*bucket, &mut at, &mut memory.pages).await;
             if !added.inspect_err(|_| memory.base_after = backoff_until(began, BACKOFF_FACTOR))? {
                 return Ok(());
             }
+            let complete_at = self.health().complete_at;
+            self.record_complete(&at, complete_at.unwrap_or(now));
         }
         memory.position = Some(at);
         Ok(())
@@ -218,7 +270,13 @@ impl Archiver {
         }
         // If the clock was wrong, an extra base backup does no harm.
         let age = self.world.clock.unix_now().abs_diff(at.base.1);
-        let is_due = age >= BASE_AGE_MAX || self.applying() - at.applying >= APPLYING_MAX;
+        let work = self.work();
+        let (seconds, bytes) = (work.seconds - at.work.seconds, work.command_bytes - at.work.command_bytes);
+        let is_due = if self.store.archive().has_paged_bases() {
+            age >= self.job.settings.base_every || seconds >= APPLYING_MAX || bytes >= COMMAND_BYTES_MAX
+        } else {
+            age >= WHOLE_AGE_MAX || seconds >= WHOLE_APPLYING_MAX
+        };
         progress.changed > at.base.0 && (is_due || self.world.chaos.should_inject("history: another base"))
     }
 
@@ -227,6 +285,7 @@ impl Archiver {
     async fn scan_periodically(&self) {
         let interval = self.scan_interval();
         let mut last = None;
+        let mut collector = Collector::default();
         loop {
             sleep(self.job.settings.every).await;
             let Some(directory) = self.directory() else { continue };
@@ -235,7 +294,10 @@ impl Archiver {
             if !is_due {
                 continue;
             }
-            if let Err(failure) = self.scan(&directory).await {
+            if last.as_ref().is_some_and(|(seen, _)| *seen != directory) {
+                collector = Collector::default();
+            }
+            if let Err(failure) = self.scan(&directory, &mut collector).await {
                 tracing::warn!("cannot scan the log archive in {directory} and remove what isn't kept: {failure}");
             }
             last = Some((directory, Instant::now()));
@@ -249,11 +311,11 @@ impl Archiver {
     }
 
     /// Removes what isn't kept any more, and finds out what can be restored.
-    async fn scan(&self, directory: &str) -> Result<(), Failure> {
-        let bucket = self.bucket()?;
+    async fn scan(&self, directory: &str, collector: &mut Collector) -> Result<(), Failure> {
+        let bucket: Arc<dyn Bucket> = self.bucket()?.into();
         let mut timeline = Timeline::open(&*bucket, directory).await?;
         let cleaned = match self.job.settings.keep {
-            Some(keep) => timeline.clean_up(&*bucket, keep).await,
+            Some(keep) => collector.run(&bucket, &mut timeline, keep, self.job.settings.tiers).await,
             None => Ok(()),
         };
         let range = range(&*bucket, timeline).await?;
@@ -262,9 +324,8 @@ impl Archiver {
         Ok(cleaned?)
     }
 
-    /// Returns for how many seconds this process has applied entries.
-    pub(super) fn applying(&self) -> f64 {
-        self.metrics.times.apply.times.sum()
+    pub(super) fn work(&self) -> Work {
+        Work { seconds: self.metrics.times.apply.times.sum(), command_bytes: self.store.archive().command_bytes() }
     }
 
     /// Returns the Unix times of the first and the last recovery point, and up to which the archive was proved. 0: not known.
@@ -283,6 +344,7 @@ impl Archiver {
         json!({
             "line": status.timeline,
             "index": status.index,
+            "base_index": status.base_index,
             "complete_at": rfc3339(health.complete_at),
             "restorable_from": rfc3339(first),
             "restorable_to": rfc3339(last),
@@ -322,7 +384,7 @@ impl Job for Archiver {
     }
 
     fn forget(memory: &mut ArchiveMemory) {
-        (memory.position, memory.has_tried) = Default::default();
+        (memory.position, memory.has_tried, memory.pages) = Default::default();
     }
 
     fn removed_message(name: &str) -> String {

@@ -4,20 +4,23 @@
 //! whether it will, so it begins one too, and abandons it if the other one finishes first.
 
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 
-use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, Position, backoff_until};
+use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, Position, backoff_until};
+use super::pages::{Predecessor, ReadPage, Request, Source, Upload};
 use super::placeholder::{placeholder, predecessor};
 use super::timelines::{self, Timeline};
 use crate::failure::Failure;
 use crate::publish::sweep;
 use crate::publisher::QUORUM_TIMEOUT;
-use rqlite_net::objects::{Bucket, Labels};
+use rqlite_net::objects::{Bucket, Labels, Location};
+use rqlite_storage::db::page_set::PageSet;
 use rqlite_store::Error;
-use rqlite_store::archive::{ArchiveProgress, BaseBackup};
+use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
 use rqlite_store::backup::Backup;
 
 /// Label that identifies the upload of a base backup.
@@ -26,12 +29,28 @@ const UPLOAD: &str = "rqlite-upload";
 /// How often an upload checks whether an earlier leader has completed its base backup.
 const OVERTAKEN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// All pages are hashed this often, in case one was changed without the node's knowledge.
+const FULL_HASH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// When an upload has last seen to its other duties.
+struct Attended {
+    logged: Instant,
+    checked: Instant,
+}
+
 /// What a base backup is for.
 enum Purpose<'a> {
     /// The base backup begins a timeline.
     First(&'a ArchiveProgress),
     /// The base backup belongs to a timeline whose segments are uploaded meanwhile.
     Later(&'a mut Position),
+}
+
+/// The base backup that begins a timeline.
+struct FirstBase {
+    timeline: String,
+    object: String,
+    base: BaseBackup,
 }
 
 impl Archiver {
@@ -43,7 +62,7 @@ impl Archiver {
         previous: (String, u64),
         memory: &mut ArchiveMemory,
     ) -> Result<Position, Failure> {
-        let (name, base) = match self.first_base(bucket, progress).await {
+        let FirstBase { timeline: name, object, base } = match self.first_base(bucket, progress).await {
             Some(found) => found,
             None => self.upload_first(bucket, progress, previous, memory).await?,
         };
@@ -52,18 +71,18 @@ impl Archiver {
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
         tracing::info!("point-in-time recovery is possible from now on, from {directory}");
         self.world.chaos.reached("history: line begun");
-        let at = self.position_after(name, directory, &base);
+        let at = self.position_after(name, object, &base);
         Ok(Position { base: (base.index, at.compared), ..at })
     }
 
-    /// Uploads the first base backup of a new timeline. Returns the timeline's name too.
+    /// Uploads the first base backup of a new timeline.
     async fn upload_first(
         &self,
         bucket: &dyn Bucket,
         progress: &ArchiveProgress,
         previous: (String, u64),
         memory: &mut ArchiveMemory,
-    ) -> Result<(String, BaseBackup), Failure> {
+    ) -> Result<FirstBase, Failure> {
         let began = Instant::now();
         if began < memory.first_base_after {
             return Err(Failure::Early);
@@ -77,9 +96,10 @@ impl Archiver {
         base.previous = previous;
         let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()));
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
-        let uploaded = self.upload_base(bucket, &directory, &base, backup, Purpose::First(&progress)).await;
-        uploaded.inspect_err(|_| memory.first_base_after = backoff_until(began, FIRST_BACKOFF_FACTOR))?;
-        Ok((name, base))
+        let uploaded =
+            self.upload_base(bucket, &directory, &base, backup, Purpose::First(&progress), &mut memory.pages).await;
+        let object = uploaded.inspect_err(|_| memory.first_base_after = backoff_until(began, FIRST_BACKOFF_FACTOR))?;
+        Ok(FirstBase { timeline: name, object, base })
     }
 
     /// Returns the name for a timeline whose first base backup ends with the entry at `index`. Each command has a random seed, so only
@@ -92,8 +112,8 @@ impl Archiver {
         Some(format!("{:016x}", u64::from_be_bytes(*digest.first_chunk()?)))
     }
 
-    /// Looks for a first base backup that is complete, but whose timeline the cluster doesn't know. Returns the name of the timeline too.
-    async fn first_base(&self, bucket: &dyn Bucket, progress: &ArchiveProgress) -> Option<(String, BaseBackup)> {
+    /// Looks for a first base backup that is complete, but whose timeline the cluster doesn't know.
+    async fn first_base(&self, bucket: &dyn Bucket, progress: &ArchiveProgress) -> Option<FirstBase> {
         if !may_follow(progress) {
             return None;
         }
@@ -111,14 +131,19 @@ impl Archiver {
                 // A copy of this cluster may have continued it.
                 && timeline.newest_segments(bucket).await.ok()?.is_empty()
             {
-                return Some((timeline.name, base));
+                return Some(FirstBase { object: object.name.clone(), timeline: timeline.name, base });
             }
         }
         None
     }
 
     /// Uploads another base backup. Returns false if the timeline has ended meanwhile.
-    pub(super) async fn add_base(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<bool, Failure> {
+    pub(super) async fn add_base(
+        &self,
+        bucket: &dyn Bucket,
+        at: &mut Position,
+        memory: &mut PagesMemory,
+    ) -> Result<bool, Failure> {
         let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
         if base.timeline != at.timeline || base.fingerprint_since > at.base.0 {
             return Ok(false);
@@ -128,12 +153,17 @@ impl Archiver {
         let behind = self.store.archive().set_archived(None, at.next - 1).await?;
         self.upload_log(bucket, at, behind).await?;
         (base.previous, base.latest) = (at.previous.clone(), base.latest.max(mem::take(&mut at.latest)));
-        self.upload_base(bucket, &at.directory.clone(), &base, backup, Purpose::Later(at)).await?;
-        (at.base, at.applying) = ((base.index, self.world.clock.unix_now()), self.applying());
+        let (began, work) = (self.world.clock.unix_now(), self.work());
+        at.base_name =
+            self.upload_base(bucket, &at.directory.clone(), &base, backup, Purpose::Later(at), memory).await?;
+        let now = self.world.clock.unix_now();
+        // After an upload that took long, the next one waits at least as long.
+        let made = if now.abs_diff(began) > self.job.settings.base_every / 2 { now } else { began };
+        (at.base, at.work) = ((base.index, made), work);
         Ok(true)
     }
 
-    /// Uploads a base backup.
+    /// Uploads a base backup, and returns its name.
     ///
     /// Errors: [`Failure::Early`] if it isn't needed any more. The next round finds the one that is there.
     async fn upload_base(
@@ -141,46 +171,171 @@ impl Archiver {
         bucket: &dyn Bucket,
         directory: &str,
         base: &BaseBackup,
-        mut backup: Backup,
+        content: BaseContent,
         mut purpose: Purpose<'_>,
-    ) -> Result<(), Failure> {
+        memory: &mut PagesMemory,
+    ) -> Result<String, Failure> {
         // A crash may have left a part of a base backup, also of one that was to begin a timeline.
         let all = directory.trim_end_matches('/').rsplit_once('/').map_or(directory, |(all, _)| all);
         sweep(bucket, &format!("{all}/"), self.world.clock.unix_now()).await;
+        match content {
+            BaseContent::Whole(backup) => self.upload_whole(bucket, directory, base, *backup, &mut purpose).await,
+            BaseContent::Pages(pages) => {
+                let uploaded = Box::pin(self.upload_pages(bucket, directory, base, pages, &mut purpose, memory)).await;
+                memory.has_failed = uploaded.is_err();
+                uploaded
+            }
+        }
+    }
+
+    async fn upload_whole(
+        &self,
+        bucket: &dyn Bucket,
+        directory: &str,
+        base: &BaseBackup,
+        mut backup: Backup,
+        purpose: &mut Purpose<'_>,
+    ) -> Result<String, Failure> {
         let name = timelines::base_name(directory, base.index);
         let labels = Labels::from([(UPLOAD.into(), format!("{:016x}", self.world.entropy.next_u64()))]);
         let mut upload = self.create(bucket, &name, labels, self.store.db_size().await).await?;
         let written = async {
-            let mut logged = Instant::now();
-            let mut checked = Instant::now();
+            let mut attended = Attended { logged: Instant::now(), checked: Instant::now() };
             upload.push(timelines::head(base)).await?;
             while let Some(piece) = backup.next().await? {
                 upload.push(piece).await?;
-                if checked.elapsed() >= OVERTAKEN_CHECK_INTERVAL {
-                    self.check_wanted(bucket, base, &purpose).await?;
-                    checked = Instant::now();
-                }
-                if let Purpose::Later(at) = &mut purpose
-                    && logged.elapsed() >= self.job.settings.every
-                {
-                    match self.upload_log_meanwhile(bucket, at).await {
-                        // The next leader uploads these entries.
-                        Err(Failure::Node(Error::LeaderNotFound | Error::QuorumLost | Error::LeadershipLost)) => {}
-                        // The base backup may have taken hours so far, and doesn't depend on this segment.
-                        Err(Failure::Store(error)) => {
-                            self.report(&error.to_string());
-                            self.skip_if_uploaded(bucket, at).await?;
-                        }
-                        uploaded => uploaded?,
-                    }
-                    logged = Instant::now();
-                }
+                self.attend(bucket, base, purpose, &mut attended).await?;
             }
-            self.wait_for_leader().await?;
-            if self.has_left(base) { Err(Failure::Early) } else { Ok(()) }
+            self.check_timeline(base).await
         };
         let written = written.await;
-        upload.finish(written).await
+        upload.finish(written).await.map(|()| name)
+    }
+
+    async fn upload_pages(
+        &self,
+        bucket: &dyn Bucket,
+        directory: &str,
+        base: &BaseBackup,
+        BasePages { pin, image, changes, running }: BasePages,
+        purpose: &mut Purpose<'_>,
+        memory: &mut PagesMemory,
+    ) -> Result<String, Failure> {
+        let mut attended = Attended { logged: Instant::now(), checked: Instant::now() };
+        let before = if let Purpose::Later(at) = purpose { Some(at.base_name.clone()) } else { None };
+        let before = before.filter(|name| timelines::is_paged(name));
+        let (page_size, page_count) = (image.page_size() as u32, image.page_count());
+        // The image ends if very much is written while it is open. The pin costs more, but lasts.
+        let read_page: ReadPage = if before.is_none() || memory.has_failed {
+            drop(image);
+            Box::new(move |number, page| {
+                pin.skip_to(u64::from(number) * u64::from(page_size));
+                pin.read(page.len()).map(|read| page.copy_from_slice(&read))
+            })
+        } else {
+            drop(pin);
+            Box::new(move |number, page| image.read(number + 1, page))
+        };
+        let mut source = Source { page_size, page_count, changed: None, reads_all: true, read_page };
+        let (objects, past): (Arc<dyn Bucket>, _) = (self.bucket()?.into(), self.store.archive().recent_past().clone());
+        let new_path = Arc::new(move || past.scratch_path());
+        let mut hashed_at = Instant::now();
+        let predecessor = match (memory.last.take().filter(|last| Some(&last.name) == before.as_ref()), &before) {
+            (Some(last), _) => {
+                let pages = changes.pages.filter(|_| last.changes == changes.since);
+                source.changed = pages.map(|pages| pages.iter().map(|page| page - 1).collect::<PageSet>());
+                if source.changed.is_some() && last.hashed_at.elapsed() < FULL_HASH_INTERVAL {
+                    (source.reads_all, hashed_at) = (false, last.hashed_at);
+                }
+                Some(last.base)
+            }
+            (None, Some(name)) => match Predecessor::load(&self.world, &objects, name, new_path.clone()).await {
+                Err(error) if error.affects_one_object() => {
+                    tracing::warn!("the next base backup shares no pages with {name}: {error}");
+                    None
+                }
+                loaded => Some(loaded?),
+            },
+            (None, None) => None,
+        };
+        if predecessor.is_some() {
+            self.world.chaos.reached("history: pages shared");
+        }
+        let renew_after = self.job.settings.renew_after;
+        let encrypt_to = if let Location::Encrypted(_, keys) = &self.location { &keys.encrypt_to[..] } else { &[] };
+        let request = Request {
+            directory,
+            index: base.index,
+            predecessor,
+            encrypt_to,
+            unsound: self.unsound(),
+            renew_after,
+            new_path,
+        };
+        let mut upload = Upload::begin(&self.world, objects.clone(), request, source).await?;
+        let sent = async {
+            let mut goes_on = true;
+            while goes_on {
+                running.check_not_stopping()?;
+                goes_on = upload.step().await?;
+                self.attend(bucket, base, purpose, &mut attended).await?;
+            }
+            self.check_timeline(base).await
+        };
+        if let Err(failure) = sent.await {
+            upload.abandon();
+            return Err(failure);
+        }
+        let (root, predecessor, _transfer) = upload.finish(base).await?;
+        let name = timelines::root_name(directory, base);
+        let mut pending = self.create(&*objects, &name, Labels::new(), root.len() as u64).await?;
+        let pushed = pending.push(root).await;
+        match pending.finish(pushed).await {
+            Ok(()) => {
+                memory.last =
+                    Some(LastPages { name: name.clone(), base: predecessor, changes: changes.until, hashed_at })
+            }
+            // Only the answer was lost, or another leader has stored the same state with other objects.
+            Err(_) if objects.head(&name).await.is_ok_and(|found| found.is_some()) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(name)
+    }
+
+    /// Does what can't wait for the end of a base backup. Fails if that isn't needed any more.
+    async fn attend(
+        &self,
+        bucket: &dyn Bucket,
+        base: &BaseBackup,
+        purpose: &mut Purpose<'_>,
+        last: &mut Attended,
+    ) -> Result<(), Failure> {
+        if last.checked.elapsed() >= OVERTAKEN_CHECK_INTERVAL {
+            self.check_wanted(bucket, base, purpose).await?;
+            last.checked = Instant::now();
+        }
+        if let Purpose::Later(at) = purpose
+            && last.logged.elapsed() >= self.job.settings.every
+        {
+            match self.upload_log_meanwhile(bucket, at).await {
+                // The next leader uploads these entries.
+                Err(Failure::Node(Error::LeaderNotFound | Error::QuorumLost | Error::LeadershipLost)) => {}
+                // The base backup may have taken hours so far, and doesn't depend on this segment.
+                Err(Failure::Store(error)) => {
+                    self.report(&error.to_string());
+                    self.skip_if_uploaded(bucket, at).await?;
+                }
+                uploaded => uploaded?,
+            }
+            last.logged = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Fails if the cluster may have left the timeline of `base`.
+    async fn check_timeline(&self, base: &BaseBackup) -> Result<(), Failure> {
+        self.wait_for_leader().await?;
+        if self.has_left(base) { Err(Failure::Early) } else { Ok(()) }
     }
 
     /// Uploads the new entries while a base backup is being uploaded.

@@ -2,9 +2,12 @@
 //! can be restored as of any log entry.
 //!
 //! ```text
-//! NAME.history/CLUSTER/TIMELINE/base/INDEX.sqlite.gz    the database after entry INDEX, with the replicated state as metadata
-//! NAME.history/CLUSTER/TIMELINE/log/FIRST.gz            applied entries from FIRST on
-//! NAME.history/CLUSTER/TIMELINE/proof/INDEX.txt         a replay up to INDEX was equal to the base backup there
+//! NAME.history/CLUSTER/TIMELINE/base/INDEX.TIME.LATEST.root.gz the database after entry INDEX, with the replicated state as metadata
+//!                               base/INDEX.sqlite.gz           the same as one object, before format version 6
+//!                               pages/INDEX-RANDOM             the pages that roots refer to
+//!                               log/FIRST.gz                   applied entries from FIRST on
+//!                               proof/INDEX.txt                a replay up to INDEX was equal to the base backup there
+//!                               kept/…, retired/…              older roots: those that stay, and those that are about to go
 //! ```
 //!
 //! A *timeline* is one unbroken sequence of base backups and log segments. Applying an entry is deterministic, so a base backup and the
@@ -16,21 +19,27 @@
 //! - [`archiver`] writes them, on the leader: [`position`] finds out where to continue, and [`segments`] and [`base_backups`] upload.
 //! - [`ranges`] finds out where each timeline begins and ends, and [`spans`] where it has gaps: for the leader ([`gaps`]), and for
 //!   `-history` ([`restorable`]).
-//! - [`restore`] restores a recovery point without any node, and proves that a replay has the same result.
+//! - [`restore`] restores a recovery point without any node, and [`prove`] shows that a replay has the same result.
+//! - [`pages`] is the format of base backups, [`soundness`] watches their objects, and [`garbage`] and [`tiers`] decide which ones stay.
 //! - [`writes`] reads the entries again, the newest first.
 
 pub mod archiver;
 mod base_backups;
 mod gaps;
+mod garbage;
+pub mod pages;
 pub(crate) mod placeholder;
 mod position;
 mod prefetch;
+pub mod prove;
 pub mod ranges;
 pub(crate) mod recovery_point;
 pub mod restorable;
 pub mod restore;
 mod segments;
+mod soundness;
 mod spans;
+pub(crate) mod tiers;
 pub mod timelines;
 pub mod writes;
 
@@ -43,4 +52,10 @@ pub struct Settings {
     pub(crate) every: Duration,
     /// Retention period of recovery points. `None`: nothing is ever removed.
     pub keep: Option<Duration>,
+    /// Which older base backups are kept beside them.
+    pub(crate) tiers: tiers::Tiers,
+    /// Time between two base backups, while the database changes.
+    pub(crate) base_every: Duration,
+    /// A new base backup shares no object that is older.
+    pub(crate) renew_after: Duration,
 }

@@ -50,16 +50,17 @@ impl Archiver {
     }
 
     /// Returns the position right after the newest base backup of a timeline.
-    pub(super) fn position_after(&self, timeline: String, directory: String, base: &BaseBackup) -> Position {
+    pub(super) fn position_after(&self, timeline: String, base_name: String, base: &BaseBackup) -> Position {
         Position {
             timeline,
-            directory,
+            directory: timelines::directory_of(&base_name).into(),
             next: base.index + 1,
             time: base.time,
             latest: base.time,
             previous: base.previous.clone(),
             base: (base.index, base.time),
-            applying: self.applying(),
+            base_name,
+            work: self.work(),
             compared: self.world.clock.unix_now(),
             segment: None,
             number: first_number(base.index + 1),
@@ -75,7 +76,7 @@ impl Archiver {
     ) -> Result<Option<Position>, Failure> {
         let Some((_, newest)) = found.bases.last() else { return Ok(None) };
         let base = timelines::describe(bucket, &newest.name).await?;
-        let mut at = self.position_after(found.name.clone(), found.directory.clone(), &base);
+        let mut at = self.position_after(found.name.clone(), newest.name.clone(), &base);
         let segments = found.newest_segments(bucket).await?;
         let is_ours = if segments.is_empty() {
             self.store.archive().has_entry(base.term, base.index).await

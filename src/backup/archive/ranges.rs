@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::recovery_point::{CLOCK_SKEW_MAX, RecoveryPoint};
-use super::timelines::{self, LastEntry, SegmentReader, Timeline};
+use super::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use crate::fetch::Error;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
@@ -135,7 +135,27 @@ pub(super) fn describe_points(
     format!("line {timeline} from {} to {}{damage}", point(first), point(last))
 }
 
+/// Describes a base backup that is kept without its log.
+pub(super) fn describe_kept(timeline: &str, (index, time): (u64, Duration)) -> String {
+    format!("  kept: {timeline}/{index}, the state of {}", rfc3339(Some(time)))
+}
+
 impl Range {
+    /// Returns the base backup before [`Range::first`] that has exactly this recovery point.
+    pub(crate) fn kept_at(&self, point: &RecoveryPoint) -> Option<&Indexed> {
+        let is_meant = |(index, time): (u64, Duration)| match point {
+            RecoveryPoint::Time { timeline, time: wanted } => {
+                *wanted == time && timeline.as_ref().is_none_or(|timeline| *timeline == self.timeline.name)
+            }
+            RecoveryPoint::Entry { timeline, index: wanted } => *wanted == index && *timeline == self.timeline.name,
+        };
+        self.timeline
+            .kept_points()
+            .find(|(_, kept)| is_meant(*kept))
+            .map(|(base, _)| base)
+            .filter(|_| !self.covers(point))
+    }
+
     /// Whether `time`, which is after the end of this timeline, may refer to it instead of `other`.
     fn may_be_meant(&self, time: Duration, other: &Range) -> bool {
         let (previous, end) = &other.base.previous;
@@ -146,6 +166,10 @@ impl Range {
     }
 
     pub fn has(&self, point: &RecoveryPoint) -> bool {
+        self.covers(point) || self.kept_at(point).is_some()
+    }
+
+    fn covers(&self, point: &RecoveryPoint) -> bool {
         match point {
             RecoveryPoint::Time { timeline, time } => {
                 let is_chosen = timeline.as_ref().is_none_or(|timeline| *timeline == self.timeline.name);
@@ -159,7 +183,10 @@ impl Range {
 
     /// Describes the recovery points for operators.
     pub fn describe(&self) -> String {
-        describe_points(&self.timeline.name, self.first, self.last, self.damage.as_deref())
+        let name = &self.timeline.name;
+        let kept: String =
+            self.timeline.kept_points().map(|(_, point)| format!("\n{}", describe_kept(name, point))).collect();
+        describe_points(name, self.first, self.last, self.damage.as_deref()) + &kept
     }
 }
 

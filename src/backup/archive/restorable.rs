@@ -1,6 +1,7 @@
 //! Finds out which recovery points of a timeline can really be restored: those that a readable base backup and the segments after it
 //! lead to.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +9,15 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::ready;
 
-use super::ranges::{describe_points, first_time};
+use super::pages::{ObjectId, PagedBase, list_objects, verify};
+use super::ranges::{describe_kept, describe_points, first_time};
 use super::spans::{Extent, Spans};
 use super::timelines::{self, Indexed, Timeline};
 use crate::fetch::{Error, fetch};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
-use rqlite_net::objects::Bucket;
+use rqlite_net::objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 
 /// Up to these sizes, a timeline's segments and a base backup are read completely. More would take minutes, while an operator waits.
@@ -26,8 +28,12 @@ pub(super) const BYTES_READ_MAX: u64 = 256 << 20;
 pub struct Restorable {
     /// Oldest first.
     pub stretches: Vec<Stretch>,
-    /// Base backups that can't be read, although a stretch would begin with them.
+    /// Describes the older base backups that are kept without their log, oldest first.
+    pub kept: Vec<String>,
+    /// Base backups that can't be read, although they are kept or a stretch would begin with them.
     pub unreadable: Vec<String>,
+    /// Why other base backups can't be read. A restore begins with an older one instead, and takes longer.
+    pub passed_over: Vec<String>,
     /// Describes the timeline's objects for operators.
     pub content: String,
     /// Whether everything was read that the stretches need. Otherwise it is there, but its content may be damaged.
@@ -62,13 +68,22 @@ impl Restorable {
         let add = |(count, bytes): (usize, u64), (_, segment): Indexed| ready(Ok((count + 1, bytes + segment.size)));
         let (count, log_bytes) = timeline.segments(&**bucket, 0).try_fold((0, 0), add).await?;
         let reads_log = count <= SEGMENTS_READ_MAX && log_bytes <= BYTES_READ_MAX;
-        let content = describe_content(timeline, log_bytes, timeline.proved(&**bucket).await);
-        let mut found = Self { stretches: Vec::new(), unreadable: Vec::new(), content, is_read: reads_log };
+        let mut pages = Pages { listed: list_objects(&**bucket, &timeline.directory, 0).await?, ..Pages::default() };
+        let page_bytes = pages.listed.values().map(|object| object.size).sum();
+        let content = describe_content(timeline, page_bytes, log_bytes, timeline.proved(&**bucket).await);
+        let mut found = Self {
+            stretches: Vec::new(),
+            kept: Vec::new(),
+            unreadable: Vec::new(),
+            passed_over: Vec::new(),
+            content,
+            is_read: reads_log,
+        };
         found.unreadable.extend(timeline.bases.is_empty().then(|| timelines::no_base(&timeline.directory)));
         let mut spans = Spans::new(&**bucket, timeline, &timeline.bases);
         while let Some(span) = spans.next().await? {
             if found.stretches.last().is_none_or(|stretch| stretch.gap.is_some()) {
-                match found.read_base(world, &**bucket, span.base).await {
+                match found.read_base(world, bucket, span.base, &mut pages).await {
                     Ok(base) => {
                         let last = (base.index, base.time);
                         found.stretches.push(Stretch { timeline: timeline.name.clone(), base, last, gap: None });
@@ -79,24 +94,44 @@ impl Restorable {
                     }
                     Err(error) => return Err(error),
                 }
+            } else if timelines::is_paged(&span.base.1.name) {
+                match async { pages.check(&**bucket, &PagedBase::open(bucket, &span.base.1.name).await?).await }.await {
+                    Err(error) if error.affects_one_object() => found.passed_over.push(error.to_string()),
+                    checked => drop(checked?),
+                }
             }
             let Extent { last, gap } = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
             let stretch = found.stretches.last_mut().expect("it was there, or has just begun");
             stretch.last = last.map_or(stretch.last, |last| (last.index, last.time));
             stretch.gap = gap;
         }
+        for (base, point) in timeline.kept_points() {
+            match found.read_base(world, bucket, base, &mut pages).await {
+                Ok(_) => found.kept.push(describe_kept(&timeline.name, point)),
+                Err(error) if error.affects_one_object() => found.unreadable.push(error.to_string()),
+                Err(error) => return Err(error),
+            }
+        }
+        found.unreadable.dedup();
+        found.passed_over.dedup();
         Ok(found)
     }
 
     async fn read_base(
         &mut self,
         world: &World,
-        bucket: &dyn Bucket,
+        bucket: &Arc<dyn Bucket>,
         (_, object): &Indexed,
+        pages: &mut Pages,
     ) -> Result<BaseBackup, Error> {
-        let base = timelines::describe(bucket, &object.name).await?;
+        if timelines::is_paged(&object.name) {
+            let base = PagedBase::open(bucket, &object.name).await?;
+            self.is_read &= pages.check(&**bucket, &base).await?;
+            return Ok(base.description);
+        }
+        let base = timelines::describe(&**bucket, &object.name).await?;
         if object.size <= BYTES_READ_MAX {
-            fetch(world, bucket, &object.name, None, &mut 0).await?;
+            fetch(world, &**bucket, &object.name, None, &mut 0).await?;
         } else {
             self.is_read = false;
         }
@@ -104,8 +139,36 @@ impl Restorable {
     }
 }
 
-fn describe_content(timeline: &Timeline, log_bytes: u64, proved: Option<Duration>) -> String {
-    let size = friendly(timeline.bases.iter().map(|(_, base)| base.size).sum());
+/// The objects of pages in a timeline. Base backups share them, so each is read only once.
+#[derive(Default)]
+struct Pages {
+    listed: BTreeMap<ObjectId, ListedObject>,
+    read: BTreeMap<ObjectId, Result<(), Error>>,
+    bytes: u64,
+}
+
+impl Pages {
+    /// Fails if an object of `base` is missing or damaged. Returns whether all of them were read.
+    async fn check(&mut self, bucket: &dyn Bucket, base: &PagedBase) -> Result<bool, Error> {
+        base.objects().try_for_each(|object| object.check_listed(&base.directory, self.listed.get(&object.id)))?;
+        base.objects().filter_map(|object| self.read.get(&object.id)).try_for_each(Clone::clone)?;
+        let unread: Vec<_> = base.objects().filter(|object| !self.read.contains_key(&object.id)).collect();
+        if self.bytes + unread.iter().map(|object| u64::from(object.size)).sum::<u64>() > BYTES_READ_MAX {
+            return Ok(false);
+        }
+        for object in unread {
+            self.bytes += u64::from(object.size);
+            let read = verify(bucket, &base.directory, object).await;
+            self.read.insert(object.id, read.clone());
+            read?;
+        }
+        Ok(true)
+    }
+}
+
+fn describe_content(timeline: &Timeline, page_bytes: u64, log_bytes: u64, proved: Option<Duration>) -> String {
+    let size =
+        friendly(page_bytes + timeline.bases.iter().chain(&timeline.kept).map(|(_, base)| base.size).sum::<u64>());
     let proved = proved.map_or("not verified yet".into(), |time| format!("verified up to {}", rfc3339(Some(time))));
     let log = friendly(log_bytes);
     format!("base backups: {} ({size}); log: {log}; {proved}; in {}", timeline.bases.len(), timeline.directory)

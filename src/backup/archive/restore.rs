@@ -1,15 +1,17 @@
-//! Restores the database as of a recovery point, without any node: downloads the last base backup before it, and applies the entries
-//! that follow.
+//! Restores the database as of a recovery point, without any node: downloads or opens the last base backup before it, and applies the
+//! entries that follow.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all, ready};
+use futures::future::{OptionFuture, join_all, ready};
 use futures::{StreamExt, TryStreamExt, stream};
 
+pub use super::pages::{LocalPages, LostObjects};
+use super::pages::{PagedBase, Place, StoredImage};
 use super::prefetch::Prefetch;
-use super::ranges::{self, Range, Unreadable, ranges, ranges_of};
+use super::ranges::{self, Range, Unreadable, ranges_of};
 use super::recovery_point::CLOCK_SKEW_MAX;
 pub use super::recovery_point::RecoveryPoint;
 use super::timelines::{self, Indexed, Timeline};
@@ -18,10 +20,13 @@ use crate::fetch::{Error, fetch};
 use crate::store_errors;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
-use rqlite_base::world::disk::remove_all;
-use rqlite_net::objects::{self, Bucket, Condition, Http, Labels, Location, put};
+use rqlite_net::objects::{self, Bucket, Http, Location};
+use rqlite_storage::db::past::DatabaseFile;
 use rqlite_store::archive::{Archived, BaseBackup};
 use rqlite_store::replay::{self, Replay};
+
+/// Most base backups that are passed over, because they need an object that is lost.
+const PASSED_OVER_MAX: usize = 48;
 
 /// After this many entries, the progress is reported.
 const ENTRIES_PER_REPORT: u64 = 10_000;
@@ -69,10 +74,23 @@ fn choose<'a>(
 #[derive(Debug)]
 pub struct Restored {
     pub path: PathBuf,
+    /// The same file for SQLite. After [`Access::OnDemand`], the one at `path` may lack most pages.
+    pub file: DatabaseFile,
     pub(crate) timeline: String,
     /// The last entry that it contains, and when that was proposed, as Unix time.
     pub index: u64,
     pub(crate) time: Duration,
+    /// Why the last base backup before it wasn't used, if it wasn't.
+    pub(crate) passed_over: Option<String>,
+}
+
+/// How the pages of a base backup are read.
+#[derive(Clone)]
+pub enum Access {
+    /// All of them are downloaded first.
+    Whole,
+    /// Each one is fetched when it is needed, unless the `local` file has it.
+    OnDemand { local: Option<LocalPages>, lost: LostObjects },
 }
 
 /// Restores `point` from the archive beside the backups at `location`. Works in `directory`, which is empty or doesn't exist
@@ -85,65 +103,21 @@ pub async fn restore(
     received: &mut u64,
     on_progress: OnProgress<'_>,
 ) -> Result<Restored, RestoreError> {
-    let bucket = location.open(&Http::new(world)?)?.into();
-    Replaying { world, bucket: &bucket, directory, received, on_progress }.restore(location, point).await
+    open(world, location, point, &Access::Whole, directory, received, on_progress).await
 }
 
-/// Replays each timeline from its second newest base backup to the newest, and compares the two. If they are equal, records this in the
-/// archive. Works in `directory`, which is empty.
-pub fn prove<'a>(
-    world: &'a World,
-    location: &'a Location,
-    directory: &'a Path,
-    on_progress: OnProgress<'a>,
-) -> BoxFuture<'a, Result<(), RestoreError>> {
-    Box::pin(async move {
-        let (bucket, ranges, unreadable) = ranges(world, location).await?;
-        let bucket: Arc<dyn Bucket> = bucket.into();
-        let mut failed: Vec<String> = unreadable.into_iter().map(|timeline| timeline.why).collect();
-        for Range { timeline, .. } in &ranges {
-            let name = &timeline.name;
-            let [.., before, (index, newest)] = &timeline.bases[..] else {
-                on_progress(&format!("timeline {name} has only one base backup, so there is nothing to compare yet"));
-                continue;
-            };
-            if timeline.proofs.iter().any(|(proved, _)| proved == index) {
-                on_progress(&format!("timeline {name} was verified before"));
-                continue;
-            }
-            let directory = directory.join(name);
-            let proving = async {
-                let base = timelines::describe(&*bucket, &before.1.name).await?;
-                if let Some(why) =
-                    replay::fingerprint_warning(world, &base).unwrap_or_else(|error| Some(error.to_string()))
-                {
-                    on_progress(&format!("timeline {name} is left out, because its replay may differ: {why}"));
-                    return Ok(());
-                }
-                // What follows the last change may not be archived yet.
-                let end = timelines::describe(&*bucket, &newest.name).await?.changed;
-                let mut replaying =
-                    Replaying { world, bucket: &bucket, directory: &directory, received: &mut 0, on_progress };
-                let replayed = replaying.replay(timeline, std::slice::from_ref(before), end).await?;
-                let copy = directory.join("newest.sqlite");
-                fetch(world, &*bucket, &newest.name, Some(&copy), &mut 0).await?;
-                if !replay::are_equal(world, [replayed.path, copy]).await? {
-                    let why = format!("the replay up to entry {index} differs from {}", newest.name);
-                    return Err(RestoreError::damaged(why));
-                }
-                let text = format!("A replay from {} up to here had the same result.\n", before.1.name);
-                let proof = timelines::proof_name(&timeline.directory, *index);
-                put(&*bucket, &proof, &Labels::new(), Condition::None, text.into()).await?;
-                on_progress(&format!("timeline {name} is verified up to entry {index}"));
-                Ok(())
-            };
-            let proved: Result<(), RestoreError> = proving.await;
-            failed.extend(proved.err().map(|why| format!("timeline {name} can't be verified: {why}")));
-            // What can't be removed now goes with the whole directory.
-            let _ = remove_all(&*world.disk, &directory);
-        }
-        if failed.is_empty() { Ok(()) } else { Err(RestoreError::Unproved(failed)) }
-    })
+/// Does the same as [`restore`], with the chosen `access`.
+pub async fn open(
+    world: &World,
+    location: &Location,
+    point: &RecoveryPoint,
+    access: &Access,
+    directory: &Path,
+    received: &mut u64,
+    on_progress: OnProgress<'_>,
+) -> Result<Restored, RestoreError> {
+    let bucket = location.open(&Http::new(world)?)?.into();
+    Replaying { world, bucket: &bucket, directory, access, received, on_progress }.restore(location, point).await
 }
 
 /// The context of a restore; see [`restore`].
@@ -151,8 +125,17 @@ pub(crate) struct Replaying<'a> {
     pub world: &'a World,
     pub bucket: &'a Arc<dyn Bucket>,
     pub directory: &'a Path,
+    pub access: &'a Access,
     pub received: &'a mut u64,
     pub on_progress: OnProgress<'a>,
+}
+
+/// A base backup that a replay can begin with.
+struct Opened {
+    base: BaseBackup,
+    file: DatabaseFile,
+    /// If its pages are fetched on demand.
+    on_demand: Option<(PagedBase, Arc<StoredImage>)>,
 }
 
 impl Replaying<'_> {
@@ -173,8 +156,15 @@ impl Replaying<'_> {
             timelines.retain(|timeline| timeline.name == *name);
         }
         let (ranges, unreadable) = ranges_of(&**self.bucket, timelines).await?;
-        let Range { timeline, last, .. } = choose(&ranges, &unreadable, point)?;
-        self.run(timeline, &timeline.bases, *last, point).await
+        self.restore_in(choose(&ranges, &unreadable, point)?, point).await
+    }
+
+    /// Restores `point`, which `range` has.
+    pub(crate) async fn restore_in(&mut self, range: &Range, point: &RecoveryPoint) -> Result<Restored, RestoreError> {
+        match range.kept_at(point) {
+            Some(base) => self.replay(&range.timeline, std::slice::from_ref(base), base.0).await,
+            None => self.run(&range.timeline, &range.timeline.bases, range.last, point).await,
+        }
     }
 
     /// Restores the state after the entry at `index` from one of `bases`, and reads nothing that comes after that entry.
@@ -206,7 +196,7 @@ impl Replaying<'_> {
         let mut failure = None;
         for bases in bases.chunks(BATCH_SIZE) {
             let described =
-                join_all(bases.iter().map(|(_, base)| timelines::describe(&**self.bucket, &base.name))).await;
+                join_all(bases.iter().map(|(_, base)| timelines::times_of(&**self.bucket, &base.name))).await;
             for ((_, object), base) in bases.iter().zip(described) {
                 match base {
                     Ok(base) => found.push((base, &*object.name)),
@@ -222,45 +212,104 @@ impl Replaying<'_> {
         }
     }
 
-    /// Downloads the newest of the base backups with these `names`. Skips those that are damaged, in cold storage, or just removed by
-    /// the leader: an older one and more entries give the same result. Also returns why the newest one was skipped, if it was.
+    /// Opens the newest of the base backups with these `names`. Skips those that are damaged, in cold storage, or just removed by the
+    /// leader: an older one and more entries give the same result. Also returns why the newest one was skipped, if it was.
     async fn fetch_base(
         &mut self,
         timeline: &Timeline,
         names: &[&str],
-    ) -> Result<(BaseBackup, PathBuf, Option<RestoreError>), RestoreError> {
+        path: &Path,
+    ) -> Result<(Opened, Option<RestoreError>), RestoreError> {
         let mut failure = None;
+        // Those that need a lost object still have most of their pages.
+        let mut incomplete = Vec::new();
         for name in names.iter().rev() {
-            let file = self.directory.join("base.sqlite");
-            let error = match timelines::describe(&**self.bucket, name).await {
-                Ok(base) => {
-                    let difference = replay::fingerprint_warning(self.world, &base);
-                    if let Some(difference) = difference.map_err(|error| RestoreError::Incompatible(error.into()))? {
-                        (self.on_progress)(&difference);
+            let opened = if timelines::is_paged(name) {
+                match PagedBase::open(self.bucket, name).await {
+                    Ok(base) if self.is_incomplete(&base) => {
+                        incomplete.push((base, *name));
+                        if incomplete.len() == PASSED_OVER_MAX {
+                            break;
+                        }
+                        continue;
                     }
-                    (self.on_progress)(&format!("restoring from {name}"));
-                    match fetch(self.world, &**self.bucket, name, Some(&file), self.received).await {
-                        Ok(_) => return Ok((base, file, failure)),
-                        // The base backup existed just now, and `keep` removes the older ones first.
-                        Err(error @ Error::Store(objects::Error::Missing(_))) => return Err(unread(error)),
-                        Err(error) => error,
-                    }
+                    Ok(base) => self.open_pages(name, base, path).await?,
+                    Err(error) => Err(error),
                 }
-                Err(error) => error,
+            } else {
+                self.download_whole(name, path).await?
             };
-            if !error.affects_one_object() {
-                return Err(error.into());
-            }
+            let error = match opened {
+                Ok(opened) => return Ok((opened, failure)),
+                Err(error) if error.affects_one_object() => error,
+                Err(error) => return Err(error.into()),
+            };
             (self.on_progress)(&error.to_string());
             failure.get_or_insert(unread(error));
             // The file may not exist. If it can't be removed, the next download reports that.
-            let _ = self.world.disk.remove(&file);
+            let _ = self.world.disk.remove(path);
+        }
+        if let Some((base, name)) = incomplete.into_iter().next() {
+            return Ok((self.open_pages(name, base, path).await??, failure));
         }
         Err(match failure {
             Some(failure) => failure,
             None if timeline.bases.is_empty() => RestoreError::damaged(timelines::no_base(&timeline.directory)),
             None => RestoreError::NotFound("the timeline has no base backup before this recovery point".into()),
         })
+    }
+
+    /// Whether `base` needs an object that a read on demand has found to be lost.
+    fn is_incomplete(&self, base: &PagedBase) -> bool {
+        matches!(self.access, Access::OnDemand { lost, .. } if lost.affect(base))
+    }
+
+    /// Fails if this program can't replay what follows `base`.
+    fn announce(&mut self, name: &str, base: &BaseBackup) -> Result<(), RestoreError> {
+        let difference = replay::fingerprint_warning(self.world, base);
+        if let Some(difference) = difference.map_err(|error| RestoreError::Incompatible(error.into()))? {
+            (self.on_progress)(&difference);
+        }
+        (self.on_progress)(&format!("restoring from {name}"));
+        Ok(())
+    }
+
+    /// After the inner error, an older base backup may do.
+    async fn download_whole(&mut self, name: &str, path: &Path) -> Result<Result<Opened, Error>, RestoreError> {
+        let base = match timelines::describe(&**self.bucket, name).await {
+            Ok(base) => base,
+            Err(error) => return Ok(Err(error)),
+        };
+        self.announce(name, &base)?;
+        match fetch(self.world, &**self.bucket, name, Some(path), self.received).await {
+            // The base backup existed just now, and `keep` removes the older ones first.
+            Err(error @ Error::Store(objects::Error::Missing(_))) => Err(unread(error)),
+            fetched => Ok(fetched.map(|_| Opened { base, file: path.to_path_buf().into(), on_demand: None })),
+        }
+    }
+
+    /// After the inner error, an older base backup may do.
+    async fn open_pages(
+        &mut self,
+        name: &str,
+        paged: PagedBase,
+        path: &Path,
+    ) -> Result<Result<Opened, Error>, RestoreError> {
+        let base = paged.description.clone();
+        self.announce(name, &base)?;
+        if let (Access::OnDemand { local, lost }, Some(lanes)) = (self.access, self.world.lanes.waiting()) {
+            let (disk, spill) = (self.world.disk.clone(), path.with_extension("pages"));
+            let place = Place { lanes, local: local.clone(), lost: lost.clone(), disk, spill };
+            let image = Arc::new(StoredImage::open(paged.clone(), place));
+            let file = DatabaseFile::over(image.clone(), &*self.world.disk, path.into())?;
+            return Ok(Ok(Opened { base, file, on_demand: Some((paged, image)) }));
+        }
+        let downloaded = async {
+            // Otherwise each of the base backups that share a lost object would be downloaded up to there.
+            paged.check_listed().await?;
+            paged.download(self.world, path, self.received).await
+        };
+        Ok(downloaded.await.map(|()| Opened { base, file: path.to_path_buf().into(), on_demand: None }))
     }
 
     /// Applies the entries of `timeline` that follow the last one of `bases` before `point`, up to there. The last entry of the
@@ -272,22 +321,54 @@ impl Replaying<'_> {
         end: (u64, Duration),
         point: &RecoveryPoint,
     ) -> Result<Restored, RestoreError> {
-        self.world.disk.create_dir(self.directory)?;
         let (names, later) = self.bases_before(bases, end.1, point).await?;
-        let (base, file, skipped) = self.fetch_base(timeline, &names).await?;
-        let replay = Replay::begin(self.world, self.directory, file, &base).await?;
-        let mut state = Replayed { replay, timeline, point, later, last: (base.index, base.time), next: None };
-        self.apply_log(&mut state, end.0).await.map_err(|error| match skipped {
-            Some(first) => RestoreError::context(format!("{first}; and from an older base backup"), error),
-            None => error,
-        })?;
-        let Replayed { replay, last: (index, time), next, .. } = state;
-        let path = replay.finish().await?;
+        let mut tried = Vec::new();
+        loop {
+            // The lane of an attempt that has failed may still be using its files.
+            let directory =
+                if tried.is_empty() { self.directory.into() } else { self.directory.join(tried.len().to_string()) };
+            self.world.disk.create_dir(&directory)?;
+            let path = directory.join("base.sqlite");
+            let (Opened { base, file, on_demand }, skipped) = self.fetch_base(timeline, &names, &path).await?;
+            if let Some((paged, image)) = on_demand.as_ref().filter(|_| base.index < end.0) {
+                // The next base backup lists what has changed up to there. After the newest one, its own list is the best guess.
+                let next = bases.iter().find(|(index, next)| *index > base.index && timelines::is_paged(&next.name));
+                let next = OptionFuture::from(next.map(|(_, next)| PagedBase::open(self.bucket, &next.name))).await;
+                image.expect_replay(Some(next.and_then(Result::ok).as_ref().unwrap_or(paged)));
+            }
+            let replayed = async {
+                let replay = Replay::begin(self.world, &directory, file.clone(), &base).await?;
+                let mut state = Replayed { replay, timeline, point, later, last: (base.index, base.time), next: None };
+                self.apply_log(&mut state, end.0).await?;
+                self.finish(state).await
+            };
+            let error = match replayed.await {
+                Ok(restored) => {
+                    on_demand.inspect(|(_, image)| image.expect_replay(None));
+                    return Ok(Restored { passed_over: skipped.map(|why| why.to_string()), ..restored });
+                }
+                // SQLite only knows that a page can't be read.
+                Err(error) => file.failure().map_or(error, |why| objects::Error::Failed(why).into()),
+            };
+            if on_demand.is_none_or(|(paged, _)| !self.is_incomplete(&paged)) || tried.contains(&base.index) {
+                return Err(match skipped {
+                    Some(first) => RestoreError::context(format!("{first}; and from an older base backup"), error),
+                    None => error,
+                });
+            }
+            (self.on_progress)(&error.to_string());
+            tried.push(base.index);
+        }
+    }
+
+    async fn finish(&mut self, state: Replayed<'_>) -> Result<Restored, RestoreError> {
+        let Replayed { replay, timeline, last: (index, time), next, .. } = state;
+        let file = replay.finish().await?;
         (self.on_progress)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
         if let Some((index, time)) = next {
             (self.on_progress)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
         }
-        Ok(Restored { path, timeline: timeline.name.clone(), index, time })
+        Ok(Restored { path: file.path.clone(), file, timeline: timeline.name.clone(), index, time, passed_over: None })
     }
 
     /// Applies entries until the recovery point is reached, or the entry at `end`.
@@ -382,18 +463,18 @@ impl Replayed<'_> {
 }
 
 /// Removes the base backups that contain something from after `time`, and returns the earliest time of what follows the remaining ones.
-/// `bases` has the oldest one first, and `end` is the time of the timeline's last entry.
+/// `bases` has their `timelines::times`, the oldest one first, and `end` is the time of the timeline's last entry.
 ///
 /// A leader's clock may have been wrong, so times can go backwards. A time before the timeline's first or after its last one is
 /// certainly wrong, and is ignored. But the clock may still be behind, so any time before `now` is possible.
-fn before<T>(bases: &mut Vec<(BaseBackup, T)>, (end, now): (Duration, Duration), time: Duration) -> Duration {
-    let possible = bases.first().map_or(end, |(first, _)| first.time)..=end;
-    let has_later = |(base, _): &(BaseBackup, T)| base.latest > time && base.latest <= end.max(now);
-    let sound = bases.iter().position(has_later).unwrap_or(bases.len());
-    let count = bases[..sound].iter().rposition(|(base, _)| base.time <= time).map_or(0, |newest| newest + 1);
-    let following = bases.drain(count..).map(|(base, _)| base.time).filter(|time| possible.contains(time));
+fn before<T>(bases: &mut Vec<((Duration, Duration), T)>, (end, now): (Duration, Duration), time: Duration) -> Duration {
+    let possible = bases.first().map_or(end, |((first, _), _)| *first)..=end;
+    let sound =
+        bases.iter().position(|((_, latest), _)| *latest > time && *latest <= end.max(now)).unwrap_or(bases.len());
+    let count = bases[..sound].iter().rposition(|((made, _), _)| *made <= time).map_or(0, |newest| newest + 1);
+    let following = bases.drain(count..).map(|((made, _), _)| made).filter(|made| possible.contains(made));
     let later = following.min().unwrap_or(end);
-    bases.retain(|(base, _)| base.time <= time);
+    bases.retain(|((made, _), _)| *made <= time);
     later
 }
 
@@ -452,14 +533,10 @@ mod tests {
         #[track_caller]
         fn check(bases: &[(u64, u64)], end: u64, time: u64, (want, later): (&[u64], u64)) {
             let hours = |hours| Duration::from_secs(hours * 3600);
-            let base = |&(time, latest)| {
-                let mut base = BaseBackup::default();
-                (base.time, base.latest) = (hours(time), hours(latest));
-                (base, ())
-            };
+            let base = |&(time, latest)| ((hours(time), hours(latest)), ());
             let mut bases: Vec<_> = bases.iter().map(base).collect();
             assert_eq!(before(&mut bases, (hours(end), hours(200)), hours(time)), hours(later), "{time}");
-            let found: Vec<u64> = bases.iter().map(|(base, ())| base.time.as_secs() / 3600).collect();
+            let found: Vec<u64> = bases.iter().map(|((time, _), ())| time.as_secs() / 3600).collect();
             assert_eq!(found, want, "{time}");
         }
     }

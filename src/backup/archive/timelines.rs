@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use flate2::write::{GzEncoder, MultiGzDecoder};
-use flate2::{Compression, GzBuilder};
-use futures::future::ready;
+use flate2::{Compression, GzBuilder, GzHeader};
+use futures::future::{ready, try_join3};
 use futures::stream::{BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
 
@@ -52,6 +52,8 @@ pub struct Timeline {
     pub name: String,
     /// Oldest first.
     pub bases: Vec<Indexed>,
+    /// Older base backups that are kept without their log, oldest first.
+    pub kept: Vec<Indexed>,
     /// Markers of the base backups that a replay has reproduced.
     pub(crate) proofs: Vec<Indexed>,
 }
@@ -73,6 +75,27 @@ pub(crate) fn directory(location: &Location, cluster: &str, timeline: &str) -> S
 
 pub(crate) fn base_name(directory: &str, index: u64) -> String {
     format!("{directory}base/{index:020}.sqlite.gz")
+}
+
+/// Returns the name of the root of a base backup of pages. It has the times, so that a restore finds its base backup with a listing.
+pub(crate) fn root_name(directory: &str, base: &BaseBackup) -> String {
+    format!("{directory}base/{:020}.{}.{}.root.gz", base.index, base.time.as_millis(), base.latest.as_millis())
+}
+
+/// Returns [`BaseBackup::time`] and [`BaseBackup::latest`] from the name of a root. `None`: it names something else.
+pub(crate) fn times(name: &str) -> Option<(Duration, Duration)> {
+    let (time, latest) = objects::split(name).1.strip_suffix(".root.gz")?.split_once('.')?.1.split_once('.')?;
+    Some((Duration::from_millis(time.parse().ok()?), Duration::from_millis(latest.parse().ok()?)))
+}
+
+/// Whether the base backup with this name consists of pages.
+pub(crate) fn is_paged(name: &str) -> bool {
+    times(name).is_some()
+}
+
+/// Returns the directory of the timeline that has the object `name`.
+pub(crate) fn directory_of(name: &str) -> &str {
+    objects::split(objects::split(name).0.trim_end_matches('/')).0
 }
 
 pub(crate) fn segment_name(directory: &str, first: u64) -> String {
@@ -125,6 +148,7 @@ fn parse(name: &str) -> Option<(&str, &str, u64)> {
     let at = rest.rfind('/')? + 1;
     let (timeline, kind) = rest.split_at(at);
     let index = match kind {
+        "base" | "kept" | "retired" if is_paged(file) => file.split_once('.')?.0,
         "base" => file.strip_suffix(".sqlite.gz")?,
         "log" => file.strip_suffix(".gz")?,
         "proof" => file.strip_suffix(".txt")?,
@@ -137,9 +161,15 @@ impl Timeline {
     /// Looks up the timeline in `directory`. One that doesn't exist has no base backups.
     pub(crate) async fn open(bucket: &dyn Bucket, directory: &str) -> Result<Self, Error> {
         let name = directory.trim_end_matches('/').rsplit('/').next().unwrap_or_default().into();
-        let bases = indexed(bucket.list_under(&format!("{directory}base/"), "")).try_collect().await?;
-        let proofs = indexed(bucket.list_under(&format!("{directory}proof/"), "")).try_collect().await?;
-        Ok(Self { directory: directory.into(), name, bases, proofs })
+        let list = |kind| list_kind(bucket, directory, kind);
+        let (bases, kept, proofs) = try_join3(list("base"), list("kept"), list("proof")).await?;
+        Ok(Self { directory: directory.into(), name, bases, kept, proofs })
+    }
+
+    /// Returns the base backups that are older than all of [`Timeline::bases`], each with its index and its time.
+    pub fn kept_points(&self) -> impl Iterator<Item = (&Indexed, (u64, Duration))> {
+        let older = self.kept.iter().filter(|(index, _)| self.bases.first().is_none_or(|(first, _)| index < first));
+        older.filter_map(|base| Some((base, (base.0, times(&base.1.name)?.0))))
     }
 
     /// Returns the segments that have the entries from `index` on. Some others may come before them.
@@ -172,8 +202,17 @@ impl Timeline {
     pub(crate) async fn proved(&self, bucket: &dyn Bucket) -> Option<Duration> {
         let (proved, _) = self.proofs.last()?;
         let (_, base) = self.bases.iter().find(|(base, _)| base == proved)?;
-        Some(describe(bucket, &base.name).await.ok()?.time)
+        Some(times_of(bucket, &base.name).await.ok()?.0)
     }
+}
+
+/// Lists the objects in the directory `kind` of a timeline, oldest first.
+pub(crate) async fn list_kind(
+    bucket: &dyn Bucket,
+    directory: &str,
+    kind: &str,
+) -> Result<Vec<Indexed>, objects::Error> {
+    indexed(bucket.list_under(&format!("{directory}{kind}/"), "")).try_collect().await
 }
 
 fn indexed(listing: Listing) -> BoxStream<'static, Result<Indexed, objects::Error>> {
@@ -195,7 +234,8 @@ pub(crate) fn segment_encoder(number: u64) -> GzEncoder<Vec<u8>> {
     encoder(&number.to_le_bytes())
 }
 
-fn encoder(description: &[u8]) -> GzEncoder<Vec<u8>> {
+/// Returns an encoder that puts `description` into the gzip header.
+pub(crate) fn encoder(description: &[u8]) -> GzEncoder<Vec<u8>> {
     let field = [&GZIP_FIELD_ID[..], &(description.len() as u16).to_le_bytes(), description].concat();
     GzBuilder::new().extra(field).write(Vec::new(), Compression::fast())
 }
@@ -204,6 +244,14 @@ fn encoder(description: &[u8]) -> GzEncoder<Vec<u8>> {
 pub(crate) async fn describe(bucket: &dyn Bucket, name: &str) -> Result<BaseBackup, Error> {
     let description = read_header(bucket, name).await?.ok_or_else(|| damaged(name, &"its header isn't ours"))?;
     BaseBackup::decode(&description).map_err(|why| damaged(name, &why))
+}
+
+/// Returns the [`times`] of a base backup of either kind.
+pub(crate) async fn times_of(bucket: &dyn Bucket, name: &str) -> Result<(Duration, Duration), Error> {
+    match times(name) {
+        Some(times) => Ok(times),
+        None => describe(bucket, name).await.map(|base| (base.time, base.latest)),
+    }
 }
 
 /// Reads the number of a segment. Older versions gave none.
@@ -223,14 +271,18 @@ async fn read_header(bucket: &dyn Bucket, name: &str) -> Result<Option<Vec<u8>>,
             return Err(damaged(name, &NO_KEY));
         }
         if let Some(header) = GzDecoder::new(&bytes[..]).header() {
-            let description = header.extra().and_then(|field| field.strip_prefix(&GZIP_FIELD_ID[..])?.get(2..));
-            return Ok(description.map(<[u8]>::to_vec));
+            return Ok(description(header).map(<[u8]>::to_vec));
         }
     }
     Err(damaged(name, &"it has no header"))
 }
 
-fn damaged(name: &str, why: &dyn Display) -> Error {
+/// Returns our data in a gzip header.
+pub(crate) fn description(header: &GzHeader) -> Option<&[u8]> {
+    header.extra()?.strip_prefix(&GZIP_FIELD_ID[..])?.get(2..)
+}
+
+pub(crate) fn damaged(name: &str, why: &dyn Display) -> Error {
     Error::Damaged(format!("{name} is damaged: {why}"))
 }
 
@@ -355,9 +407,20 @@ mod tests {
         assert_eq!(parse(&base_name(directory, 17)), Some((directory, "base", 17)));
         assert_eq!(parse(&segment_name(directory, 18)), Some((directory, "log", 18)));
         assert_eq!(parse(&proof_name(directory, 17)), Some((directory, "proof", 17)));
-        for other in
-            ["x", "a/b", "a/base/17.sqlite.gz", "a/log/00000000000000000017.sqlite.gz", "a/b/00000000000000000017.gz"]
-        {
+        let mut base = BaseBackup::default();
+        (base.index, base.time, base.latest) = (17, Duration::from_millis(1500), Duration::from_millis(2001));
+        let root = root_name(directory, &base);
+        assert_eq!(root, "a/db.gz.history/c1/l1/base/00000000000000000017.1500.2001.root.gz");
+        assert_eq!((parse(&root), times(&root)), (Some((directory, "base", 17)), Some((base.time, base.latest))));
+        assert_eq!((directory_of(&root), times(&base_name(directory, 17))), (directory, None));
+        for other in [
+            "x",
+            "a/base/00000000000000000017.root.gz",
+            "a/b",
+            "a/base/17.sqlite.gz",
+            "a/log/00000000000000000017.sqlite.gz",
+            "a/b/00000000000000000017.gz",
+        ] {
             assert_eq!(parse(other), None, "{other}");
         }
     }

@@ -22,7 +22,7 @@ use futures::TryFutureExt;
 use futures::future::BoxFuture;
 
 use super::archive::restorable::Restorable;
-use super::archive::restore::{OnProgress, RecoveryPoint, Replaying, Restored};
+use super::archive::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
 use super::config::Restore;
 use super::error::RestoreError;
 use super::fetch::{self, fetch};
@@ -35,12 +35,15 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::remove_all;
 use rqlite_net::objects::{self, Bucket, Http, Location};
+use rqlite_storage::db::past::DatabaseFile;
 use tail::TimelineEnd;
 
 /// A database that was recovered.
 #[derive(Clone, Debug)]
 pub struct Recovered {
     pub path: PathBuf,
+    /// The same file for SQLite. After [`open`], the one at `path` may lack most pages.
+    pub file: DatabaseFile,
     pub source: RecoverySource,
     /// Describes the state for operators.
     pub state: String,
@@ -48,7 +51,7 @@ pub struct Recovered {
     pub until: Option<Duration>,
     /// The origin of a cluster that starts with this database. `None`: the file's own checksum.
     pub(crate) origin: Option<Origin>,
-    /// Reasons why the store may have a newer state nevertheless.
+    /// Reasons why the store may have a newer state nevertheless, and damage that the recovery has got around.
     pub warnings: Vec<String>,
 }
 
@@ -62,9 +65,34 @@ pub fn recover<'a>(
     received: &'a mut u64,
     on_progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
+    recover_with(world, http, settings, Access::Whole, directory, received, on_progress)
+}
+
+/// Does the same as [`recover`], but fetches a page of the log archive only when it is read.
+pub fn open<'a>(
+    world: &'a World,
+    http: &'a Http,
+    settings: &'a Restore,
+    directory: &'a Path,
+    received: &'a mut u64,
+    on_progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
+    let access = Access::OnDemand { local: None, lost: Default::default() };
+    recover_with(world, http, settings, access, directory, received, on_progress)
+}
+
+fn recover_with<'a>(
+    world: &'a World,
+    http: &'a Http,
+    settings: &'a Restore,
+    access: Access,
+    directory: &'a Path,
+    received: &'a mut u64,
+    on_progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
     let recovering = async move {
         let bucket: Arc<dyn Bucket> = settings.location.open(http)?.into();
-        let mut recovery = Replaying { world, bucket: &bucket, directory, received, on_progress };
+        let mut recovery = Replaying { world, bucket: &bucket, directory, access: &access, received, on_progress };
         let only = match &settings.at {
             Target::Point(point) => return recovery.restore(&settings.location, point).await.map(from_archive),
             Target::Only(RecoverySource::Backup) => {
@@ -76,7 +104,10 @@ pub fn recover<'a>(
         };
         let newest = Newest::find(&*bucket, settings, &mut *recovery.on_progress).await?;
         let Newest { backup, tail, .. } = &newest;
-        let recovered = match (only.unwrap_or(newest.source), tail) {
+        // A full backup has to be downloaded completely.
+        let prefers_archive = newest.are_equal && matches!(access, Access::OnDemand { .. });
+        let source = if prefers_archive { RecoverySource::Archive } else { newest.source };
+        let recovered = match (only.unwrap_or(source), tail) {
             (RecoverySource::Archive, None) => {
                 let why = format!(
                     "there is no log archive of this cluster beside {}",
@@ -97,7 +128,7 @@ pub fn recover<'a>(
         };
         let sha256 = backup.as_ref().and_then(FullBackup::sha256).unwrap_or_default();
         let origin = tail.as_ref().map(|tail| Origin { sha256, end: Some((tail.timeline.name.clone(), tail.end())) });
-        Ok(Recovered { origin, warnings: newest.warnings, ..recovered })
+        Ok(Recovered { origin, warnings: [newest.warnings, recovered.warnings].concat(), ..recovered })
     };
     Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))
 }
@@ -195,7 +226,15 @@ async fn from_backup(
     })?;
     let state = format!("{name}, {}", identity::describe(location, &labels));
     let until = identity::time(&labels);
-    Ok(Recovered { path, source: RecoverySource::Backup, state, until, origin: None, warnings: Vec::new() })
+    Ok(Recovered {
+        file: path.clone().into(),
+        path,
+        source: RecoverySource::Backup,
+        state,
+        until,
+        origin: None,
+        warnings: Vec::new(),
+    })
 }
 
 /// Recovers the end of a timeline.
@@ -206,7 +245,8 @@ async fn from_timeline(recovery: &mut Replaying<'_>, tail: &TimelineEnd) -> Resu
     recovery.replay(timeline, &timeline.bases, index).await.map(from_archive)
 }
 
-fn from_archive(Restored { path, timeline, index, time }: Restored) -> Recovered {
+fn from_archive(Restored { path, file, timeline, index, time, passed_over }: Restored) -> Recovered {
     let state = format!("the state of timeline {timeline} after log entry {index}");
-    Recovered { path, source: RecoverySource::Archive, state, until: Some(time), origin: None, warnings: Vec::new() }
+    let warnings = Vec::from_iter(passed_over.map(|why| format!("{why}; an older base backup has served instead")));
+    Recovered { path, file, source: RecoverySource::Archive, state, until: Some(time), origin: None, warnings }
 }

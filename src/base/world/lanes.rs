@@ -43,6 +43,18 @@ pub trait Lanes: Send + Sync {
     fn serial_queue(&self, name: &str) -> Arc<dyn Jobs> {
         self.start(name)
     }
+
+    /// Returns lanes whose jobs may [wait](Lanes::wait), such as for an object store in the middle of a query. A job that waits holds up
+    /// only its own lane. `None`: there are no such lanes.
+    fn waiting(&self) -> Option<Arc<dyn Lanes>> {
+        None
+    }
+
+    /// Stops the calling job until a task completes or drops `signal`. Only for jobs on the lanes of [`Lanes::waiting`].
+    fn wait(&self, signal: oneshot::Receiver<()>) {
+        // The caller finds out what the task has done.
+        let _ = signal.blocking_recv();
+    }
 }
 
 /// A lane that owns some state, such as a connection or a file. Only the lane's jobs can use it.

@@ -6,6 +6,7 @@ mod drill;
 mod log;
 mod log_writer;
 mod profiles;
+mod query;
 mod recovery;
 mod signals;
 
@@ -52,6 +53,7 @@ fn main() -> ExitCode {
         Outcome::Restore { config, at, file, extensions } => {
             return recovery::restore(&config, &at, &file, &extensions);
         }
+        Outcome::Query { config, at, sql, extensions } => return query::run(&config, &at, &sql, &extensions),
         Outcome::Drill { config, reports, extensions } => return drill::run(&config, &reports, &extensions),
         Outcome::HashPassword => return hash_password(),
         Outcome::Exit { code, stdout, stderr } => {

@@ -1,7 +1,7 @@
 //! `-history` and `-restore-from`: list the recovery points of a database, and restore one to a file.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future;
+use rqlite::backup::archive::prove::prove;
 use rqlite::backup::archive::restorable::Restorable;
-use rqlite::backup::archive::{restore, timelines};
+use rqlite::backup::archive::timelines;
 use rqlite::backup::recovery::{self, RecoverySource};
 use rqlite::backup::{Cause, RestoreError, config, store_errors};
 use rqlite::db::check::{CheckError, check};
@@ -36,7 +37,7 @@ pub fn run(work: impl AsyncFnOnce(&World) -> Result<(), Cause>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{}", escape::screen(&error.to_string()));
+            report(&error.to_string());
             ExitCode::FAILURE
         }
     }
@@ -74,6 +75,11 @@ pub fn print(text: &str) {
     println!("{}", escape::screen(text));
 }
 
+/// Does the same on standard error. If nobody reads that, the work goes on.
+pub fn report(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", escape::screen(text));
+}
+
 /// Describes why a temporary file can't be made beside `file`. The error's own text has the temporary name, which means nothing to
 /// an operator.
 pub fn cannot_write(file: &Path, error: &io::Error) -> String {
@@ -94,14 +100,14 @@ pub fn prepare_sqlite(world: &World, paths: &[PathBuf], directory: &Path) -> Res
     Ok(extensions::load(world, paths, &directory.join("extensions"), directory)?)
 }
 
-pub fn show(path: &Path, prove: bool, extensions: &[PathBuf]) -> ExitCode {
+pub fn show(path: &Path, proves: bool, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
         let location = config::recovery_of(world, path)?.location;
         let mut proved = Ok(Ok(()));
-        if prove {
+        if proves {
             let directory = tempfile::tempdir()?;
             prepare_sqlite(world, extensions, directory.path())?;
-            proved = work_in(&directory, restore::prove(world, &location, directory.path(), &mut print)).await;
+            proved = work_in(&directory, prove(world, &location, directory.path(), &mut print)).await;
         }
         show_restorable(world, &location).await.map_err(|error| store_errors::explain(world, &location, error))?;
         Ok(proved??)
@@ -116,13 +122,17 @@ async fn show_restorable(world: &World, location: &Location) -> Result<(), Resto
     for timeline in &timelines {
         let restorable = Restorable::find(world, &bucket, timeline).await?;
         for why in &restorable.unreadable {
-            eprintln!("{}", escape::screen(&format!("timeline {} can't be read: {why}", timeline.name)));
+            report(&format!("timeline {} can't be read: {why}", timeline.name));
+        }
+        for why in &restorable.passed_over {
+            report(&format!("warning: {why}; restores begin with an older base backup instead"));
         }
         found.extend(restorable.stretches.first().map(|first| first.began()).map(|began| (began, restorable)));
     }
     found.sort_by_key(|(began, _)| *began);
-    for (_, Restorable { stretches, content, is_read, .. }) in &found {
+    for (_, Restorable { stretches, kept, content, is_read, .. }) in &found {
         stretches.iter().for_each(|stretch| print(&stretch.to_string()));
+        kept.iter().for_each(|base| print(base));
         println!("  {}", escape::screen(content));
         if !is_read {
             println!(
@@ -166,7 +176,7 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
         {
             return Err(format!("{} is not a valid SQLite file: {why}", settings.location).into());
         }
-        recovered.warnings.iter().for_each(|warning| eprintln!("warning: {}", escape::screen(warning)));
+        recovered.warnings.iter().for_each(|warning| report(&format!("warning: {warning}")));
         File::open(&recovered.path).and_then(|database| database.sync_all())?;
         std::fs::rename(recovered.path, file)?;
         println!("{} is the database", file.display());

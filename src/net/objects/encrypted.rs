@@ -1,7 +1,11 @@
 //! Encryption with age. What is written to a store is encrypted, and what is read from there is decrypted again, so the
 //! rest of the program doesn't notice it. Objects that aren't encrypted are read as they are.
 
+mod part;
+
+use std::any::Any;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,6 +17,8 @@ use age::{DecryptError, Decryptor, Encryptor};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{AsyncReadExt, StreamExt, TryStreamExt, stream};
+use hashlink::LruCache;
+use parking_lot::Mutex;
 
 use super::rules::Rules;
 use super::{Bucket, Condition, Content, Error, Labels, Listing, ObjectInfo, Upload};
@@ -29,6 +35,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Upper limit of what each key adds to the header.
 const HEADER_BYTES_PER_KEY: u64 = 1 << 10;
+
+/// Number of objects whose headers are remembered, for [`Bucket::read_part`].
+const HEADERS_CACHED: usize = 1024;
 
 /// Whether an object that begins with these three or more bytes is encrypted.
 pub fn is_encrypted(head: &[u8]) -> bool {
@@ -49,6 +58,8 @@ pub struct Encrypted {
     disk: Arc<dyn Disk>,
     bucket: Box<dyn Bucket>,
     keys: Keys,
+    /// The first bytes of objects, up to the first chunk. Empty for one that isn't encrypted.
+    headers: Mutex<LruCache<String, Bytes>>,
 }
 
 struct EncryptedUpload {
@@ -74,7 +85,7 @@ impl Write for Output {
 
 impl Encrypted {
     pub fn new(disk: Arc<dyn Disk>, bucket: Box<dyn Bucket>, keys: &Keys) -> Self {
-        Self { disk, bucket, keys: keys.clone() }
+        Self { disk, bucket, keys: keys.clone(), headers: Mutex::new(LruCache::new(HEADERS_CACHED)) }
     }
 
     /// Checks that what is written could be read again.
@@ -154,6 +165,29 @@ impl Bucket for Encrypted {
             Ok((length > 0).then(|| (Bytes::from(bytes), (reader, name))))
         });
         Ok((found, content.boxed()))
+    }
+
+    async fn read_part(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
+        let known = self.headers.lock().get(name).cloned();
+        let header = match known {
+            Some(header) => header,
+            None => part::read_header(&*self.bucket, name).await?,
+        };
+        self.headers.lock().insert(name.into(), header.clone());
+        if header.is_empty() {
+            return self.bucket.read_part(name, range).await;
+        }
+        let stored = part::stored(&header, &range);
+        let chunks = self.bucket.read_part(name, stored.clone()).await?;
+        part::decrypt(header, (stored.start, chunks), &self.identities()?, range).map_err(|error| {
+            // Somebody may put the object back, encrypted anew.
+            self.headers.lock().remove(name);
+            stream_error(name, error)
+        })
+    }
+
+    fn begin_transfer(&self) -> Box<dyn Any + Send + Sync> {
+        self.bucket.begin_transfer()
     }
 
     async fn rules(&self) -> Option<Rules> {

@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::io;
 use std::mem;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -235,6 +236,22 @@ impl Bucket for Folder {
             Ok::<_, Error>((!bytes.is_empty()).then(|| (Bytes::from(bytes), (lane, next, path))))
         });
         Ok((found, pieces.boxed()))
+    }
+
+    async fn read_part(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
+        let (folder, name) = self.find(name)?;
+        let missing = Error::Missing(format!("{}: it has no {name}", folder.path.display()));
+        let part = folder.on_disk(move |disk, path| {
+            let file = match disk.open(&path.join(name), Open::Read) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                file => file?,
+            };
+            let mut bytes = vec![0; range.end.min(file.len()?).saturating_sub(range.start) as usize];
+            let count = file.read_at(&mut bytes, range.start)?;
+            bytes.truncate(count);
+            Ok(Some(bytes.into()))
+        });
+        part.await?.ok_or(missing)
     }
 
     async fn write(

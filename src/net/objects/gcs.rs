@@ -1,6 +1,7 @@
 //! Google Cloud Storage, through its JSON API. `object_store` only gets the credentials: it uses the XML API, which
 //! can't write large objects conditionally.
 
+use std::any::Any;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use super::http::{describe, read_body};
 use super::retry::{ATTEMPTS_MIN, AttemptError, BACKOFF_MIN, Transfer, is_transient};
 use super::rules::{self, Rules};
 use super::{
-    Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, warn_once, with_scheme,
+    Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, cut, warn_once,
+    with_scheme,
 };
 use rqlite_base::secret::Secret;
 use rqlite_base::world::disk::read_small;
@@ -294,6 +296,29 @@ impl Bucket for Gcs {
     async fn read_range(&self, name: &str, version: &str, range: Range<u64>) -> Result<Option<Content>, Error> {
         let open = self.ranges(name, version);
         Ok(Some(self.http.retries.run(|| open(range.clone())).await?))
+    }
+
+    async fn read_part(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
+        let url = format!("{}?alt=media", self.object(name));
+        let headers = [(RANGE, format!("bytes={}-{}", range.start, range.end - 1))];
+        let attempt = || async {
+            let response = self.attempt(Method::GET, &url, &headers, Bytes::new()).await?;
+            let wanted = match response.status() {
+                StatusCode::NOT_FOUND => {
+                    return Err(AttemptError::permanent(Error::Missing(format!("there is no object {name}"))));
+                }
+                StatusCode::RANGE_NOT_SATISFIABLE => return Ok(Bytes::new()),
+                StatusCode::PARTIAL_CONTENT => 0..u64::MAX,
+                _ => range.clone(),
+            };
+            let content = stream_of(check_status(response).await.map_err(AttemptError::permanent)?);
+            cut(content, wanted).await.map_err(|error| AttemptError { error, status: None })
+        };
+        Ok(self.http.retries.run(attempt).await?)
+    }
+
+    fn begin_transfer(&self) -> Box<dyn Any + Send + Sync> {
+        Box::new(self.http.retries.begin_transfer())
     }
 
     async fn rules(&self) -> Option<Rules> {

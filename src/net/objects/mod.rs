@@ -26,12 +26,14 @@ pub mod retry;
 pub mod rules;
 pub mod s3;
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::TryStreamExt;
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
@@ -176,6 +178,16 @@ pub trait Bucket: Send + Sync {
         Ok(None)
     }
 
+    /// Reads a part of an object that is never replaced. Returns fewer bytes if the object ends before `range` does.
+    async fn read_part(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
+        cut(self.read(name).await?.1, range).await
+    }
+
+    /// Begins a large transfer that consists of many objects. Until the result is dropped, requests outlast an outage ([`retry`]).
+    fn begin_transfer(&self) -> Box<dyn Any + Send + Sync> {
+        Box::new(())
+    }
+
     /// Returns the bucket's versioning and lifecycle rules, or `None` if the store has no such settings.
     async fn rules(&self) -> Option<Rules> {
         None
@@ -202,6 +214,20 @@ pub trait Bucket: Send + Sync {
     /// Removes unfinished uploads to `name`, and those older than a day to `name` with a timestamp. If `name` ends with
     /// a slash, removes all below it that are older than a day. `now` is the time since 1970.
     async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error>;
+}
+
+/// Returns the bytes of `content` that are in `range`.
+async fn cut(mut content: Content, range: Range<u64>) -> Result<Bytes, Error> {
+    let mut part = Vec::new();
+    let mut at = 0;
+    while at < range.end
+        && let Some(bytes) = content.try_next().await?
+    {
+        let within = |offset: u64| offset.saturating_sub(at).min(bytes.len() as u64) as usize;
+        part.extend_from_slice(&bytes[within(range.start)..within(range.end)]);
+        at += bytes.len() as u64;
+    }
+    Ok(part.into())
 }
 
 /// Writes a small object.

@@ -1,10 +1,12 @@
 //! Amazon S3, and the many stores that have the same API.
 
+use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use futures::future::ready;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
@@ -28,7 +30,7 @@ use super::parts::S3Upload;
 use super::retry::AttemptError;
 use super::rules::{Rules, S3Lifecycle, S3Versioning};
 use super::{
-    ABANDONED_AFTER, Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload,
+    ABANDONED_AFTER, Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, cut,
     has_time, split, with_scheme,
 };
 use rqlite_base::secret::Secret;
@@ -285,6 +287,31 @@ impl Bucket for S3 {
     async fn read_range(&self, name: &str, version: &str, range: Range<u64>) -> Result<Option<Content>, Error> {
         let open = self.ranges(path(name)?, version);
         Ok(Some(self.http.retries.run(|| open(range.clone())).await?))
+    }
+
+    async fn read_part(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
+        let path = path(name)?;
+        let attempt = || async {
+            let options = GetOptions { range: Some(GetRange::Bounded(range.clone())), ..GetOptions::default() };
+            let content = match self.store.get_opts(&path, options).await.map_err(AttemptError::from) {
+                Ok(response) => cut(stream_of(response), 0..u64::MAX).await,
+                // The store has no ranges.
+                Err(failed) if failed.error.to_string().contains("non-partial response") => {
+                    cut(stream_of(self.store.get(&path).await?), range.clone()).await
+                }
+                Err(failed) => return Err(failed),
+            };
+            content.map_err(|error| AttemptError { error, status: None })
+        };
+        match self.http.retries.run(attempt).await {
+            Err(AttemptError { error, status: Some(404) }) => Err(Error::Missing(error.to_string())),
+            Err(AttemptError { status: Some(416), .. }) => Ok(Bytes::new()),
+            part => Ok(part?),
+        }
+    }
+
+    fn begin_transfer(&self) -> Box<dyn Any + Send + Sync> {
+        Box::new(self.http.retries.begin_transfer())
     }
 
     async fn rules(&self) -> Option<Rules> {

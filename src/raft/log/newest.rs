@@ -2,12 +2,14 @@
 //! memory, and damage doesn't stop the node.
 
 use std::io;
+use std::ops::Range;
 
 use super::Log;
 use super::error::{Context, Error};
 use super::memory::{DiskRange, Memory, take_bytes};
 use super::reader::read;
 use super::record::{self, HEAD, Kind};
+use super::segment::Segment;
 use super::writer::check;
 use crate::archive::Archived;
 use crate::types::Entry;
@@ -19,8 +21,6 @@ enum Plan {
     Nothing,
     Entries(Vec<Entry>),
     Disk(DiskRange),
-    /// A single entry of which only the beginning is read.
-    Beginning(DiskRange),
 }
 
 impl Log {
@@ -38,12 +38,7 @@ impl Log {
                 Plan::Nothing => return Ok(Vec::new()),
                 Plan::Entries(entries) => return Ok(entries.into_iter().map(archived).collect()),
                 Plan::Disk(span) => {
-                    let entries = self.reads.call(move |disk| (span.changes, read(&**disk, &span))).await;
-                    (entries.0, entries.1.map(|entries| entries.into_iter().map(archived).collect()))
-                }
-                Plan::Beginning(span) => {
-                    let entry = self.reads.call(move |disk| (span.changes, beginning(&**disk, &span))).await;
-                    (entry.0, entry.1.map(|entry| vec![entry]))
+                    self.reads.call(move |disk| (span.changes, read_truncated(&**disk, span, bytes_max))).await
                 }
             };
             match found {
@@ -70,20 +65,32 @@ fn plan(memory: &Memory, end: u64, bytes_max: usize) -> Plan {
 
     let at = memory.segments.partition_point(|segment| segment.first < end);
     let segment = &memory.segments[at.checked_sub(1).expect("an entry is neither in memory nor on the disk")];
+    let span = span_before(segment, memory.first..end, bytes_max);
+    Plan::Disk(DiskRange { changes: memory.changes, ..span })
+}
+
+/// Returns where `segment` has about `bytes_max` bytes of the last entries in `range`, or that many of a single larger one.
+pub(super) fn span_before(segment: &Segment, Range { start: least, end }: Range<u64>, bytes_max: usize) -> DiskRange {
     let offset = |index: u64| segment.offsets.get((index - segment.first) as usize).copied().map(u64::from);
     let to = offset(end).unwrap_or(segment.end);
-    let least = memory.first.max(segment.first);
+    let least = least.max(segment.first);
     let mut first = end - 1;
     let start = |index| offset(index).expect("a segment has an offset for each of its entries");
     while first > least && to - start(first - 1) <= bytes_max as u64 {
         first -= 1;
     }
     let from = start(first);
-    let is_large = to - from > (bytes_max + HEAD) as u64;
-    let to = if is_large { from + (bytes_max + HEAD) as u64 } else { to };
-    let count = (end - first) as usize;
-    let span = DiskRange { segment: segment.without_offsets(), first, count, from, to, changes: memory.changes };
-    if is_large { Plan::Beginning(span) } else { Plan::Disk(span) }
+    DiskRange { segment: segment.without_offsets(), first, count: (end - first) as usize, from, to, changes: 0 }
+}
+
+/// Reads what [`span_before`] has chosen.
+pub(super) fn read_truncated(disk: &dyn Disk, mut span: DiskRange, bytes_max: usize) -> Result<Vec<Archived>, Error> {
+    let end = span.from + (bytes_max + HEAD) as u64;
+    if span.to <= end {
+        return Ok(read(disk, &span)?.into_iter().map(|entry| Archived::of(entry, &[].into())).collect());
+    }
+    span.to = end;
+    Ok(vec![beginning(disk, &span)?])
 }
 
 /// Reads the beginning of an entry. Its checksum covers the whole entry, so it isn't verified.

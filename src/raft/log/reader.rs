@@ -61,7 +61,7 @@ impl Log {
 
     /// Returns the first entries of `from..to` that the log holds: about `chunk_bytes` bytes, but at least one entry if
     /// there is any.
-    async fn chunk(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+    pub(super) async fn chunk(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let mut entries = self.stored_chunk(from, to).await?;
         let is_consecutive = entries.windows(2).all(|pair| pair[0].log_id.index + 1 == pair[1].log_id.index);
         assert!(is_consecutive, "the entries that were read from {from} on have a gap");

@@ -15,7 +15,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -35,6 +35,7 @@ use super::vote_file::VoteFile;
 use crate::types::{Entry, LogId, TypeConfig, Vote, proto};
 use rqlite_base::metrics::Timer;
 use rqlite_base::world::{File, Open, World};
+use rqlite_storage::db::past::RecentPast;
 
 /// Records are collected up to this many bytes before they are written. A payload of at least this size is written
 /// without being copied first. Held appends are written once they add up to this size.
@@ -102,11 +103,13 @@ pub(crate) struct Shared {
     memory: Mutex<Memory>,
     queue: Mutex<Queue>,
     on_fatal: Box<dyn Fn(String) + Send + Sync>,
+    /// Takes over purged segments.
+    pub past: OnceLock<Arc<RecentPast>>,
 }
 
 impl Shared {
     pub(crate) fn new(memory: Memory, on_fatal: Box<dyn Fn(String) + Send + Sync>) -> Self {
-        Self { memory: Mutex::new(memory), queue: Mutex::default(), on_fatal }
+        Self { memory: Mutex::new(memory), queue: Mutex::default(), on_fatal, past: OnceLock::new() }
     }
 
     /// Locks the memory. Callers hold the lock only briefly, never across an await or a disk operation.
@@ -595,8 +598,12 @@ impl Writer {
             self.committed_is_new = self.committed > Some(upto);
         }
         self.write_file()?;
+        let past = self.shared.past.get();
         for segment in &removed {
-            self.world.disk.remove(&segment.path).context("remove", &segment.path)?;
+            let entries = segment.first..=segment.next().saturating_sub(1);
+            if !past.is_some_and(|past| past.keep_segment(&segment.path, entries, segment.bytes)) {
+                self.world.disk.remove(&segment.path).context("remove", &segment.path)?;
+            }
         }
         if !removed.is_empty() {
             self.world.disk.sync_dir(&self.paths.log).context("sync directory", &self.paths.log)?;

@@ -11,7 +11,7 @@ use rqlite_storage::command::{
     Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Recompute, Settings,
     Vacuum,
 };
-use rqlite_storage::db::database::Fault;
+use rqlite_storage::db::database::{Fault, Replacement};
 use rqlite_storage::db::entry;
 use rqlite_storage::db::execute::{Executed, Options, Reads};
 use rqlite_storage::db::value::StatementResult;
@@ -274,7 +274,7 @@ impl Machine {
         if commit.unchanged_since.is_some() {
             applied.foreign_keys = self.applied.foreign_keys;
         }
-        self.replace(load.path(), applied)?;
+        self.replace(load.path(), applied, Replacement::Entry)?;
         Ok(Response::Done)
     }
 
@@ -300,7 +300,7 @@ impl Machine {
             timeline: String::new(),
             ..loaded
         };
-        self.replace(spool.file.path(), applied)?;
+        self.replace(spool.file.path(), applied, Replacement::Entry)?;
         Ok(Response::Done)
     }
 

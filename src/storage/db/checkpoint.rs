@@ -32,6 +32,7 @@ use super::connection::Connection;
 use super::database::{Database, Fault};
 use super::frames::{Frames, NOOP, checkpoint};
 use super::main_file::MainFile;
+use super::past::{Overwrite, RecentPast};
 use super::state::{self, Checkpointing, DbState};
 use super::wal;
 use rqlite_base::world::{File, Open};
@@ -78,9 +79,16 @@ impl Database {
                 // space.
                 checkpoint(&self.writer.connection, ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
             }
+            if self.state.applied != applied {
+                // Nothing is overwritten, but the entries in between would lose the point that they follow.
+                let overwrite = self.plan_overwrite(frames);
+                self.save(&overwrite);
+            }
             return self.write_clean(applied.to_vec()).map(|()| Outcome::Clean);
         }
+        let overwrite = self.plan_overwrite(frames);
         self.write_checkpointing(applied.to_vec(), frames.log)?;
+        self.save(&overwrite);
         let recorded = frames.log;
         let frames = self.unpinned(|| checkpoint(&self.writer.connection, mode))?;
         let was_emptied = mode == ffi::SQLITE_CHECKPOINT_TRUNCATE && frames.log == 0;
@@ -108,6 +116,7 @@ impl Database {
             return Ok(None);
         }
         self.check_main_file()?;
+        let overwrite = self.plan_overwrite(frames);
         self.write_checkpointing(applied.to_vec(), frames.log)?;
         // From now on, the snapshots rest on the newest state, so they don't hold up the copy.
         self.unpinned(|| ());
@@ -120,7 +129,21 @@ impl Database {
         let copier = open(Role::Internal)?;
         let wal = self.open_wal()?;
         self.copy_failed = Arc::default();
-        Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed: self.copy_failed.clone() }))
+        let (past, failed) = (self.past.clone(), self.copy_failed.clone());
+        Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed, past, overwrite }))
+    }
+
+    /// Chooses the run for what copying `frames` overwrites. The next `db.state` names it.
+    fn plan_overwrite(&mut self, frames: Frames) -> Overwrite {
+        let id = self.past.as_ref().map_or(0, |past| past.draw_id());
+        self.state.newest_run = id;
+        Overwrite { id, generation: self.generation(), wal: self.wal_path(), frames: frames.checkpointed..frames.log }
+    }
+
+    fn save(&self, overwrite: &Overwrite) {
+        if let Some(past) = &self.past {
+            past.save(overwrite, &self.writer.connection);
+        }
     }
 
     /// See [`super::read_snapshot::ReadSnapshots::unpinned`].
@@ -226,7 +249,9 @@ impl Database {
         let main_file = self.main_identity().map_err(Fault::io("checkpoint"))?;
         let state =
             DbState { applied: applied.into(), main_file: Some(main_file), checkpointing: None, ..self.state.clone() };
-        self.write_state(state)
+        self.write_state(state)?;
+        self.tell_past();
+        Ok(())
     }
 
     pub(super) fn write_state(&mut self, state: DbState) -> Result<(), Fault> {
@@ -278,12 +303,18 @@ pub struct Background {
     /// Whether the copy has failed. The database has a second reference, and knows by their count whether this
     /// checkpoint still exists.
     failed: Arc<AtomicBool>,
+    past: Option<Arc<RecentPast>>,
+    overwrite: Overwrite,
 }
 
 impl Background {
     /// Copies the frames into the main file, and syncs that file and the WAL, so that little is left to do while the
     /// writer pauses.
     pub fn copy(&self) -> Result<(), Fault> {
+        if self.past.as_ref().is_some_and(|past| !past.save(&self.overwrite, &self.copier)) {
+            // The database was replaced meanwhile.
+            return Ok(());
+        }
         let copied = checkpoint(&self.copier, ffi::SQLITE_CHECKPOINT_PASSIVE).and_then(|frames| {
             assert!(frames.checkpointed <= self.frames, "a background checkpoint copied frames that db.state lacks");
             let synced = MainFile::of(&self.copier).sync().and_then(|()| self.wal.sync());

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use super::authorizer::Role;
 use super::check::quick_check;
@@ -14,6 +15,7 @@ use super::connection::Connection;
 pub use super::fault::Fault;
 use super::frames::checkpoint;
 use super::main_file::{self, MainFile};
+use super::past::{Describe, RecentPast};
 use super::pin::{COPY_FREE_MIN, FilePin, Pins};
 use super::read_snapshot::ReadSnapshots;
 use super::state::{self, DbState};
@@ -84,6 +86,11 @@ impl Paths {
         self.data.join("tmp")
     }
 
+    /// `past/`: the recent past.
+    pub fn past(&self) -> PathBuf {
+        self.data.join("past")
+    }
+
     /// `db/N.sqlite`
     pub fn main(&self, generation: u64) -> PathBuf {
         self.directory().join(format!("{generation}.sqlite"))
@@ -100,6 +107,17 @@ impl Paths {
     }
 }
 
+/// Why the database is replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replacement {
+    /// A load or a boot. The log leads from the old database to the new one.
+    Entry,
+    /// The node was too far behind for the log.
+    Snapshot,
+    /// The old database was wrong.
+    Repair,
+}
+
 /// The database of one node.
 pub struct Database {
     pub(super) world: World,
@@ -112,6 +130,8 @@ pub struct Database {
     /// Whether the last background checkpoint failed to copy or sync. The running checkpoint holds a second reference
     /// to this value, which shows that it runs.
     pub(super) copy_failed: Arc<AtomicBool>,
+    /// `None` for a database that isn't a node's own.
+    pub(super) past: Option<Arc<RecentPast>>,
 }
 
 impl Database {
@@ -150,9 +170,26 @@ impl Database {
             pins: Pins::default(),
             snapshots: ReadSnapshots::default(),
             copy_failed: Arc::default(),
+            past: None,
         };
         database.complete(is_new).map_err(|fault| OpenError::Fault { path: main, fault })?;
         Ok(database)
+    }
+
+    /// From now on, keeps what checkpoints overwrite, for the time `keep`. To be called before the first checkpoint.
+    pub fn keep_past(&mut self, keep: Duration, describe: Describe) -> Arc<RecentPast> {
+        let past = Arc::new(RecentPast::open(&self.world, self.paths.past(), keep, describe, self.state.newest_run));
+        self.past = Some(past.clone());
+        self.tell_past();
+        past.trim();
+        past
+    }
+
+    /// Tells the recent past which state the main file has.
+    pub(super) fn tell_past(&self) {
+        if let Some(past) = &self.past {
+            past.checkpointed(self.generation(), &self.main_path(), self.state.applied.clone());
+        }
     }
 
     /// Returns the replicated state that belongs to the last checkpoint, as its owner encoded it. It is empty for a new
@@ -215,7 +252,7 @@ impl Database {
     /// Replaces the database by the file at `staged`, which [`super::check::prepare`] has prepared. `applied` is the
     /// replicated state that belongs to it. A crash before `db.state` is replaced leaves the old database, a crash
     /// after it the new one.
-    pub fn adopt(&mut self, staged: &Path, applied: &[u8]) -> Result<(), Fault> {
+    pub fn adopt(&mut self, staged: &Path, applied: &[u8], replacement: Replacement) -> Result<(), Fault> {
         let fault = Fault::io("cannot replace the database");
         let generation = self.generation() + 1;
         let main = self.paths.main(generation);
@@ -227,8 +264,10 @@ impl Database {
         // Makes the names of the file and of its WAL durable.
         disk.sync_dir(&self.paths.directory()).map_err(fault)?;
         let identity = MainFile::of(&connection).identity(&*disk, &main).map_err(fault)?;
+        let past = self.past.as_ref().filter(|_| replacement == Replacement::Entry);
         self.write_state(DbState {
             generation,
+            newest_run: past.map_or(0, |past| past.draw_id()),
             applied: applied.to_vec().into(),
             main_file: Some(identity),
             checkpointing: None,
@@ -255,9 +294,15 @@ impl Database {
         Ok(())
     }
 
-    /// Removes the files of earlier generations. To be called once new reads use the current one; reads in progress
+    /// Removes the files of earlier generations, unless the recent past takes over the last one. To be called once new reads use the current one; reads in progress
     /// keep their files open. A power failure may bring the files back, and the next start removes them again.
-    pub fn remove_replaced(&self) -> Result<(), Fault> {
+    pub fn remove_replaced(&self, replacement: Replacement) -> Result<(), Fault> {
+        if let Some(past) = &self.past {
+            let continues = replacement == Replacement::Entry;
+            let run = if continues { self.state.newest_run } else { past.draw_id() };
+            let old = (replacement != Replacement::Repair).then(|| self.paths.main(self.generation() - 1));
+            past.replaced(run, old.as_deref(), continues, || self.tell_past());
+        }
         remove_others(self.disk(), &self.paths, Some(self.generation()))
             .map(drop)
             .map_err(Fault::io("cannot remove the old database file"))

@@ -3,7 +3,7 @@
 //! The file must not be opened a second time: closing any descriptor releases all POSIX locks that the process has on
 //! the file, and another program could then write to it (`docs/design/hazards.md#h3`).
 
-use std::ffi::c_void;
+use std::ffi::{CString, c_void};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -12,6 +12,7 @@ use std::ptr::NonNull;
 use rusqlite::ffi;
 
 use super::connection::Connection;
+use super::sql_error::take_explanation;
 use super::state::proto;
 use rqlite_base::world::{Disk, Open};
 
@@ -38,11 +39,17 @@ pub struct MainFile<'a> {
 impl<'a> MainFile<'a> {
     /// Returns the main file of `connection`.
     pub fn of(connection: &'a Connection) -> Self {
+        Self::attached(connection, "main")
+    }
+
+    /// Returns the file of the database `name`, which `connection` must have.
+    pub(super) fn attached(connection: &'a Connection, name: &str) -> Self {
+        let name = CString::new(name).expect("it is a name of our own");
         let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
         // SAFETY: the connection is open; SQLite writes the pointer to its file, which lives as long.
         let code = unsafe {
             let out = (&raw mut file).cast::<c_void>();
-            ffi::sqlite3_file_control(connection.handle(), c"main".as_ptr(), ffi::SQLITE_FCNTL_FILE_POINTER, out)
+            ffi::sqlite3_file_control(connection.handle(), name.as_ptr(), ffi::SQLITE_FCNTL_FILE_POINTER, out)
         };
         assert_eq!(code, ffi::SQLITE_OK, "every connection has a main file");
         Self { file: NonNull::new(file).expect("every connection has a main file"), _connection: connection }
@@ -125,6 +132,9 @@ fn identity(
 fn check(code: i32, call: &str) -> io::Result<()> {
     match code {
         ffi::SQLITE_OK => Ok(()),
-        code => Err(io::Error::other(format!("cannot {call} the database file: {}", ffi::code_to_str(code)))),
+        code => Err(io::Error::other(
+            take_explanation(code)
+                .unwrap_or_else(|| format!("cannot {call} the database file: {}", ffi::code_to_str(code))),
+        )),
     }
 }

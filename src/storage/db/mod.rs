@@ -30,6 +30,8 @@ pub mod outcome;
 pub mod overlay;
 mod overlay_file;
 mod overlays;
+pub mod page_set;
+pub mod past;
 pub mod pin;
 mod pinned_file;
 pub mod query;

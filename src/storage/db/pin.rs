@@ -271,6 +271,14 @@ impl FilePin {
         Ok(buffer)
     }
 
+    /// Leaves out the bytes before `offset`, which must not have been read yet.
+    pub fn skip_to(&self, offset: u64) {
+        let mut state = self.state.lock();
+        assert!(state.offset <= offset, "a pin is read backwards");
+        state.offset = offset;
+        self.assert_consistent(&state);
+    }
+
     /// Reads all bytes into a new file at `path`. To be called on a lane.
     pub fn copy_to(&self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         let file = disk.open(path, Open::CreateNew)?;

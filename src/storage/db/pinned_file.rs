@@ -42,25 +42,15 @@ struct OpenFile {
 /// Opens the database that `pin` holds, for reading. All of it is available until the connection is closed.
 pub(super) fn open(pin: &Arc<FilePin>) -> Result<Connection, SqlError> {
     let name = NAME.to_str().expect("it is ASCII");
-    let connection = opening(pin, || Connection::open(Path::new(name), name, Role::Reader))?;
-    // This VFS has no temporary files. Only the names of all tables are sorted.
-    connection.run("PRAGMA temp_store=MEMORY")?;
-    Ok(connection)
-}
-
-/// Adds the database that `pin` holds to `connection` under the name `schema`, for reading.
-pub(super) fn attach(connection: &Connection, pin: &Arc<FilePin>, schema: &str) -> Result<(), SqlError> {
-    opening(pin, || connection.run(&format!("ATTACH 'file:lease?vfs=lease' AS {schema}")))
-}
-
-/// Runs `open`, in which SQLite opens the only file of this VFS.
-fn opening<R>(pin: &Arc<FilePin>, open: impl FnOnce() -> R) -> R {
     REGISTERED.call_once(|| register_vfs(ffi::sqlite3_vfs { zName: NAME.as_ptr(), ..VFS_BASE }));
     pin.read_in_any_order();
     OPENING.set(Some(pin.clone()));
-    let opened = open();
+    let connection = Connection::open(Path::new(name), name, Role::Reader);
     OPENING.take();
-    opened
+    let connection = connection?;
+    // This VFS has no temporary files. Only the names of all tables are sorted.
+    connection.run("PRAGMA temp_store=MEMORY")?;
+    Ok(connection)
 }
 
 /// Registers a VFS for as long as the process runs.

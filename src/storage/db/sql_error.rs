@@ -1,8 +1,24 @@
 //! The error of an SQL statement.
 
+use std::cell::RefCell;
 use std::ffi::{CStr, c_int};
 
 use rusqlite::ffi;
+
+thread_local! {
+    /// Why this thread could not read a page just now. SQLite only passes on a code.
+    static EXPLANATION: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Lets the error that a failed read is about to cause say `why`, instead of "disk I/O error".
+pub(super) fn explain_read_error(why: String) {
+    EXPLANATION.set(Some(why));
+}
+
+/// Returns what [`explain_read_error`] was told, if that has caused the error `code`.
+pub(super) fn take_explanation(code: c_int) -> Option<String> {
+    if code & 0xff == ffi::SQLITE_IOERR { EXPLANATION.take() } else { None }
+}
 
 /// Why a statement failed: SQLite's extended code, and the text for the client.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -87,7 +103,7 @@ impl SqlError {
         // SAFETY: the caller guarantees that `db` is open. The text is valid until the next call on the connection, and
         // is copied here.
         let message = unsafe { CStr::from_ptr(ffi::sqlite3_errmsg(db)) };
-        Self { code, message: message.to_string_lossy().into_owned() }
+        Self { code, message: take_explanation(code).unwrap_or_else(|| message.to_string_lossy().into_owned()) }
     }
 }
 

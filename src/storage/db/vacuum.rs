@@ -20,9 +20,9 @@
 //!
 //! Source: <https://sqlite.org/fileformat2.html>.
 
-mod file;
+pub(super) mod file;
 mod free;
-mod node;
+pub(super) mod node;
 mod pack;
 mod proof;
 mod schema;

@@ -7,7 +7,9 @@
 //! Source: <https://sqlite.org/fileformat2.html#the_write_ahead_log>.
 
 use std::io;
+use std::ops::Range;
 
+use super::page_set::PageSet;
 use rqlite_base::world::File;
 
 const HEADER: u64 = 32;
@@ -58,6 +60,18 @@ pub(crate) fn position(wal: &dyn File, frames: u64) -> io::Result<Position> {
     let mut frame = [0; FRAME_HEADER as usize];
     read_exact(wal, &mut frame, length(frames, header.page_size) - header.page_size - FRAME_HEADER)?;
     Ok(Position { frames, salts: header.salts, checksum: (be(&frame[16..]), be(&frame[20..])), pages: be(&frame[4..]) })
+}
+
+/// Returns the pages in these frames, and the size of the database in pages after the last one, which ends a transaction.
+pub(crate) fn pages(wal: &dyn File, frames: Range<u64>) -> io::Result<(PageSet, u32)> {
+    let header = read_header(wal)?.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage.0))?;
+    let mut pages = PageSet::default();
+    let mut frame = [0; 8];
+    for n in frames {
+        read_exact(wal, &mut frame, HEADER + n * (FRAME_HEADER + header.page_size))?;
+        pages.insert(be(&frame));
+    }
+    Ok((pages, be(&frame[4..])))
 }
 
 /// Checks that the first `expected.frames` frames are exactly those for which `expected` was recorded. Returns the

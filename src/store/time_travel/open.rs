@@ -6,19 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
 
 use super::{DatabaseCopy, FILE, RestoredPoint, TimeTravel};
 use crate::Error;
 use rqlite_base::world::{Lane, spawn};
-use rqlite_raft::machine::Pinned;
 use rqlite_storage::command::LoadContent;
 use rqlite_storage::db::check;
 use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_storage::db::value::StatementResult;
-
-/// How long a copy of the database may wait for a quorum, and for an open load to end.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Files have random numbers below this one, which people may have to type.
 const NUMBERS: u64 = 1_000_000_000;
@@ -58,16 +53,9 @@ impl TimeTravel {
 
     /// Opens a copy of the database as it is now. Only the leader can do this.
     pub async fn open_present(&self) -> Result<DatabaseCopy, Error> {
-        self.free_space.ensure_space_for_copy()?;
         let time = self.world.clock.unix_now();
-        let deadline = Instant::now() + TIMEOUT;
-        self.consistency.read_index(TIMEOUT).await?;
-        let (Pinned { pin, .. }, _, _running) = self.backups.pin_main_file(deadline).await?;
-        let disk = self.world.disk.clone();
-        let file = self.temporaries.file("backup");
-        let copy = move |(): &mut ()| pin.copy_to(&*disk, file.path()).map(|()| file);
-        let copied = Lane::background(&*self.world.lanes, "backup", ()).call(copy).await;
-        self.keep_file(copied.map_err(Error::io("copying the database"))?, Some(time))
+        let (directory, file) = self.present().await?;
+        self.open_copy(directory, &file, self.name_file(Some(time)))
     }
 
     /// Checks and opens a database file. It has the state of `time`, if that is known. `permit` is held until the work has ended.
@@ -85,15 +73,13 @@ impl TimeTravel {
             check::prepare(&*disk, file.path()).map(|()| file)
         };
         let prepared = Lane::background(&*self.world.lanes, "check", ()).call(prepare).await;
-        Ok((self.keep_file(prepared.map_err(Error::database("preparing the file to open"))?, time)?, warnings))
+        let file = prepared.map_err(Error::database("preparing the file to open"))?;
+        let copy =
+            self.open_copy(self.temporaries.directory(), &file.path().to_path_buf().into(), self.name_file(time))?;
+        Ok((copy, warnings))
     }
 
-    fn keep_file(&self, file: TemporaryFile, time: Option<Duration>) -> Result<DatabaseCopy, Error> {
-        let directory = self.temporaries.directory();
-        self.open_copy(
-            directory,
-            file.path(),
-            RestoredPoint { timeline: FILE.into(), index: self.world.entropy.next_u64() % NUMBERS, time },
-        )
+    fn name_file(&self, time: Option<Duration>) -> RestoredPoint {
+        RestoredPoint { timeline: FILE.into(), index: self.world.entropy.next_u64() % NUMBERS, time }
     }
 }

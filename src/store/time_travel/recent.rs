@@ -1,58 +1,79 @@
-//! Restores a recovery point from what this node has: the main file as of the last checkpoint, and the log after it.
+//! Opens recovery points from what this node has: a checkpoint in its recent past, and the log after it. Nothing is copied.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 use super::{DatabaseCopy, RestoredPoint, TimeTravel};
 use crate::Error;
 use crate::archive::BaseBackup;
 use crate::replay::Replay;
-use rqlite_base::world::Lane;
+use rqlite_raft::applied::Applied;
+use rqlite_raft::machine::Machine;
+use rqlite_storage::db::past::{DatabaseFile, Image};
+use rqlite_storage::db::temporary::TemporaryDirectory;
 
-/// How long to wait for the writer's lane, which a long statement may hold.
-const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the present state may wait for a quorum, and for an open load to end.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl TimeTravel {
-    /// Returns the database as it was after the entry at `index`, which belongs to `timeline`. `None`: that is before the last checkpoint, or
+    /// Whether the node keeps a recent past.
+    pub fn has_recent_past(&self) -> bool {
+        self.past.is_kept()
+    }
+
+    /// Returns the index of the oldest entry after which the recent past has the state, and when it was proposed. `None`: there is none
+    /// just now.
+    pub fn recent_past_begins(&self) -> Option<(u64, Duration)> {
+        self.past.points().first().map(|oldest| (oldest.next.saturating_sub(1), oldest.time))
+    }
+
+    /// Returns the database as it was after the entry at `index`, which belongs to `timeline`. `None`: that is before the recent past, or
     /// this node can't have it now.
     pub async fn restore_recent(&self, timeline: &str, index: u64) -> Result<Option<DatabaseCopy>, Error> {
-        if !self.consistency.is_ready() || index >= self.log.applied_end().next {
+        if !self.consistency.is_ready() {
             return Ok(None);
         }
-        let Ok(pinned) = timeout(WRITER_TIMEOUT, self.machine.call(|machine| machine.pin_last_checkpoint())).await
-        else {
+        let applied = self.consistency.applied_index();
+        // What follows the last command has changed nothing.
+        let last = index.min(self.log.applied_end().next.saturating_sub(1));
+        if index > last.max(applied) {
             return Ok(None);
+        }
+        let Some((image, applied)) = self.past.image_before(index) else { return Ok(None) };
+        let applied = Applied::decode(&applied).map_err(Error::database("reading the recent past"))?;
+        let (directory, file) = self.layer_over(image)?;
+        let (mut replay, mut next, mut time) = match BaseBackup::new(applied, String::new()) {
+            Some(base) => (Replay::begin(&self.world, directory.path(), file, &base).await?, base.index + 1, base.time),
+            None => (Replay::begin_empty(&self.world, directory.path()).await?, 0, Duration::ZERO),
         };
-        let Some((pin, applied)) = pinned.map_err(|fault| self.fatal.stop(fault))? else { return Ok(None) };
-        let Some(base) = BaseBackup::new(applied, String::new()).filter(|base| base.index <= index) else {
-            return Ok(None);
-        };
-
-        let failed = Error::io("copying the database");
-        let directory = self.temporaries.directory();
-        let disk = self.world.disk.clone();
-        let file = directory.path().join("base.sqlite");
-        disk.create_dir(directory.path()).map_err(failed)?;
-        let lane = Lane::background(&*self.world.lanes, "backup", ());
-        let file = lane.call(move |()| pin.copy_to(&*disk, &file).map(|()| file)).await.map_err(failed)?;
-
-        let mut replay = Replay::begin(&self.world, directory.path(), file, &base).await?;
-        let mut entries = self.archive.archived(base.index + 1, index).await;
-        let mut time = base.time;
-        for next in base.index + 1..=index {
-            let entry = entries
-                .next()
-                .await
-                .transpose()
-                .map_err(Error::io("reading the log"))?
-                .filter(|entry| entry.index == next);
-            let entry = entry.ok_or(Error::EntryPurged(next))?;
-            time = entry.time().unwrap_or(time);
-            replay.apply(entry).await?;
+        while next <= last {
+            let entries = self.log.recent_entries_from(next, last).await?;
+            next = entries.last().ok_or(Error::EntryPurged(next))?.index + 1;
+            for entry in entries {
+                time = entry.time().unwrap_or(time);
+                replay.apply(entry).await?;
+            }
         }
         let file = replay.finish().await?;
         self.open_copy(directory, &file, RestoredPoint { timeline: timeline.into(), index, time: Some(time) }).map(Some)
+    }
+
+    /// Returns the database as it is now, and the directory that has its file. Only the leader can do this.
+    pub(crate) async fn present(&self) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
+        let deadline = Instant::now() + TIMEOUT;
+        self.consistency.read_index(TIMEOUT).await?;
+        let past = self.past.clone();
+        let (_, image, _) = self.backups.pin_with(deadline, move |_: &Machine| past.image_before(u64::MAX)).await?;
+        self.layer_over(image.ok_or(Error::NotReady)?.0)
+    }
+
+    fn layer_over(&self, image: Arc<dyn Image>) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
+        let (directory, disk) = (self.temporaries.directory(), &*self.world.disk);
+        let file = disk
+            .create_dir(directory.path())
+            .and_then(|()| DatabaseFile::over(image, disk, directory.path().join("base.sqlite")));
+        Ok((directory, file.map_err(Error::io("opening the database as it was"))?))
     }
 }

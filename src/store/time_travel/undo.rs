@@ -1,32 +1,26 @@
 //! Compares the database with copies of it, and undoes what was written since.
 
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::DatabaseCopy;
+use super::{DatabaseCopy, TimeTravel};
 use crate::Error;
-use crate::backup::Backups;
-use crate::consistency::Consistency;
 use crate::execute::Executor;
 use crate::load::Loads;
 use crate::temporaries::Temporaries;
 use crate::upload::convert::{Converter, Failure};
 use crate::upload::{Received, Uploads, measure};
-use rqlite_base::world::{Disk, Lane, Open, World, spawn};
+use rqlite_base::world::{Lane, World, spawn};
 use rqlite_import::Error as ImportError;
-use rqlite_raft::machine::{Machine, Pinned};
+use rqlite_raft::machine::Machine;
 use rqlite_storage::command::{Execute, Kind, Statements};
+use rqlite_storage::db::SqlError;
 use rqlite_storage::db::difference::writes::{Plan, ResultInterpreter, Script};
 use rqlite_storage::db::difference::{self, Comparison, Counts, Difference, StateFiles, StopGuard};
 use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::past::DatabaseFile;
+use rqlite_storage::db::pin::Pins;
 use rqlite_storage::db::temporary::TemporaryFile;
-
-/// How long a comparison may wait for a quorum, and for an open load to end.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of bytes that are copied at a time.
 const COPY_BYTES: usize = 1 << 20;
@@ -60,9 +54,8 @@ pub struct Undo {
     pub(crate) world: World,
     pub(crate) machine: Lane<Machine>,
     pub(crate) temporaries: Arc<Temporaries>,
-    pub(crate) consistency: Arc<Consistency>,
     pub(crate) executor: Arc<Executor>,
-    pub(crate) backups: Arc<Backups>,
+    pub(crate) time_travel: Arc<TimeTravel>,
     pub(crate) uploads: Arc<Uploads>,
     pub(crate) loads: Loads,
 }
@@ -124,13 +117,16 @@ impl Undo {
     pub async fn replace_with(self, copy: Arc<DatabaseCopy>, permit: impl Send + 'static) -> Result<u64, Error> {
         let replacing = async move {
             let _permit = permit;
-            let disk = self.world.disk.clone();
+            let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&copy.file]);
             let path = self.temporaries.path("upload");
             // The load takes its file away, and others may still read the copy.
             let file = TemporaryFile::new(disk.clone(), path.clone());
-            let lane = Lane::background(&*self.world.lanes, "load", ());
+            let lane = Lane::background(&*lanes, "load", ());
             let copied = lane.call(move |()| {
-                duplicate(&*disk, &copy.file, &path)?;
+                Pins::default()
+                    .take(&copy.file.path, disk.sqlite_vfs())
+                    .map_err(io::Error::other)?
+                    .copy_to(&*disk, &path)?;
                 measure(&*disk, &path)
             });
             let mut received = copied.await.map_err(Error::io("copying the file to load"))?;
@@ -147,18 +143,21 @@ impl Undo {
         permit: impl Send + 'static,
         work: impl FnOnce(&Comparison) -> Result<T, difference::Error> + Send + 'static,
     ) -> Result<Result<T, difference::Error>, Error> {
-        self.consistency.read_index(QUORUM_TIMEOUT).await?;
-        let (Pinned { pin, .. }, _, running) = self.backups.pin_main_file(Instant::now() + QUORUM_TIMEOUT).await?;
+        let (directory, now) = self.time_travel.present().await?;
         let step = step.clone();
-        let vfs = self.world.disk.sqlite_vfs().to_string();
+        let (before, after) = (step.before.file.clone(), step.after.as_ref().map(|after| after.file.clone()));
+        let world = DatabaseFile::world(&self.world, [&before, &now].into_iter().chain(&after));
+        let states = StateFiles { vfs: world.disk.sqlite_vfs().into(), before, after, now };
         let stop = StopGuard::default();
         let handle = stop.handle();
-        let lane = Lane::background(&*self.world.lanes, "compare", ());
+        let lane = Lane::background(&*world.lanes, "compare", ());
         let compared = lane.call(move |()| {
-            let _held = (permit, running);
-            let after = step.after.as_ref().map(|after| after.file.clone());
-            let states = StateFiles { vfs, before: step.before.file.clone(), after, now: pin };
-            Comparison::open(&states, &handle).and_then(|comparison| work(&comparison))
+            let _held = (permit, step, directory);
+            let compared = Comparison::open(&states, &handle).and_then(|comparison| work(&comparison));
+            // SQLite only knows that a page can't be read.
+            let failure =
+                [&states.before, &states.now].into_iter().chain(&states.after).find_map(DatabaseFile::failure);
+            compared.map_err(|error| failure.map_or(error, |why| SqlError::generic(why).into()))
         });
         let compared = compared.await;
         drop(stop);
@@ -186,20 +185,4 @@ fn write(plan: Plan<'_>, entry_bytes_max: usize, mut converter: Converter) -> Re
         (Err(failure), Ok(_) | Err(difference::Error::Write(_))) => Ok(Written::Failed(failure)),
         (_, Err(error)) => Err(error),
     }
-}
-
-fn duplicate(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (disk.open(from, Open::Read)?, disk.open(to, Open::CreateNew)?);
-    let length = from.len()?;
-    let mut offset = 0;
-    let mut piece = vec![0; COPY_BYTES];
-    while offset < length {
-        let size = COPY_BYTES.min((length - offset) as usize);
-        if from.read_at(&mut piece[..size], offset)? < size {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        to.write_at(&piece[..size], offset)?;
-        offset += size as u64;
-    }
-    Ok(())
 }

@@ -57,6 +57,7 @@ pub mod refused;
 pub mod registers;
 pub mod replay;
 pub mod retention;
+pub mod roots;
 pub mod stops;
 pub mod temporary;
 pub mod uploads;

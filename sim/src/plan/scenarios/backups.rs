@@ -69,7 +69,7 @@ pub const ALL: &[Scenario] = &[
         workload: LOADS,
         steps: [[
             Slow(200), COMMITTING, Wait(50), Kill(Leader), Heal, Wait(3_000), Start(Same), Until("loads"),
-        ]; 8].as_flattened(),
+        ]; 14].as_flattened(),
         reaches: &["loads: committed under a new leader"],
         ..BASE
     },

@@ -268,7 +268,7 @@ impl Scene {
 
     /// Returns the indexes of all base backups, the lowest first.
     pub fn bases(&self) -> Vec<u64> {
-        let index = |key: &str| key.rsplit_once("/base/")?.1.strip_suffix(".sqlite.gz")?.parse().ok();
+        let index = |key: &str| key.rsplit_once("/base/")?.1.split_once('.')?.0.parse().ok();
         let mut bases: Vec<u64> = self.objects.names().iter().filter_map(|(_, key)| index(key)).collect();
         bases.sort_unstable();
         bases

@@ -3,12 +3,14 @@
 //! ```text
 //!  before: a copy ───────────────────┐
 //!  after:  a copy, or the state now ─┼─► one connection ─► rows that differ ─┬─► numbers and samples
-//!  now:    a pin on the main file ───┘                                       └─► writes ─► statements for a log entry
+//!  now:    the last checkpoint ──────┘                                       └─► writes ─► statements for a log entry
 //! ```
 //!
 //! A restore undoes the step from `before` to `after`: rows that differ get their values of `before` again, unless they
-//! have changed since `after`. SQLite compares the rows, one at a time, so a large table needs no memory.
+//! have changed since `after`. SQLite compares the rows, one at a time, so a large table needs no memory. It gets only those
+//! whose [`pages`] differ.
 
+mod pages;
 mod row;
 mod rows;
 mod schema;
@@ -18,7 +20,6 @@ pub mod writes;
 mod tests;
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use rusqlite::InterruptHandle;
@@ -26,9 +27,10 @@ use rusqlite::InterruptHandle;
 use super::SqlError;
 use super::authorizer::Role;
 use super::connection::Connection;
-use super::pin::FilePin;
-use super::pinned_file;
+use super::main_file::MainFile;
+use super::past::DatabaseFile;
 use super::value::{Value, ValueRef};
+use pages::{ChangedPages, Pages, Rowids, Unknown};
 use rqlite_base::sql::{VirtualTable, literal};
 use schema::{Object, Table};
 
@@ -61,13 +63,13 @@ impl From<rusqlite::Error> for Error {
     }
 }
 
-/// The files of the three states. The copies never change.
+/// The files of the three states. They never change, and `vfs` can read all of them.
 pub struct StateFiles {
     pub vfs: String,
-    pub before: PathBuf,
+    pub before: DatabaseFile,
     /// `None`: the state now.
-    pub after: Option<PathBuf>,
-    pub now: Arc<FilePin>,
+    pub after: Option<DatabaseFile>,
+    pub now: DatabaseFile,
 }
 
 /// Ends a comparison when it is dropped.
@@ -160,6 +162,8 @@ struct Pair {
     /// Whether the table has the same columns in all states that have it.
     is_equal: bool,
     is_now: bool,
+    /// The rows of `before` and of `after` that may differ. `None`: all.
+    rowids: Option<[Rowids; 2]>,
 }
 
 /// A comparison of two states.
@@ -170,26 +174,75 @@ pub struct Comparison {
     before_objects: Vec<Object>,
     after_objects: Vec<Object>,
     now_objects: Vec<Object>,
+    /// `None`: the pages can't be compared.
+    changed: Option<ChangedPages>,
 }
 
 impl Comparison {
     /// Opens the databases.
     pub fn open(states: &StateFiles, stop: &StopGuard) -> Result<Self, Error> {
-        let connection = Connection::open(&states.before, &states.vfs, Role::Reader)?;
+        let connection = Connection::open(&states.before.path, &states.vfs, Role::Reader)?;
         // This can't fail: a comparison is opened once.
         let _ = stop.0.set(connection.interrupt_handle());
-        check_encoding(&connection, &states.now)?;
-        if let Some(after) = &states.after {
-            let path = literal(&after.display().to_string());
-            connection.run(&format!("ATTACH {path} AS {AFTER}"))?;
+        check_encoding(&connection, &Connection::open(&states.now.path, &states.vfs, Role::Reader)?)?;
+        for (file, name) in states.after.iter().map(|after| (after, AFTER)).chain([(&states.now, NOW)]) {
+            connection.run(&format!("ATTACH {} AS {name}", literal(&file.path.display().to_string())))?;
         }
-        pinned_file::attach(&connection, &states.now, NOW)?;
         let after = if states.after.is_some() { AFTER } else { NOW };
         let objects = |of| connection.inspect(|raw| schema::objects(raw, of));
         let before_objects = objects(BEFORE)?;
         let after_objects = objects(after)?;
         let now_objects = objects(NOW)?;
-        Ok(Self { connection, after, before_objects, after_objects, now_objects })
+        let comparison = Self { connection, after, before_objects, after_objects, now_objects, changed: None };
+        let changed = comparison.changed_pages([&states.before, states.after.as_ref().unwrap_or(&states.now)]).ok();
+        Ok(Self { changed, ..comparison })
+    }
+
+    fn pages(&self) -> Result<[Pages<'_>; 2], Unknown> {
+        let of = |name| Pages::of(MainFile::attached(&self.connection, name));
+        Ok([of(BEFORE)?, of(self.after)?])
+    }
+
+    /// Returns the root pages of the b-trees in the database `of` that meet a `condition` on `sqlite_schema`.
+    fn roots(&self, of: &str, condition: &str) -> Result<Vec<u32>, Unknown> {
+        let sql = format!("SELECT rootpage FROM {of}.sqlite_schema WHERE rootpage > 0 AND {condition} ORDER BY name");
+        self.connection.inspect(|raw| schema::list(raw, &sql, |row| row.get(0))).map_err(|_| Unknown)
+    }
+
+    fn changed_pages(&self, files: [&DatabaseFile; 2]) -> Result<ChangedPages, Unknown> {
+        let [before, after] = self.pages()?;
+        let mut changed = ChangedPages::find(files, [&before, &after])?;
+        changed.explain(&before, &self.roots(BEFORE, "TRUE")?)?;
+        changed.explain(&after, &self.roots(self.after, "TRUE")?)?;
+        Ok(changed)
+    }
+
+    /// Returns which rows of `table` may differ.
+    fn changed_rows(&self, table: &Table) -> Result<[Rowids; 2], Unknown> {
+        let changed = self.changed.as_ref().ok_or(Unknown)?;
+        let [before, after] = [&self.before_objects, &self.after_objects].map(|objects| {
+            objects.iter().find(|object| object.is_table() && object.name.eq_ignore_ascii_case(&table.name))
+        });
+        // With another definition, the same bytes may be other values.
+        let object = before.filter(|before| Some(*before) == after).ok_or(Unknown)?;
+        let name = literal(&object.name);
+        let is_virtual = VirtualTable::of(&object.sql).is_some();
+        // A virtual table keeps its rows in tables that are named after it, if they are in the file at all.
+        let condition = match is_virtual {
+            true => format!("type = 'table' AND substr(name, 1, length({name}) + 1) = {name} || '_'"),
+            false => format!("type = 'table' AND name = {name}"),
+        };
+        let roots = [self.roots(BEFORE, &condition)?, self.roots(self.after, &condition)?];
+        let [before, after] = self.pages()?;
+        match (&roots[0][..], &roots[1][..]) {
+            (&[old], &[new]) if !is_virtual && table.rowid.is_some() => {
+                Ok([changed.rowids((&before, old), (&after, new))?, changed.rowids((&after, new), (&before, old))?])
+            }
+            (old @ [_, ..], new) if old == new && old.iter().all(|root| changed.is_unchanged(&before, *root)) => {
+                Ok(Default::default())
+            }
+            _ => Err(Unknown),
+        }
     }
 
     /// Compares these tables, or all if there are none.
@@ -279,7 +332,8 @@ impl Comparison {
         if self.after != NOW && is_now {
             is_equal &= table(NOW)?.is_some_and(|now| now.columns == own.columns && now.identity == own.identity);
         }
-        Ok(Some(Pair { table: own, is_before, is_after, is_equal, is_now }))
+        let rowids = self.changed_rows(&own).ok();
+        Ok(Some(Pair { table: own, is_before, is_after, is_equal, is_now, rowids }))
     }
 }
 
@@ -316,13 +370,12 @@ fn cut(value: ValueRef<'_>) -> Value {
 }
 
 /// Fails if the texts of the state `now` have another encoding than those that `connection` has open. SQLite can't compare them.
-fn check_encoding(connection: &Connection, now: &FilePin) -> Result<(), Error> {
+fn check_encoding(connection: &Connection, now: &Connection) -> Result<(), Error> {
     // The file's header has a number for it, which is 0 as long as there is no table.
     const ENCODINGS: [&str; 3] = ["UTF-8", "UTF-16le", "UTF-16be"];
     const OFFSET: u64 = 56;
     let mut number = [0; 4];
-    now.read_in_any_order();
-    let is_read = now.read_at(&mut number, OFFSET).is_ok();
+    let is_read = MainFile::of(now).read_at(&mut number, OFFSET).is_ok();
     let now = ENCODINGS.get((u32::from_be_bytes(number) as usize).wrapping_sub(1)).filter(|_| is_read);
     let before: String = connection.inspect(|raw| {
         // SQLite knows it only after it has read the schema.

@@ -2,6 +2,7 @@
 
 use rusqlite::Row as Found;
 
+use super::pages::Rowids;
 use super::schema::Identity;
 use super::{BEFORE, Change, Comparison, Error, NOW, Pair, Row};
 use crate::db::value::ValueRef;
@@ -17,7 +18,7 @@ impl Comparison {
         is_reversed: bool,
         each: &mut dyn FnMut(&Row<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let Pair { table, is_before, is_after, .. } = pair;
+        let Pair { table, is_before, is_after, rowids, .. } = pair;
         let name = identifier(&table.name);
         let after = self.after;
         let count = table.columns.len();
@@ -28,6 +29,9 @@ impl Comparison {
         let rowid_of = |of: &str| table.rowid.as_ref().map_or("NULL".into(), |rowid| format!("{of}.{rowid}"));
         let backwards =
             |of: &str| table.rowid.as_ref().map_or(String::new(), |rowid| format!(" ORDER BY {of}.{rowid} DESC"));
+        let [old_rows, new_rows] = [0, 1].map(|state| rowids.as_ref().map(|rowids| &rowids[state]));
+        let within =
+            |of: &str| rowids.as_ref().map_or(String::new(), |_| format!(" AND {} BETWEEN ?1 AND ?2", rowid_of(of)));
         if *is_before && only != Some(Change::Removed) {
             let (gone, join) = if *is_after {
                 let first = match (&table.rowid, &table.identity) {
@@ -39,7 +43,8 @@ impl Comparison {
                 let a = table.values("a");
                 let same = table.is_same("a", "b");
                 let gone = format!("a.{first} IS NULL");
-                let join = format!("LEFT JOIN {after}.{name} a ON {same} WHERE {gone} OR {b} IS NOT {a}");
+                let join =
+                    format!("LEFT JOIN {after}.{name} a ON {same} WHERE ({gone} OR {b} IS NOT {a}){}", within("b"));
                 (gone, join)
             } else {
                 ("TRUE".into(), String::new())
@@ -55,7 +60,7 @@ impl Comparison {
             };
             let order = if is_reversed { backwards("b") } else { String::new() };
             let sql = format!("SELECT {gone},{kept},{rowids}{values} FROM {BEFORE}.{name} b {join}{order}");
-            self.each(&sql, &mut |found| {
+            self.each(&sql, old_rows, is_reversed, &mut |found| {
                 let is_gone = found.get::<_, bool>(0)?;
                 let own = values_of(found, 4, count)?;
                 if only.is_some_and(|only| is_gone != (only == Change::Added)) {
@@ -72,7 +77,11 @@ impl Comparison {
         }
         if *is_after && only.is_none_or(|only| only == Change::Removed) {
             let missing = if *is_before {
-                format!("WHERE NOT EXISTS(SELECT 1 FROM {BEFORE}.{name} b WHERE {})", table.is_same("b", "a"))
+                format!(
+                    "WHERE NOT EXISTS(SELECT 1 FROM {BEFORE}.{name} b WHERE {}){}",
+                    table.is_same("b", "a"),
+                    within("a")
+                )
             } else {
                 String::new()
             };
@@ -82,7 +91,7 @@ impl Comparison {
             let rowid = rowid_of("a");
             let columns = columns("a");
             let sql = format!("SELECT {kept},{rowid}{columns} FROM {after}.{name} a {missing}{order}");
-            self.each(&sql, &mut |found| {
+            self.each(&sql, new_rows, true, &mut |found| {
                 each(&Row {
                     change: Change::Removed,
                     is_kept: found.get(0)?,
@@ -130,12 +139,26 @@ impl Comparison {
         format!("NOT EXISTS(SELECT 1 FROM {NOW}.{} n WHERE {place} AND {now} IS {after})", identifier(&table.name))
     }
 
-    fn each(&self, sql: &str, each: &mut dyn FnMut(&Found<'_>) -> Result<(), Error>) -> Result<(), Error> {
+    /// Runs `sql`: once, or for each range of `rowids`.
+    fn each(
+        &self,
+        sql: &str,
+        rowids: Option<&Rowids>,
+        is_reversed: bool,
+        each: &mut dyn FnMut(&Found<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut ranges =
+            rowids.map_or(vec![vec![]], |rowids| rowids.iter().map(|it| vec![*it.start(), *it.end()]).collect());
+        if is_reversed {
+            ranges.reverse();
+        }
         self.connection.inspect(|raw| {
             let mut statement = raw.prepare(sql)?;
-            let mut rows = statement.query([])?;
-            while let Some(row) = rows.next()? {
-                each(row)?;
+            for range in ranges {
+                let mut rows = statement.query(rusqlite::params_from_iter(range))?;
+                while let Some(row) = rows.next()? {
+                    each(row)?;
+                }
             }
             Ok(())
         })

@@ -11,7 +11,6 @@ use super::writes::{ResultInterpreter, Script};
 use super::*;
 use crate::command::{Execute, Limits, Statements};
 use crate::db::execute::{Options, Reads};
-use crate::db::pin::Pins;
 use crate::db::testing::{self, VFS};
 use crate::db::writer::Writer;
 use rqlite_base::sql::identifier;
@@ -54,11 +53,11 @@ impl Fixture {
         std::fs::copy(self.path("now"), self.path(name)).unwrap();
     }
 
-    fn open<R>(&self, work: impl FnOnce(&Comparison) -> R) -> R {
-        let after = self.has_after.then(|| self.path("after"));
-        let now = Pins::default().take(&self.path("now"), VFS).unwrap();
-        let states = StateFiles { vfs: VFS.into(), before: self.path("before"), after, now };
-        work(&Comparison::open(&states, &StopGuard::default()).unwrap())
+    fn open<R>(&self, work: impl FnOnce(&mut Comparison) -> R) -> R {
+        let after = self.has_after.then(|| self.path("after").into());
+        let states =
+            StateFiles { vfs: VFS.into(), before: self.path("before").into(), after, now: self.path("now").into() };
+        work(&mut Comparison::open(&states, &StopGuard::default()).unwrap())
     }
 
     fn compare(&self) -> Difference {
@@ -350,4 +349,51 @@ fn samples_are_few_and_short() {
     );
     let now = Some(vec![Value::Integer(42), Value::Text("short".into())]);
     assert_eq!(table.samples[3], Sample { change: Change::Changed, row: vec![Value::Integer(42), long], now });
+}
+
+/// SQLite is the judge: it compares all rows.
+#[test]
+fn rows_in_equal_pages_are_left_out_and_no_others() {
+    let numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)";
+    let value = "CASE WHEN i % 50 = 0 THEN printf('%.9000c', 'x') ELSE printf('%.90c', 'y') END";
+    let mut random = 7_u64;
+    let mut draw = |below: u64| {
+        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (random >> 33) % below
+    };
+    let mut skipped = 0;
+    for round in 0..60 {
+        let definition =
+            ["t(k INTEGER PRIMARY KEY, v)", "t(k, v)", "t(k INT PRIMARY KEY, v)", "t(k PRIMARY KEY, v) WITHOUT ROWID"]
+                [round % 4];
+        let setup = format!(
+            "PRAGMA secure_delete={}; CREATE TABLE {definition}; {numbers} INSERT INTO t SELECT 2 * i - 1000, {value} FROM n;
+             CREATE TABLE u AS SELECT * FROM t",
+            draw(2)
+        );
+        let mut change = || {
+            let (key, width) = (2 * draw(1500) as i64 - 1000, draw(300) as i64);
+            match draw(7) {
+                0 => format!("DELETE FROM t WHERE k BETWEEN {key} AND {}", key + width),
+                1 => format!("REPLACE INTO t VALUES({}, zeroblob({}))", key + 1, width * 40),
+                2 => format!("UPDATE t SET v = v || 'z' WHERE k = {key}"),
+                // Only an overflow page changes.
+                3 | 4 => format!(
+                    "UPDATE t SET v = substr(v, 1, 8000) || printf('%.1000c', 'z') WHERE k = {}",
+                    key / 100 * 100
+                ),
+                5 => "ALTER TABLE t RENAME TO w; ALTER TABLE u RENAME TO t; ALTER TABLE w RENAME TO u".into(),
+                _ => format!("DELETE FROM u WHERE k > {key}"),
+            }
+        };
+        let write = (0..=round % 3).map(|_| change()).collect::<Vec<_>>().join(";");
+        Fixture::new(&setup, &write, None).open(|comparison| {
+            let ranges = comparison.pair("t").unwrap().and_then(|pair| pair.rowids);
+            skipped += usize::from(ranges.is_some_and(|[old, _]| !old.contains(&(i64::MIN..=i64::MAX))));
+            let found = comparison.compare(&[]).unwrap();
+            comparison.changed = None;
+            assert_eq!(found, comparison.compare(&[]).unwrap(), "{definition}: {write}");
+        });
+    }
+    assert!(skipped > 25, "only {skipped} comparisons have left rows out");
 }

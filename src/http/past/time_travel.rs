@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
-use super::api::{Body, Call, Failure, Params, Response};
-use super::error::cause;
-use super::params::{Execution, Timeout, parameters};
-use super::receive::Received;
-use super::{proxy, query, readyz, receive, response, results};
+use crate::api::{Body, Call, Failure, Params, Response};
+use crate::error::cause;
+use crate::params::{Execution, Timeout, parameters};
+use crate::receive::Received;
+use crate::{proxy, query, readyz, receive, response, results};
 use rqlite_backup::archive::restore::RecoveryPoint;
-use rqlite_backup::time_travel::Error;
+use rqlite_backup::time_travel::{CopySource, Error, PITR_OFF};
 use rqlite_store::query::ConsistencyLevel;
-use rqlite_store::time_travel::{DatabaseCopy, FILE};
+use rqlite_store::time_travel::{DatabaseCopy, FILE, RECENT};
 
 const BEHIND: &str = "this node doesn't have the latest writes yet; retry later";
 
@@ -104,10 +104,11 @@ pub(crate) async fn database_at(
         return Ok(call.api.time_travel.held(&point)?);
     }
     let backups = call.api.backups();
-    let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()) else {
-        return Err(Failure::invalid("point-in-time recovery is off; set `history` in the file of -auto-backup"));
-    };
-    let end = call.store()?.log().applied_end();
+    let (store, archiver) = (call.store()?, backups.as_ref().and_then(|backups| backups.archiver()));
+    if archiver.is_none() && !store.time_travel().has_recent_past() {
+        return Err(Failure::invalid(PITR_OFF));
+    }
+    let end = store.log().applied_end();
     match &point {
         RecoveryPoint::Time { time, .. } if end.time.is_none_or(|last| last <= *time) => {
             catch_up(call, timeout).await?
@@ -117,7 +118,7 @@ pub(crate) async fn database_at(
         }
         _ => {}
     }
-    Ok(call.api.time_travel.get(archiver, point, timeout).await?)
+    Ok(call.api.time_travel.get(CopySource::new(&call.api.world, store, archiver), point, timeout).await?)
 }
 
 /// Waits until this node has applied the entry at `index`, which is after its last write. Refuses an entry that the cluster doesn't
@@ -126,7 +127,7 @@ async fn ensure_applied(call: &Call, timeline: &str, index: u64, timeout: Durati
     catch_up(call, timeout).await?;
     let store = call.store()?;
     let end = store.log().applied_end();
-    if timeline != end.timeline || index < end.next {
+    if timeline != end.timeline && timeline != RECENT || index < end.next {
         return Ok(());
     }
     let last = store.consistency().acknowledged_index();

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::api::{Body, Call, Failure, Params, Response};
 use super::compare::{NO_BODY, Undo, counts, requested_step};
-use super::{proxy, receive, response, time_travel};
+use super::time_travel;
+use crate::api::{Body, Call, Failure, Params, Response};
+use crate::{proxy, receive, response};
 use rqlite_backup::archive::archiver::has_begun;
 
 /// Larger restores are loaded as SQL text, not as one log entry.

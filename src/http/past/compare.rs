@@ -8,16 +8,18 @@ use futures::future::{OptionFuture, join};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::api::{Body, Call, Failure, Params, Response};
-use super::error::cause;
-use super::params::{Forwarding, Layout, parameters};
-use super::{proxy, receive, response, time_travel};
+use super::time_travel;
+use crate::api::{Body, Call, Failure, Params, Response};
+use crate::error::cause;
+use crate::params::{Forwarding, Layout, parameters};
+use crate::{proxy, receive, response};
 use rqlite_backup::archive::restore::RecoveryPoint;
+use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
 use rqlite_storage::db::difference::{self, Change, Counts, Difference, Sample, TableDifference};
 use rqlite_storage::db::value;
-use rqlite_store::time_travel::DatabaseCopy;
 use rqlite_store::time_travel::undo::UndoStep;
+use rqlite_store::time_travel::{DatabaseCopy, RECENT};
 
 pub(crate) const NO_BODY: &str = "this endpoint takes no body; its parameters belong in the URL";
 
@@ -57,9 +59,10 @@ pub(crate) async fn requested_step(call: &Call, params: &Undo) -> Result<UndoSte
         (None, Some(write)) => {
             let end = call.store()?.log().applied_end();
             // A write of an older timeline is TIMELINE/INDEX, like `before` in /db/log.
-            let (timeline, index) = write.split_once('/').unwrap_or((&end.timeline, write));
+            let (timeline, index) = write.split_once('/').unwrap_or((own_timeline(&end.timeline), write));
+            let is_own = timeline == end.timeline || timeline == RECENT;
             let index = match index.parse::<u64>() {
-                Ok(index) if index > 0 && (timeline != end.timeline || index < end.next) => index,
+                Ok(index) if index > 0 && (!is_own || index < end.next) => index,
                 Ok(_) => return refuse(&format!("write: there is no entry {index} in the log")),
                 Err(_) => return refuse("write must be the index of a write, as in /db/log"),
             };

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::api::{Body, Call, Failure, Params, Response};
-use super::error::cause;
-use super::params::{Forwarding, Layout, parameters};
-use super::{proxy, receive, response};
+use crate::api::{Body, Call, Failure, Params, Response};
+use crate::error::cause;
+use crate::params::{Forwarding, Layout, parameters};
+use crate::{proxy, receive, response};
 
 parameters! {
     pub(crate) struct Open {

@@ -12,6 +12,7 @@ use crate::error::Failure;
 use crate::params::parameters;
 use rqlite_backup::archive::archiver::has_begun;
 use rqlite_backup::archive::writes::LEADER_CLOCK_SKEW;
+use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::sql::{self, Class, classify};
 use rqlite_storage::command::writes::{self, Origin, Write, Written};
@@ -134,6 +135,8 @@ pub(crate) struct Page {
     /// archive.
     pub timeline: String,
     pub end: u64,
+    /// The first recovery point in the node's recent past, if it has one.
+    pub recent_from: Option<u64>,
     writes: Vec<Value>,
     bytes: usize,
     /// When the oldest known command was proposed.
@@ -165,7 +168,7 @@ impl Page {
         let writes = Vec::new();
         let bytes = 0;
         let progress = Progress::Searching;
-        Self { filter, sees_values, timeline, end, writes, bytes, since, progress }
+        Self { filter, sees_values, timeline, end, recent_from: None, writes, bytes, since, progress }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -277,8 +280,8 @@ impl Page {
         if let Origin::Load(bytes) = write.origin {
             json["bytes"] = bytes.into();
         }
-        if has_begun(&self.timeline) {
-            json["before"] = format!("{}/{}", self.timeline, index.saturating_sub(1)).into();
+        if has_begun(&self.timeline) || self.recent_from.is_some_and(|first| index > first) {
+            json["before"] = format!("{}/{}", own_timeline(&self.timeline), index.saturating_sub(1)).into();
         }
         let mut budget = Budget { bytes: WRITE_BYTES_MAX, is_exceeded: !write.is_whole };
         let mut statements = Vec::new();

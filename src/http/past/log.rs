@@ -17,10 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::api::{Call, Failure, Params, Permission, Response};
-use super::error::cause;
-use super::params::{AnyNode, Layout, Parameters, parameters};
-use super::response;
+use crate::api::{Call, Failure, Params, Permission, Response};
+use crate::error::cause;
+use crate::params::{AnyNode, Layout, Parameters, parameters};
+use crate::response;
 use page::{Filter, Page};
 use rqlite_backup::archive::archiver::{Archiver, has_begun};
 use rqlite_backup::archive::writes::ArchiveCursor;
@@ -61,10 +61,15 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let AppliedEnd { cluster_id, timeline, next, time } = store.log().applied_end();
     let mut page = Page::new(filter, sees_values, (&timeline, next), time);
+    page.recent_from = store
+        .time_travel()
+        .recent_past_begins()
+        .filter(|_| store.time_travel().has_recent_past())
+        .map(|(index, _)| index);
     if page.timeline == timeline {
         page.end = page.end.min(next);
         while page.should_continue(deadline) {
-            let entries = store.log().entries_before(page.end).await?;
+            let entries = store.log().recent_entries_before(page.end).await?;
             let Some(first) = entries.first().map(|entry| entry.index) else { break };
             for entry in entries.iter().rev() {
                 let outcome = store.log().outcome(entry.index);

@@ -1,0 +1,246 @@
+//! Reads a base backup of pages completely, object by object. Each page and each node is checked against its link.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::TryStreamExt;
+use futures::future::ready;
+
+use super::Task;
+use super::map::{Map, NewPath};
+use super::root::{Object, ObjectId, ROOT_BYTES_MAX, Root};
+use super::tree::{Link, Unpacker, frames, shorten};
+use crate::archive::timelines::{self, damaged};
+use crate::fetch::Error;
+use rqlite_base::world::disk::FREE_MIN;
+use rqlite_base::world::{File, Lane, Open, World};
+use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
+use rqlite_net::objects::{Bucket, ListedObject};
+use rqlite_store::archive::BaseBackup;
+
+/// Most objects, and most bytes, that are downloaded or unpacked at the same time.
+const DOWNLOADS_MAX: usize = 32;
+const BYTES_MAX: u32 = 16 << 20;
+
+/// Most lanes that unpack.
+const UNPACKERS_MAX: usize = 4;
+
+/// Most bytes of neighbouring items that are written at once.
+const WRITE_BYTES: usize = 1 << 20;
+
+pub(super) const MISMATCH: &str = "its content doesn't match its checksum";
+
+/// A base backup of pages, whose root was read.
+#[derive(Clone)]
+pub(crate) struct PagedBase {
+    pub(super) bucket: Arc<dyn Bucket>,
+    pub(super) name: String,
+    /// The directory of its timeline.
+    pub(crate) directory: String,
+    pub description: BaseBackup,
+    pub(super) root: Arc<Root>,
+}
+
+/// Where the items of a level go. It takes the number of the first one, and their bytes.
+type Output = Arc<dyn Fn(u32, &[u8]) -> io::Result<()> + Send + Sync>;
+
+impl PagedBase {
+    pub(crate) async fn open(bucket: &Arc<dyn Bucket>, name: &str) -> Result<Self, Error> {
+        let bytes = read(&**bucket, name, ROOT_BYTES_MAX).await?;
+        let why = if bytes.len() >= 3 && is_encrypted(&bytes) { NO_KEY } else { MISMATCH };
+        let (description, root) = Root::decode(&bytes).ok_or_else(|| damaged(name, &why))?;
+        let description = BaseBackup::decode(&description).map_err(|why| damaged(name, &why))?;
+        let directory = timelines::directory_of(name).into();
+        Ok(Self { bucket: bucket.clone(), name: name.into(), directory, description, root: Arc::new(root) })
+    }
+
+    /// Returns the objects that it needs.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.root.objects.values()
+    }
+
+    /// Fails if a listing shows that one of its objects can't be read.
+    pub(crate) async fn check_listed(&self) -> Result<(), Error> {
+        let oldest = self.objects().map(|object| object.id.index).min().unwrap_or(0);
+        let listed = list_objects(&*self.bucket, &self.directory, oldest).await?;
+        self.objects().try_for_each(|object| object.check_listed(&self.directory, listed.get(&object.id)))
+    }
+
+    /// Downloads the nodes. Adds the number of bytes that came from the store to `received`.
+    pub(super) async fn load_map(&self, world: &World, new_path: NewPath, received: &mut u64) -> Result<Map, Error> {
+        let (shape, top) = (self.root.shape, Link::encode_all(&self.root.top));
+        let mut map = Map::new(world.disk.clone(), new_path);
+        let begun = Lane::start(&*world.lanes, "fetch", ())
+            .call(move |()| {
+                map.grow(shape.top())?;
+                map.write(shape.top(), 0, &top).map(|()| map)
+            })
+            .await;
+        let map = Arc::new(begun?);
+        for level in (1..=shape.top()).rev() {
+            let below = map.clone();
+            let output = Arc::new(move |first, nodes: &[u8]| below.write(level - 1, first * shape.fan_out, nodes));
+            self.read_level(world, &map, level, output, received).await?;
+        }
+        Ok(Arc::into_inner(map).expect("all jobs have ended"))
+    }
+
+    /// Writes the database to the new file `target`, and uses its directory meanwhile.
+    pub(crate) async fn download(&self, world: &World, target: &Path, received: &mut u64) -> Result<(), Error> {
+        let (path, count) = (target.to_path_buf(), AtomicUsize::new(0));
+        let random = world.entropy.next_u64();
+        let new_path =
+            move || Ok(path.with_extension(format!("{random:x}-{}.map", count.fetch_add(1, Ordering::Relaxed))));
+        let map = Arc::new(self.load_map(world, Arc::new(new_path), received).await?);
+        let (disk, path, page_size) = (world.disk.clone(), target.to_path_buf(), u64::from(self.root.shape.page_size));
+        let size = u64::from(self.root.shape.page_count) * page_size;
+        let created = Lane::start(&*world.lanes, "fetch", ())
+            .call(move |()| -> io::Result<Box<dyn File>> {
+                let file = disk.open(&path, Open::CreateNew)?;
+                if disk.free_space(&path)? < size + FREE_MIN {
+                    Err(io::ErrorKind::StorageFull.into())
+                } else {
+                    Ok(file)
+                }
+            })
+            .await;
+        let file = created?;
+        let output = Arc::new(move |first, pages: &[u8]| file.write_at(pages, u64::from(first) * page_size));
+        self.read_level(world, &map, 0, output, received).await
+    }
+
+    /// Passes all items of `level` to `output`, in any order. `map` has their links.
+    async fn read_level(
+        &self,
+        world: &World,
+        map: &Arc<Map>,
+        level: usize,
+        output: Output,
+        received: &mut u64,
+    ) -> Result<(), Error> {
+        let objects: Vec<_> = self.root.objects.iter().filter(|(_, object)| object.level == level).collect();
+        let lanes = 0..world.lanes.cores().min(UNPACKERS_MAX).min(objects.len());
+        let lanes: Vec<_> = lanes.map(|_| Lane::start(&*world.lanes, "fetch", Unpacker::new())).collect();
+        let _transfer = (objects.len() > 1).then(|| self.bucket.begin_transfer());
+        let mut objects = objects.into_iter().zip(lanes.iter().cycle());
+        let (mut running, mut bytes, mut items) = (VecDeque::new(), 0, 0);
+        loop {
+            while running.len() < DOWNLOADS_MAX
+                && bytes < BYTES_MAX
+                && let Some(((&key, &object), lane)) = objects.next()
+            {
+                let (base, lane, map, output) = (self.clone(), lane.clone(), map.clone(), output.clone());
+                bytes += object.size;
+                running.push_back((
+                    object.size,
+                    Task::start(async move {
+                        let content = read(&*base.bucket, &object.id.name(&base.directory), object.size.into()).await?;
+                        lane.call(move |unpacker| base.unpack(key, &content, &map, unpacker, output)).await
+                    }),
+                ));
+            }
+            let Some((size, task)) = running.pop_front() else { break };
+            items += task.outcome().await?;
+            bytes -= size;
+            *received += u64::from(size);
+        }
+        if items == self.root.shape.count(level) {
+            Ok(())
+        } else {
+            Err(damaged(&self.name, &"its objects lack some pages"))
+        }
+    }
+
+    /// Passes the items that the root uses in the object `key` to `output`. Returns their number.
+    fn unpack(
+        &self,
+        key: u32,
+        content: &[u8],
+        map: &Map,
+        unpacker: &mut Unpacker,
+        output: Output,
+    ) -> Result<u32, Error> {
+        let (object, shape) = (&self.root.objects[&key], self.root.shape);
+        let damaged = || damaged(&object.id.name(&self.directory), &MISMATCH);
+        let (mut count, mut live) = (0, 0);
+        let mut group = (u32::MAX, Vec::new());
+        let (mut numbers, mut items) = (0..0, Vec::new());
+        for (number, offset, frame) in frames(content) {
+            if group.0 != number / shape.fan_out {
+                group = (number / shape.fan_out, map.group(&self.root, object.level, number / shape.fan_out)?);
+            }
+            let link = group.1.get((number % shape.fan_out) as usize);
+            let Some(link) = link.filter(|link| (link.object, link.offset) == (key, offset)) else { continue };
+            if numbers.end != number || items.len() >= WRITE_BYTES {
+                output(numbers.start, &items)?;
+                numbers = number..number;
+                items.clear();
+            }
+            let start = items.len();
+            items.resize(start + shape.bytes(object.level, number), 0);
+            if !unpacker.unpack(frame, link, &mut items[start..]) {
+                return Err(damaged());
+            }
+            numbers.end += 1;
+            (count, live) = (count + 1, live + link.length);
+        }
+        output(numbers.start, &items)?;
+        if live == object.live { Ok(count) } else { Err(damaged()) }
+    }
+}
+
+impl Object {
+    /// Fails if the listing of the timeline in `directory` shows that the object can't be read. Encryption makes it longer.
+    pub(crate) fn check_listed(&self, directory: &str, listed: Option<&ListedObject>) -> Result<(), Error> {
+        match listed {
+            None => {
+                Err(Error::Damaged(format!("{}, with pages of a base backup, is missing", self.id.name(directory))))
+            }
+            Some(listed) if listed.size < self.size.into() => Err(damaged(&listed.name, &"it is too short")),
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+/// Reads an object of the timeline in `directory`, and fails unless it is what was uploaded.
+pub(crate) async fn verify(bucket: &dyn Bucket, directory: &str, object: &Object) -> Result<(), Error> {
+    let name = object.id.name(directory);
+    let unread = |error| Error::from(error).naming(&name);
+    let (_, mut content) = bucket.read(&name).await.map_err(unread)?;
+    let mut hasher = blake3::Hasher::new();
+    while let Some(bytes) = content.try_next().await.map_err(unread)? {
+        hasher.update(&bytes);
+    }
+    if shorten(hasher.finalize()) == object.hash { Ok(()) } else { Err(damaged(&name, &MISMATCH)) }
+}
+
+/// Returns the content of an object. Of one that has more than `size` bytes, a part may be missing.
+async fn read(bucket: &dyn Bucket, name: &str, size: u64) -> Result<Vec<u8>, Error> {
+    let unread = |error| Error::from(error).naming(name);
+    let (found, mut content) = bucket.read(name).await.map_err(unread)?;
+    let mut bytes = Vec::with_capacity(found.size.min(size) as usize);
+    while bytes.len() as u64 <= size
+        && let Some(more) = content.try_next().await.map_err(unread)?
+    {
+        bytes.extend_from_slice(&more);
+    }
+    Ok(bytes)
+}
+
+/// Lists the objects of pages in the timeline in `directory` that base backups from `index` on have added.
+pub(crate) async fn list_objects(
+    bucket: &dyn Bucket,
+    directory: &str,
+    index: u64,
+) -> Result<BTreeMap<ObjectId, ListedObject>, Error> {
+    let pages = format!("{directory}pages/");
+    let listing = bucket.list_under(&pages, &format!("{pages}{index:020}"));
+    let identify = |listed: ListedObject| {
+        let id = ObjectId::parse(&listed.name).filter(|(found, _)| *found == directory).map(|(_, id)| id);
+        ready(Ok(id.map(|id| (id, listed))))
+    };
+    Ok(listing.try_filter_map(identify).try_collect().await?)
+}

@@ -1,0 +1,71 @@
+//! Which objects the roots of a timeline need. Each root is read only once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use futures::future::join_all;
+
+use super::download::PagedBase;
+use super::root::{Object, ObjectId};
+use crate::archive::timelines::{self, Indexed};
+use crate::fetch::Error;
+use rqlite_net::objects::{Bucket, ListedObject};
+
+/// Number of roots that are read at the same time.
+const READS_MAX: usize = 8;
+
+#[derive(Default)]
+pub(crate) struct Inventory {
+    /// The roots that were read, by name.
+    roots: BTreeMap<String, ListedObject>,
+    /// The objects, with the indexes of the first and the last root that use them. Those in between use them too, unless they come from a
+    /// leader that was deposed meanwhile.
+    objects: BTreeMap<ObjectId, (Object, RangeInclusive<u64>)>,
+}
+
+impl Inventory {
+    /// Makes it that of the base backups of pages among `bases`. Returns the indexes of those that can't be read, and why.
+    pub(crate) async fn update(
+        &mut self,
+        bucket: &Arc<dyn Bucket>,
+        bases: &[Indexed],
+    ) -> Result<Vec<(u64, Error)>, Error> {
+        let roots: Vec<&Indexed> = bases.iter().filter(|(_, base)| timelines::is_paged(&base.name)).collect();
+        let new: Vec<&Indexed> =
+            roots.iter().copied().filter(|(_, root)| self.roots.get(&root.name) != Some(root)).collect();
+        let mut unreadable = Vec::new();
+        for new in new.chunks(READS_MAX) {
+            let opened = join_all(new.iter().map(|(_, root)| PagedBase::open(bucket, &root.name))).await;
+            for ((index, root), base) in new.iter().copied().zip(opened) {
+                match base {
+                    Ok(base) => self.add(*index, root, &base),
+                    Err(error) if error.affects_one_object() => unreadable.push((*index, error)),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        let names: BTreeMap<&str, u64> = roots.iter().map(|(index, root)| (&*root.name, *index)).collect();
+        let indexes: BTreeSet<u64> = names.values().copied().collect();
+        self.roots.retain(|name, _| names.contains_key(&**name));
+        self.objects.retain(|_, (_, users)| indexes.range(users.clone()).next().is_some());
+        Ok(unreadable)
+    }
+
+    fn add(&mut self, index: u64, root: &ListedObject, base: &PagedBase) {
+        self.roots.insert(root.name.clone(), root.clone());
+        for object in base.objects() {
+            let (_, users) = self.objects.entry(object.id).or_insert((*object, index..=index));
+            *users = index.min(*users.start())..=index.max(*users.end());
+        }
+    }
+
+    pub(crate) fn has(&self, id: &ObjectId) -> bool {
+        self.objects.contains_key(id)
+    }
+
+    /// Returns the objects, oldest first, each with the indexes of the roots that may need it.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &(Object, RangeInclusive<u64>)> {
+        self.objects.values()
+    }
+}

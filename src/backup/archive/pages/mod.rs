@@ -1,0 +1,70 @@
+//! Base backups that consist of pages. Each one is complete, but shares the pages that haven't changed with earlier ones.
+//!
+//! ```text
+//! base/INDEX.TIME.LATEST.root.gz root ─► at most 256 links ─► node ─► 32 links ─► … ─► page
+//! pages/INDEX-RANDOM             pages, or nodes of one level, that the base backup at INDEX has added
+//! ```
+//!
+//! A link has the place and the hash of what it leads to, so everything is checked when it is read. The root is written last.
+//!
+//! - [`tree`] and [`root`] are the format, and [`map`] is a copy of the links on the local disk.
+//! - [`build`] finds and packs what has changed, and [`upload`] sends it.
+//! - [`download`] restores the whole file, and [`image`] fetches only the pages that SQLite reads.
+//! - [`inventory`] knows which objects the roots of a timeline need.
+
+mod build;
+mod download;
+mod image;
+mod inventory;
+mod map;
+mod root;
+mod spill;
+mod tree;
+mod upload;
+
+#[cfg(test)]
+mod tests;
+
+use tokio::task::JoinHandle;
+
+use crate::fetch::Error;
+use rqlite_base::world::spawn;
+use rqlite_net::objects;
+
+pub(crate) use build::ReadPage;
+pub(crate) use download::{PagedBase, list_objects, verify};
+pub use image::{LocalPages, LostObjects};
+pub(crate) use image::{Place, StoredImage};
+pub(crate) use inventory::Inventory;
+pub(crate) use root::ObjectId;
+pub(crate) use upload::{Predecessor, Request, Source, Upload};
+
+/// Returns the names of the objects that the root `name` with this `content` needs. `None`: it isn't a root, or is damaged.
+pub fn needed_objects(name: &str, content: &[u8]) -> Option<Vec<String>> {
+    let (_, root) = root::Root::decode(content)?;
+    Some(root.objects.values().map(|object| object.id.name(super::timelines::directory_of(name))).collect())
+}
+
+/// Returns the error for work that was given up, because its task is gone.
+fn stopping() -> Error {
+    objects::Error::Failed("the node is stopping".into()).into()
+}
+
+/// Work with the store that goes on while its owner is busy, and ends when it is dropped.
+struct Task<T>(JoinHandle<Result<T, Error>>);
+
+impl<T: Send + 'static> Task<T> {
+    fn start(work: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self {
+        Self(spawn(work))
+    }
+
+    async fn outcome(mut self) -> Result<T, Error> {
+        (&mut self.0).await.unwrap_or_else(|_| Err(stopping()))
+    }
+}
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,0 +1,53 @@
+//! Keeps the pages of an image on the disk, for a query that reads much of the database in no order. The cache in memory would lose each
+//! page before it is read again.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rqlite_base::world::{Disk, File, Open};
+use rqlite_storage::db::page_set::PageSet;
+use rqlite_storage::db::temporary::TemporaryFile;
+
+/// It takes at most this many bytes, and this part of the space that is free when it begins.
+const BYTES_MAX: u64 = 4 << 30;
+const FREE_PART: u64 = 10;
+
+/// A sparse file with each page at its place. Its failures only make it smaller.
+pub(super) struct Spill {
+    file: Box<dyn File>,
+    pages: PageSet,
+    /// Bytes that it may still take.
+    room: u64,
+    _temporary: TemporaryFile,
+}
+
+impl Spill {
+    pub(super) fn create(disk: &Arc<dyn Disk>, path: PathBuf) -> Option<Self> {
+        let temporary = TemporaryFile::new(disk.clone(), path);
+        let file = disk.open(temporary.path(), Open::CreateNew).ok()?;
+        let room = BYTES_MAX.min(disk.free_space(temporary.path()).ok()? / FREE_PART);
+        Some(Self { file, pages: PageSet::default(), room, _temporary: temporary })
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.room > 0
+    }
+
+    pub(super) fn has(&self, number: u32) -> bool {
+        self.pages.contains(number)
+    }
+
+    /// Returns whether it has the page now.
+    pub(super) fn add(&mut self, number: u32, page: &[u8]) -> bool {
+        let size = page.len() as u64;
+        let is_added = self.room >= size && self.file.write_at(page, u64::from(number) * size).is_ok();
+        self.room = if is_added { self.room - size } else { 0 };
+        self.pages.extend(is_added.then_some(number));
+        is_added
+    }
+
+    /// The caller checks what it gets.
+    pub(super) fn read(&self, number: u32, out: &mut [u8]) -> bool {
+        self.has(number) && self.file.read_at(out, u64::from(number) * out.len() as u64).is_ok()
+    }
+}

@@ -1,0 +1,238 @@
+//! Sends the objects of a new base backup, while lanes find and pack the next pages.
+
+use std::any::Any;
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::build::{Batch, Builder, Filled, Plan, ReadPage};
+use super::download::{PagedBase, list_objects};
+use super::map::{Map, NewPath};
+use super::root::{ObjectId, Root};
+use super::tree::{FAN_OUT, Packer, hash};
+use super::{Task, stopping};
+use crate::fetch::Error;
+use rqlite_base::world::{Lane, World, spawn};
+use rqlite_net::objects::{Bucket, Condition, Labels};
+use rqlite_storage::db::page_set::PageSet;
+use rqlite_store::archive::BaseBackup;
+
+/// Size of an object. It is sent in one request, also if it is encrypted.
+const OBJECT_BYTES: usize = 4 << 20;
+
+/// Number of objects that are sent at the same time.
+const UPLOADS_MAX: usize = 4;
+
+/// Most lanes that compress.
+const PACKERS_MAX: usize = 4;
+
+/// The simulation's databases are small. With these, their trees still have several levels and objects.
+const SMALL_FAN_OUT: u32 = 2;
+const SMALL_OBJECT_BYTES: usize = 32 << 10;
+
+/// A base backup that the next one can share pages with.
+pub(crate) struct Predecessor {
+    root: Root,
+    map: Map,
+}
+
+impl Predecessor {
+    /// Downloads the links of the base backup `name`.
+    pub(crate) async fn load(
+        world: &World,
+        bucket: &Arc<dyn Bucket>,
+        name: &str,
+        new_path: NewPath,
+    ) -> Result<Self, Error> {
+        let base = PagedBase::open(bucket, name).await?;
+        let map = base.load_map(world, new_path, &mut 0).await?;
+        Ok(Self { root: Arc::unwrap_or_clone(base.root), map })
+    }
+}
+
+/// The database that a base backup is made of.
+pub(crate) struct Source {
+    pub page_size: u32,
+    pub page_count: u32,
+    /// The pages that may differ from those of the predecessor, counted from 0. `None`: all.
+    pub changed: Option<PageSet>,
+    /// Whether the others are compared too.
+    pub reads_all: bool,
+    pub read_page: ReadPage,
+}
+
+/// What else a base backup depends on.
+pub(crate) struct Request<'a> {
+    /// The directory of the timeline.
+    pub directory: &'a str,
+    pub index: u64,
+    pub predecessor: Option<Predecessor>,
+    /// The public keys for new objects. Nothing is shared with a base backup for others: these keys alone must open it.
+    pub encrypt_to: &'a [String],
+    /// Objects that are known to be damaged.
+    pub unsound: BTreeSet<ObjectId>,
+    pub renew_after: Duration,
+    pub new_path: NewPath,
+}
+
+/// A base backup whose objects are being sent.
+pub(crate) struct Upload {
+    builder: Lane<Option<Builder>>,
+    packers: VecDeque<Lane<Packer>>,
+    packing: VecDeque<oneshot::Receiver<Batch>>,
+    sender: Sender,
+}
+
+struct Sender {
+    bucket: Arc<dyn Bucket>,
+    directory: String,
+    running: VecDeque<Task<()>>,
+    begun: Vec<ObjectId>,
+    bytes: usize,
+    /// Lets the requests outlast an outage, once much would be lost.
+    transfer: Option<Box<dyn Any + Send + Sync>>,
+}
+
+impl Upload {
+    pub(crate) async fn begin(
+        world: &World,
+        bucket: Arc<dyn Bucket>,
+        request: Request<'_>,
+        source: Source,
+    ) -> Result<Self, Error> {
+        let Request { directory, index, predecessor, encrypt_to, unsound, renew_after, new_path } = request;
+        let keys = hash(encrypt_to.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect::<String>().as_bytes());
+        let Source { page_size, page_count, changed, reads_all, read_page } = source;
+        let is_small = world.chaos.should_inject("history: small objects");
+        let (fan_out, object_bytes) =
+            if is_small { (SMALL_FAN_OUT, SMALL_OBJECT_BYTES) } else { (FAN_OUT, OBJECT_BYTES) };
+        let Predecessor { root, map } = predecessor
+            .filter(|old| (old.root.keys, old.root.shape.page_size) == (keys, page_size))
+            .unwrap_or_else(|| Predecessor {
+                root: Root::empty(keys, page_size, fan_out),
+                map: Map::new(world.disk.clone(), new_path),
+            });
+        let mut evacuated = BTreeSet::new();
+        if let Some(oldest) = root.objects.values().map(|object| object.id.index).min() {
+            let listed = list_objects(&*bucket, directory, oldest).await?;
+            for (key, object) in &root.objects {
+                if object.check_listed(directory, listed.get(&object.id)).is_err() || unsound.contains(&object.id) {
+                    evacuated.insert(*key);
+                }
+            }
+        }
+        let id = ObjectId { index, random: world.entropy.next_u64() };
+        let mut plan =
+            Plan { page_count, changed, reads_all, evacuated, id, now: world.clock.unix_now(), object_bytes };
+        plan.compact(&root, renew_after);
+        let builder = Lane::background(&*world.lanes, "backup", None);
+        builder.call(move |builder| Builder::new(root, map, plan, read_page).map(|new| *builder = Some(new))).await?;
+        let packers =
+            (0..world.lanes.cores().min(PACKERS_MAX)).map(|_| Lane::background(&*world.lanes, "pack", Packer::new()));
+        let sender = Sender {
+            bucket,
+            directory: directory.into(),
+            running: VecDeque::new(),
+            begun: Vec::new(),
+            bytes: 0,
+            transfer: None,
+        };
+        Ok(Self { builder, packers: packers.collect(), packing: VecDeque::new(), sender })
+    }
+
+    async fn build<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Builder) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.builder.call(|builder| job(builder.as_mut().expect("it is there until the end"))).await
+    }
+
+    /// Does a small part of the work. Returns false once the store has all objects.
+    pub(crate) async fn step(&mut self) -> Result<bool, Error> {
+        while self.packing.len() <= self.packers.len()
+            && let Some(batch) = self.build(Builder::examine).await?
+        {
+            self.packers.rotate_left(1);
+            self.packing.push_back(self.packers[0].begin(|packer| batch.pack(packer)));
+        }
+        let (filled, goes_on) = match self.packing.pop_front() {
+            Some(packing) => {
+                let batch = packing.await.map_err(|_| stopping())?;
+                (self.build(|builder| builder.place(batch)).await?, true)
+            }
+            None => self.build(Builder::end_level).await.map(|(last, goes_on)| (Vec::from_iter(last), goes_on))?,
+        };
+        for object in filled {
+            self.sender.send(object).await?;
+        }
+        if !goes_on {
+            self.sender.wait_until_at_most(0).await?;
+        }
+        Ok(goes_on)
+    }
+
+    /// Returns the bytes of the root, which the caller has to write, and what the next base backup needs. The result also keeps the
+    /// requests going through an outage.
+    pub(crate) async fn finish(
+        mut self,
+        base: &BaseBackup,
+    ) -> Result<(Vec<u8>, Predecessor, impl Send + use<>), Error> {
+        let (root, map) =
+            self.builder.call(|builder| builder.take().expect("it is there until the end").finish()).await?;
+        Ok((root.encode(&base.encode()), Predecessor { root, map }, self.sender.transfer.take()))
+    }
+
+    /// Gives up, and removes in the background what was sent. Garbage collection finds what is left after a failure.
+    pub(crate) fn abandon(self) {
+        let Sender { bucket, directory, begun, .. } = self.sender;
+        spawn(async move {
+            for id in begun {
+                bucket.remove(&id.name(&directory)).await.ok()?;
+            }
+            Some(())
+        });
+    }
+}
+
+impl Sender {
+    async fn send(&mut self, (id, content): Filled) -> Result<(), Error> {
+        self.bytes += content.len();
+        if self.bytes >= OBJECT_BYTES {
+            self.transfer.get_or_insert_with(|| self.bucket.begin_transfer());
+        }
+        self.wait_until_at_most(UPLOADS_MAX - 1).await?;
+        self.begun.push(id);
+        self.running.push_back(Task::start(put(self.bucket.clone(), id.name(&self.directory), content.into())));
+        Ok(())
+    }
+
+    async fn wait_until_at_most(&mut self, running: usize) -> Result<(), Error> {
+        while self.running.len() > running {
+            self.running.pop_front().expect("there are some").outcome().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes an object. Nobody else uses its name, so it needs no condition.
+async fn put(bucket: Arc<dyn Bucket>, name: String, content: Bytes) -> Result<(), Error> {
+    let mut upload = bucket.write(&name, &Labels::new(), Condition::None, content.len() as u64).await?;
+    let written = async {
+        upload.push(content).await?;
+        loop {
+            match upload.finish().await {
+                Err(_) if upload.wait_for_retry().await => {}
+                finished => return finished,
+            }
+        }
+    };
+    let written = written.await;
+    if written.is_err() {
+        upload.abort().await;
+    }
+    Ok(written?)
+}

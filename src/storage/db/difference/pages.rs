@@ -1,0 +1,213 @@
+//! Finds the rows that can differ between two states, from the pages that do. A table's other rows needn't be read.
+//!
+//! A row is the same in both states if its leaf belongs to its table in both and is unchanged, and so are its overflow pages. These need
+//! a look of their own, because SQLite overwrites a long value in place, and leaves its leaf alone if the beginning stays.
+
+use std::io;
+use std::ops::RangeInclusive;
+
+use crate::db::main_file::{self, MainFile};
+use crate::db::page_set::PageSet;
+use crate::db::past::DatabaseFile;
+use crate::db::vacuum::file::{Stop, number};
+use crate::db::vacuum::node::{DEPTH_MAX, Node};
+
+/// Most ranges for one table. The last one then takes in all that follow.
+const RANGES_MAX: usize = 1 << 16;
+
+/// Where the file's header has the reserved bytes of each page, and the first trunk page of the free list.
+const RESERVED: usize = 20;
+const FIRST_TRUNK: usize = 32;
+
+/// Ranges of rowids, in ascending order.
+pub(super) type Rowids = Vec<RangeInclusive<i64>>;
+
+/// The pages don't tell, so SQLite compares all rows. If a page can't be read, it finds that out too.
+pub(super) struct Unknown;
+
+impl From<Stop> for Unknown {
+    fn from(_: Stop) -> Self {
+        Self
+    }
+}
+
+impl From<io::Error> for Unknown {
+    fn from(_: io::Error) -> Self {
+        Self
+    }
+}
+
+/// The file of one state.
+pub(super) struct Pages<'a> {
+    file: MainFile<'a>,
+    size: usize,
+    usable: usize,
+    count: u32,
+}
+
+/// Which pages differ between two states.
+pub(super) struct ChangedPages {
+    changed: PageSet,
+    /// Those of them that may be overflow pages of an unchanged leaf.
+    suspects: PageSet,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn of(file: MainFile<'a>) -> Result<Self, Unknown> {
+        let mut header = [0; 100];
+        file.read_at(&mut header, 0)?;
+        let size = main_file::page_size(&header);
+        let count = (file.size()? / size as u64) as u32;
+        Ok(Self { file, size, usable: size - usize::from(header[RESERVED]), count })
+    }
+
+    fn read(&self, page: u32) -> Result<Vec<u8>, Unknown> {
+        let mut bytes = vec![0; self.size];
+        self.file.read_at(&mut bytes, u64::from(page.checked_sub(1).ok_or(Unknown)?) * self.size as u64)?;
+        Ok(bytes)
+    }
+
+    fn node(&self, page: u32) -> Result<Node, Unknown> {
+        Ok(Node::of(page, self.read(page)?, self.usable)?)
+    }
+
+    /// Calls `each` for all pages of a b-tree, with whether it is a leaf and the rowids that a table may have there. Reads only the
+    /// inner pages.
+    fn walk(&self, root: u32, each: &mut Visit<'_>) -> Result<(), Unknown> {
+        let (mut node, mut height) = (self.node(root)?, 0);
+        while !node.kind.is_leaf && height < DEPTH_MAX {
+            (node, height) = (self.node(node.child(0)?)?, height + 1);
+        }
+        self.descend(root, height, i64::MIN..=i64::MAX, each)
+    }
+
+    fn descend(
+        &self,
+        page: u32,
+        height: usize,
+        rowids: RangeInclusive<i64>,
+        each: &mut Visit<'_>,
+    ) -> Result<(), Unknown> {
+        each(page, height == 0, &rowids)?;
+        if height == 0 {
+            return Ok(());
+        }
+        let node = Some(self.node(page)?).filter(|node| !node.kind.is_leaf).ok_or(Unknown)?;
+        let mut low = Some(*rowids.start());
+        for child in 0..node.children() {
+            let high = if node.kind.is_table && child < node.cells { node.key(child)?.1 as i64 } else { *rowids.end() };
+            self.descend(node.child(child)?, height - 1, low.ok_or(Unknown)?..=high, each)?;
+            low = if node.kind.is_table { high.checked_add(1) } else { low };
+        }
+        Ok(())
+    }
+
+    /// Calls `each` for the overflow pages of the cells in `page`, until it returns true. Returns whether it did.
+    fn any_overflow(&self, page: u32, mut each: impl FnMut(u32) -> bool) -> Result<bool, Unknown> {
+        let node = self.node(page)?;
+        let mut left = self.count;
+        for cell in 0..node.cells {
+            let mut next = node.cell(cell)?.overflow.map_or(Ok(0), |at| number(&node.bytes, at))?;
+            while next != 0 {
+                if each(next) {
+                    return Ok(true);
+                }
+                (next, left) = (number(&self.read(next)?, 0)?, left.checked_sub(1).ok_or(Unknown)?);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Calls `each` for the pages of the free list.
+    fn free_pages(&self, mut each: impl FnMut(u32)) -> Result<(), Unknown> {
+        let (mut trunk, mut left) = (number(&self.read(1)?, FIRST_TRUNK)?, self.count);
+        while trunk != 0 {
+            each(trunk);
+            let bytes = self.read(trunk)?;
+            for leaf in 0..number(&bytes, 4)? as usize {
+                each(number(&bytes, 8 + 4 * leaf)?);
+            }
+            (trunk, left) = (number(&bytes, 0)?, left.checked_sub(1).ok_or(Unknown)?);
+        }
+        Ok(())
+    }
+}
+
+type Visit<'a> = dyn FnMut(u32, bool, &RangeInclusive<i64>) -> Result<(), Unknown> + 'a;
+
+impl ChangedPages {
+    /// Compares the pages of two files: only those that may differ, if both come from this node's recent past.
+    pub(super) fn find(files: [&DatabaseFile; 2], [one, other]: [&Pages<'_>; 2]) -> Result<Self, Unknown> {
+        if (one.size, one.usable) != (other.size, other.usable) {
+            return Err(Unknown);
+        }
+        let (common, most) = (one.count.min(other.count), one.count.max(other.count));
+        let mut candidates = PageSet::default();
+        for file in files {
+            let (pages, known) = file.changed_since().zip(file.image_pages()).unwrap_or_default();
+            candidates.extend(pages.iter().chain(known + 1..=common));
+        }
+        let mut found = Self { changed: (common + 1..=most).collect(), suspects: PageSet::default() };
+        for page in candidates.iter().take_while(|page| *page <= common) {
+            let contents = [one.read(page)?, other.read(page)?];
+            if contents[0] != contents[1] {
+                found.changed.insert(page);
+                // An overflow page begins with the number of the next one, and a b-tree's page with its kind.
+                if page > 1 && contents.iter().all(|bytes| u32::from(bytes[0]) <= most >> 24) {
+                    found.suspects.insert(page);
+                }
+            }
+        }
+        for state in [one, other] {
+            if !found.suspects.is_empty() {
+                state.free_pages(|page| found.suspects.remove(page))?;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Clears the suspects that belong to the changed pages of the b-trees with these roots.
+    pub(super) fn explain(&mut self, state: &Pages<'_>, roots: &[u32]) -> Result<(), Unknown> {
+        for root in roots {
+            if self.suspects.is_empty() {
+                break;
+            }
+            state.walk(*root, &mut |page, _, _| {
+                if self.changed.contains(page) {
+                    state.any_overflow(page, |overflow| {
+                        self.suspects.remove(overflow);
+                        false
+                    })?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    fn has_changed(&self, state: &Pages<'_>, page: u32) -> Result<bool, Unknown> {
+        Ok(self.changed.contains(page)
+            || !self.suspects.is_empty() && state.any_overflow(page, |overflow| self.changed.contains(overflow))?)
+    }
+
+    /// Whether the b-tree with this root is the same in both states.
+    pub(super) fn is_unchanged(&self, state: &Pages<'_>, root: u32) -> bool {
+        state.walk(root, &mut |page, _, _| if self.has_changed(state, page)? { Err(Unknown) } else { Ok(()) }).is_ok()
+    }
+
+    /// Returns the rowids of a table's rows in `state` that may not be the same in `other`. Each comes with the table's root page.
+    pub(super) fn rowids(&self, (state, root): (&Pages<'_>, u32), other: (&Pages<'_>, u32)) -> Result<Rowids, Unknown> {
+        let mut shared = PageSet::default();
+        other.0.walk(other.1, &mut |page, _, _| Ok(_ = shared.insert(page)))?;
+        let mut found = Rowids::new();
+        state.walk(root, &mut |page, is_leaf, rowids| {
+            if is_leaf && (!shared.contains(page) || self.has_changed(state, page)?) {
+                let is_full = found.len() == RANGES_MAX;
+                let joined = found.pop_if(|last| is_full || last.end().checked_add(1) == Some(*rowids.start()));
+                found.push(*joined.as_ref().unwrap_or(rowids).start()..=*rowids.end());
+            }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+}

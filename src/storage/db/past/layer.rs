@@ -1,0 +1,153 @@
+//! A database file whose pages come from an [`Image`], except for those that SQLite writes. The file on the disk has only these, and
+//! holes elsewhere. [`vfs`] puts the two together.
+
+mod vfs;
+
+use std::any::Any;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::Image;
+use crate::db::page_set::PageSet;
+use rqlite_base::world::{Disk, File, Open, Stat, World};
+
+/// The file of a database other than the node's own: an ordinary one, or a layer over an image. Clones are the same file.
+#[derive(Clone)]
+pub struct DatabaseFile {
+    pub path: PathBuf,
+    layer: Option<Arc<Layer>>,
+}
+
+struct Layer {
+    image: Arc<dyn Image>,
+    own: Mutex<OwnPages>,
+    /// Why the image could not be read, the first time that happened.
+    failure: Mutex<Option<String>>,
+}
+
+/// The pages that come from the file on the disk.
+struct OwnPages {
+    written: PageSet,
+    /// All pages after this one do. It falls if the file is truncated.
+    after: u32,
+}
+
+impl From<PathBuf> for DatabaseFile {
+    fn from(path: PathBuf) -> Self {
+        Self { path, layer: None }
+    }
+}
+
+impl std::fmt::Debug for DatabaseFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.path.fmt(f)
+    }
+}
+
+impl DatabaseFile {
+    /// Creates a layer over `image` at `path`. SQLite has to open it in the world that [`DatabaseFile::world`] returns.
+    pub fn over(image: Arc<dyn Image>, disk: &dyn Disk, path: PathBuf) -> io::Result<Self> {
+        disk.open(&path, Open::CreateNew)?.set_len(u64::from(image.page_count()) * image.page_size() as u64)?;
+        let own = Mutex::new(OwnPages { written: PageSet::default(), after: image.page_count() });
+        Ok(Self { path: PathBuf::new(), layer: Some(Arc::new(Layer { image, own, failure: Mutex::new(None) })) }
+            .at(disk, path))
+    }
+
+    /// Returns the same file under the name that it has, or is about to get, by a rename.
+    pub fn at(&self, disk: &dyn Disk, path: PathBuf) -> Self {
+        if let Some(layer) = &self.layer {
+            vfs::announce(disk.sqlite_vfs(), &path, layer);
+        }
+        Self { path, layer: self.layer.clone() }
+    }
+
+    /// Whether the file on the disk is only a layer.
+    pub fn is_layer(&self) -> bool {
+        self.layer.is_some()
+    }
+
+    /// Returns a world in which SQLite can read all these `files`.
+    pub fn world<'a>(world: &World, files: impl IntoIterator<Item = &'a Self>) -> World {
+        let layers: Vec<_> = files.into_iter().filter_map(|file| file.layer.as_ref()).collect();
+        if layers.is_empty() {
+            return world.clone();
+        }
+        let disk = Arc::new(LayeredDisk { vfs: vfs::register(world.disk.sqlite_vfs()), disk: world.disk.clone() });
+        let waiting = layers.iter().any(|layer| layer.image.may_wait()).then(|| world.lanes.waiting()).flatten();
+        World { disk, lanes: waiting.unwrap_or_else(|| world.lanes.clone()), ..world.clone() }
+    }
+
+    /// Returns why a page could not be read, if one couldn't.
+    pub fn failure(&self) -> Option<String> {
+        self.layer.as_ref()?.failure.lock().clone()
+    }
+
+    /// Returns the pages that may differ from those of the node's main file now, if they are known.
+    pub(crate) fn changed_since(&self) -> Option<PageSet> {
+        let layer = self.layer.as_ref()?;
+        let mut pages = layer.image.changed_since()?;
+        let own = layer.own.lock();
+        pages.extend(own.written.iter().chain(own.after.saturating_add(1)..=layer.image.page_count()));
+        Some(pages)
+    }
+
+    /// Returns the number of pages that the layer's image has.
+    pub(crate) fn image_pages(&self) -> Option<u32> {
+        Some(self.layer.as_ref()?.image.page_count())
+    }
+}
+
+/// A disk whose VFS knows layers.
+struct LayeredDisk {
+    disk: Arc<dyn Disk>,
+    vfs: &'static str,
+}
+
+impl Disk for LayeredDisk {
+    fn open(&self, path: &Path, mode: Open) -> io::Result<Box<dyn File>> {
+        self.disk.open(path, mode)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.disk.create_dir(path)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>> {
+        self.disk.lock(path)
+    }
+
+    fn stat(&self, path: &Path) -> io::Result<Stat> {
+        self.disk.stat(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.disk.remove(path)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.disk.remove_dir(path)
+    }
+
+    fn sync_dir(&self, directory: &Path) -> io::Result<()> {
+        self.disk.sync_dir(directory)
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        self.disk.list(directory)
+    }
+
+    fn free_space(&self, path: &Path) -> io::Result<u64> {
+        self.disk.free_space(path)
+    }
+
+    fn sqlite_vfs(&self) -> &str {
+        self.vfs
+    }
+}

@@ -1,0 +1,120 @@
+//! The main file as it was at an earlier checkpoint.
+
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::{Kept, RecentPast, State};
+use crate::db::main_file::MainFile;
+use crate::db::page_set::PageSet;
+use crate::db::past::Image;
+use rqlite_base::world::Open;
+
+const ENDED: &str = "this node has given up that state, because disk space is short or its disk has failed";
+
+/// Keeps the runs that it needs, as long as the disk has space for them.
+pub(super) struct RecentImage {
+    past: Arc<RecentPast>,
+    /// Number of the first run after this state.
+    first: u64,
+    page_size: u32,
+    page_count: u32,
+    since: Mutex<Since>,
+}
+
+/// What the runs since the state have, so that most reads needn't search them.
+struct Since {
+    pages: PageSet,
+    /// Number of the first run that isn't in `pages`.
+    next: u64,
+}
+
+impl RecentImage {
+    /// The caller has counted the image in [`State::images`].
+    pub(super) fn new(past: Arc<RecentPast>, first: u64, page_size: u32, page_count: u32) -> Self {
+        Self { past, first, page_size, page_count, since: Mutex::new(Since { pages: PageSet::default(), next: first }) }
+    }
+
+    /// Brings `since` up to date. Returns the run that has the whole main file, if that was replaced.
+    fn follow<'a>(&self, state: &'a State, since: &mut Since) -> io::Result<Option<&'a Kept>> {
+        if self.first < state.first {
+            return Err(io::Error::other(ENDED));
+        }
+        for kept in state.runs.range((since.next - state.first) as usize..) {
+            if kept.run.is_whole {
+                return Ok(Some(kept));
+            }
+            since.pages.extend(kept.run.pages.iter().copied());
+            since.next += 1;
+        }
+        Ok(None)
+    }
+
+    fn read_in(&self, state: &State, first: u32, out: &mut [u8]) -> io::Result<()> {
+        let (disk, directory) = (&*self.past.world.disk, &self.past.directory);
+        let size = self.page_size as usize;
+        let mut since = self.since.lock();
+        let whole = self.follow(state, &mut since)?;
+        let mut done = 0;
+        while done < out.len() {
+            let number = first + (done / size) as u32;
+            let unchanged =
+                (number..).take((out.len() - done) / size).take_while(|page| !since.pages.contains(*page)).count();
+            let part = &mut out[done..done + unchanged.max(1) * size];
+            done += part.len();
+            let offset = u64::from(number - 1) * size as u64;
+            if unchanged == 0 {
+                let mut runs = state.runs.range((self.first - state.first) as usize..).map(|kept| &kept.run);
+                let found = runs.find_map(|run| Some((run, run.pages.binary_search(&number).ok()?)));
+                let (run, at) = found.expect("one of the runs has the page");
+                run.read_page(disk, directory, at, part)?;
+            } else if let Some(Kept { run, .. }) = whole {
+                if disk.open(&run.whole_path(directory), Open::Read)?.read_at(part, offset)? < part.len() {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+            } else {
+                let main = state.main.as_ref().ok_or_else(|| io::Error::other(ENDED))?;
+                MainFile::of(&main.connection).read_at(part, offset)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Image for RecentImage {
+    fn page_size(&self) -> usize {
+        self.page_size as usize
+    }
+
+    fn page_count(&self) -> u32 {
+        self.page_count
+    }
+
+    fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {
+        // A checkpoint overwrites pages only after it has added their run, which needs this lock.
+        let mut state = self.past.state.lock();
+        let read = self.read_in(&state, first, out);
+        if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
+            // The next request gets the state from elsewhere, or is told where the recent past begins.
+            state.floor = state.floor.max(self.first + 1);
+        }
+        read
+    }
+
+    fn changed_since(&self) -> Option<PageSet> {
+        let state = self.past.state.lock();
+        let mut since = self.since.lock();
+        matches!(self.follow(&state, &mut since), Ok(None)).then(|| since.pages.clone())
+    }
+}
+
+impl Drop for RecentImage {
+    fn drop(&mut self) {
+        let images = &mut self.past.state.lock().images;
+        match images.get_mut(&self.first) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(images.remove(&self.first)),
+        }
+    }
+}
