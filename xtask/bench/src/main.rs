@@ -12,6 +12,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod backup;
+mod bases;
 mod counts;
 mod large;
 mod node;
@@ -36,6 +37,7 @@ type Bench = (&'static str, &'static str, fn(&Options) -> anyhow::Result<()>);
 
 const BENCHES: &[Bench] = &[
     ("backup", "backups, loads and dumps compared with cp, sync and the sqlite3 shell; their memory", backup::run),
+    ("bases", "what base backups and queries of the past cost at two sizes, beside Litestream", bases::run),
     (COUNTS, "instructions and allocations of a read and a write; only if it is named", counts::run),
     (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
     ("past", "time-travel queries and undo in a large database", time_travel::run),

@@ -13,6 +13,7 @@ mod cluster;
 mod distance;
 mod plot;
 mod postgres;
+mod recent_past;
 pub mod server;
 mod tls;
 mod training;
@@ -73,6 +74,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     runtime.block_on(transactions::run(&directory.join("transactions"), options));
     runtime.block_on(tls::run(&directory.join("tls"), options));
     runtime.block_on(archive::run(&directory.join("history"), options));
+    runtime.block_on(recent_past::run(&directory.join("recent"), options));
 
     let mut baseline = server::prepare(&directory.join("floor"), &[baseline::FLAG]);
     baseline.program = env::current_exe()?;

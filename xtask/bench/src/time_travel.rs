@@ -1,7 +1,6 @@
 //! `cargo xtask bench past [--size 1g]`: the latency of time-travel queries and of undo in a large database.
 //!
-//! The log archive has a base backup, and an hour of writes after it. The baseline is `gzip -d` of that backup, which any
-//! restore has to do.
+//! The log archive has a base backup, and an hour of writes after it. The baseline is `gzip -d` of the full backup.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -65,7 +64,7 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
     ensure!(found["results"][0]["values"][0][0] == mistake["rows_deleted"], "{found}, but {mistake}");
     timed("second query", || get(&node, &query))?;
     let earlier = format!("/db/query?at={earlier}&timeout=10m&q=SELECT+count(*)+FROM+written");
-    let found = timed("first query at a point from the store", || get(&node, &earlier))?;
+    let found = timed("first query at a point before the last checkpoint", || get(&node, &earlier))?;
     ensure!(found["results"][0]["values"][0][0] == WRITES, "{found}");
     timed("compare one table with that point", || get(&node, &format!("/db/compare?at={before}&table=purchase")))?;
     timed("compare before and after the write", || get(&node, &format!("/db/compare?write={index}&timeout=10m")))?;
