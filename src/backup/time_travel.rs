@@ -221,6 +221,10 @@ impl CopySource {
         point: &RecoveryPoint,
         state: &watch::Sender<CopyState>,
     ) -> Result<DatabaseCopy, Error> {
+        // Such a node has passed over entries, and would take its own last write for the cluster's.
+        if self.store.awaits_database() {
+            return Err(Error::Preparing("this node waits for the database of another node".into()));
+        }
         self.store.free_space().ensure_space_for_layer().map_err(failed)?;
         let AppliedEnd { timeline, .. } = self.store.log().applied_end();
         let own_name = own_timeline(&timeline);

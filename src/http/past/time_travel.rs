@@ -67,9 +67,9 @@ async fn read(call: &Call, params: &Execution, point: RecoveryPoint, received: R
     results::read(call, params, database.query(query).await?, held, None).await
 }
 
-/// Some nodes, such as read replicas, have no access to the log archive. Only the leader has opened files.
+/// Some nodes, such as read replicas, have no access to the log archive, and some wait for a database. Only the leader has opened files.
 pub(crate) fn needs_leader(call: &Call, point: &RecoveryPoint) -> bool {
-    !has_log_archive(call) || is_file(point)
+    !has_log_archive(call) || is_file(point) || call.store().is_ok_and(|store| store.awaits_database())
 }
 
 fn is_file(point: &RecoveryPoint) -> bool {
