@@ -221,12 +221,18 @@ impl Replaying<'_> {
         path: &Path,
     ) -> Result<(Opened, Option<RestoreError>), RestoreError> {
         let mut failure = None;
-        // Those that need a lost object still have most of their pages.
+        let lost = if let Access::OnDemand { lost, .. } = self.access { lost.clone() } else { LostObjects::default() };
+        // Those that need a lost object still have most of their pages, which may be enough on demand.
         let mut incomplete = Vec::new();
         for name in names.iter().rev() {
             let opened = if timelines::is_paged(name) {
-                match PagedBase::open(self.bucket, name).await {
-                    Ok(base) if self.is_incomplete(&base) => {
+                let base = PagedBase::open(self.bucket, name).await.map(|mut base| {
+                    base.lost = lost.clone();
+                    base
+                });
+                match base {
+                    Ok(base) if base.is_incomplete() && matches!(self.access, Access::Whole) => continue,
+                    Ok(base) if base.is_incomplete() => {
                         incomplete.push((base, *name));
                         if incomplete.len() == PASSED_OVER_MAX {
                             break;
@@ -257,11 +263,6 @@ impl Replaying<'_> {
             None if timeline.bases.is_empty() => RestoreError::damaged(timelines::no_base(&timeline.directory)),
             None => RestoreError::NotFound("the timeline has no base backup before this recovery point".into()),
         })
-    }
-
-    /// Whether `base` needs an object that a read on demand has found to be lost.
-    fn is_incomplete(&self, base: &PagedBase) -> bool {
-        matches!(self.access, Access::OnDemand { lost, .. } if lost.affect(base))
     }
 
     /// Fails if this program can't replay what follows `base`.
@@ -297,15 +298,15 @@ impl Replaying<'_> {
     ) -> Result<Result<Opened, Error>, RestoreError> {
         let base = paged.description.clone();
         self.announce(name, &base)?;
-        if let (Access::OnDemand { local, lost }, Some(lanes)) = (self.access, self.world.lanes.waiting()) {
+        if let (Access::OnDemand { local, .. }, Some(lanes)) = (self.access, self.world.lanes.waiting()) {
             let (disk, spill) = (self.world.disk.clone(), path.with_extension("pages"));
-            let place = Place { lanes, local: local.clone(), lost: lost.clone(), disk, spill };
+            let place = Place { lanes, local: local.clone(), disk, spill };
             let image = Arc::new(StoredImage::open(paged.clone(), place));
             let file = DatabaseFile::over(image.clone(), &*self.world.disk, path.into())?;
             return Ok(Ok(Opened { base, file, on_demand: Some((paged, image)) }));
         }
         let downloaded = async {
-            // Otherwise each of the base backups that share a lost object would be downloaded up to there.
+            // A missing object may be the last one of a long download.
             paged.check_listed().await?;
             paged.download(self.world, path, self.received).await
         };
@@ -350,7 +351,7 @@ impl Replaying<'_> {
                 // SQLite only knows that a page can't be read.
                 Err(error) => file.failure().map_or(error, |why| objects::Error::Failed(why).into()),
             };
-            if on_demand.is_none_or(|(paged, _)| !self.is_incomplete(&paged)) || tried.contains(&base.index) {
+            if on_demand.is_none_or(|(paged, _)| !paged.is_incomplete()) || tried.contains(&base.index) {
                 return Err(match skipped {
                     Some(first) => RestoreError::context(format!("{first}; and from an older base backup"), error),
                     None => error,

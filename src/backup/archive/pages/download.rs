@@ -1,6 +1,6 @@
 //! Reads a base backup of pages completely, object by object. Each page and each node is checked against its link.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::TryStreamExt;
 use futures::future::ready;
+use parking_lot::Mutex;
 
 use super::Task;
 use super::map::{Map, NewPath};
@@ -31,6 +32,9 @@ const UNPACKERS_MAX: usize = 4;
 /// Most bytes of neighbouring items that are written at once.
 const WRITE_BYTES: usize = 1 << 20;
 
+/// Most lost objects that are remembered.
+const LOST_MAX: usize = 1024;
+
 pub(super) const MISMATCH: &str = "its content doesn't match its checksum";
 
 /// A base backup of pages, whose root was read.
@@ -42,6 +46,22 @@ pub(crate) struct PagedBase {
     pub(crate) directory: String,
     pub description: BaseBackup,
     pub(super) root: Arc<Root>,
+    /// Receives the objects that turn out to be unreadable.
+    pub lost: LostObjects,
+}
+
+/// The objects that reads have found missing or damaged. Clones share them.
+#[derive(Clone, Default)]
+pub struct LostObjects(Arc<Mutex<BTreeSet<ObjectId>>>);
+
+impl LostObjects {
+    pub(super) fn add(&self, id: ObjectId) {
+        let mut lost = self.0.lock();
+        lost.insert(id);
+        if lost.len() > LOST_MAX {
+            lost.pop_first();
+        }
+    }
 }
 
 /// Where the items of a level go. It takes the number of the first one, and their bytes.
@@ -54,7 +74,14 @@ impl PagedBase {
         let (description, root) = Root::decode(&bytes).ok_or_else(|| damaged(name, &why))?;
         let description = BaseBackup::decode(&description).map_err(|why| damaged(name, &why))?;
         let directory = timelines::directory_of(name).into();
-        Ok(Self { bucket: bucket.clone(), name: name.into(), directory, description, root: Arc::new(root) })
+        Ok(Self {
+            bucket: bucket.clone(),
+            name: name.into(),
+            directory,
+            description,
+            root: Arc::new(root),
+            lost: LostObjects::default(),
+        })
     }
 
     /// Returns the objects that it needs.
@@ -62,11 +89,19 @@ impl PagedBase {
         self.root.objects.values()
     }
 
+    /// Whether one of them is known to be [lost](PagedBase::lost).
+    pub(crate) fn is_incomplete(&self) -> bool {
+        let lost = self.lost.0.lock();
+        self.objects().any(|object| lost.contains(&object.id))
+    }
+
     /// Fails if a listing shows that one of its objects can't be read.
     pub(crate) async fn check_listed(&self) -> Result<(), Error> {
         let oldest = self.objects().map(|object| object.id.index).min().unwrap_or(0);
         let listed = list_objects(&*self.bucket, &self.directory, oldest).await?;
-        self.objects().try_for_each(|object| object.check_listed(&self.directory, listed.get(&object.id)))
+        self.objects().try_for_each(|object| {
+            object.check_listed(&self.directory, listed.get(&object.id)).inspect_err(|_| self.lost.add(object.id))
+        })
     }
 
     /// Downloads the nodes. Adds the number of bytes that came from the store to `received`.
@@ -135,15 +170,19 @@ impl PagedBase {
                 let (base, lane, map, output) = (self.clone(), lane.clone(), map.clone(), output.clone());
                 bytes += object.size;
                 running.push_back((
-                    object.size,
+                    object,
                     Task::start(async move {
                         let content = read(&*base.bucket, &object.id.name(&base.directory), object.size.into()).await?;
                         lane.call(move |unpacker| base.unpack(key, &content, &map, unpacker, output)).await
                     }),
                 ));
             }
-            let Some((size, task)) = running.pop_front() else { break };
-            items += task.outcome().await?;
+            let Some((Object { id, size, .. }, task)) = running.pop_front() else { break };
+            let outcome = task.outcome().await;
+            if outcome.as_ref().is_err_and(Error::affects_one_object) {
+                self.lost.add(id);
+            }
+            items += outcome?;
             bytes -= size;
             *received += u64::from(size);
         }

@@ -6,7 +6,6 @@
 //!                   └─ a task fetches it, and what will probably be read next, while the lane waits
 //! ```
 
-use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -21,7 +20,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::download::{MISMATCH, PagedBase};
-use super::root::ObjectId;
 use super::spill::Spill;
 use super::stopping;
 use super::tree::{LINK_BYTES, Link, Unpacker, hash};
@@ -62,38 +60,14 @@ const REQUESTS_MAX: usize = 64;
 const GAP_BYTES_MAX: u64 = 4 << 10;
 const REQUEST_BYTES_MAX: u64 = 512 << 10;
 
-/// Most lost objects that are remembered.
-const LOST_MAX: usize = 1024;
-
 /// Fills a buffer with what a local database file has at an offset. Returns whether there is anything.
 pub type LocalPages = Arc<dyn Fn(&mut [u8], u64) -> bool + Send + Sync>;
-
-/// The objects that reads have found missing or damaged. Clones share them.
-#[derive(Clone, Default)]
-pub struct LostObjects(Arc<Mutex<BTreeSet<ObjectId>>>);
-
-impl LostObjects {
-    /// Whether `base` needs one of them.
-    pub(crate) fn affect(&self, base: &PagedBase) -> bool {
-        let lost = self.0.lock();
-        base.objects().any(|object| lost.contains(&object.id))
-    }
-
-    fn add(&self, id: ObjectId) {
-        let mut lost = self.0.lock();
-        lost.insert(id);
-        if lost.len() > LOST_MAX {
-            lost.pop_first();
-        }
-    }
-}
 
 /// Where an image is read.
 pub(crate) struct Place {
     /// The lanes of its readers.
     pub lanes: Arc<dyn Lanes>,
     pub local: Option<LocalPages>,
-    pub lost: LostObjects,
     pub disk: Arc<dyn Disk>,
     /// The path for its [`Spill`].
     pub spill: PathBuf,
@@ -302,7 +276,7 @@ impl StoredImage {
 
     fn note_failure(&self, link: &Link, error: &Error) {
         if error.affects_one_object() {
-            self.place.lost.add(self.base.root.objects[&link.object].id);
+            self.base.lost.add(self.base.root.objects[&link.object].id);
         }
     }
 }

@@ -32,8 +32,9 @@ use rqlite_base::world::spawn;
 use rqlite_net::objects;
 
 pub(crate) use build::ReadPage;
+pub use download::LostObjects;
 pub(crate) use download::{PagedBase, list_objects, verify};
-pub use image::{LocalPages, LostObjects};
+pub use image::LocalPages;
 pub(crate) use image::{Place, StoredImage};
 pub(crate) use inventory::Inventory;
 pub(crate) use root::ObjectId;

@@ -196,7 +196,7 @@ impl Site {
             file.get(offset as usize..offset as usize + PAGE).map(|found| page.copy_from_slice(found)).is_some()
         });
         let (local, disk, spill) = (is_local.then_some(local), self.world.disk.clone(), (self.new_path)().unwrap());
-        let place = Place { lanes: lanes.clone(), local, lost: LostObjects::default(), disk, spill };
+        let place = Place { lanes: lanes.clone(), local, disk, spill };
         let image = StoredImage::open(base.clone(), place);
         image.expect_replay(Some(&base));
         let lane = Lane::start(&*lanes, "read", ());
