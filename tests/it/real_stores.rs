@@ -279,7 +279,7 @@ impl Store {
     fn reads_encrypted_pages(&self) {
         let directory = tempdir().unwrap();
         let (key_file, public) = key(directory.path(), "key");
-        let mut config: Value = serde_json::from_slice(&fs::read(self.config(Value::Null)).unwrap()).unwrap();
+        let mut config: Value = serde_json::from_slice(&fs::read(self.config(json!("1s"))).unwrap()).unwrap();
         config["sub"]["path"] = "encrypted/db.gz".into();
         config["history"] = json!({"every": "100ms", "base_every": "1ms"});
         (config["encrypt_to"], config["decrypt_with"]) = (json!([public]), key_file.into());
