@@ -50,6 +50,12 @@ impl Observer for RestoreObserver {
             Ok::<_, rusqlite::Error>((incremental::of(entry.connection, entry.index)?, ops::mark(entry.connection)?))
         };
         let read = self.disk.undisturbed(read);
+        // A restore that reads on demand meets a lost object only now, and then fails with its name.
+        let is_unread =
+            |error: &rusqlite::Error| error.sqlite_error_code() == Some(rusqlite::ErrorCode::SystemIoFailure);
+        if read.as_ref().is_err_and(is_unread) && self.shared.history().reached.count("history: pages lost") > 0 {
+            return;
+        }
         let (content, mark) = read.unwrap_or_else(|error| panic!("the restored database can't be read: {error}"));
         let mut history = self.shared.history();
         history.apply("archive", entry.index, DatabaseState { content, mark });
