@@ -49,8 +49,8 @@ pub fn prove<'a>(
                     on_progress(&format!("timeline {name} is left out, because its replay may differ: {why}"));
                     return Ok(());
                 }
-                // What follows the last change may not be archived yet.
-                let end = timelines::describe(&*bucket, &newest.name).await?.changed;
+                // What follows the last change may not be archived yet. A base backup that heals a gap may follow no change.
+                let end = timelines::describe(&*bucket, &newest.name).await?.changed.max(before.0);
                 let access = &Access::Whole;
                 let mut replaying =
                     Replaying { world, bucket: &bucket, directory: &directory, access, received: &mut 0, on_progress };
