@@ -25,8 +25,12 @@ fn texts(answer: &Value) -> Vec<&str> {
 
 /// A node with some writes.
 fn written() -> (Node, tempfile::TempDir) {
+    written_with(&[])
+}
+
+fn written_with(flags: &[&str]) -> (Node, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(directory.path(), &[]);
+    let mut node = Node::new(directory.path(), flags);
     node.start();
     node.execute("CREATE TABLE orders(id INTEGER PRIMARY KEY, customer)");
     node.post("/db/execute", r#"[["INSERT INTO orders(customer) VALUES(?), (?)", 7, "Fiona"]]"#);
@@ -78,7 +82,7 @@ fn comparable(time: &Value) -> String {
 
 #[test]
 fn writes_are_found_by_text_table_and_time() {
-    let (mut node, _directory) = written();
+    let (node, _directory) = written_with(&["-recent-past", "0s"]);
     assert_eq!(texts(&log(&node, "text=where+CUSTOMER")), ["DELETE FROM orders WHERE customer = 'Fiona'"]);
     assert_eq!(texts(&log(&node, "table=Orders")).len(), 5);
     assert!(texts(&log(&node, "table=order")).is_empty(), "this is only a part of the name");
@@ -92,12 +96,12 @@ fn writes_are_found_by_text_table_and_time() {
     assert!(texts(&log(&node, "until=10m")).is_empty());
 
     // A load empties the log, and only the recent past or a log archive knows what came before.
-    assert_eq!(node.post("/db/load", "CREATE TABLE other(a);").status, 200);
-    node.post("/snapshot", "");
-    assert_eq!(texts(&log(&node, "table=orders&text=orders")).len(), 5);
-    node.stop();
-    node.add_flags(&["-recent-past", "0s"]);
-    node.start();
+    let (with_past, _other_directory) = written();
+    for node in [&node, &with_past] {
+        assert_eq!(node.post("/db/load", "CREATE TABLE other(a);").status, 200);
+    }
+    with_past.post("/snapshot", "");
+    assert_eq!(texts(&log(&with_past, "table=orders")).len(), 6, "a load is in every list");
     eventually("the log is empty", || texts(&log(&node, "")).is_empty());
     assert!(comparable(&log(&node, "")["known_since"]) >= comparable(time(0)));
 
