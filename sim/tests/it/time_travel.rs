@@ -116,6 +116,8 @@ impl Story {
         };
         self.node().wait_for("the log archive", has_begun).await;
         self.points.clear();
+        self.write().await;
+        self.query_point().await;
         self.changes.clear();
     }
 
@@ -316,10 +318,7 @@ async fn results(client: &mut Client, path: &str, body: Bytes) -> Option<Result<
 }
 
 async fn rows(client: &mut Client, path: &str) -> Option<Rows> {
-    let found = match results(client, path, Bytes::new()).await? {
-        Err(why) if why.contains("cannot read the database as it was") => return None,
-        found => found.expect("the table exists since the log archive began"),
-    };
+    let found = results(client, path, Bytes::new()).await?.expect("the table exists since the log archive began");
     let Some(values) = found["results"][0]["values"].as_array() else { return Some(Rows::new()) };
     Some(values.iter().map(|row| (row[0].as_u64().unwrap(), row[1].as_str().unwrap().into())).collect())
 }
