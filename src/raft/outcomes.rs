@@ -61,6 +61,11 @@ impl Outcomes {
         self.requests.push_back((index, request));
     }
 
+    /// Returns the last requests of streams up to the entry at `last`, each after the index of its entry.
+    pub(crate) fn requests(&self, last: u64) -> Vec<(u64, u64)> {
+        self.requests.iter().copied().take_while(|(index, _)| *index <= last).collect()
+    }
+
     /// Whether one of the last entries, from the index `from` on, belongs to this request of a stream.
     pub fn has_request(&self, request: u64, from: u64) -> bool {
         self.requests.iter().rev().take_while(|(index, _)| *index >= from).any(|(_, found)| *found == request)

@@ -63,6 +63,8 @@ pub struct Staged {
     /// The recorded changes that this node lacks.
     pub changes: Option<TemporaryFile>,
     pub applied: Applied,
+    /// The last requests of streams that the file contains.
+    pub requests: Vec<proto::AppliedRequest>,
 }
 
 /// Why a snapshot was not sent.
@@ -140,6 +142,7 @@ impl SnapshotSender {
         let index = applied.last_applied.ok_or(SendError::NoCheckpoint)?.index;
         let end = applied.changes;
         let delivered = applied.delivered;
+        let requests = self.machine.call(move |machine| machine.outcomes().lock().requests(index)).await;
         let mut connection = open(client, target, address, IDLE_TIMEOUT).await?;
         let size = pin.size;
         let request = proto::InstallSnapshot {
@@ -148,6 +151,7 @@ impl SnapshotSender {
             size,
             compressed: self.compresses,
             is_shared,
+            requests: requests.into_iter().map(|(index, request)| proto::AppliedRequest { index, request }).collect(),
         };
         connection.request(Request::Snapshot(request).into_bytes()).await?;
         let answer = answer(&mut connection).await?;

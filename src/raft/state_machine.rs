@@ -15,7 +15,7 @@ use super::applied::Applied;
 use super::log::{Log, weight};
 use super::machine::{DiskSpace, Machine};
 use super::snapshot::{SnapshotData, Staged};
-use super::types::{LogId, StoredMembership, TypeConfig};
+use super::types::{LogId, StoredMembership, TypeConfig, proto};
 use rqlite_base::world::Lane;
 use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::temporary::TemporaryFile;
@@ -73,10 +73,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let SnapshotData::Received(staged) = snapshot else {
             unreachable!("openraft installs only received snapshots");
         };
-        let Staged { file, changes, applied } = *staged;
+        let Staged { file, changes, applied, requests } = *staged;
         let index = applied.last_applied.map_or(0, |id| id.index);
         assert_eq!(applied.last_applied, meta.last_log_id, "the snapshot and its metadata differ");
         let install = move |machine: &mut Machine| {
+            note_requests(machine, &requests);
             machine.install(file.path(), changes.as_ref().map(TemporaryFile::path), applied)?;
             tracing::info!("replaced this node's database with the leader's, as of log entry {index}");
             Ok::<_, Fault>(())
@@ -89,6 +90,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(Some(self.last_checkpoint().await).filter(|snapshot| snapshot.meta.last_log_id.is_some()))
     }
+}
+
+/// Notes the requests of streams that a snapshot contains. They are committed, even if it can't be installed.
+fn note_requests(machine: &Machine, requests: &[proto::AppliedRequest]) {
+    let mut outcomes = machine.outcomes().lock();
+    requests.iter().for_each(|applied| outcomes.note_request(applied.index, applied.request));
 }
 
 impl StateMachine {
@@ -108,8 +115,9 @@ impl StateMachine {
 
     /// Takes over the database of another node, and applies what this node has passed over since.
     pub(crate) async fn take_over(&self, staged: Staged) -> io::Result<()> {
-        let Staged { file, changes, applied } = staged;
+        let Staged { file, changes, applied, requests } = staged;
         let take_over = move |machine: &mut Machine| {
+            note_requests(machine, &requests);
             machine.take_over(file.path(), changes.as_ref().map(TemporaryFile::path), applied)
         };
         self.machine.call(take_over).await.map_err(|fault| self.failed(fault))?;

@@ -180,6 +180,33 @@ fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
     });
 }
 
+/// The next leader has never had the entry, only a snapshot that contains it.
+#[test]
+fn a_write_in_a_snapshot_is_not_repeated() {
+    const FLAGS: &[&str] = &["-raft-snap-int=1h", "-raft-snap=100000", "-raft-snap-wal-size=100000000"];
+    small_cluster::run(1, &small_cluster::NODES, FLAGS, async |mut nodes, mut disks| {
+        let [first, second, away] = small_cluster::begin_with_table(&mut nodes, &mut disks).await;
+        let [leader, _, successor] = &mut nodes;
+        let (baton, _) = send(leader, &Value::Null, "SELECT last_insert_rowid()").await;
+        [first, second].into_iter().for_each(|node| turmoil::partition(node, away));
+        assert_eq!(send(leader, &baton, "INSERT INTO t VALUES(1)").await.1, None);
+        for _ in 0..4 {
+            execute(leader, r#"["UPDATE t SET a = a + 1"]"#).await;
+        }
+        // A leader keeps its log for a follower that it has heard lately.
+        sleep(Duration::from_secs(40)).await;
+        assert_eq!(leader.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await.unwrap().status, 200);
+        // It purges its log only after its last attempt to send these entries has failed.
+        sleep(Duration::from_secs(5)).await;
+        [first, second].into_iter().for_each(|node| turmoil::repair(node, away));
+        retry_get(successor, "/db/query?level=strong&q=SELECT%201").await;
+        hand_over(successor, away).await;
+        assert_eq!(small_cluster::get(successor, "/debug/vars?key=store").await["store"]["num_restores"], 1);
+        assert_eq!(send(successor, &baton, "INSERT INTO t VALUES(1)").await.1.as_deref(), Some("OUTCOME_UNKNOWN"));
+        assert_eq!(rows(successor).await, 1);
+    });
+}
+
 /// The entry is in the log, and the disk fills up while it is applied. The node will apply it when there is space again.
 #[test]
 fn a_commit_that_waits_for_disk_space_is_not_denied() {

@@ -202,6 +202,7 @@ fn a_snapshot_is_unwanted_only_if_its_entries_are_durable() {
             size: 4096,
             compressed: false,
             is_shared: false,
+            requests: Vec::new(),
         };
         match snapshots.ask(Request::Snapshot(snapshot)).await {
             Answer::Snapshot(answer) => assert!(!answer.wanted),

@@ -120,7 +120,7 @@ impl Receiver {
         }
         let installing = async {
             self.prepare(file.path().to_path_buf()).await?;
-            let staged = Staged { file, changes, applied };
+            let staged = Staged { file, changes, applied, requests: request.requests };
             if request.is_shared {
                 // The database must not be ahead of the log. The task continues even if the sender is gone.
                 let index = staged.applied.last_applied.map(|last| last.index);
