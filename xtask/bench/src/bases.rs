@@ -1,10 +1,11 @@
-//! `cargo xtask bench bases [--size 1g]`: what base backups and the past cost at two sizes of the database. Only the last line may grow
-//! with the size. Litestream is measured beside it if it is in the `PATH`.
+//! `cargo xtask bench bases [--size 1g]`: what base backups and the past cost at two sizes of the database. The last line grows with the
+//! size, and the others only with the pages that have changed. Litestream is measured beside it if it is in the `PATH`.
 
 mod distant;
 mod litestream;
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::sleep;
@@ -24,6 +25,8 @@ const SIZES: [u64; 2] = [100_000_000, 1_000_000_000];
 /// One write a second for an hour.
 const WRITES: u64 = 3600;
 
+const PAGE_BYTES: usize = 4096;
+
 const QUERY: &str = "SELECT total FROM purchase WHERE id = 4711";
 
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -33,9 +36,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const QUIET_TIME: Duration = Duration::from_secs(4);
 
 /// The lines of the table, each with its aim at 1 GB.
-const LINES: [(&str, &str); 9] = [
+const LINES: [(&str, &str); 10] = [
     ("a base backup after 1,000 scattered updates, MB", "3"),
     ("  processor time, s", "0.5"),
+    ("pages that an hour at one write a second changes", "-"),
     ("a day at one write a second, hourly base backups, MB", "300"),
     ("first point query at a base backup, MB from the store", "4"),
     ("  at 30 ms a request, s", "2"),
@@ -142,13 +146,28 @@ fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column>
         anyhow::Ok((distant.megabytes() - before, began.elapsed().as_secs_f64()))
     };
     let (at_base, between) = (query(base)?, query(late)?);
-    let restored = directory.join("restored.sqlite");
-    let restore = run_program(
-        Command::new(programs::rqlited()).arg("-restore-from").arg(&config).args(["-at", &at(newest)]).arg(&restored),
-    )?;
-    fs::remove_file(restored)?;
+    let [earlier, restored] = ["earlier.sqlite", "restored.sqlite"].map(|name| directory.join(name));
+    let restore = |index: u64, file: &Path| {
+        run_program(
+            Command::new(programs::rqlited()).arg("-restore-from").arg(&config).args(["-at", &at(index)]).arg(file),
+        )
+    };
+    let (_, restore) = (restore(base, &earlier)?, restore(newest, &restored)?);
+    let pages = changed_pages(&earlier, &restored)? as f64;
+    [earlier, restored].iter().try_for_each(fs::remove_file)?;
     let [base_time, recent, restore] = [base_time, recent, restore].map(|time| time.as_secs_f64());
-    Ok([after - before, base_time, day, at_base.0, at_base.1, between.0, between.1, recent, restore].map(Some))
+    Ok([after - before, base_time, pages, day, at_base.0, at_base.1, between.0, between.1, recent, restore].map(Some))
+}
+
+/// Returns how many pages of `later` differ from those of `earlier`.
+fn changed_pages(earlier: &Path, later: &Path) -> anyhow::Result<usize> {
+    let (earlier, later) = (File::open(earlier)?, File::open(later)?);
+    let page = |file: &File, number: u64| {
+        let mut page = [0; PAGE_BYTES];
+        file.read_exact_at(&mut page, number * PAGE_BYTES as u64).ok().map(|()| page)
+    };
+    let count = later.metadata()?.len() / PAGE_BYTES as u64;
+    Ok((0..count).filter(|number| page(&earlier, *number) != page(&later, *number)).count())
 }
 
 /// Returns the index of the write.

@@ -16,6 +16,7 @@ mod bases;
 mod counts;
 mod large;
 mod node;
+mod server;
 mod speed;
 mod table;
 mod time_travel;

@@ -10,10 +10,11 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{Response, StatusCode, header};
-use axum::serve::ListenerExt;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 use tokio::runtime::Runtime;
+
+use crate::server::serve;
 
 const DELAY: Duration = Duration::from_millis(30);
 
@@ -46,8 +47,7 @@ impl DistantStore {
             counter.fetch_add(response.body().len() as u64, Ordering::Relaxed);
             response.map(Body::from)
         });
-        let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
-        runtime.spawn(async move { axum::serve(listener, router).await });
+        runtime.spawn(serve(listener, router));
         Ok(Self { config: config.into(), sent, _runtime: runtime })
     }
 

@@ -56,5 +56,5 @@ pub fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Opt
     let restore = run_program(
         Command::new("litestream").args(["restore", "-o"]).arg(directory.join("restored.sqlite")).arg(&url),
     )?;
-    Ok(Some([Some(base), Some(base_time), Some(day), None, None, None, None, None, Some(restore.as_secs_f64())]))
+    Ok(Some([Some(base), Some(base_time), None, Some(day), None, None, None, None, None, Some(restore.as_secs_f64())]))
 }

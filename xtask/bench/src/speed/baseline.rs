@@ -15,12 +15,8 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{RawQuery, State};
 use axum::routing::{get, post};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use rusqlite::{Connection, OpenFlags, Statement};
 use tokio::sync::oneshot;
-use tower_service::Service;
 
 /// Makes this program the baseline.
 pub const FLAG: &str = "--floor";
@@ -75,14 +71,7 @@ pub fn serve(address: &str, directory: &Path) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = tokio::net::TcpListener::bind(address).await?;
-        // `axum::serve` does the same, but needs a feature of hyper-util that the server doesn't have.
-        loop {
-            let (stream, _) = listener.accept().await?;
-            stream.set_nodelay(true)?;
-            let router = router.clone();
-            let service = service_fn(move |request| router.clone().call(request));
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
-        }
+        Ok(crate::server::serve(listener, router).await?)
     })
 }
 
