@@ -1,9 +1,11 @@
 //! Measures how much memory an automatic backup of a large database takes, and how much it delays writes.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bucket::server::S3;
 use harness::node::{Node, try_get, write_config};
+use harness::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
@@ -26,11 +28,9 @@ fn latency(node: &Node, mut goes_on: impl FnMut() -> bool) -> Duration {
     times[times.len() * 99 / 100]
 }
 
-#[test]
-#[ignore = "slow: `cargo xtask ci limits` runs it"]
-fn a_gigabyte_is_uploaded_in_little_memory() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
-    let mut node = Node::new(directory.path(), &[]);
+/// Returns a stopped node with a gigabyte in its table `t`.
+fn gigabyte(directory: &Path) -> Node {
+    let mut node = Node::new(directory, &[]);
     node.start();
     node.execute("CREATE TABLE t(a)");
     node.execute("CREATE TABLE counter(n)");
@@ -44,7 +44,14 @@ fn a_gigabyte_is_uploaded_in_little_memory() {
     }
     node.signal(libc::SIGTERM);
     node.wait();
+    node
+}
 
+#[test]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
+fn a_gigabyte_is_uploaded_in_little_memory() {
+    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let mut node = gigabyte(directory.path());
     let config = write_config(directory.path(), "backup.json", &store.config("db.gz", json!({"interval": "15s"})));
     node.add_flags(&["-auto-backup", &config]);
     node.start();
@@ -57,4 +64,38 @@ fn a_gigabyte_is_uploaded_in_little_memory() {
     println!("{more} MiB more than before; 99 of 100 writes within {busy:?}, without a backup within {idle:?}");
     assert!(store.objects.get("backups", "db.gz").unwrap().body.len() > 1_000_000_000);
     assert!(more <= 64, "{more} MiB");
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask ci limits` runs it"]
+fn a_gigabyte_of_pages_is_stored_and_read_in_little_memory() {
+    let directory = tempdir().unwrap();
+    let mut node = gigabyte(directory.path());
+    let history = json!({"every": "100ms", "base_every": "1ms"});
+    let sub = json!({"dir": directory.path().join("store"), "name": "db.gz"});
+    let config =
+        write_config(directory.path(), "backup.json", &json!({"type": "file", "sub": sub, "history": history}));
+    node.add_flags(&["-auto-backup", &config, "-recent-past", "0s"]);
+    node.start();
+    let before = node.memory("VmRSS:");
+    let check = |what: &str| {
+        let more = node.peak_memory().saturating_sub(before) >> 20;
+        println!("{what}: {more} MiB more than before");
+        assert!(more <= 96, "{what}: {more} MiB");
+    };
+    let base_index = || node.status("auto_backups.history.base_index").as_u64().unwrap_or(0);
+    eventually("there is a base backup", || base_index() > 0);
+    check("the first base backup");
+
+    // Now only the store has the old pages.
+    let at = format!("{}/{}", node.status("auto_backups.history.line").as_str().unwrap(), base_index());
+    for part in 0..16 {
+        node.execute(&format!("UPDATE t SET a = substr(a, 2) WHERE (rowid - 1) >> 16 = {part}"));
+    }
+    let changed = node.status("store.db_applied_index").as_u64().unwrap();
+    eventually("all pages are stored again", || base_index() >= changed);
+    let scan = json!(["SELECT count(*) FROM t WHERE length(a) = 1000"]).to_string();
+    let answer = node.post(&format!("/db/query?at={at}"), scan).json();
+    assert_eq!(answer["results"][0]["values"][0][0], ROWS, "{answer}");
+    check("a scan of the past");
 }
