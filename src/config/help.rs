@@ -183,7 +183,7 @@ mod tests {
           -prove
             	With -history: also replay the log archive between the two newest base backups, and compare the result. Not in rqlite
           -query string
-            	With -restore-from and -at: print the result of this SQL query as of the recovery point, as CSV, instead of restoring a file. Only the pages that it reads are downloaded. Not in rqlite
+            	With -restore-from and -at: print the result of this SQL query as of the recovery point, as CSV, instead of restoring a file. Pages are downloaded as they are needed. Not in rqlite
           -raft-addr string
             	Raft communication bind address (default "localhost:4002")
           -raft-adv-addr string

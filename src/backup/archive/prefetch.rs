@@ -17,7 +17,7 @@ use rqlite_net::objects::{self, Bucket};
 
 /// Most segments, and most bytes, that are being downloaded or wait for the reader. A larger segment is streamed when the reader
 /// reaches it.
-const SEGMENTS_MAX: usize = 32;
+const SEGMENTS_MAX: usize = 64;
 const BYTES_MAX: u64 = 8 << 20;
 
 type Download = JoinHandle<Result<Vec<Bytes>, objects::Error>>;

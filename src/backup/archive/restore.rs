@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{OptionFuture, join_all, ready};
+use futures::future::{join_all, ready};
 use futures::{StreamExt, TryStreamExt, stream};
 
 pub use super::pages::{LocalPages, LostObjects};
@@ -74,7 +74,7 @@ fn choose<'a>(
 #[derive(Debug)]
 pub struct Restored {
     pub path: PathBuf,
-    /// The same file for SQLite. After [`Access::OnDemand`], the one at `path` may lack most pages.
+    /// The same file, as SQLite has to open it. After [`Access::OnDemand`], the one at `path` may lack most pages.
     pub file: DatabaseFile,
     pub(crate) timeline: String,
     /// The last entry that it contains, and when that was proposed, as Unix time.
@@ -332,10 +332,8 @@ impl Replaying<'_> {
             let path = directory.join("base.sqlite");
             let (Opened { base, file, on_demand }, skipped) = self.fetch_base(timeline, &names, &path).await?;
             if let Some((paged, image)) = on_demand.as_ref().filter(|_| base.index < end.0) {
-                // The next base backup lists what has changed up to there. After the newest one, its own list is the best guess.
-                let next = bases.iter().find(|(index, next)| *index > base.index && timelines::is_paged(&next.name));
-                let next = OptionFuture::from(next.map(|(_, next)| PagedBase::open(self.bucket, &next.name))).await;
-                image.expect_replay(Some(next.and_then(Result::ok).as_ref().unwrap_or(paged)));
+                // After the newest base backup, its own list of changed pages is the best guess.
+                image.expect_replay(Some(self.base_after(bases, base.index).await.as_ref().unwrap_or(paged)));
             }
             let replayed = async {
                 let replay = Replay::begin(self.world, &directory, file.clone(), &base).await?;
@@ -360,6 +358,12 @@ impl Replaying<'_> {
             (self.on_progress)(&error.to_string());
             tried.push(base.index);
         }
+    }
+
+    /// Returns the first of `bases` after the entry at `index` that lists what has changed up to there, if it can be read.
+    async fn base_after(&mut self, bases: &[Indexed], index: u64) -> Option<PagedBase> {
+        let (_, next) = bases.iter().find(|(next, object)| *next > index && timelines::is_paged(&object.name))?;
+        PagedBase::open(self.bucket, &next.name).await.ok()
     }
 
     async fn finish(&mut self, state: Replayed<'_>) -> Result<Restored, RestoreError> {

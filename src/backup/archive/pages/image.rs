@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::download::{MISMATCH, PagedBase};
+use super::siblings::Families;
 use super::spill::Spill;
 use super::stopping;
 use super::tree::{LINK_BYTES, Link, Unpacker, hash};
@@ -37,13 +38,13 @@ const ITEM_OVERHEAD: usize = 100;
 /// Most bytes of pages that are fetched at once.
 const FETCH_BYTES: u32 = 4 << 20;
 
-/// Most bytes of pages that are fetched because a replay is likely to read them. Their frames have to fit into the cache.
-const EXPECTED_BYTES: u32 = 16 << 20;
+/// Most bytes of pages that are fetched because a replay is likely to read them.
+const EXPECTED_BYTES: u32 = 64 << 20;
 
-/// A replay that has waited for this many pages gets all that it is likely to read.
+/// A reader that has waited for this many pages gets those that it is likely to read.
 const EXPECTED_AFTER: u32 = 8;
 
-/// After this many waits, pages are kept on the disk, and come in blocks of this many bytes. A round trip takes as long as these.
+/// After this many waits, pages come in blocks of this many bytes, and are kept on the disk. A round trip takes as long as these.
 const SPILL_AFTER: u32 = 100;
 const BLOCK_BYTES: u32 = 1 << 20;
 
@@ -54,7 +55,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const SCAN_GAP_MAX: u32 = 64;
 
 /// Number of requests at the same time.
-const REQUESTS_MAX: usize = 64;
+const REQUESTS_MAX: usize = 128;
 
 /// One request reads frames that are at most this far apart, up to this many bytes.
 const GAP_BYTES_MAX: u64 = 4 << 10;
@@ -88,6 +89,7 @@ struct State {
     /// The pages that a replay is likely to read, and how often a reader has waited for a page.
     expected: Vec<u32>,
     waits: u32,
+    families: Families,
     /// The page that the current scan has read last, and how many it has read. The pages above it in the b-tree interrupt a scan.
     scan: (u32, u32),
     previous: u32,
@@ -116,6 +118,7 @@ impl StoredImage {
             spill: None,
             expected: Vec::new(),
             waits: 0,
+            families: Families::default(),
             scan: (0, 0),
             previous: 0,
         };
@@ -130,6 +133,21 @@ impl StoredImage {
     }
 
     fn read_page(&self, number: u32, out: &mut [u8]) -> Result<(), Error> {
+        let before = self.state.lock().waits;
+        self.find_page(number, out)?;
+        let mut siblings = {
+            let mut state = self.state.lock();
+            let wants_siblings = state.waits > before.max(EXPECTED_AFTER);
+            state.families.note(number, out, wants_siblings)
+        };
+        let shape = self.base.root.shape;
+        siblings.retain(|sibling| *sibling < shape.page_count);
+        siblings.truncate((FETCH_BYTES / shape.page_size) as usize);
+        self.fetch(0, &siblings, None);
+        Ok(())
+    }
+
+    fn find_page(&self, number: u32, out: &mut [u8]) -> Result<(), Error> {
         let shape = self.base.root.shape;
         let ahead = self.state.lock().note_read(number).min(FETCH_BYTES / shape.page_size);
         let link = self.link(0, number, ahead)?;
@@ -143,11 +161,11 @@ impl StoredImage {
         let frame = match cached {
             Some(frame) => frame,
             None => {
-                let (expected, has_room) = self.note_wait();
+                let (expected, in_blocks) = self.note_wait();
                 for pages in expected.chunks((FETCH_BYTES / shape.page_size) as usize) {
                     self.fetch(0, pages, None).transpose()?;
                 }
-                let block = if has_room { BLOCK_BYTES / shape.page_size } else { 1 };
+                let block = if in_blocks { BLOCK_BYTES / shape.page_size } else { 1 };
                 let first = number - number % block;
                 self.fetch_around(0, number, link, first..(first + block).max(number + 1 + ahead))?
             }
@@ -155,15 +173,20 @@ impl StoredImage {
         self.unpack(&frame, &link, out).inspect_err(|_| self.state.lock().remove((0, number)))
     }
 
-    /// Returns the pages that are to be fetched first, and whether the disk takes more of them.
+    /// Returns the pages that are to be fetched first, and whether pages are to come in blocks.
     fn note_wait(&self) -> (Vec<u32>, bool) {
         let mut state = self.state.lock();
         state.waits = state.waits.saturating_add(1);
-        if state.waits == SPILL_AFTER {
+        let mut expected = if state.waits >= EXPECTED_AFTER { std::mem::take(&mut state.expected) } else { Vec::new() };
+        let cached_max = CACHE_BYTES / self.page_size();
+        if state.spill.is_none() && (state.waits == SPILL_AFTER || expected.len() > cached_max) {
             state.spill = Spill::create(&self.place.disk, self.place.spill.clone());
         }
-        let expected = if state.waits >= EXPECTED_AFTER { std::mem::take(&mut state.expected) } else { Vec::new() };
-        (expected, state.spill.as_ref().is_some_and(Spill::has_room))
+        let has_room = state.spill.as_ref().is_some_and(Spill::has_room);
+        if !has_room {
+            expected.truncate(cached_max);
+        }
+        (expected, has_room && state.waits >= SPILL_AFTER)
     }
 
     fn read_local(&self, number: u32, link: &Link, out: &mut [u8]) -> bool {

@@ -18,6 +18,7 @@ mod image;
 mod inventory;
 mod map;
 mod root;
+mod siblings;
 mod spill;
 mod tree;
 mod upload;
