@@ -27,10 +27,11 @@ use rqlite_base::world::{World, spawn};
 use rqlite_net::objects::{Bucket, Location};
 use rqlite_storage::db::temporary::TemporaryDirectory;
 use rqlite_store::Store;
-use rqlite_store::time_travel::{self, DatabaseCopy, RECENT};
+use rqlite_store::replay::PartOfEntry;
+use rqlite_store::time_travel::{self, DatabaseCopy, FILE, RECENT};
 use rqlite_store::writes::AppliedEnd;
 
-/// Number of copies at the same time.
+/// Number of recovery points that are open at the same time. So many files are, too: nothing could bring these back.
 pub const COPIES_MAX: usize = 3;
 
 /// A copy that nobody has read for this long is removed.
@@ -73,8 +74,11 @@ pub struct TimeTravelCache {
     lost: LostObjects,
 }
 
+/// What a copy has.
+type Key = (RecoveryPoint, Option<PartOfEntry>);
+
 struct CachedCopy {
-    point: RecoveryPoint,
+    point: Key,
     /// When it was last asked for.
     used: Instant,
     state: watch::Receiver<CopyState>,
@@ -96,6 +100,7 @@ impl TimeTravelCache {
         point: RecoveryPoint,
         wait_max: Duration,
     ) -> Result<Arc<DatabaseCopy>, Error> {
+        let point = (point, source.part);
         let mut state = self.state(source, point)?;
         let done = timeout(wait_max, state.wait_for(|state| matches!(state, CopyState::Done(_)))).await;
         if done.is_ok_and(|state| state.is_err()) {
@@ -110,7 +115,7 @@ impl TimeTravelCache {
 
     /// Caches the copy of a file like that of a recovery point.
     pub fn hold(self: &Arc<Self>, store: &Store, copy: DatabaseCopy) -> Result<(), Error> {
-        let point = RecoveryPoint::Entry { timeline: copy.point.timeline.clone(), index: copy.point.index };
+        let point = (RecoveryPoint::Entry { timeline: copy.point.timeline.clone(), index: copy.point.index }, None);
         let state = add(&mut self.cached(), &point, CopyState::Done(Ok(Arc::new(copy))))?;
         spawn(self.clone().evict_when_idle(store.clone(), point, state));
         Ok(())
@@ -118,7 +123,7 @@ impl TimeTravelCache {
 
     /// Returns the copy of a file.
     pub fn held(&self, point: &RecoveryPoint) -> Result<Arc<DatabaseCopy>, Error> {
-        match used(&mut self.cached(), point).map(|state| state.borrow().clone()) {
+        match used(&mut self.cached(), &(point.clone(), None)).map(|state| state.borrow().clone()) {
             Some(CopyState::Done(copy)) if !copy.as_ref().is_ok_and(|copy| copy.failure().is_some()) => copy,
             _ => Err(Error::Unknown(
                 "this file isn't open any more: nobody has used it for ten minutes, its space was needed, or another node leads".into(),
@@ -131,7 +136,7 @@ impl TimeTravelCache {
     }
 
     /// Returns the state of the copy for `point`, and starts its restore if there is none.
-    fn state(self: &Arc<Self>, source: CopySource, point: RecoveryPoint) -> Result<watch::Receiver<CopyState>, Error> {
+    fn state(self: &Arc<Self>, source: CopySource, point: Key) -> Result<watch::Receiver<CopyState>, Error> {
         let mut cached = self.cached();
         // After a failure, the next request tries again.
         cached.retain(|copy| match &*copy.state.borrow() {
@@ -148,8 +153,8 @@ impl TimeTravelCache {
     }
 
     /// Restores a copy, and caches it.
-    async fn make(self: Arc<Self>, source: CopySource, point: RecoveryPoint, state: watch::Sender<CopyState>) {
-        let copy = source.copy(&self, &point, &state).await;
+    async fn make(self: Arc<Self>, source: CopySource, point: Key, state: watch::Sender<CopyState>) {
+        let copy = source.copy(&self, &point.0, &state).await;
         if let Err(error @ Error::Failed(_)) = &copy {
             tracing::warn!("a time-travel query has failed: {error}");
         }
@@ -161,7 +166,7 @@ impl TimeTravelCache {
     }
 
     /// Evicts a copy when it is idle, or the disk is short of space.
-    async fn evict_when_idle(self: Arc<Self>, store: Store, point: RecoveryPoint, state: watch::Sender<CopyState>) {
+    async fn evict_when_idle(self: Arc<Self>, store: Store, point: Key, state: watch::Sender<CopyState>) {
         loop {
             tokio::select! {
                 biased;
@@ -176,20 +181,18 @@ impl TimeTravelCache {
 }
 
 /// Returns the state of the copy for `point`, if there is one, and notes that it was asked for.
-fn used(cached: &mut [CachedCopy], point: &RecoveryPoint) -> Option<watch::Receiver<CopyState>> {
+fn used(cached: &mut [CachedCopy], point: &Key) -> Option<watch::Receiver<CopyState>> {
     let found = cached.iter_mut().find(|copy| copy.point == *point)?;
     found.used = Instant::now();
     Some(found.state.clone())
 }
 
-/// Adds a copy. If there are too many, evicts the least recently used one.
-fn add(
-    cached: &mut Vec<CachedCopy>,
-    point: &RecoveryPoint,
-    state: CopyState,
-) -> Result<watch::Sender<CopyState>, Error> {
-    if cached.len() >= COPIES_MAX {
-        let done = cached.iter().enumerate().filter(|(_, copy)| matches!(&*copy.state.borrow(), CopyState::Done(_)));
+/// Adds a copy. If there are too many of its kind, evicts the least recently used one.
+fn add(cached: &mut Vec<CachedCopy>, point: &Key, state: CopyState) -> Result<watch::Sender<CopyState>, Error> {
+    let is_file = |(point, _): &Key| matches!(point, RecoveryPoint::Entry { timeline, .. } if timeline == FILE);
+    let alike = || cached.iter().enumerate().filter(|(_, copy)| is_file(&copy.point) == is_file(point));
+    if alike().count() >= COPIES_MAX {
+        let done = alike().filter(|(_, copy)| matches!(&*copy.state.borrow(), CopyState::Done(_)));
         let (oldest, _) = done.min_by_key(|(_, copy)| copy.used).ok_or(Error::Busy)?;
         cached.remove(oldest);
     }
@@ -204,6 +207,8 @@ pub struct CopySource {
     store: Store,
     /// `None`: this node has no log archive.
     location: Option<Location>,
+    /// If only a part of the last entry is wanted.
+    pub part: Option<PartOfEntry>,
 }
 
 impl CopySource {
@@ -212,6 +217,7 @@ impl CopySource {
             world: world.clone(),
             store: store.clone(),
             location: archiver.map(|archiver| archiver.location.clone()),
+            part: None,
         }
     }
 
@@ -240,7 +246,7 @@ impl CopySource {
         let has_recent_past = self.store.time_travel().has_recent_past();
         if let Some(index) = index.filter(|_| has_recent_past || has_begun(&timeline)) {
             let _replaying = cache.recent_lock.lock().await;
-            match self.store.time_travel().restore_recent(own_name, index).await {
+            match self.store.time_travel().restore_recent(own_name, index, self.part).await {
                 Ok(Some(copy)) => return Ok(copy),
                 Ok(None) => {}
                 Err(error) if self.location.is_none() => return Err(failed(error)),
@@ -260,7 +266,7 @@ impl CopySource {
             world: &self.world,
             bucket: &bucket,
             directory: directory.path(),
-            access: &Access::OnDemand { local: Some(local), lost: cache.lost.clone() },
+            access: &Access::OnDemand { local: Some(local), lost: cache.lost.clone(), part: self.part },
             received: &mut 0,
             on_progress: &mut |message: &str| drop(state.send_replace(CopyState::Preparing(message.into()))),
         };
@@ -287,7 +293,10 @@ impl CopySource {
         let Some((index, time)) = begins.filter(|begins| !is_recent(begins)) else {
             return Error::Preparing("this node is busy with a checkpoint, or isn't ready".into());
         };
-        let time = if index == 0 { "the cluster's first write".into() } else { rfc3339(Some(time)) };
+        if index == 0 {
+            return Error::Unknown("this recovery point is before the cluster's first write".into());
+        }
+        let time = rfc3339(Some(time));
         Error::Unknown(format!(
             "this node doesn't have this recovery point: its recent past begins with {time} ({RECENT}/{index}). To reach further back, \
              raise -recent-past, or set `history` in the file of -auto-backup"

@@ -9,5 +9,6 @@ pub mod reload;
 pub mod secret;
 pub mod sql;
 pub mod trust;
+pub mod typed_time;
 pub mod version;
 pub mod world;

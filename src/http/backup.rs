@@ -89,6 +89,7 @@ pub(crate) async fn present(call: Call, Params(wanted): Params<Wanted>) -> Resul
 pub(crate) async fn past(call: Call, Params(Past { at, wanted }): Params<Past>) -> Result<Response, Failure> {
     let format = format(&wanted)?;
     let point = time_travel::parse_point(&call, &at.unwrap_or_default())?;
+    let time = time_travel::understood(&point);
     if !wanted.noleader
         && time_travel::needs_leader(&call, &point)
         && let Some(response) = proxy::forward_patiently(&call, wanted.forwarding, Bytes::new()).await?
@@ -104,7 +105,7 @@ pub(crate) async fn past(call: Call, Params(Past { at, wanted }): Params<Past>) 
     let backup = call.store()?.time_travel().backup(copy, format, wanted.compress).await?;
     let mut response = send(&call, wanted.fmt, backup, transfer).await?;
     response.headers_mut().insert(AT, name);
-    Ok(response)
+    Ok(time_travel::with_time(response, time))
 }
 
 async fn send(call: &Call, fmt: Fmt, mut backup: Backup, transfer: OwnedSemaphorePermit) -> Result<Response, Failure> {

@@ -107,7 +107,7 @@ impl Load {
     /// Makes the staged file ready to become the database.
     pub(crate) fn prepare(&mut self, disk: &dyn Disk) -> Result<(), StageError> {
         self.check_staged()?;
-        if self.content == LoadContent::Sql || matches!(self.staging, Staging::Prepared) {
+        if self.content != LoadContent::Database || matches!(self.staging, Staging::Prepared) {
             return Ok(());
         }
         self.staging = match check::prepare(disk, self.path()) {

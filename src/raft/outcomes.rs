@@ -1,12 +1,17 @@
 //! The outcomes of the last writes on this node. They aren't in the log: each node computes them as it applies entries.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use super::response::Response;
+use rqlite_storage::command::Outline;
 use rqlite_storage::db::value::StatementResult;
 
 /// Number of entries whose outcome is remembered. So many requests of streams are, too. Together they take less than 2 MiB.
 const ENTRIES_MAX: usize = 1 << 16;
+
+/// Number of undos that are remembered.
+const UNDOS_MAX: usize = 1000;
 
 /// What a write has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,6 +37,8 @@ pub struct Outcomes {
     first: u64,
     /// The index of the last entries that have a `StreamState::request`, with that number.
     requests: VecDeque<(u64, u64)>,
+    /// The last undos of a write: their index, what they have undone, and whether completely.
+    undos: VecDeque<(u64, String, bool)>,
 }
 
 impl Outcomes {
@@ -59,6 +66,35 @@ impl Outcomes {
             self.requests.pop_front();
         }
         self.requests.push_back((index, request));
+    }
+
+    /// Notes that the entry at `index` has undone what its `outline` says.
+    pub(crate) fn note_undo(&mut self, index: u64, outline: Outline) {
+        if outline.undone.starts_with("write=") {
+            self.undos.drain(..self.undos.len().saturating_sub(UNDOS_MAX - 1));
+            self.undos.push_back((index, outline.undone, outline.is_complete));
+        }
+    }
+
+    /// Returns the index of the entry that has completely undone `write`, unless that was undone in turn.
+    pub fn undone_by(&self, write: &str) -> Option<u64> {
+        let mut reverted = Vec::new();
+        for (index, undone, is_complete) in self.undos.iter().rev() {
+            if !reverted.contains(&&format!("write={index}")) {
+                if undone == write && *is_complete {
+                    return Some(*index);
+                }
+                reverted.push(undone);
+            }
+        }
+        None
+    }
+
+    /// Whether one of these entries may have deleted rows.
+    pub fn may_have_deleted(&self, entries: RangeInclusive<u64>) -> bool {
+        let (known, last) = (self.next - self.last.len() as u64, self.next.saturating_sub(1).min(*entries.end()));
+        let has_deleted = |index| matches!(self.get(index), Outcome::Failed | Outcome::Rows { deleted: 1.., .. });
+        *entries.start() < known || (*entries.start()..=last).any(has_deleted)
     }
 
     /// Returns the last requests of streams up to the entry at `last`, each after the index of its entry.

@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command!(".ready", "", "Show ready status for connected node", async cluster::ready),
     command!(".reap", "", "Request a snapshot reap on connected node", async cluster::reap),
     command!(".remove", "NODEID", "Remove node NODEID from the cluster", async cluster::remove),
-    command!(".restore", "FILE|[TABLE,...]|--write INDEX", "Load an SQLite file or SQL dump; or undo the changes that .compare shows", async restore::restore),
+    command!(".restore", "FILE|[TABLE,...]|--write INDEX", "Load an SQLite file or SQL dump; or undo the changes that .compare shows, also --partial or --beside NAME", async restore::restore),
     command!(".schema", "[TABLE]", "Show CREATE statements of all tables, or of TABLE", async sql::schema),
     command!(".separator", "[SEPARATOR]", "Set the field separator for .import; it is detected if omitted", import::set_separator),
     command!(".show", "", "Show the current values for various settings", set::show),

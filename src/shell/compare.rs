@@ -21,14 +21,23 @@ use super::upload::{Upload, warn};
 use rqlite_base::escape;
 use rqlite_base::sql::identifier;
 
-/// What the user types before data is replaced.
+/// What the user types before data is replaced, and before only a part of it is.
 const CONFIRMATION: &str = "restore";
+const PARTIAL: &str = "partial";
+
+/// Most rows of a table that are shown because they stay.
+const KEPT_ROWS_MAX: usize = 20;
 
 /// What a restore would change.
 #[derive(Deserialize)]
 struct Comparison {
     /// Estimated duration of the restore.
     seconds: Option<f64>,
+    /// Older nodes don't say.
+    complete: Option<bool>,
+    refusal: Option<String>,
+    /// Identifies the rows that stay.
+    conflicts: Option<String>,
     #[serde(default)]
     schema: Vec<SchemaChange>,
     #[serde(default)]
@@ -42,7 +51,7 @@ struct SchemaChange {
     change: String,
 }
 
-/// Numbers of rows that a restore adds, removes, changes, and keeps because a later write has changed them.
+/// Numbers of rows that a restore adds, removes, changes, and keeps as they are.
 #[derive(Deserialize)]
 struct Table {
     name: String,
@@ -58,6 +67,8 @@ struct Table {
     columns: Vec<String>,
     #[serde(default)]
     samples: Vec<Sample>,
+    #[serde(default)]
+    kept_rows: Vec<Sample>,
 }
 
 /// A row that differs.
@@ -67,12 +78,16 @@ struct Sample {
     row: Vec<Value>,
     /// The current row, if it has changed.
     now: Option<Vec<Value>>,
+    /// Why it stays as it is, if it does.
+    reason: Option<String>,
 }
 
 #[derive(Deserialize)]
 struct Restored {
     /// The request that undoes the restore. `None`: the restore changed nothing.
     undo: Option<String>,
+    #[serde(default)]
+    schema: Vec<SchemaChange>,
     #[serde(default)]
     tables: Vec<Table>,
 }
@@ -96,12 +111,27 @@ struct RestoreTarget {
 
 impl RestoreTarget {
     /// Parses `--write INDEX`, or the names of tables. The names may follow `--at POINT`, `--file FILE` or `--backup NAME`;
-    /// the default is the recovery point of `.at`. A file or a backup is opened on the node right away.
-    async fn parse(session: &mut Session, argument: Option<&str>) -> Result<RestoreTarget, Error> {
-        let (write, argument) = names::option(argument.unwrap_or_default(), "--write");
+    /// the default is the recovery point of `.at`. A file or a backup is opened on the node right away. `--beside NAME` may stand anywhere.
+    async fn parse(session: &mut Session, argument: &str) -> Result<RestoreTarget, Error> {
+        let (first, rest) = split_at_option(argument, "--beside");
+        let (beside, rest) = names::option(rest, "--beside");
+        let mut target = Self::parse_source(session, format!("{first} {rest}").trim()).await?;
+        if let Some(name) = beside {
+            target.parameters += &format!("&beside={}", escape(&name));
+            target.description += &format!(" as {name}");
+        }
+        Ok(target)
+    }
+
+    async fn parse_source(session: &mut Session, argument: &str) -> Result<RestoreTarget, Error> {
+        let parameters =
+            |tables: &[String]| tables.iter().map(|table| format!("&table={}", escape(table))).collect::<String>();
+        let (write, argument) = names::option(argument, "--write");
         if let Some(write) = write {
-            let parameters = format!("write={}", escape(&write));
-            return Ok(RestoreTarget { parameters, description: format!("write {write}") });
+            let tables = names::list(argument);
+            let what = if tables.is_empty() { String::new() } else { format!("{} from before ", tables.join(", ")) };
+            let parameters = format!("write={}{}", escape(&write), parameters(&tables));
+            return Ok(RestoreTarget { parameters, description: format!("{what}write {write}") });
         }
         let (point, tables) = match ["--at", "--file", "--backup"].map(|name| names::option(argument, name)) {
             [(Some(at), tables), ..] => (Some(RecoveryPoint::parse(&at, &Local::now())?), tables),
@@ -121,13 +151,21 @@ impl RestoreTarget {
             || Error::Usage("choose a recovery point first, as in .at 14:02, or a write, as in --write 57".into());
         let point = point.ok_or_else(missing)?;
         let tables = names::list(tables);
-        let parameters = tables.iter().map(|table| format!("&table={}", escape(table))).collect::<String>();
         let what = if tables.is_empty() { "the database".into() } else { tables.join(", ") };
         Ok(RestoreTarget {
-            parameters: point.parameter() + &parameters,
+            parameters: point.parameter() + &parameters(&tables),
             description: format!("{what} from {}", point.label),
         })
     }
+}
+
+/// Splits an argument before the word `option`, or at its end.
+fn split_at_option<'a>(argument: &'a str, option: &str) -> (&'a str, &'a str) {
+    let is_word = |at: &usize| {
+        let (before, after) = (argument[..*at].chars().next_back(), argument[at + option.len()..].chars().next());
+        before.is_none_or(char::is_whitespace) && after.is_none_or(|next| next.is_whitespace() || next == '=')
+    };
+    argument.split_at(argument.match_indices(option).map(|(at, _)| at).find(is_word).unwrap_or(argument.len()))
 }
 
 /// Returns the recovery point that the node has assigned to the file or the backup `name`.
@@ -141,26 +179,70 @@ async fn opened(response: Response, name: String) -> Result<RecoveryPoint, Error
 }
 
 pub(crate) async fn compare(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let target = RestoreTarget::parse(session, argument).await?;
-    show(session, &target).await.map(drop)
+    let target = RestoreTarget::parse(session, argument.unwrap_or_default()).await?;
+    let comparison = show(session, &target).await?;
+    comparison.refusal.map_or(Ok(()), |why| session.print(&format!("It would be refused: {}\n", for_shell(&why))))
 }
 
-/// Restores earlier data, as one write.
+/// Restores earlier data, as one write. Rows stay as they are only if a person has seen them and agreed, or with `--partial`.
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.refuse_in_transaction(".restore")?;
-    let target = RestoreTarget::parse(session, argument).await?;
-    if !show(session, &target).await? {
-        return Ok(());
+    let (first, rest) = split_at_option(argument.unwrap_or_default(), "--partial");
+    let allows_part = !rest.is_empty();
+    let target = RestoreTarget::parse(session, &format!("{first} {}", rest.trim_start_matches("--partial"))).await?;
+    let comparison = show(session, &target).await?;
+    let refuse = |why: &str| Err(Error::Request(format!("nothing was changed: {why}")));
+    let kept: u64 = comparison.tables.iter().map(|table| table.kept).sum();
+    let changes_something = !comparison.schema.is_empty() || comparison.tables.iter().any(Table::changes);
+    let warning = format!("This changes the database of {}.", session.client.host());
+    match (&comparison.refusal, kept) {
+        (Some(why), _) => return refuse(&for_shell(why)),
+        (None, 0) if !changes_something => return Ok(()),
+        (None, _) if !changes_something => return refuse(&format!("no row can go back. {WAY_OUT}")),
+        (None, 0) if session.behaviour.confirms => confirm_by_word(&warning, CONFIRMATION)?,
+        (None, 1..) if session.behaviour.confirms => {
+            confirm_by_word(&format!("{warning} {}.", staying(kept)), PARTIAL)?
+        }
+        (None, 1..) if !allows_part => {
+            return refuse(&format!("{}. With --partial, the others go back. {WAY_OUT}", staying(kept)));
+        }
+        (None, _) => {}
     }
-    if session.behaviour.confirms {
-        confirm_by_word(&format!("This changes the database of {}.", session.client.host()), CONFIRMATION)?;
-    }
-    let request = Request::post(format!("db/restore?{}", target.parameters)).without_timeout();
-    let Restored { undo, tables } = accepted(session.client.send(request).await?).await?.json().await?;
+    let limit = match &comparison.conflicts {
+        Some(conflicts) => format!("&accept={}", escape(conflicts)),
+        None => comparison.complete.map_or(String::new(), |_| "&complete".into()),
+    };
+    let request = Request::post(format!("db/restore?{}{limit}", target.parameters)).without_timeout();
+    let Restored { undo, schema, tables } = match accepted(session.client.send(request).await?).await {
+        Err(Error::Request(why)) if why.contains(NODES_WAY_OUT) => return Err(Error::Request(for_shell(&why))),
+        response => response?.json().await?,
+    };
     // Time travel ends, so that the next query shows the result of the restore.
     session.settings.recovery_point = None;
-    let tables = tables.iter().map(|table| format!("  {}\n", table.describe())).collect::<String>();
-    session.print(&format!("Restored.\n{tables}{}", undo.as_deref().map(undo_hint).unwrap_or_default()))
+    let kept: u64 = tables.iter().map(|table| table.kept).sum();
+    let lines =
+        schema.iter().map(SchemaChange::describe).chain(tables.iter().map(|table| format!("  {}\n", table.describe())));
+    match (undo, kept) {
+        (None, 0) => session.print("Nothing was left to restore\n"),
+        (None, _) => refuse("no row can go back any more"),
+        (Some(undo), 0) => session.print(&format!("Restored.\n{}{}", lines.collect::<String>(), undo_hint(&undo))),
+        (Some(undo), _) => {
+            session.print(&format!("Restored in part.\n{}{}", lines.collect::<String>(), undo_hint(&undo)))
+        }
+    }
+}
+
+const NODES_WAY_OUT: &str = ". Any table can";
+const WAY_OUT: &str = "Any table can still be restored beside the present one: add TABLE --beside OTHER_NAME";
+
+/// Words the node's way out as the shell's.
+fn for_shell(refusal: &str) -> String {
+    let why = refusal.split_once(NODES_WAY_OUT).map_or(refusal, |(why, _)| why);
+    format!("{}. {WAY_OUT}", escape::line(why))
+}
+
+fn staying(count: u64) -> String {
+    if count == 1 { "1 row can't go back".into() } else { format!("{count} rows can't go back") }
 }
 
 /// Returns the command that does the same as the request `undo`, such as `/db/restore?write=57`.
@@ -171,8 +253,8 @@ fn undo_hint(undo: &str) -> String {
     format!("To undo this: {}\n", escape::line(format!(".restore --{name} {value} {}", tables.join(",")).trim_end()))
 }
 
-/// Shows what a restore would change. Returns whether it would change anything.
-async fn show(session: &mut Session, target: &RestoreTarget) -> Result<bool, Error> {
+/// Shows what a restore would change.
+async fn show(session: &mut Session, target: &RestoreTarget) -> Result<Comparison, Error> {
     let response = time_travel::send(session, || Request::get(format!("db/compare?{}", target.parameters))).await?;
     if response.status == StatusCode::NOT_FOUND {
         return Err(Error::TooOld("comparisons with a recovery point"));
@@ -181,31 +263,42 @@ async fn show(session: &mut Session, target: &RestoreTarget) -> Result<bool, Err
     let lines = comparison.describe();
     if lines.is_empty() {
         session.print(&format!("A restore of {} would change nothing\n", target.description))?;
-        return Ok(false);
+        return Ok(comparison);
     }
     let seconds = comparison.seconds.map_or_else(String::new, |seconds| format!(", in about {seconds:.0} s"));
     session.print(&format!("A restore of {} would change{seconds}:\n{lines}", target.description))?;
-    Ok(true)
+    Ok(comparison)
 }
 
 impl Comparison {
     /// Returns a line for each difference, or an empty text.
     fn describe(&self) -> String {
-        let mut lines = String::new();
-        for SchemaChange { r#type, name, change } in &self.schema {
-            lines += &format!("  {} {}: {}\n", r#type, escape::line(name), change);
-        }
-        for table in self.tables.iter().filter(|table| table.differs()) {
+        let mut lines: String = self.schema.iter().map(SchemaChange::describe).collect();
+        for table in self.tables.iter().filter(|table| table.changes() || table.kept > 0) {
             lines += &format!("  {}\n", table.describe());
-            table.samples.iter().for_each(|sample| lines += &format!("    {}\n", sample.describe(&table.columns)));
+            let kept = &table.kept_rows[..table.kept_rows.len().min(KEPT_ROWS_MAX)];
+            table
+                .samples
+                .iter()
+                .chain(kept)
+                .for_each(|row| lines += &format!("    {}\n", row.describe(&table.columns)));
+            if let more @ 1.. = table.kept.saturating_sub(kept.len() as u64) {
+                lines += &format!("    ! and {more} more\n");
+            }
         }
         lines
     }
 }
 
+impl SchemaChange {
+    fn describe(&self) -> String {
+        format!("  {} {}: {}\n", self.r#type, escape::line(&self.name), self.change)
+    }
+}
+
 impl Table {
-    fn differs(&self) -> bool {
-        self.added + self.removed + self.changed + self.kept > 0
+    fn changes(&self) -> bool {
+        self.added + self.removed + self.changed > 0
     }
 
     fn describe(&self) -> String {
@@ -213,7 +306,7 @@ impl Table {
             (self.added, "added"),
             (self.removed, "removed"),
             (self.changed, "changed"),
-            (self.kept, "left alone, because they were changed since"),
+            (self.kept, "left as they are"),
         ];
         let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
         let counts = counts.collect::<Vec<_>>().join(", ");
@@ -229,7 +322,15 @@ impl Sample {
             _ => '~',
         };
         let now = self.now.as_ref().map_or_else(String::new, |now| format!("  (now {})", row(columns, now)));
-        format!("{sign} {}{now}", row(columns, &self.row))
+        let not = match sign {
+            '+' => "not added",
+            '-' => "not removed",
+            _ => "not changed",
+        };
+        match &self.reason {
+            Some(reason) => format!("! {}{now}: {not}, because {}", row(columns, &self.row), escape::line(reason)),
+            None => format!("{sign} {}{now}", row(columns, &self.row)),
+        }
     }
 }
 

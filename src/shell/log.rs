@@ -1,6 +1,6 @@
 //! The command `.log`, which lists the latest writes.
 
-use chrono::Local;
+use chrono::{DateTime, Local, SecondsFormat};
 use serde_json::Value;
 
 use super::client::Request;
@@ -60,11 +60,27 @@ fn parameters(mut argument: &str) -> Result<String, Error> {
     Ok(parameters)
 }
 
+/// Returns a time in the zone in which `.at` reads one.
+fn local(time: &str) -> String {
+    let local = DateTime::parse_from_rfc3339(time).map(|time| time.with_timezone(&Local));
+    local.map_or_else(|_| time.into(), |time| time.to_rfc3339_opts(SecondsFormat::Millis, true))
+}
+
 /// Returns a line about the write, and one for each statement.
 fn describe(write: &Value) -> String {
     let text = |key: &str| write[key].as_str().unwrap_or_default();
     // `.restore --write` takes the number.
-    let mut lines = format!("write {}  {}  {}", write["index"], text("time"), text("kind"));
+    let mut lines = format!("write {}  {}  {}", write["index"], local(text("time")), text("kind"));
+    if !text("undone").is_empty() {
+        let undone = text("undone").replacen("write=", "write ", 1).replacen("at=", "all since ", 1);
+        lines += &format!(" of {}", escape::line(&undone));
+    }
+    if matches!(text("kind"), "undo" | "load")
+        && let Some(tables) = write["tables"].as_array()
+    {
+        lines +=
+            &format!(" in {}", escape::line(&tables.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", ")));
+    }
     for (word, key) in [("by", "user"), ("from", "address")] {
         if !text(key).is_empty() {
             lines += &format!(" {word} {}", escape::line(text(key)));
@@ -85,7 +101,9 @@ fn describe(write: &Value) -> String {
             parameters => format!("  {parameters}"),
         };
         let sql = statement["sql"].as_str().unwrap_or_default();
-        lines += &format!("    {}\n", escape::line(&format!("{sql}{parameters}")));
+        let request =
+            statement["request"].as_u64().map_or(String::new(), |request| format!("{}.{request}: ", write["index"]));
+        lines += &format!("    {request}{}\n", escape::line(&format!("{sql}{parameters}")));
     }
     lines
 }

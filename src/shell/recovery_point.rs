@@ -1,10 +1,10 @@
 //! Parses recovery points as the user types them.
 
-use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeDelta, TimeZone, Utc};
+use chrono::{DateTime, SecondsFormat, TimeZone, Utc};
 
 use super::error::Error;
 use super::query_string::escape;
-use rqlite_base::go;
+use rqlite_base::typed_time;
 
 /// A recovery point that the user has chosen.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,8 +16,7 @@ pub(crate) struct RecoveryPoint {
 }
 
 impl RecoveryPoint {
-    /// Parses a time of day, a date with a time, an RFC 3339 time, a duration before now, or what `.log` shows. The default
-    /// time zone is that of `now`.
+    /// Parses a time or `TIMELINE/INDEX`. The default time zone is that of `now`.
     pub(crate) fn parse<Z: TimeZone<Offset: std::fmt::Display>>(
         text: &str,
         now: &DateTime<Z>,
@@ -25,28 +24,8 @@ impl RecoveryPoint {
         if text.contains('/') {
             return Ok(RecoveryPoint { value: text.into(), label: text.into() });
         }
-        let zone = now.timezone();
-        let local = |time: NaiveDateTime| zone.from_local_datetime(&time).earliest();
-        let time_of_day =
-            ["%H:%M", "%H:%M:%S%.f"].iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok());
-        let full = text.replacen(' ', "T", 1);
-        let time = if let Some(time) = time_of_day {
-            let today: NaiveDate = now.date_naive();
-            // After midnight, 23:50 was yesterday.
-            let days = [Some(today), today.pred_opt()].into_iter().flatten();
-            days.filter_map(|day| local(day.and_time(time))).find(|time| time <= now)
-        } else if let Some(ago) = go::Duration::parse(text).ok().and_then(|ago| ago.positive()) {
-            TimeDelta::from_std(ago).ok().and_then(|ago| now.clone().checked_sub_signed(ago))
-        } else if let Ok(time) = DateTime::parse_from_rfc3339(&full) {
-            Some(time.with_timezone(&zone))
-        } else {
-            let formats = ["%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S%.f"];
-            formats.iter().find_map(|format| NaiveDateTime::parse_from_str(&full, format).ok()).and_then(local)
-        };
-        let time = time.ok_or_else(|| {
-            Error::Usage(format!(
-                "{text} is not a recovery point; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows"
-            ))
+        let time = typed_time::parse(text, now).ok_or_else(|| {
+            Error::Usage(format!("{text} is not a recovery point; use what .log shows, or {}", typed_time::EXAMPLES))
         })?;
         if time > *now {
             return Err(Error::Usage(format!("{text} is in the future")));
@@ -64,7 +43,7 @@ impl RecoveryPoint {
 
 #[cfg(test)]
 mod tests {
-    use chrono::FixedOffset;
+    use chrono::{FixedOffset, TimeDelta};
 
     use super::*;
 
@@ -79,11 +58,7 @@ mod tests {
         check("2026-12-22T14:02:05Z", "2026-12-22T14:02:05Z", "15:02:05");
         check("9f2c/120", "9f2c/120", "9f2c/120");
         check("2027-01-01 00:00", "2027-01-01 00:00 is in the future", "");
-        check(
-            "25:00",
-            "25:00 is not a recovery point; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows",
-            "",
-        );
+        check("25:00", &format!("25:00 is not a recovery point; use what .log shows, or {}", typed_time::EXAMPLES), "");
 
         #[track_caller]
         fn check(text: &str, value: &str, label: &str) {

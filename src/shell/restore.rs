@@ -21,7 +21,9 @@ use super::upload::{Upload, loaded, warn};
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     // After `.at`, the argument names tables.
     let option = argument.and_then(|argument| argument.split_whitespace().next());
-    if session.settings.recovery_point.is_some() || matches!(option, Some("--at" | "--write" | "--file" | "--backup")) {
+    if session.settings.recovery_point.is_some()
+        || matches!(option, Some("--at" | "--write" | "--file" | "--backup" | "--partial" | "--beside"))
+    {
         return compare::restore(session, argument).await;
     }
     let missing = || Error::Usage("please specify an input file to restore from".into());
@@ -29,6 +31,10 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     session.refuse_in_transaction(".restore")?;
     let (encoding, name) = names::option(argument, "--encoding");
     let name = names::database_file(name);
+    if !name.contains(['.', '/', '-']) && !Path::new(&name).exists() {
+        let hint = "To restore a table, say from when: --at TIME TABLE. To undo a write: --write INDEX";
+        return Err(Error::Usage(format!("open {name}: no such file or directory. {hint}")));
+    }
     let upload = Upload::open(Path::new(&name)).await?;
     if upload.length == 0 {
         return Err(Error::Usage(format!("{name} is empty: nothing to restore")));

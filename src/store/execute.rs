@@ -46,6 +46,14 @@ pub(crate) struct Executor {
 }
 
 impl Executor {
+    /// Fails if this node takes no writes just now.
+    pub(crate) fn check_writable(&self) -> Result<(), Error> {
+        if self.consistency.awaits_backup() {
+            return Err(Error::NotReady);
+        }
+        if self.free_space.is_full() { Err(Error::DiskLow) } else { Ok(()) }
+    }
+
     /// Writes a request to the log, as one entry of this `kind`.
     pub(crate) async fn run(
         self: &Arc<Self>,
@@ -54,12 +62,7 @@ impl Executor {
         kind: fn(Execute) -> Kind,
         db_timeout: Option<Duration>,
     ) -> Result<(Executed, u64), Error> {
-        if self.consistency.awaits_backup() {
-            return Err(Error::NotReady);
-        }
-        if self.free_space.is_full() {
-            return Err(Error::DiskLow);
-        }
+        self.check_writable()?;
         if vacuum::is_vacuum(&request)
             && self.vacuums_in_parts()
             && let Some(vacuumed) = self.vacuum(sender.author.cloned(), db_timeout).await?

@@ -130,7 +130,7 @@ impl Loads {
         let (file, mut received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
         let warnings = match received.content {
             LoadContent::Database => self.uploads.check_received(file.path(), &mut received, permit.clone()).await?,
-            LoadContent::Sql => Vec::new(),
+            LoadContent::Sql | LoadContent::Undo => Vec::new(),
         };
 
         // From here on the load runs to its end, even if the client disconnects.
@@ -138,7 +138,7 @@ impl Loads {
             let _permit = permit;
             match received.content {
                 LoadContent::Database => self.replicate(file, received, None).await.map(|(executed, _)| executed),
-                LoadContent::Sql => self.replicate_text(file, received).await.map(Some),
+                LoadContent::Sql | LoadContent::Undo => self.replicate_text(file, received).await.map(Some),
             }
         });
         let executed = task.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??;
@@ -159,7 +159,7 @@ impl Loads {
     /// Runs SQL text. If the text is long and the database is empty, this node makes a database file of it, and all
     /// nodes just swap that file in. Otherwise each node would stand still while it runs the text
     /// (`docs/design/hazards.md#h24`).
-    async fn replicate_text(&self, text: TemporaryFile, received: Received) -> Result<Executed, Error> {
+    async fn replicate_text(&self, text: TemporaryFile, mut received: Received) -> Result<Executed, Error> {
         let is_long = received.length >= BUILD_BYTES_MIN || self.world.chaos.should_inject("text load as a file");
         // Only a new file can get another encoding.
         let since = if is_long || received.text_encoding != TextEncoding::Utf8 {
@@ -171,11 +171,13 @@ impl Loads {
         } else {
             None
         };
+        let outline = Some(self.uploads.outline(text.path()).await?);
         if let Some(since) = since {
-            let (file, built, executed) = self.uploads.build(text.path(), &received).await?;
+            let (file, mut built, executed) = self.uploads.build(text.path(), &received).await?;
             if executed.results.iter().any(|result| matches!(result, StatementResult::Error(_))) {
                 return Ok(executed);
             }
+            built.outline = outline.clone();
             match self.replicate(file, built, Some(since)).await {
                 Ok(_) => return Ok(executed),
                 Err(Error::Changed) => {}
@@ -183,6 +185,7 @@ impl Loads {
             }
         }
         self.uploads.check_encoding(&received).await?;
+        received.outline = outline;
         Ok(self.replicate(text, received, None).await?.0.unwrap_or_default())
     }
 
@@ -221,7 +224,7 @@ impl Loads {
         received: Received,
         unchanged_since: Option<u64>,
     ) -> Result<(Option<Executed>, u64), Error> {
-        let Received { length: size, crc32c, sha256, .. } = received;
+        let Received { length: size, crc32c, sha256, outline, .. } = received;
         if let Err(error) = self.send_chunks(load_id, path, size).await {
             return Err(self.abort(load_id, error).await);
         }
@@ -233,7 +236,7 @@ impl Loads {
         if let Err(error) = try_join(staged_here, self.staged_elsewhere(load_id, index)).await {
             return Err(self.abort(load_id, error).await);
         }
-        let commit = Kind::LoadCommit(LoadCommit { load_id, size, crc32c, unchanged_since, sha256 });
+        let commit = Kind::LoadCommit(LoadCommit { load_id, size, crc32c, unchanged_since, sha256, outline });
         let limits = self.proposer.load_limits();
         self.world.chaos.reached("loads: commit proposed");
         let committed = async {
@@ -244,6 +247,7 @@ impl Loads {
             Ok(Proposed { response: Response::Done, index }) => (None, index),
             Ok(Proposed { response: Response::Executed(executed), index }) => (Some(executed), index),
             Ok(Proposed { response: Response::Refused(Refusal::Changed), .. }) => return Err(Error::Changed),
+            Ok(Proposed { response: Response::Conflict, .. }) => return Err(Error::Conflict),
             Ok(Proposed { response, .. }) => return Err(Error::LoadUnknown(refusal(&response))),
             Err(Error::LeaderNotFound) => return Err(Error::LeaderNotFound),
             Err(error) => return Err(Error::LoadUnknown(error.to_string())),

@@ -152,8 +152,7 @@ impl Parts {
         });
         let log = part!(AppliedLog { raft, past, observed, outcomes, members });
         let uploads = part!(Uploads { world, machine, observed, fatal, free_space, temporaries, proposer });
-        let time_travel =
-            part!(TimeTravel { world, options, metrics, past, temporaries, consistency, backups, log, uploads });
+        let time_travel = part!(TimeTravel { world, options, metrics, past, temporaries, consistency, backups, log, uploads; undoing: Arc::default() });
         let transactions = part!(Transactions {
             world,
             readers,
@@ -296,11 +295,11 @@ impl Store {
         let parts = &self.parts;
         Undo {
             world: parts.world.clone(),
-            machine: parts.machine.clone(),
             temporaries: parts.temporaries.clone(),
             executor: parts.executor.clone(),
             time_travel: parts.time_travel.clone(),
             uploads: parts.uploads.clone(),
+            log: parts.log.clone(),
             loads: self.loads(),
         }
     }

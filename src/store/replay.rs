@@ -10,6 +10,7 @@ use rqlite_base::world::{Chaos, Lane, Look, World};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::machine::{Checkpoint, DiskSpace, Machine, Response};
 use rqlite_raft::types::Entry;
+use rqlite_storage::command::first_requests;
 use rqlite_storage::db::authorizer::Role;
 use rqlite_storage::db::connection::Connection;
 use rqlite_storage::db::database::{Fault, Paths};
@@ -48,6 +49,13 @@ impl Chaos for ReplayChaos {
     }
 }
 
+/// The first `requests` of the queued requests that share the entry at `index`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartOfEntry {
+    pub index: u64,
+    pub requests: usize,
+}
+
 /// A database in a directory of its own.
 pub struct Replay {
     paths: Paths,
@@ -56,6 +64,8 @@ pub struct Replay {
     first: Option<DatabaseFile>,
     waiting: Vec<(Entry, bool)>,
     waiting_bytes: usize,
+    /// Where the replay has to end, until it has.
+    part: Option<PartOfEntry>,
 }
 
 impl Replay {
@@ -97,11 +107,21 @@ impl Replay {
             Ok::<_, Error>(())
         });
         begun.await?;
-        Ok(Self { paths, lane, first: None, waiting: Vec::new(), waiting_bytes: 0 })
+        Ok(Self { paths, lane, first: None, waiting: Vec::new(), waiting_bytes: 0, part: None })
+    }
+
+    /// Lets the replay end in the middle of an entry.
+    pub fn up_to(self, part: Option<PartOfEntry>) -> Self {
+        Self { part, ..self }
     }
 
     /// Applies the next entry, together with others.
-    pub async fn apply(&mut self, entry: Archived) -> Result<(), Error> {
+    pub async fn apply(&mut self, mut entry: Archived) -> Result<(), Error> {
+        if let Some(part) = self.part.filter(|part| part.index == entry.index)
+            && let Some(command) = entry.command.clone().and_then(|command| first_requests(command, part.requests))
+        {
+            (entry.command, self.part) = (Some(command), None);
+        }
         self.waiting_bytes += entry.command.as_ref().map_or(0, |command| command.len());
         self.waiting.push((entry.into_entry(), false));
         if self.waiting.len() < BATCH && self.waiting_bytes < BATCH_BYTES { Ok(()) } else { self.flush().await }
@@ -130,6 +150,11 @@ impl Replay {
 
     /// Ends the replay, and returns the database. If a load isn't complete, that is the state before it.
     pub async fn finish(mut self) -> Result<DatabaseFile, Error> {
+        if let Some(PartOfEntry { index, .. }) = self.part {
+            return Err(Error::Replay(Fault(format!(
+                "the requests in log entry {index} can't be told apart any more"
+            ))));
+        }
         self.flush().await?;
         let ended = self.lane.call(|machine| {
             let mut machine = machine.take().expect("opened before");

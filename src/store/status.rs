@@ -80,6 +80,7 @@ impl Parts {
             "snapshot_store": self.snapshots(),
             "raft": self.raft_status(&members),
             "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.fingerprint).await,
+            "recent_past": {"from": rfc3339(self.time_travel.recent_past_time())},
             "checkpoints": {
                 "done": self.metrics.db.checkpoints.get(),
                 "last_pause_us": self.checkpointer.last_pause_us.load(Ordering::Relaxed),

@@ -76,6 +76,8 @@ pub struct TimeTravel {
     pub(crate) backups: Arc<Backups>,
     pub(crate) log: Arc<AppliedLog>,
     pub(crate) uploads: Arc<Uploads>,
+    /// Held by the undo that is being planned and written.
+    pub(crate) undoing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl TimeTravel {

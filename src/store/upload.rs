@@ -2,6 +2,7 @@
 
 mod check;
 pub(crate) mod convert;
+mod outline;
 pub mod table;
 
 use std::io;
@@ -23,7 +24,7 @@ use rqlite_base::world::{Disk, File, Lane, Open, World};
 use rqlite_import::own_dump::TextEncoding;
 use rqlite_raft::machine::Machine;
 use rqlite_raft::observed::Observed;
-use rqlite_storage::command::LoadContent;
+use rqlite_storage::command::{LoadContent, Outline};
 use rqlite_storage::db::check::{MAGIC, prepare};
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::load_text::{self, Context};
@@ -59,6 +60,7 @@ pub(crate) struct Received {
     pub(crate) content: LoadContent,
     /// The encoding of the database that a SQL text was made for.
     pub(crate) text_encoding: TextEncoding,
+    pub(crate) outline: Option<Outline>,
     /// Whether a SQL text has values that would change in a database with another encoding.
     depends_on_encoding: bool,
 }

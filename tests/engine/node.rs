@@ -186,7 +186,7 @@ impl Node {
         for kind in [
             Kind::LoadBegin(LoadBegin { size, spool: 0, content: content.into() }),
             Kind::LoadChunk(LoadChunk { load_id, offset: 0, data }),
-            Kind::LoadCommit(LoadCommit { load_id, size, crc32c, unchanged_since, sha256: String::new() }),
+            Kind::LoadCommit(LoadCommit { load_id, size, crc32c, unchanged_since, ..LoadCommit::default() }),
         ] {
             // This ends an endless statement after about a second.
             let limits = Some(Limits { statement_steps: 20_000_000, ..Limits::default() });

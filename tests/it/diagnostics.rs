@@ -20,6 +20,7 @@ const OURS: &[&str] = &[
     "store.cluster_id",
     "store.differences",
     "store.followers",
+    "store.recent_past",
     "store.level",
     "store.sqlite3.engine",
     "store.sqlite3.generation",

@@ -101,7 +101,7 @@ fn writes_are_found_by_text_table_and_time() {
         assert_eq!(node.post("/db/load", "CREATE TABLE other(a);").status, 200);
     }
     with_past.post("/snapshot", "");
-    assert_eq!(texts(&log(&with_past, "table=orders")).len(), 6, "a load is in every list");
+    assert_eq!(["table=orders", "table=other"].map(|filter| texts(&log(&with_past, filter)).len()), [5, 1]);
     eventually("the log is empty", || texts(&log(&node, "")).is_empty());
     assert!(comparable(&log(&node, "")["known_since"]) >= comparable(time(0)));
 
@@ -206,8 +206,8 @@ fn pages_lead_from_the_log_into_the_archive() {
     let until = log(&node, &format!("text=insert&limit=1&until={time}"));
     assert!(comparable(&until["writes"][0]["time"]) < comparable(&deleted["writes"][0]["time"]), "{until}");
 
-    // A load may have changed any table.
-    assert_eq!(node.post("/db/load", "CREATE TABLE other(a);").status, 200);
+    // A database may have changed any table.
+    assert_eq!(node.post("/db/load", get(&node, "/db/backup").body).status, 200);
     wait_for_archive(&node);
     let loaded = log(&node, "table=t&limit=1");
     assert_eq!(loaded["writes"][0]["kind"], "load", "{loaded}");

@@ -142,6 +142,6 @@ fn the_shell_restores_a_table_from_a_file() {
     std::fs::write(&file, get(&node, "/db/backup").body).unwrap();
     node.execute("DELETE FROM orders; INSERT INTO \"my items\" VALUES('pen')");
     shell(&node, &format!(".compare --file '{}'", file.display()), "my items: rows 1 removed\n");
-    shell(&node, &format!(".restore --file '{}' orders", file.display()), "To undo this: .restore --at file/");
+    shell(&node, &format!(".restore --file '{}' orders", file.display()), "To undo this: .restore --write ");
     assert_eq!([ORDERS, "SELECT * FROM \"my items\""].map(|sql| node.query(sql).len()), [2, 1]);
 }

@@ -31,6 +31,13 @@ fn undo(node: &Node, answer: &Value) -> Value {
     done(&node.post(answer["undo"].as_str().unwrap(), ""))
 }
 
+/// Returns how many rows of the only table were added, removed, changed and kept.
+#[track_caller]
+fn counts(answer: &Value) -> [u64; 4] {
+    let [table] = &answer["tables"].as_array().unwrap()[..] else { panic!("{answer}") };
+    ["added", "removed", "changed", "kept"].map(|key| table[key].as_u64().unwrap())
+}
+
 const ORDERS: &str = "SELECT id, customer FROM orders ORDER BY id";
 
 /// A shop with four orders, and the recovery point when it had them.
@@ -96,7 +103,7 @@ fn the_rows_of_a_wrong_write_come_back_and_nothing_later_is_lost() {
     // The restore is a write like any other, and so is its undo.
     node.execute("UPDATE orders SET customer = 'Ava' WHERE id = 3");
     let undone = undo(&node, &answer);
-    assert_eq!(undone["tables"], json!([{"name": "orders", "added": 0, "removed": 1, "changed": 0, "kept": 1}]));
+    assert_eq!(counts(&undone), [0, 1, 0, 1]);
     assert_eq!(node.query(ORDERS), [json!([2, "Bo"]), json!([3, "Ava"]), json!([4, "Cleo"]), json!([5, "Dan"])]);
     undo(&node, &undone);
     assert_eq!(node.query("SELECT customer FROM orders WHERE id = 1"), [json!(["Ada"])]);
@@ -119,7 +126,7 @@ fn a_large_table_comes_back_beside_new_rows() {
     node.execute("INSERT INTO items VALUES(7, 'new', 7)");
     let deleted = write(&node, "delete");
     let answer = done(&restore(&node, &format!("write={deleted}")));
-    assert_eq!(answer["tables"], json!([{"name": "items", "added": 20001, "removed": 0, "changed": 0, "kept": 1}]));
+    assert_eq!(counts(&answer), [20001, 0, 0, 1]);
     assert_eq!(node.query("SELECT count(*) FROM items"), [json!([20002])]);
     let undone = undo(&node, &answer);
     assert_eq!(undone["tables"], json!([{"name": "items", "added": 0, "removed": 20001, "changed": 0, "kept": 0}]));
@@ -179,8 +186,9 @@ fn some_tables_or_all_go_back_to_a_recovery_point() {
 fn wishes_that_mean_nothing_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let (node, before) = shop(&directory);
+    node.execute("DELETE FROM items");
+    let columns = format!("write={}", write(&node, "delete"));
     node.execute("ALTER TABLE items ADD COLUMN price");
-    let columns = format!("at={before}&table=items");
     let unknown = format!("at={before}&table=other");
     for (query, why) in [
         ("", "either at or write must say what to restore"),
@@ -205,7 +213,8 @@ fn wishes_that_mean_nothing_are_refused() {
     }
     let refused = restore(&node, &columns);
     assert!(
-        refused.status == 400 && refused.text().starts_with("the columns of items have changed since"),
+        refused.status == 400
+            && refused.text().starts_with("nothing was changed: the columns of items have changed since"),
         "{}",
         refused.text()
     );

@@ -97,7 +97,7 @@ fn the_shell_waits_until_a_recovery_point_is_restored() {
     let change = "  a: rows 1 changed\n    ~ id=1 v=old  (now id=1 v=new)\n";
     let wanted = format!(
         "ERR! line 3: choose a recovery point first, as in .at 14:02, or a write, as in --write 57\n\
-         ERR! line 4: noon is not a recovery point; use 14:02, '2026-12-21 14:02', 10m for ten minutes ago, or what .log shows\n\
+         ERR! line 4: noon is not a recovery point; use what .log shows, or 2026-12-21T14:03:00Z, 14:03, 14:03+01:00, yesterday 14:03, or 10m for ten minutes ago\n\
          Queries now show the database as it was at x/8. Nothing can be written until .at now\n\
          x/8\n\
          1\n\

@@ -56,6 +56,7 @@ fn test(pictures: Option<&str>) -> anyhow::Result<()> {
     let server = server()?;
     let server = server.to_str().context("the path of the server isn't UTF-8")?;
     step(&["node", "test/other-site.ts", server])?;
+    step(&["node", "test/undo.ts", server])?;
     pictures.map(fs::create_dir_all).transpose()?;
     step(&[&["node", "test/console.ts", server], pictures.as_slice()].concat())
 }

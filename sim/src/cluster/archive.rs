@@ -249,7 +249,11 @@ async fn check_point(
 ) -> Result<(), String> {
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let mut log = |line: &str| shared.trace.line(format_args!("archive {line}"));
-    let access = if is_on_demand { Access::OnDemand { local: None, lost: Default::default() } } else { Access::Whole };
+    let access = if is_on_demand {
+        Access::OnDemand { local: None, lost: Default::default(), part: None }
+    } else {
+        Access::Whole
+    };
     let restored = restore::open(world, &location, point, &access, directory, &mut 0, &mut log)
         .await
         .map_err(|error| error.to_string())?;

@@ -3,7 +3,9 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use chrono::{DateTime, NaiveDateTime};
+use chrono::{DateTime, Utc};
+
+use rqlite_base::typed_time;
 
 /// By how much the clocks of the nodes and of the store may differ.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
@@ -20,19 +22,28 @@ pub enum RecoveryPoint {
 impl FromStr for RecoveryPoint {
     type Err = String;
 
-    /// Parses a time of RFC 3339, which is UTC if it has no offset, `TIMELINE/TIME` or `TIMELINE/INDEX`.
+    /// Parses a date with a time, which is in UTC if it has no offset, `TIMELINE/TIME` or `TIMELINE/INDEX`.
     fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse_with(text, |time| typed_time::parse_absolute(time, &Utc), "2026-12-21T14:03:00Z")
+    }
+}
+
+impl RecoveryPoint {
+    /// Also takes a time of day, and how long ago it was. `now` is the Unix time.
+    pub fn parse(text: &str, now: Duration) -> Result<Self, String> {
+        Self::parse_with(text, |time| typed_time::parse(time, &(DateTime::UNIX_EPOCH + now)), typed_time::EXAMPLES)
+    }
+
+    fn parse_with(text: &str, time: impl Fn(&str) -> Option<DateTime<Utc>>, examples: &str) -> Result<Self, String> {
+        let whole = text;
         let (timeline, text) =
             text.split_once('/').map_or((None, text), |(timeline, text)| (Some(timeline.to_string()), text));
         let timeline = match (timeline, text.parse()) {
             (Some(timeline), Ok(index)) => return Ok(Self::Entry { timeline, index }),
             (timeline, _) => timeline,
         };
-        let plain = || NaiveDateTime::parse_from_str(&text.replacen(' ', "T", 1), "%Y-%m-%dT%H:%M:%S%.f");
         let time =
-            DateTime::parse_from_rfc3339(text).map(|time| time.to_utc()).or_else(|_| plain().map(|it| it.and_utc()));
-        let time =
-            time.map_err(|_| format!("{text} is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX"))?;
+            time(text).ok_or_else(|| format!("{whole} is neither a time such as {examples}, nor TIMELINE/INDEX"))?;
         let since_1970 = time.signed_duration_since(DateTime::UNIX_EPOCH).to_std();
         since_1970.map(|time| Self::Time { timeline, time }).map_err(|_| format!("{text} is before 1970"))
     }
@@ -52,7 +63,7 @@ mod tests {
         check("2026-12-21T15:03:00+01:00", time(1_797_861_780_000));
         check("abc/17", Ok(RecoveryPoint::Entry { timeline: "abc".into(), index: 17 }));
         check("abc/2026-12-21T14:03:00Z", in_timeline(Some("abc".into()), 1_797_861_780_000));
-        check("abc/x", Err("x is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX".into()));
+        check("abc/x", Err("abc/x is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX".into()));
         check("noon", Err("noon is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX".into()));
         check("1969-12-21T14:03:00Z", Err("1969-12-21T14:03:00Z is before 1970".into()));
 

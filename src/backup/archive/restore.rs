@@ -23,7 +23,7 @@ use rqlite_base::world::World;
 use rqlite_net::objects::{self, Bucket, Http, Location};
 use rqlite_storage::db::past::DatabaseFile;
 use rqlite_store::archive::{Archived, BaseBackup};
-use rqlite_store::replay::{self, Replay};
+use rqlite_store::replay::{self, PartOfEntry, Replay};
 
 /// Most base backups that are passed over, because they need an object that is lost.
 const PASSED_OVER_MAX: usize = 48;
@@ -89,8 +89,14 @@ pub struct Restored {
 pub enum Access {
     /// All of them are downloaded first.
     Whole,
-    /// Each one is fetched when it is needed, unless the `local` file has it.
-    OnDemand { local: Option<LocalPages>, lost: LostObjects },
+    /// Each one is fetched when it is needed, unless the `local` file has it. The replay may end with a `part` of its last entry.
+    OnDemand { local: Option<LocalPages>, lost: LostObjects, part: Option<PartOfEntry> },
+}
+
+impl Access {
+    fn part(&self) -> Option<PartOfEntry> {
+        if let Self::OnDemand { part, .. } = self { *part } else { None }
+    }
 }
 
 /// Restores `point` from the archive beside the backups at `location`. Works in `directory`, which is empty or doesn't exist
@@ -188,7 +194,7 @@ impl Replaying<'_> {
         let time = match point {
             RecoveryPoint::Time { time, .. } => *time,
             RecoveryPoint::Entry { index, .. } => {
-                let before = bases.iter().filter(|(base, _)| base <= index);
+                let before = bases.iter().filter(|(base, _)| base + u64::from(self.access.part().is_some()) <= *index);
                 return Ok((before.map(|(_, base)| &*base.name).collect(), end));
             }
         };
@@ -336,7 +342,8 @@ impl Replaying<'_> {
                 image.expect_replay(Some(self.base_after(bases, base.index).await.as_ref().unwrap_or(paged)));
             }
             let replayed = async {
-                let replay = Replay::begin(self.world, &directory, file.clone(), &base).await?;
+                let replay =
+                    Replay::begin(self.world, &directory, file.clone(), &base).await?.up_to(self.access.part());
                 let mut state = Replayed { replay, timeline, point, later, last: (base.index, base.time), next: None };
                 self.apply_log(&mut state, end.0).await?;
                 self.finish(state).await

@@ -77,7 +77,7 @@ pub fn open<'a>(
     received: &'a mut u64,
     on_progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
-    let access = Access::OnDemand { local: None, lost: Default::default() };
+    let access = Access::OnDemand { local: None, lost: Default::default(), part: None };
     recover_with(world, http, settings, access, directory, received, on_progress)
 }
 

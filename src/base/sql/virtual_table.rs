@@ -29,6 +29,13 @@ impl VirtualTable {
         Some(if matches!(option[2].as_str(), "," | ")") { "" } else { &option[2] })
     }
 
+    /// Returns the column of the content that has the numbers of the documents.
+    pub fn content_rowid(&self) -> &str {
+        let is_named = |name: &str| name.starts_with("content_") && "content_rowid".starts_with(name);
+        let option = self.arguments.windows(3).find(|words| is_named(&words[0]) && words[1] == "=");
+        option.map_or("rowid", |option| &option[2])
+    }
+
     /// Returns the table or view whose rows the virtual table shows.
     pub fn source(&self) -> Option<&str> {
         match (self.module.as_str(), &self.arguments[..]) {

@@ -46,6 +46,8 @@ export interface Status {
     differences?: string[];
     followers: Record<string, { entries_behind: number; last_contact: string }>;
     raft: { state: string; term: number };
+    /** Older nodes omit it. */
+    recent_past?: { from: string };
     sqlite3: { db_size: number };
   };
 }

@@ -57,6 +57,7 @@ export function Cluster({ value: members = [], error }: Polled<Member[]>) {
         }}
       />
       {members.length > 1 && <Attestation attestation={leader?.status?.store.attestation} />}
+      {leader?.status && <Reach status={leader.status} />}
       {leader?.status && <Backups status={leader.status.auto_backups} />}
       <LastHour members={members.filter((member) => member.reachable)} />
     </main>
@@ -109,6 +110,19 @@ function Attestation({ attestation }: { attestation?: Status['store']['attestati
 /** Whether a time is known. Go's zero time stands for an unknown one. */
 const isKnown = (time: string) => !time.startsWith('0001');
 const local = (time: string) => new Date(time).toLocaleString();
+
+/** Says how far back writes can be undone. */
+function Reach({ status }: { status: Status }) {
+  const times = [status.store.recent_past?.from, status.auto_backups?.history?.restorable_from];
+  const oldest = Math.min(...times.flatMap((time) => (time && isKnown(time) ? Date.parse(time) : [])));
+  if (oldest === Infinity) return <p class="warning">Writes can't be undone, because the leader keeps no past. See -recent-past.</p>;
+  return (
+    <p>
+      You can <a href="#/past">undo writes</a> and query the past back to{' '}
+      {oldest ? new Date(oldest).toLocaleString() : 'the start of the cluster'}.
+    </p>
+  );
+}
 
 function Backups({ status }: { status: Status['auto_backups'] }) {
   if (!status) return <p>Automatic backups are off. The flag -auto-backup turns them on.</p>;

@@ -1,4 +1,5 @@
 import { useState } from 'preact/hooks';
+import { get } from './api';
 
 /** A state of the database that a time-travel query can read. */
 export interface RecoveryPoint {
@@ -42,8 +43,8 @@ export function PointPicker({ point, onPick }: { point?: RecoveryPoint; onPick: 
     minutes ? pick(new Date(Date.now() - Number(minutes) * 60_000).toISOString()) : setTyping(true);
   if (point || isTyping) {
     return (
-      <label onFocusOut={() => setTyping(false)}>
-        Recovery point <TimeInput isFocused={isTyping} time={point?.time} onPick={(time) => time && pick(time)} />
+      <label>
+        Recovery point <TimeInput isFocused={isTyping} time={point?.time} onPick={(time) => (time ? pick(time) : setTyping(false))} />
       </label>
     );
   }
@@ -101,24 +102,49 @@ interface TimeProps {
 
 const focus = (field: HTMLElement | null) => field?.focus();
 
-/** A field for a time, to the second. `onPick` gets the time in UTC, or nothing if the field is empty. */
+/** A field for a time as people type it. It shows how the node has read it. `onPick` gets the time in UTC, or nothing if it is empty. */
 export function TimeInput({ time, isFocused, onPick }: TimeProps) {
+  const [refused, setRefused] = useState<{ text: string; why: string }>();
+  const pick = async (text: string) => {
+    setRefused(undefined);
+    try {
+      onPick(text.trim() ? await read(text) : undefined);
+    } catch (error) {
+      setRefused({ text, why: (error as Error).message.replace(/^\w+ must be/, 'Type') });
+    }
+  };
+  const shown = refused?.text ?? (time ? inField(time) : '');
   return (
-    <input
-      ref={isFocused ? focus : undefined}
-      type="datetime-local"
-      step="1"
-      value={time ? inField(time) : ''}
-      onChange={({ currentTarget: { validity, value } }) => {
-        // A partly typed time is no value yet.
-        if (!validity.badInput) onPick(value ? new Date(value).toISOString() : undefined);
-      }}
-    />
+    <>
+      <input
+        key={shown}
+        ref={isFocused ? focus : undefined}
+        size={19}
+        placeholder="14:03, or 10m ago"
+        defaultValue={shown}
+        aria-invalid={!!refused}
+        onChange={(event) => pick(event.currentTarget.value)}
+      />
+      {refused && <small class="bad"> {refused.why}</small>}
+    </>
   );
 }
 
-/** Formats a time for a `datetime-local` field: in the browser's time zone, without an offset. */
+/** Lets the node read a time in the browser's time zone. */
+async function read(text: string): Promise<string> {
+  const ask = async (date: Date) => {
+    const minutes = Math.abs(date.getTimezoneOffset());
+    const [hours, rest] = [Math.floor(minutes / 60), minutes % 60].map((number) => `${number}`.padStart(2, '0'));
+    const query = new URLSearchParams({ from: text, zone: `${date.getTimezoneOffset() > 0 ? '-' : '+'}${hours}:${rest}`, limit: '1' });
+    return new Date((await get<{ from: string }>(`db/log?${query}`)).from);
+  };
+  const time = await ask(new Date());
+  // The clocks may have been changed since then.
+  return (time.getTimezoneOffset() === new Date().getTimezoneOffset() ? time : await ask(time)).toISOString();
+}
+
+/** Formats a time in the browser's time zone, without an offset. */
 function inField(time: string): string {
   const date = new Date(time);
-  return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+  return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 19).replace('T', ' ');
 }

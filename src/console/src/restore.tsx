@@ -15,8 +15,11 @@ interface Counts {
   added: number;
   removed: number;
   changed: number;
-  /** Rows that are skipped, because a later write has changed them or reused their key. */
+  /** Rows that stay as they are. */
   kept: number;
+  columns?: string[];
+  /** The first of these. */
+  kept_rows?: Sample[];
 }
 
 /** A row that a restore changes. If it is `changed`, `now` is what it was replaced with. */
@@ -24,6 +27,14 @@ interface Sample {
   change: Change;
   row: Value[];
   now?: Value[];
+  /** Why it stays as it is, if it does. */
+  reason?: string;
+}
+
+interface SchemaChange {
+  type: string;
+  name: string;
+  change: Change;
 }
 
 /** What a restore would change. */
@@ -31,12 +42,16 @@ interface Comparison {
   /** The time of the recovery point. A file has none. */
   time: string | null;
   seconds: number;
-  schema: { type: string; name: string; change: Change }[];
+  /** Why nothing can be restored. */
+  refusal?: string;
+  conflicts?: string;
+  schema: SchemaChange[];
   tables: (Counts & { columns: string[]; samples: Sample[] })[];
 }
 
 /** What a restore has changed. */
 interface Restored {
+  schema?: SchemaChange[];
   tables: Counts[];
   /** The path of the request that undoes the restore, if it has changed something. */
   undo?: string;
@@ -49,12 +64,12 @@ const CHANGE_TEXTS: Record<Change | 'kept', [string, string]> = {
   added: ['will come back', 'came back'],
   removed: ['will be removed', 'removed'],
   changed: ['will change back', 'changed back'],
-  kept: ['will be skipped, because of later writes', 'skipped, because of later writes'],
+  kept: ["can't go back", "couldn't go back"],
 };
 
 type RestoreState =
   | { is: 'busy'; progress: string }
-  | { is: 'failed'; error: string }
+  | { is: 'failed'; error: string; tried?: string }
   | { is: 'compared'; comparison: Comparison }
   | { is: 'done'; restored: Restored };
 
@@ -69,20 +84,24 @@ interface Props {
 export function Restore({ target, write }: Props) {
   const [state, setState] = useState<RestoreState>({ is: 'busy', progress: '' });
   const [onLeave] = useState(() => new AbortController());
-  const run = async (work: (onProgress: OnProgress) => Promise<RestoreState>) => {
+  const run = async (work: (onProgress: OnProgress) => Promise<RestoreState>, tried?: string) => {
     setState({ is: 'busy', progress: '' });
-    const failed = ({ message }: Error): RestoreState => ({ is: 'failed', error: message });
+    const failed = ({ message }: Error): RestoreState => ({ is: 'failed', error: withoutWayOut(message), tried });
     setState(await work((progress) => setState({ is: 'busy', progress })).catch(failed));
   };
   const compare = () =>
     run(async (onProgress) => ({ is: 'compared', comparison: await get(`db/compare?${target}`, { signal: onLeave.signal }, onProgress) }));
-  const restore = (path: string) =>
-    run(async (onProgress) => ({ is: 'done', restored: await get(path.replace(/^\//, ''), { method: 'POST' }, onProgress) }));
+  const restore = (query: string, conflicts?: string) =>
+    run(async (onProgress) => {
+      const limit = conflicts ? `accept=${conflicts}` : 'complete';
+      return { is: 'done', restored: await get(`db/restore?${query}&${limit}`, { method: 'POST' }, onProgress) };
+    }, query);
   const undo = (path: string) => {
     // Restoring a recovery point discards later writes, so it needs a preview and a confirmation.
-    const at = new URLSearchParams(path.replace(/.*\?/, '')).get('at');
+    const query = path.replace(/.*\?/, '');
+    const at = new URLSearchParams(query).get('at');
     if (at) location.hash = restoreUrl({ at });
-    else restore(path);
+    else restore(query);
   };
   const begin = useEffectEvent(compare);
   useEffect(() => {
@@ -108,6 +127,11 @@ export function Restore({ target, write }: Props) {
               <button type="button" onClick={compare}>
                 Compare again
               </button>
+              {state.tried && state.tried !== target && !state.tried.includes('beside=') && (
+                <a class="button" href={restoreUrl(state.tried)}>
+                  See what is in the way
+                </a>
+              )}
               {write?.before && (
                 <a class="button" href={restoreUrl({ at: write.before })}>
                   Restore to the point before it …
@@ -118,15 +142,28 @@ export function Restore({ target, write }: Props) {
         )}
         {state.is === 'done' && <Done restored={state.restored} onUndo={undo} />}
       </div>
-      {state.is === 'compared' && <RestoreForm target={target} comparison={state.comparison} onRestore={restore} />}
+      {state.is === 'compared' && (
+        <>
+          <RestoreForm target={target} comparison={state.comparison} onRestore={restore} />
+          <Beside target={target} comparison={state.comparison} onRestore={restore} />
+          {state.comparison.tables.map(({ name, columns, samples }) => (
+            <Samples key={name} title={`Some rows of ${name}`} columns={columns} samples={samples} />
+          ))}
+        </>
+      )}
     </>
   );
 }
 
-function Done({ restored: { tables, undo }, onUndo }: { restored: Restored; onUndo: (path: string) => void }) {
+/** The node names its parameters, but this page has a form for them. */
+const withoutWayOut = (refusal: string) => refusal.replace(/\. Any table can still be restored.*/, '.');
+
+function Done({ restored: { schema = [], tables, undo }, onUndo }: { restored: Restored; onUndo: (path: string) => void }) {
+  const isPartial = tables.some(({ kept }) => kept);
   return (
     <>
-      {undo ? <h2 class="good">Done</h2> : <h2>Nothing has changed</h2>}
+      {!undo ? <h2>Nothing has changed</h2> : isPartial ? <h2 class="warning">Done in part</h2> : <h2 class="good">Done</h2>}
+      <SchemaChanges schema={schema} tense={1} />
       <ul>
         {tables.map((table) => (
           <li key={table.name}>
@@ -139,6 +176,7 @@ function Done({ restored: { tables, undo }, onUndo }: { restored: Restored; onUn
           Undo this
         </button>
       )}
+      <KeptRows tables={tables} />
     </>
   );
 }
@@ -146,17 +184,20 @@ function Done({ restored: { tables, undo }, onUndo }: { restored: Restored; onUn
 interface FormProps {
   target: string;
   comparison: Comparison;
-  onRestore: (path: string) => void;
+  /** `conflicts` identifies the rows that may stay as they are. */
+  onRestore: (query: string, conflicts?: string) => void;
 }
 
 /** Shows the comparison, and asks what to restore. */
 function RestoreForm({ target, comparison, onRestore }: FormProps) {
-  const { time, seconds } = comparison;
+  const { time, seconds, refusal } = comparison;
   const query = new URLSearchParams(target);
-  const isPoint = query.has('at');
+  const isPoint = query.has('at') && !query.has('table');
   const changes = ({ added, removed, changed }: Counts) => added + removed + changed > 0;
   const isInSchema = (table: Counts) => comparison.schema.some(({ name }) => name === table.name);
-  const tables = comparison.tables.filter((table) => changes(table) || table.kept || isInSchema(table));
+  const tables: Counts[] = comparison.tables.filter((table) => changes(table) || table.kept || isInSchema(table));
+  const kept = tables.reduce((sum, table) => sum + table.kept, 0);
+  const [acceptsPart, setAcceptsPart] = useState(false);
   // Nothing is preselected, because restoring a table discards all later writes to it.
   const [names, setNames] = useState<string[]>([]);
   const [isWhole, setWhole] = useState(false);
@@ -165,22 +206,20 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
   const schema = comparison.schema.filter(({ name }) => !isPoint || isWhole || names.includes(name));
   const isNothing = !comparison.schema.length && !tables.length;
   if (isPoint && !isWhole) for (const { name } of chosen) query.append('table', name);
-  const isChosen = isPoint ? isWhole || chosen.length > 0 : !isNothing;
-  const confirmation = !isPoint ? '' : isWhole ? 'database' : chosen.length === 1 ? chosen[0]!.name : `${chosen.length} tables`;
+  const isPossible = !refusal && (comparison.schema.length > 0 || tables.some(changes));
+  const isChosen = isPoint ? isWhole || chosen.length > 0 : isPossible && (!kept || acceptsPart);
+  const confirmation = !query.has('at') ? '' : isWhole ? 'database' : chosen.length === 1 ? chosen[0]!.name : `${chosen.length} tables`;
   return (
     <form
       onSubmit={(event) => {
         event.preventDefault();
-        onRestore(`db/restore?${query}`);
+        onRestore(query.toString(), comparison.conflicts);
       }}
     >
-      {isNothing && <p>There is nothing to restore: no data differs.</p>}
-      {schema.map(({ type, name, change }) => (
-        <p key={`${type} ${name} ${change}`}>
-          The {type} <b>{name}</b> {CHANGE_TEXTS[change][0]}.
-        </p>
-      ))}
-      <ul class="plain">
+      {refusal && <p class="bad">This can't be undone: {withoutWayOut(refusal)}</p>}
+      {isNothing && !refusal && <p>There is nothing to restore: no data differs.</p>}
+      {!refusal && <SchemaChanges schema={schema} tense={0} />}
+      <ul class="plain" hidden={!!refusal}>
         {tables.map((table) => (
           <li key={table.name}>
             {isPoint ? (
@@ -211,6 +250,15 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
         )}
       </ul>
       {isPoint && !isNothing && !isChosen && <p>Choose what to restore.</p>}
+      <KeptRows tables={tables} />
+      {kept > 0 && isPossible && (
+        <p class="warning">
+          <label>
+            <input type="checkbox" checked={acceptsPart} onChange={() => setAcceptsPart(!acceptsPart)} /> Leave{' '}
+            {kept === 1 ? 'this row as it is' : `these ${plural(kept, 'row')} as they are`}, and restore only the rest
+          </label>
+        </p>
+      )}
       {confirmation && isChosen && (
         <p class="warning">
           <label>
@@ -222,15 +270,66 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
       )}
       <p class="bar">
         <button class="main" disabled={!isChosen || typed.trim().toLowerCase() !== confirmation.toLowerCase()}>
-          {isPoint ? 'Restore' : 'Undo the write'}
+          {query.has('at') ? 'Restore' : 'Undo the write'}
         </button>
         {isChosen && <small>This takes about {plural(Math.max(1, Math.round(seconds)), 'second')}, and can be undone.</small>}
       </p>
-      {tables.map(({ name, columns, samples }) => (
-        <Samples key={name} name={name} columns={columns} samples={samples} />
-      ))}
     </form>
   );
+}
+
+/** Offers to copy a table as it was to a new one. That works whatever has happened since. */
+function Beside({ target, comparison: { schema, tables, refusal }, onRestore }: FormProps) {
+  const changed = schema.filter(({ type }) => type === 'table');
+  const isNew = (table: string) => changed.some(({ name, change }) => name === table && change === 'removed');
+  const names = [...new Set([...tables, ...changed].map(({ name }) => name))].filter((name) => !isNew(name));
+  const [table = '', setTable] = useState(names[0]);
+  const [typed, setTyped] = useState<string>();
+  if (!names.length) return null;
+  const name = typed ?? `${table}_before`;
+  const query = new URLSearchParams(target);
+  query.set('table', table);
+  query.set('beside', name);
+  return (
+    <details open={!!refusal || tables.some(({ kept }) => kept)}>
+      <summary>Restore a table beside the present one</summary>
+      <form
+        class="bar"
+        onSubmit={(event) => {
+          event.preventDefault();
+          onRestore(query.toString());
+        }}
+      >
+        <label>
+          Copy{' '}
+          <select value={table} onChange={(event) => setTable(event.currentTarget.value)}>
+            {names.map((name) => (
+              <option key={name}>{name}</option>
+            ))}
+          </select>
+        </label>
+        <label>
+          as it was to the new table <input required value={name} onInput={(event) => setTyped(event.currentTarget.value)} />
+        </label>
+        <button>Copy the table</button>
+      </form>
+    </details>
+  );
+}
+
+function SchemaChanges({ schema, tense }: { schema: SchemaChange[]; tense: 0 | 1 }) {
+  return schema.map(({ type, name, change }) => (
+    <p key={`${type} ${name} ${change}`}>
+      The {type} <b>{name}</b> {tense && change === 'removed' ? 'was removed' : CHANGE_TEXTS[change][tense]}.
+    </p>
+  ));
+}
+
+function KeptRows({ tables }: { tables: Counts[] }) {
+  return tables.map(({ name, kept, columns = [], kept_rows: rows = [] }) => {
+    const which = rows.length < kept ? `The first ${plural(rows.length, 'row')}` : 'Rows';
+    return <Samples key={name} title={`${which} of ${name} that can't go back`} columns={columns} samples={rows} />;
+  });
 }
 
 /** Says how many rows of a table change. `tense` is 0 before it, and 1 after. */
@@ -240,12 +339,12 @@ function summary(table: Counts, tense: 0 | 1): string {
   return parts.length ? `${parts.join('. ')}.` : 'no row has changed.';
 }
 
-function Samples({ name, columns, samples }: { name: string; columns: string[]; samples: Sample[] }) {
+function Samples({ title, columns, samples }: { title: string; columns: string[]; samples: Sample[] }) {
   if (!samples.length) return null;
-  const rows = samples.map(({ change, row }) => [CHANGE_TEXTS[change][0], ...row]);
+  const rows = samples.map(({ change, row, reason }) => [reason ?? CHANGE_TEXTS[change][0], ...row]);
   const show = (value: Value, column: number, row: Value[]): ComponentChildren => {
-    const { change, now } = samples[rows.indexOf(row)]!;
-    if (!column) return <span class={`change ${change}`}>{value}</span>;
+    const { change, now, reason } = samples[rows.indexOf(row)]!;
+    if (!column) return <span class={reason ? 'warning' : `change ${change}`}>{value}</span>;
     const other = now?.[column - 1];
     return other === undefined || other === value ? (
       plain(value)
@@ -257,7 +356,7 @@ function Samples({ name, columns, samples }: { name: string; columns: string[]; 
   };
   return (
     <>
-      <h3>Some rows of {name}</h3>
+      <h3>{title}</h3>
       <Table columns={['', ...columns]} rows={rows} show={show} />
     </>
   );

@@ -4,7 +4,7 @@ import { useEffectEvent } from './hooks';
 import { local, TimeInput, type QueryTarget } from './recovery-point';
 import { Restore } from './restore';
 import { Item } from './write';
-import { find, type Found, target, type Filter } from './writes';
+import { chosenWrite, find, type Found, type Filter } from './writes';
 
 const NO_FILTER: Filter = { text: '', table: '', rows: '', counted: 'changed' };
 
@@ -62,14 +62,14 @@ export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
         </p>
       )}
       {missing && chosen && !needed && (
-        <Restore key={chosen} target={chosen} write={found?.writes.find((write) => target(write) === chosen)} />
+        <Restore key={chosen} target={chosen} write={chosenWrite(found?.writes ?? [], chosen)} />
       )}
       <div hidden={!isList}>
         <p>
           Writes, newest first. If data is wrong or missing, find the write that caused it, and undo it. Later writes are kept.
         </p>
         <FilterForm filter={filter} onChange={change} />
-        {found?.writes.some(({ before }) => !before) && <NoArchive />}
+        {found?.writes.some(({ before }) => !before) && <TooOld />}
         <ol class="writes" aria-busy={isSearching}>
           {found?.writes.map((write) => (
             <Item
@@ -154,10 +154,10 @@ function FilterForm({ filter, onChange }: { filter: Filter; onChange: (changes: 
   );
 }
 
-function NoArchive() {
+function TooOld() {
   return (
     <p class="warning">
-      Undo needs point-in-time recovery, which was off for the writes that have no button. To turn it on, set{' '}
+      The writes that have no button are too old to be undone. To reach further back in future, raise <code>-recent-past</code>, or set{' '}
       <code>history</code> in the file of <code>-auto-backup</code>.
     </p>
   );

@@ -1,7 +1,7 @@
 import type { Value } from './api';
 import { bytes, plural } from './format';
 import { local, type QueryTarget, restoreUrl } from './recovery-point';
-import { target, type Write } from './writes';
+import { part, requests, target, type Write } from './writes';
 
 interface Props {
   write: Write;
@@ -22,6 +22,7 @@ export function Item({ write, onTable, onTimeTravel, mayUndo }: Props) {
         <time dateTime={time} title={new Date(time).toLocaleString()}>
           {local(time)}
         </time>
+        <small>write {write.index}</small>
         {rows_changed !== undefined && <b>{plural(rows_changed, 'row')} changed</b>}
         {write.failed && <span class="warning">failed</span>}
         {(user || address) && <small>{[user && `by ${user}`, address && `from ${address}`].filter(Boolean).join(' ')}</small>}
@@ -35,7 +36,7 @@ export function Item({ write, onTable, onTimeTravel, mayUndo }: Props) {
         <span>
           {mayUndo && (
             <a class="button" href={restoreUrl(undoTarget)}>
-              Undo …
+              {write.requests ? `Undo all ${write.requests} requests …` : 'Undo …'}
             </a>
           )}
           {onTimeTravel && (
@@ -45,7 +46,17 @@ export function Item({ write, onTable, onTimeTravel, mayUndo }: Props) {
           )}
         </span>
       )}
-      <Sql write={write} />
+      {!write.requests && <Sql write={write} />}
+      {requests(write).map((request) => (
+        <div key={request} class="request">
+          <Sql write={part(write, request)} />
+          {mayUndo && undoTarget && (
+            <a class="button" href={restoreUrl(target(write, request)!)}>
+              Undo this request …
+            </a>
+          )}
+        </div>
+      ))}
     </li>
   );
 }
@@ -56,7 +67,21 @@ const PREVIEW_LENGTH = 300;
 /** Shows what a write has done, in SQL if it had some. */
 export function Sql({ write }: { write: Write }) {
   const { kind, statements = [], truncated } = write;
-  if (kind === 'load') return <p>A file was loaded{write.bytes ? `, with ${bytes(write.bytes)}` : ''}.</p>;
+  const size = write.bytes ? `, with ${bytes(write.bytes)}` : '';
+  if (kind === 'load' && statements.length) {
+    return (
+      <div>
+        <p>SQL text was imported{size}. These are its first statements of each kind:</p>
+        <pre>{statements.map(({ sql }) => sql).join('\n')}</pre>
+      </div>
+    );
+  }
+  if (kind === 'load') return <p>A file was loaded{size}.</p>;
+  if (kind === 'undo') {
+    const [how, what] = (write.undone ?? '').split('=');
+    if (how === 'write') return <p>Write {what?.replace(/.*\//, '')} was undone.</p>;
+    return <p>{write.tables ? 'Tables were' : 'The whole database was'} restored from {what}.</p>;
+  }
   if (kind === 'boot') return <p>A file has replaced the whole database.</p>;
   if (kind === 'vacuum') return <p>VACUUM compacted the database. No row changed.</p>;
   const text = statements.map(({ sql, parameters }) => sql + values(parameters)).join(';\n') + (truncated ? ' …' : '');

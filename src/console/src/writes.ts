@@ -4,7 +4,11 @@ import { get, type Value } from './api';
 export interface Write {
   index: number;
   time: string;
-  kind: 'execute' | 'request' | 'transaction' | 'load' | 'boot' | 'vacuum';
+  kind: 'execute' | 'request' | 'transaction' | 'load' | 'boot' | 'vacuum' | 'undo';
+  /** What an undo has taken back, as a parameter of `/db/restore`. */
+  undone?: string;
+  /** How many queued requests share it, if several do. */
+  requests?: number;
   user?: string;
   address?: string;
   /** The tables that it changes, as far as its SQL names them. */
@@ -14,9 +18,9 @@ export interface Write {
   failed?: true;
   /** Size of the file that was loaded. */
   bytes?: number;
-  /** The recovery point right before the write, if it is in the log archive. */
+  /** The recovery point right before the write, if the node still has it. */
   before?: string;
-  statements?: { sql: string; parameters?: Value[] | Record<string, Value> }[];
+  statements?: { sql: string; parameters?: Value[] | Record<string, Value>; request?: number }[];
   /** Whether it is longer than what is shown. */
   truncated?: true;
 }
@@ -40,11 +44,32 @@ export interface Found {
   known_since?: string;
 }
 
-/** Returns the query string of `/db/restore` that undoes a write, if the write can be undone. */
-export function target({ index, kind, before }: Write): string | undefined {
+/** Returns the query string of `/db/restore` that undoes a write or one `request` of it, if that can be undone. */
+export function target({ index, kind, before, requests }: Write, request?: number): string | undefined {
   if (!before || kind === 'vacuum') return undefined;
   const timeline = before.slice(0, before.lastIndexOf('/'));
-  return new URLSearchParams({ write: `${timeline}/${index}` }).toString();
+  return new URLSearchParams({ write: `${timeline}/${index}${requests ? `.${request ?? 'all'}` : ''}` }).toString();
+}
+
+/** Returns one of the queued requests that share a write. */
+export function part(write: Write, request: number): Write {
+  const statements = write.statements?.filter((statement) => statement.request === request);
+  return { ...write, statements, truncated: request === write.statements?.at(-1)?.request ? write.truncated : undefined };
+}
+
+/** Returns the numbers of the queued requests that are shown of a write. */
+export function requests({ statements = [] }: Write): number[] {
+  return [...new Set(statements.flatMap(({ request }) => request ?? []))];
+}
+
+/** Returns the write, or the request in one, that the query string `chosen` undoes. */
+export function chosenWrite(writes: Write[], chosen: string): Write | undefined {
+  for (const write of writes) {
+    const request = requests(write).find((request) => target(write, request) === chosen);
+    if (request) return part(write, request);
+    if (target(write) === chosen) return write;
+  }
+  return undefined;
 }
 
 /** Number of writes after which a search pauses. */

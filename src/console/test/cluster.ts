@@ -40,7 +40,7 @@ export async function start(program: string): Promise<{ nodes: Node[]; stop: () 
   return { nodes, stop };
 }
 
-/** Starts a single node with these users. The first one may do everything. */
+/** Starts a single node with these users, the first of whom may do everything. Without users, it has no flags but its addresses. */
 export async function startSingleNode(
   program: string,
   users: { username: string; password: string; perms: string[] }[],
@@ -49,14 +49,14 @@ export async function startSingleNode(
   const [file, log] = [join(directory, 'users.json'), openSync(join(directory, 'log'), 'w')];
   writeFileSync(file, JSON.stringify(users));
   const [http, raft] = [await freeAddress(), await freeAddress()];
-  const flags = ['-http-addr', http, '-raft-addr', raft, '-auth', file, join(directory, 'data')];
+  const flags = ['-http-addr', http, '-raft-addr', raft, ...(users.length ? ['-auth', file] : []), join(directory, 'data')];
   const node = spawn(program, flags, { stdio: ['ignore', log, log] });
   process.on('exit', () => node.kill('SIGKILL'));
   const stop = async () => {
     await kill(node);
     rmSync(directory, { recursive: true });
   };
-  const { username, password } = users[0]!;
+  const { username, password } = users[0] ?? {};
   const headers = { Authorization: `Basic ${btoa(`${username}:${password}`)}` };
   const url = `http://${http}`;
   await until(`${url} is ready`, async () => (await fetch(`${url}/readyz`, { headers }).catch(() => undefined))?.ok);

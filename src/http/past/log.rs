@@ -55,6 +55,19 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Re
     Ok(response::json(params.layout, &find(&call, filter, sees_values).await?.finish()))
 }
 
+/// Returns how many requests share the entry at `index`. `timeline` is empty if there is no log archive.
+pub(super) async fn requests(call: &Call, timeline: &str, index: u64) -> Result<usize, Failure> {
+    let _held = call.api.memory.reserve(MEMORY_BYTES)?;
+    let page = find(call, Filter::up_to(timeline, index), false).await?;
+    let is_passed = page.end <= index;
+    let page = page.finish();
+    if !is_passed && page.get("next").is_some() {
+        return Err(Failure::RetryLater(cause("the log archive is slow to answer; ask again")));
+    }
+    let write = Some(&page["writes"][0]).filter(|write| write["index"] == index);
+    Ok(write.and_then(|write| write["requests"].as_u64()).map_or(1, |count| count as usize))
+}
+
 /// Searches until the page is full, no entries are left, or the search times out.
 async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Failure> {
     let store = call.store()?;

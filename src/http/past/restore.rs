@@ -2,57 +2,93 @@
 //! can be undone.
 
 use bytes::Bytes;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::compare::{NO_BODY, Undo, counts, requested_step};
+use super::compare::{NO_BODY, Undo, counts, explain, requested_step, schema, table_parameters};
 use super::time_travel;
 use crate::api::{Body, Call, Failure, Params, Response};
+use crate::params::parameters;
 use crate::{proxy, receive, response};
 use rqlite_backup::archive::archiver::has_begun;
+use rqlite_storage::db::undo::{self, Report};
+use rqlite_store::time_travel::RECENT;
+use rqlite_store::time_travel::undo::{ENTRY_BYTES_MAX, UndoResult};
 
-/// Larger restores are loaded as SQL text, not as one log entry.
-const ENTRY_BYTES_MAX: usize = 4 << 20;
-
-/// Memory that the statements take until they are applied, as a multiple of their size.
+/// Memory that a plan takes until it is applied, as a multiple of its size.
 const MEMORY_FACTOR: usize = 3;
 
-pub(crate) async fn handle(call: Call, Params(params): Params<Undo>, body: Body) -> Result<Response, Failure> {
-    receive::nothing(&call, body, NO_BODY).await?;
-    if let Some(response) = proxy::forward_patiently(&call, params.forwarding, Bytes::new()).await? {
-        return Ok(response);
+parameters! {
+    pub(crate) struct Restore {
+        target: Undo,
+        /// All or nothing: refuses the restore if a row would stay as it is.
+        complete: bool,
+        /// Refuses the restore if other rows would stay than in the comparison that had this value as `conflicts`.
+        accept: Option<String>,
     }
-    let step = requested_step(&call, &params).await?;
-    let store = call.writer()?;
-    let permit = call.transfer_permit()?;
-    // Without a log archive, undoing the restore needs a copy of the current database.
-    let has_archive = time_travel::has_log_archive(&call) && has_begun(&store.log().applied_end().timeline);
-    let mut undo_from_copy = None;
-    if !has_archive {
-        let present = store.time_travel().open_present().await?;
-        undo_from_copy = Some(format!("/db/restore?at={}{}", present.point.name(), table_parameters(&step.tables)));
-        call.api.time_travel.hold(&store, present)?;
-    }
-    let (index, tables, undo) = if step.after.is_none() && step.tables.is_empty() {
-        // The numbers are only for information, so nothing may depend on them.
-        let difference = store.undo().compare(&step, ()).await?.unwrap_or_default();
-        let index = store.undo().replace_with(step.before.clone(), permit).await?;
-        let tables = difference.tables.into_iter().map(|table| (table.name, table.counts)).collect();
-        (Some(index), tables, format!("/db/restore?at={}/{}", store.log().applied_end().timeline, index - 1))
-    } else {
-        let held = call.api.memory.reserve(MEMORY_FACTOR * ENTRY_BYTES_MAX)?;
-        let restored = store.undo().apply(&step, ENTRY_BYTES_MAX, (permit, held)).await??;
-        (restored.index, restored.tables, format!("/db/restore?write={}", restored.index.unwrap_or_default()))
-    };
-    let tables: Vec<Value> = tables.iter().map(|(name, counted)| counts(name, counted)).collect();
-    let json = match index {
-        Some(index) => json!({"index": index, "tables": tables, "undo": undo_from_copy.unwrap_or(undo)}),
-        None => json!({"tables": tables}),
-    };
-    Ok(response::json(params.layout, &json))
 }
 
-/// Returns a `table` parameter for each table.
-fn table_parameters(tables: &[String]) -> String {
-    tables.iter().map(|table| format!("&table={}", utf8_percent_encode(table, NON_ALPHANUMERIC))).collect()
+pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Body) -> Result<Response, Failure> {
+    let Restore { target, complete, accept } = params;
+    receive::nothing(&call, body, NO_BODY).await?;
+    if let Some(response) = proxy::forward_patiently(&call, target.forwarding, Bytes::new()).await? {
+        return Ok(response);
+    }
+    let (step, understood) = requested_step(&call, &target).await?;
+    let store = call.writer()?;
+    let permit = call.transfer_permit()?;
+    let has_archive = time_travel::has_log_archive(&call) && has_begun(&store.log().applied_end().timeline);
+    // The recent past may have no room for a whole database. Without it, only a copy leads back.
+    let is_remembered = has_archive || !step.is_whole() && store.time_travel().has_recent_past();
+    let mut present = if is_remembered { None } else { Some(store.time_travel().open_present().await?) };
+    let (index, report, mut undo) = if step.is_whole() {
+        // The numbers are only for information, so nothing may depend on them.
+        let report = store.undo().compare(&step, ()).await?.unwrap_or_default();
+        let index = store.undo().replace_with(step.clone(), permit).await?;
+        let timeline = if has_archive { store.log().applied_end().timeline } else { RECENT.into() };
+        let begins = store.time_travel().recent_past_begins().filter(|_| store.time_travel().has_recent_past());
+        present.take_if(|_| begins.is_some_and(|(first, _)| first < index));
+        (Some(index), report, format!("at={timeline}/{}", index - 1))
+    } else {
+        let held = call.api.memory.reserve(MEMORY_FACTOR * ENTRY_BYTES_MAX as usize)?;
+        let is_accepted = |report: &Report| {
+            report.conflicts.is_none() || !complete && (accept.is_none() || accept == report.conflicts)
+        };
+        let UndoResult { index, report } = store.undo().apply(&step, is_accepted, (permit, held)).await??;
+        if let Some(why) = report.refusal.clone().or_else(|| (!is_accepted(&report)).then(|| kept_rows(&report))) {
+            let why =
+                if complete || report.refusal.is_some() { why } else { format!("the conflicts are others now: {why}") };
+            return Err(undo::Error::Refused(explain(&why)).into());
+        }
+        (index, report, format!("write={}", index.unwrap_or_default()))
+    };
+    if let Some(present) = present.filter(|_| index.is_some()) {
+        undo = format!(
+            "at={}{}",
+            present.point.name(),
+            table_parameters(step.beside.as_ref().map_or(&step.tables, std::slice::from_ref))
+        );
+        call.api.time_travel.hold(&store, present)?;
+    }
+    let mut json = index.map_or(json!({}), |index| json!({"index": index}));
+    json["complete"] = report.is_complete().into();
+    if !report.schema.is_empty() {
+        json["schema"] = schema(&report);
+    }
+    json["tables"] = report.tables.iter().map(counts).collect();
+    if index.is_some() {
+        json["undo"] = format!("/db/restore?{undo}").into();
+    }
+    Ok(time_travel::with_time(response::json(target.layout, &json), understood))
+}
+
+/// Says how many rows would stay, and why the first one would.
+fn kept_rows(report: &Report) -> String {
+    let first = report.tables.iter().find_map(|table| Some((&table.name, table.kept.first()?.reason)));
+    let (table, reason) = first.unwrap_or((&report.tables[0].name, ""));
+    match report.kept() {
+        1 => format!("a row of {table} would stay as it is, because {reason}; /db/compare shows it"),
+        count => {
+            format!("{count} rows would stay as they are, one of {table} because {reason}; /db/compare shows them")
+        }
+    }
 }

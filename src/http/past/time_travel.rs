@@ -12,8 +12,13 @@ use crate::receive::Received;
 use crate::{proxy, query, readyz, receive, response, results};
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::{CopySource, Error, PITR_OFF};
+use rqlite_base::go::time::rfc3339;
 use rqlite_store::query::ConsistencyLevel;
+use rqlite_store::replay::PartOfEntry;
 use rqlite_store::time_travel::{DatabaseCopy, FILE, RECENT};
+
+/// Says how a time in `at` was understood.
+const AT_HEADER: &str = "x-rqlite-at-time";
 
 const BEHIND: &str = "this node doesn't have the latest writes yet; retry later";
 
@@ -56,15 +61,17 @@ pub(crate) async fn request(mut call: Call, Params(params): Params<Past>, body: 
 }
 
 async fn read(call: &Call, params: &Execution, point: RecoveryPoint, received: Received) -> Result<Response, Failure> {
-    let Received { statements, bytes, held } = received;
+    let (Received { statements, bytes, held }, time) = (received, understood(&point));
     if needs_leader(call, &point)
         && let Some(response) = proxy::forward_patiently(call, params.forwarding, bytes).await?
     {
-        return Ok(response);
+        return Ok(with_time(response, time));
     }
     let database = database_at(call, point, params.forwarding.timeout).await?;
     let query = query::query(params, statements, ConsistencyLevel::None, query::LINEARIZABLE_TIMEOUT);
-    results::read(call, params, database.query(query).await?, held, None).await
+    results::read(call, params, database.query(query).await?, held, None)
+        .await
+        .map(|response| with_time(response, time))
 }
 
 /// Some nodes, such as read replicas, have no access to the log archive, and some wait for a database. Only the leader has opened files.
@@ -82,13 +89,27 @@ pub(crate) fn has_log_archive(call: &Call) -> bool {
 
 /// Parses the recovery point in the parameter `at`.
 pub(crate) fn parse_point(call: &Call, at: &str) -> Result<RecoveryPoint, Failure> {
-    match at.parse() {
-        Ok(RecoveryPoint::Time { time, .. }) if time > call.api.world.clock.unix_now() => {
-            Err(Failure::invalid("at: this time is in the future"))
+    let now = call.api.world.clock.unix_now();
+    match RecoveryPoint::parse(at, now) {
+        Ok(RecoveryPoint::Time { time, .. }) if time > now => {
+            Err(Failure::invalid(format!("at: this time is in the future: {}", rfc3339(Some(time)))))
         }
         Ok(point) => Ok(point),
         Err(error) => Err(Failure::invalid(format!("at: {error}"))),
     }
+}
+
+/// Returns the time of a recovery point as the node has understood it, if it is one.
+pub(crate) fn understood(point: &RecoveryPoint) -> Option<String> {
+    if let RecoveryPoint::Time { time, .. } = point { Some(rfc3339(Some(*time))) } else { None }
+}
+
+/// Adds that time to a response, unless the leader has done so.
+pub(crate) fn with_time(mut response: Response, time: Option<String>) -> Response {
+    if let Some(time) = time.and_then(|time| HeaderValue::try_from(time).ok()) {
+        response.headers_mut().entry(AT_HEADER).or_insert(time);
+    }
+    response
 }
 
 /// Returns the database as it was at `point`.
@@ -97,6 +118,16 @@ pub(crate) fn parse_point(call: &Call, at: &str) -> Result<RecoveryPoint, Failur
 pub(crate) async fn database_at(
     call: &Call,
     point: RecoveryPoint,
+    timeout: Timeout,
+) -> Result<Arc<DatabaseCopy>, Failure> {
+    database_within(call, point, None, timeout).await
+}
+
+/// Does the same as [`database_at`], but may end with a `part` of the last entry.
+pub(super) async fn database_within(
+    call: &Call,
+    point: RecoveryPoint,
+    part: Option<PartOfEntry>,
     timeout: Timeout,
 ) -> Result<Arc<DatabaseCopy>, Failure> {
     let timeout = timeout.or_default();
@@ -118,7 +149,16 @@ pub(crate) async fn database_at(
         }
         _ => {}
     }
-    Ok(call.api.time_travel.get(CopySource::new(&call.api.world, store, archiver), point, timeout).await?)
+    let (mut source, time) = (CopySource::new(&call.api.world, store, archiver), understood(&point));
+    source.part = part;
+    match (call.api.time_travel.get(source, point, timeout).await, time) {
+        (Err(Error::Unknown(why)), Some(time)) => Err(Failure::invalid(format!("{why}\nThe time was read as {time}"))),
+        // An age would mean a later time in the next request.
+        (Err(Error::Preparing(progress)), Some(time)) => {
+            Err(Error::Preparing(format!("as of {time}: {progress}")).into())
+        }
+        (copy, _) => Ok(copy?),
+    }
 }
 
 /// Waits until this node has applied the entry at `index`, which is after its last write. Refuses an entry that the cluster doesn't

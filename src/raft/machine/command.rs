@@ -8,12 +8,13 @@ use crate::types::LogId;
 use rqlite_base::format_version::LATEST;
 use rqlite_base::world::Open;
 use rqlite_storage::command::{
-    Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Recompute, Settings,
-    Vacuum,
+    Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Outline, Recompute,
+    Settings, Vacuum,
 };
 use rqlite_storage::db::database::{Fault, Replacement};
 use rqlite_storage::db::entry;
 use rqlite_storage::db::execute::{Executed, Options, Reads};
+use rqlite_storage::db::undo::PlanSource;
 use rqlite_storage::db::value::StatementResult;
 
 impl Machine {
@@ -57,6 +58,9 @@ impl Machine {
             Some(Kind::Inspect(inspect)) => self.inspect(&inspect),
             Some(Kind::Vacuum(part)) => self.vacuum(log_id, &part),
             Some(Kind::Transaction(transaction)) => self.transact(log_id, &transaction, stream, &limits),
+            Some(Kind::Undo(undo)) => {
+                entry::scope(time_ms, &seed, || self.undo(log_id, PlanSource::Entry(&undo.plan), undo.outline, &limits))
+            }
             Some(Kind::LoadBegin(begin)) => Ok(self.load_begin(log_id, &begin)),
             Some(Kind::LoadChunk(chunk)) => Ok(self.load_chunk(&chunk)),
             Some(Kind::LoadCommit(commit)) => match self.take_complete(&commit) {
@@ -64,6 +68,12 @@ impl Machine {
                 Ok(load) if load.content == LoadContent::Sql => {
                     let executed = entry::scope(time_ms, &seed, || self.load_text(log_id, &load, &limits));
                     executed.map(Response::Executed)
+                }
+                Ok(load) if load.content == LoadContent::Undo => {
+                    load.check_staged().map_err(|error| Fault(error.to_string()))?;
+                    entry::scope(time_ms, &seed, || {
+                        self.undo(log_id, PlanSource::File(load.path()), commit.outline, &limits)
+                    })
                 }
                 Ok(_) if commit.unchanged_since.is_some_and(|index| index != self.last_change()) => {
                     Ok(Response::Refused(Refusal::Changed))
@@ -228,6 +238,24 @@ impl Machine {
             self.applied.last_change = Some(log_id);
         }
         Ok(Response::Vacuumed(vacuumed))
+    }
+
+    fn undo(
+        &mut self,
+        log_id: LogId,
+        plan: PlanSource<'_>,
+        outline: Option<Outline>,
+        limits: &Limits,
+    ) -> Result<Response, Fault> {
+        let precision = self.precision();
+        let Some(executed) = self.database.writer().undo(plan, precision, limits)? else {
+            return Ok(Response::Conflict);
+        };
+        if executed.changed {
+            self.applied.last_change = Some(log_id);
+            self.outcomes.lock().note_undo(log_id.index, outline.unwrap_or_default());
+        }
+        Ok(Response::Executed(executed))
     }
 
     fn load_begin(&mut self, log_id: LogId, begin: &LoadBegin) -> Response {

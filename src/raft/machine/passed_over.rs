@@ -153,7 +153,7 @@ impl Machine {
             // applies what comes before its own choice.
             Some(Kind::Recompute(recompute)) => index <= self.recomputes_until || self.is_chosen(&recompute),
             Some(Kind::Distrust(distrust)) => !distrust.instances.contains(&self.instance),
-            Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_) | Kind::Vacuum(_)) => false,
+            Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_) | Kind::Vacuum(_) | Kind::Undo(_)) => false,
             kind => !matches!(kind, Some(Kind::LoadBegin(_) | Kind::LoadCommit(_))),
         }
     }

@@ -41,7 +41,7 @@ impl Machine {
 
     /// How exactly this node can compute what the entry's client has seen. If it applies entries that belong to another SQLite,
     /// their outcome may have been acknowledged.
-    fn precision(&self) -> Precision {
+    pub(super) fn precision(&self) -> Precision {
         let agreed = self.log_fingerprint();
         if agreed.is_empty() || agreed == self.fingerprint { Precision::Exact } else { Precision::Rough }
     }

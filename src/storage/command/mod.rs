@@ -20,7 +20,7 @@ pub use generated::{
     Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
     LoadContent, Parameter, Recompute, RowCounts, Settings, Statement, Step, StreamState, Transaction,
 };
-pub use generated::{Vacuum, VacuumPlace, command::Kind, parameter::Value};
+pub use generated::{Outline, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
 pub use statements::{Borrowed, Execute, Statements};
 
 /// Maximum size in bytes of a request's body with SQL statements. It is here because limits in several modules depend
@@ -44,6 +44,13 @@ pub fn chooses_database(mut command: &[u8]) -> bool {
         }
     }
     false
+}
+
+/// Returns the encoded `command` with only the first `count` of the queued requests that share it. `None`: it has no more than these.
+pub fn first_requests(command: Bytes, count: usize) -> Option<Bytes> {
+    let mut command = Command::decode(command).ok()?;
+    let Some(Kind::Execute(request)) = &mut command.kind else { return None };
+    request.statements.keep_requests(count).then(|| command.to_bytes())
 }
 
 impl Command {

@@ -12,6 +12,7 @@ use super::{Parameter, Statement};
 /// Field numbers in command.proto.
 const STATEMENTS: u32 = 1;
 const TRANSACTION: u32 = 2;
+pub(super) const BORDERS: u32 = 3;
 
 /// The first byte of an encoded statement that has a text: the key of the field `sql`.
 const SQL_KEY: u8 = 1 << 3 | WireType::LengthDelimited as u8;
@@ -22,6 +23,8 @@ pub struct Statements {
     /// For each statement a key, a length and the encoded [`Statement`].
     encoded: Vec<u8>,
     count: usize,
+    /// How many statements come before each request but the first.
+    borders: Vec<u32>,
 }
 
 /// The message `Execute` of command.proto.
@@ -42,7 +45,7 @@ pub struct Borrowed<'a> {
 impl Statements {
     /// Creates an empty list with room for `bytes` bytes.
     pub fn with_capacity(bytes: usize) -> Self {
-        Self { encoded: Vec::with_capacity(bytes), count: 0 }
+        Self { encoded: Vec::with_capacity(bytes), ..Self::default() }
     }
 
     /// Adds a statement.
@@ -51,14 +54,26 @@ impl Statements {
         self.count += 1;
     }
 
-    /// Adds all of `others`.
+    /// Adds the statements of another request.
     pub fn append(&mut self, others: Self) {
         if self.count == 0 {
             *self = others;
             return;
         }
+        self.borders.extend((others.count > 0).then_some(self.count as u32));
         self.encoded.extend_from_slice(&others.encoded);
         self.count += others.count;
+    }
+
+    /// Removes all but the first `count` requests. Returns whether there were others.
+    pub(super) fn keep_requests(&mut self, count: usize) -> bool {
+        let Some(kept) = count.checked_sub(1).and_then(|last| self.borders.get(last)).map(|kept| *kept as usize) else {
+            return false;
+        };
+        self.encoded.truncate(self.iter_from(0).take(kept).last().map_or(0, |(end, _)| end));
+        self.borders.truncate(count - 1);
+        self.count = self.count.min(kept);
+        true
     }
 
     /// Returns the number of statements.
@@ -124,6 +139,7 @@ fn split(encoded: &[u8]) -> Result<(&str, &[u8]), DecodeError> {
 
 impl Message for Execute {
     fn encode_raw(&self, buffer: &mut impl BufMut) {
+        encoding::uint32::encode_packed(BORDERS, &self.statements.borders, buffer);
         buffer.put_slice(&self.statements.encoded);
         if self.transaction {
             encoding::bool::encode(TRANSACTION, &true, buffer);
@@ -141,7 +157,7 @@ impl Message for Execute {
             STATEMENTS => {
                 let mut statement = Bytes::new();
                 encoding::bytes::merge(wire_type, &mut statement, buffer, context)?;
-                let Statements { encoded, count } = &mut self.statements;
+                let Statements { encoded, count, .. } = &mut self.statements;
                 if *count == 0 {
                     // Nearly everything that follows is more statements.
                     encoded.reserve_exact(statement.len() + buffer.remaining() + 12);
@@ -151,12 +167,14 @@ impl Message for Execute {
                 Ok(())
             }
             TRANSACTION => encoding::bool::merge(wire_type, &mut self.transaction, buffer, context),
+            BORDERS => encoding::uint32::merge_repeated(wire_type, &mut self.statements.borders, buffer, context),
             _ => encoding::skip_field(wire_type, tag, buffer, context),
         }
     }
 
     fn encoded_len(&self) -> usize {
         self.statements.encoded.len()
+            + encoding::uint32::encoded_len_packed(BORDERS, &self.statements.borders)
             + if self.transaction { encoding::bool::encoded_len(TRANSACTION, &true) } else { 0 }
     }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use super::{Author, Parameter, StreamState};
+use super::statements::BORDERS;
+use super::{Author, Outline, Parameter, StreamState};
 
 /// Field numbers of command.proto.
 const TIME: u32 = 1;
@@ -19,6 +20,7 @@ const REQUEST: u32 = 17;
 const BOOT: u32 = 18;
 const TRANSACTION: u32 = 23;
 const VACUUM: u32 = 24;
+const UNDO: u32 = 25;
 /// Fields of the messages in them: the statements of a request and whether they are atomic, the steps of a transaction and its
 /// seed, the size of a load, and where a part of a VACUUM begins.
 const STATEMENTS: u32 = 1;
@@ -27,6 +29,11 @@ const STEPS: u32 = 5;
 const SEED: u32 = 2;
 const SIZE: u32 = 2;
 const FROM: u32 = 1;
+/// The outline of a load, that of an undo, and two fields of an outline.
+const LOAD_OUTLINE: u32 = 6;
+const UNDO_OUTLINE: u32 = 1;
+const UNDONE: u32 = 1;
+const OUTLINED: u32 = 3;
 /// Fields of a statement or a step.
 const SQL: u32 = 1;
 const PARAMETERS: u32 = 2;
@@ -43,6 +50,8 @@ pub enum Origin {
     Boot,
     /// Later parts of a VACUUM aren't shown.
     Vacuum,
+    /// Rows, tables or the whole database have gone back.
+    Undo,
 }
 
 /// A write, seen through its encoded command.
@@ -88,6 +97,15 @@ impl<'a> Write<'a> {
         let content = value.bytes();
         let is_whole = !matches!(value, Value::Bytes { is_whole: false, .. });
         let number = |wanted| Fields(content).find(|(field, _)| *field == wanted).map(|(_, value)| value);
+        if let Some(outline) = [(LOAD_COMMIT, LOAD_OUTLINE), (UNDO, UNDO_OUTLINE)]
+            .iter()
+            .find_map(|(kind, at)| number(*at).filter(|_| *kind == field))
+        {
+            let is_undo = Fields(outline.bytes()).any(|(field, _)| field == UNDONE);
+            let origin =
+                if is_undo { Origin::Undo } else { Origin::Load(number(SIZE).map_or(0, |size| size.number())) };
+            return Some(Self { origin, is_whole: is_undo, content: outline.bytes(), list: Some(OUTLINED) });
+        }
         let origin = match field {
             EXECUTE => Origin::Execute,
             // A stream has sent this transaction whole.
@@ -105,6 +123,19 @@ impl<'a> Write<'a> {
             _ => None,
         };
         Some(Self { origin, is_whole, content, list })
+    }
+
+    /// Returns what an undo or a load says about itself.
+    pub fn outline(&self) -> Option<Outline> {
+        Outline::decode(self.content).ok().filter(|_| self.list == Some(OUTLINED))
+    }
+
+    /// If queued requests share the write: how many statements come before each of them but the first.
+    pub fn borders(&self) -> Vec<u64> {
+        let first =
+            Fields(self.content).next().filter(|(field, _)| self.origin == Origin::Execute && *field == BORDERS);
+        let mut numbers = first.map_or(&[][..], |(_, value)| value.bytes());
+        std::iter::from_fn(|| decode_varint(&mut numbers).ok()).collect()
     }
 
     /// Returns the seed of a transaction, which no other one has.

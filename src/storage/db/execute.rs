@@ -45,8 +45,6 @@ pub struct Executed {
     pub row_counts: Vec<RowCounts>,
     /// The part of `total_changes()` that DELETE statements have caused, also by triggers and foreign keys.
     pub rows_deleted: u64,
-    /// For a loaded text: what `total_changes()` was at each of its first reads.
-    pub changes_at_reads: Vec<u64>,
 }
 
 /// What a request returns for its reads.

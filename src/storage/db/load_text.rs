@@ -39,9 +39,6 @@ const PIECE: usize = 256 << 10;
 /// SQLite's limit on the length of a statement.
 const LENGTH_MAX: i64 = 1_000_000_000;
 
-/// Maximum length of [`Executed::changes_at_reads`].
-const READS_MAX: usize = 1 << 16;
-
 /// A SQL text while it runs.
 struct Script<'a> {
     writer: &'a mut Writer,
@@ -234,10 +231,6 @@ impl Script<'_> {
         ended?;
         self.executed.rows_deleted += self.writer.connection.deleted_since(deletion);
         self.last = Some(self.writer.written(seen, statement.is_explain()));
-        let is_read = statement.column_count() > 0 && statement.is_read() && seen & seen::PRAGMA == 0;
-        if is_read && self.executed.changes_at_reads.len() < READS_MAX {
-            self.executed.changes_at_reads.push(self.writer.connection.counts()[0].unsigned_abs());
-        }
         Ok(())
     }
 

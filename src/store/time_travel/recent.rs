@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{DatabaseCopy, RestoredPoint, TimeTravel};
 use crate::Error;
 use crate::archive::BaseBackup;
-use crate::replay::Replay;
+use crate::replay::{PartOfEntry, Replay};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::machine::Machine;
 use rqlite_storage::db::past::{DatabaseFile, Image};
@@ -29,9 +29,20 @@ impl TimeTravel {
         self.past.points().first().map(|oldest| (oldest.next.saturating_sub(1), oldest.time))
     }
 
-    /// Returns the database as it was after the entry at `index`, which belongs to `timeline`. `None`: that is before the recent past, or
+    /// Returns how far back the recent past reaches, if the node keeps one. It is 0 if that is before the cluster's first write.
+    pub(crate) fn recent_past_time(&self) -> Option<Duration> {
+        let (_, time) = self.recent_past_begins().filter(|_| self.has_recent_past())?;
+        Some(time)
+    }
+
+    /// Returns the database as it was after the entry at `index`, or a `part` of it, which belongs to `timeline`. `None`: that is before the recent past, or
     /// this node can't have it now.
-    pub async fn restore_recent(&self, timeline: &str, index: u64) -> Result<Option<DatabaseCopy>, Error> {
+    pub async fn restore_recent(
+        &self,
+        timeline: &str,
+        index: u64,
+        part: Option<PartOfEntry>,
+    ) -> Result<Option<DatabaseCopy>, Error> {
         if !self.consistency.is_ready() {
             return Ok(None);
         }
@@ -41,13 +52,14 @@ impl TimeTravel {
         if index > last.max(applied) {
             return Ok(None);
         }
-        let Some((image, applied)) = self.past.image_before(index) else { return Ok(None) };
+        let Some((image, applied)) = self.past.image_before(index - u64::from(part.is_some())) else { return Ok(None) };
         let applied = Applied::decode(&applied).map_err(Error::database("reading the recent past"))?;
         let (directory, file) = self.layer_over(image)?;
-        let (mut replay, mut next, mut time) = match BaseBackup::new(applied, String::new()) {
+        let (replay, mut next, mut time) = match BaseBackup::new(applied, String::new()) {
             Some(base) => (Replay::begin(&self.world, directory.path(), file, &base).await?, base.index + 1, base.time),
             None => (Replay::begin_empty(&self.world, directory.path()).await?, 0, Duration::ZERO),
         };
+        let mut replay = replay.up_to(part);
         while next <= last {
             let entries = self.log.recent_entries_from(next, last).await?;
             next = entries.last().ok_or(Error::EntryPurged(next))?.index + 1;

@@ -1,29 +1,40 @@
-//! Compares the database with copies of it, and undoes what was written since.
+//! Compares the database with copies of it, and undoes what was written since (`docs/design/undo.md`).
 
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use super::RECENT;
 use super::{DatabaseCopy, TimeTravel};
 use crate::Error;
 use crate::execute::Executor;
 use crate::load::Loads;
 use crate::temporaries::Temporaries;
-use crate::upload::convert::{Converter, Failure};
-use crate::upload::{Received, Uploads, measure};
-use rqlite_base::world::{Lane, World, spawn};
-use rqlite_import::Error as ImportError;
-use rqlite_raft::machine::Machine;
-use rqlite_storage::command::{Execute, Kind, Statements};
+use crate::upload::{Uploads, measure};
+use crate::write_lock::Hold;
+use crate::writes::AppliedLog;
+use rqlite_base::world::{Lane, Open, World, spawn};
+use rqlite_raft::machine::Response;
+use rqlite_storage::command::{self, Kind, LoadContent, Outline};
 use rqlite_storage::db::SqlError;
-use rqlite_storage::db::difference::writes::{Plan, ResultInterpreter, Script};
-use rqlite_storage::db::difference::{self, Comparison, Counts, Difference, StateFiles, StopGuard};
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::past::DatabaseFile;
 use rqlite_storage::db::pin::Pins;
 use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_storage::db::undo::{self, Deletions, Proved, Report, StateFiles, States, StopGuard};
 
-/// Number of bytes that are copied at a time.
-const COPY_BYTES: usize = 1 << 20;
+/// The first format version that has the entries of an undo.
+const FORMAT_VERSION_MIN: u32 = 7;
+
+/// A larger plan goes through the log in chunks, as a load does.
+pub const ENTRY_BYTES_MAX: u64 = 4 << 20;
+
+/// How often an undo is planned while others keep changing what it relies on. They have to wait during the last time.
+const ATTEMPTS: u32 = 3;
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Each scratch file may take this part of the free disk.
+const SCRATCH_PART: u64 = 6;
 
 /// What an undo reverts: the change from one state of the database to a later one.
 #[derive(Clone)]
@@ -33,30 +44,34 @@ pub struct UndoStep {
     pub after: Option<Arc<DatabaseCopy>>,
     /// Only these tables, or all if there are none.
     pub tables: Vec<String>,
+    /// The name under which the one table is restored beside the present one.
+    pub beside: Option<String>,
+    /// What the list of writes says about it.
+    pub description: String,
+}
+
+impl UndoStep {
+    /// Whether the whole database is replaced.
+    pub fn is_whole(&self) -> bool {
+        self.after.is_none() && self.tables.is_empty()
+    }
 }
 
 /// What an undo has done.
 pub struct UndoResult {
-    /// Index of its entry. `None`: there was nothing to do.
+    /// Index of its entry. `None`: nothing was written.
     pub index: Option<u64>,
-    pub tables: Vec<(String, Counts)>,
-}
-
-/// The statements of an undo.
-enum Written {
-    Entry(Statements, ResultInterpreter),
-    Text(TemporaryFile, Received, ResultInterpreter),
-    Failed(Failure),
+    pub report: Report,
 }
 
 /// Compares the database with copies of it and reverts it to them, for one client.
 pub struct Undo {
     pub(crate) world: World,
-    pub(crate) machine: Lane<Machine>,
     pub(crate) temporaries: Arc<Temporaries>,
     pub(crate) executor: Arc<Executor>,
     pub(crate) time_travel: Arc<TimeTravel>,
     pub(crate) uploads: Arc<Uploads>,
+    pub(crate) log: Arc<AppliedLog>,
     pub(crate) loads: Loads,
 }
 
@@ -67,56 +82,96 @@ impl Undo {
         self,
         step: &UndoStep,
         permit: impl Send + 'static,
-    ) -> Result<Result<Difference, difference::Error>, Error> {
-        let tables = step.tables.clone();
-        self.with_comparison(step, permit, move |comparison| comparison.compare(&tables)).await
+    ) -> Result<Result<Report, undo::Error>, Error> {
+        Ok(self.plan(step, permit).await?.map(|(report, _)| report))
     }
 
-    /// Undoes `step` with one entry. If its statements have more than `entry_bytes_max` bytes, they are loaded as a text. The inner error is
-    /// for the client: nothing was changed. `permit` is held until the work has ended, even if the client gives up before.
+    /// Undoes `step` with one entry, unless the report has a refusal, or the client doesn't `accept` it. `permit` is held until the
+    /// work has ended, even if the client gives up before.
     pub async fn apply(
         self,
         step: &UndoStep,
-        entry_bytes_max: usize,
+        accept: impl Fn(&Report) -> bool,
         permit: impl Send + Sync + 'static,
-    ) -> Result<Result<UndoResult, difference::Error>, Error> {
-        let tables = step.tables.clone();
-        let permit = Arc::new(permit);
-        let foreign_keys = self.machine.call(|machine| machine.applied().foreign_keys).await;
-        let converter = self.uploads.converter(1);
-        let plan =
-            move |comparison: &Comparison| write(comparison.plan(&tables, foreign_keys)?, entry_bytes_max, converter);
-        let (outcome, index) = match self.with_comparison(step, permit.clone(), plan).await? {
-            Ok(Written::Entry(statements, purpose)) if statements.is_empty() => {
-                let tables = purpose.outcome(&Executed::default());
-                return Ok(tables.map(|tables| UndoResult { index: None, tables }));
+    ) -> Result<Result<UndoResult, undo::Error>, Error> {
+        if !self.executor.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
+            let why = "rows and tables can only be restored once all nodes of the cluster are upgraded";
+            return Ok(Err(undo::Error::Invalid(why.into())));
+        }
+        let (undo, permit) = (Arc::new(self), Arc::new(permit));
+        // Each sees what the one before it has done.
+        let turn = Arc::new(undo.time_travel.undoing.clone().lock_owned().await);
+        for attempt in 1..=ATTEMPTS {
+            let write_lock = &undo.executor.proposer.write_lock;
+            let hold = if attempt == ATTEMPTS { write_lock.hold(LOCK_TIMEOUT).await.ok() } else { None };
+            let (report, plan) = match undo.plan(step, permit.clone()).await? {
+                Ok((report, Some(plan))) if accept(&report) => (report, plan),
+                planned => return Ok(planned.map(|(report, _)| UndoResult { index: None, report })),
+            };
+            let tables =
+                report.tables.iter().map(|table| &table.name).chain(report.schema.iter().map(|(.., name)| name));
+            let mut outline =
+                Outline { undone: step.description.clone(), is_complete: report.is_complete(), ..Outline::default() };
+            for table in tables.take(1000) {
+                outline.tables.extend((!outline.tables.contains(table)).then(|| table.clone()));
             }
-            Ok(Written::Entry(statements, purpose)) => {
-                let request = Execute { statements, transaction: true };
-                let (executed, index) =
-                    self.executor.run(self.loads.author.as_ref().into(), request, Kind::Execute, None).await?;
-                (purpose.outcome(&executed), index)
+            let (undo, held) = (undo.clone(), (permit.clone(), turn.clone()));
+            let writing = spawn(async move { (undo.write(plan, outline, hold).await, held).0 });
+            match writing.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))? {
+                Ok((Executed { error: Some(error), .. }, _)) => return Ok(Err(error.into())),
+                Ok((_, index)) => return Ok(Ok(UndoResult { index: Some(index), report })),
+                Err(Error::Conflict) => {}
+                Err(error) => return Err(error),
             }
-            Ok(Written::Text(file, received, purpose)) => {
-                let loading = async move {
-                    let _permit = permit;
-                    self.loads.replicate(file, received, None).await
-                };
-                let loaded = spawn(loading).await;
-                let (executed, index) = loaded.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??;
-                (purpose.outcome_of_text(&executed.unwrap_or_default()), index)
-            }
-            Ok(Written::Failed(failure)) => return Err(self.uploads.refused(failure)),
-            Err(error) => return Ok(Err(error)),
-        };
-        Ok(outcome.map(|tables| UndoResult { index: Some(index), tables }))
+        }
+        Ok(Err(undo::Error::Refused("others keep writing to what would be restored; try again".into())))
     }
 
-    /// Replaces the whole database with a copy, and returns the index of the entry that does it. `permit` is held until that is done, even
-    /// if the client gives up before.
-    pub async fn replace_with(self, copy: Arc<DatabaseCopy>, permit: impl Send + 'static) -> Result<u64, Error> {
+    /// Sends a plan through the log.
+    ///
+    /// Errors: [`Error::Conflict`] if something that it relies on has changed.
+    async fn write(&self, plan: TemporaryFile, outline: Outline, hold: Option<Hold>) -> Result<(Executed, u64), Error> {
+        let (disk, path) = (self.world.disk.clone(), plan.path().to_path_buf());
+        let lane = Lane::background(&*self.world.lanes, "load", ());
+        let read = lane.call(move |()| {
+            let file = disk.open(&path, Open::Read)?;
+            let length = file.len()?;
+            if length > ENTRY_BYTES_MAX {
+                return measure(&*disk, &path).map(Err);
+            }
+            let mut bytes = vec![0; length as usize];
+            file.read_at(&mut bytes, 0).map(|_| Ok(bytes))
+        });
+        let bytes = match read.await.map_err(Error::io("reading the plan of the undo"))? {
+            Ok(bytes) => bytes,
+            Err(mut received) => {
+                drop(hold);
+                self.executor.check_writable()?;
+                self.executor.free_space.ensure_free(received.length.saturating_mul(2))?;
+                (received.content, received.outline) = (LoadContent::Undo, Some(outline));
+                let (executed, index) = self.loads.replicate(plan, received, None).await?;
+                return Ok((executed.unwrap_or_default(), index));
+            }
+        };
+        let proposer = &self.executor.proposer;
+        self.executor.check_writable()?;
+        let _turn = if hold.as_ref().is_some_and(Hold::keep) { None } else { proposer.write_lock.share().await };
+        proposer.enqueue().await?;
+        let limits = proposer.limits(bytes.len(), None)?;
+        let kind = Kind::Undo(command::Undo { outline: Some(outline), plan: bytes.into() });
+        let proposed = proposer.propose_for(self.loads.author.as_ref().into(), kind, limits).await?;
+        match proposed.response {
+            Response::Executed(executed) => Ok((executed, proposed.index)),
+            Response::Conflict => Err(Error::Conflict),
+            _ => Err(Error::LeadershipLost),
+        }
+    }
+
+    /// Replaces the whole database with the state before `step`, and returns the index of the entry that does it. `permit` is held until
+    /// that is done, even if the client gives up before.
+    pub async fn replace_with(self, step: UndoStep, permit: impl Send + 'static) -> Result<u64, Error> {
         let replacing = async move {
-            let _permit = permit;
+            let (_permit, copy) = (permit, step.before);
             let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&copy.file]);
             let path = self.temporaries.path("upload");
             // The load takes its file away, and others may still read the copy.
@@ -131,58 +186,68 @@ impl Undo {
             });
             let mut received = copied.await.map_err(Error::io("copying the file to load"))?;
             self.uploads.check_received(file.path(), &mut received, ()).await?;
+            received.outline = Some(Outline { undone: step.description, ..Outline::default() });
             self.loads.replicate(file, received, None).await.map(|(_, index)| index)
         };
         spawn(replacing).await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
     }
 
-    /// Runs `work` with both states of a step and the state now.
-    async fn with_comparison<T: Send + 'static>(
+    fn deletions(&self, step: &UndoStep) -> Deletions {
+        let before = &step.before.point;
+        if before.timeline != RECENT && before.timeline != self.log.applied_end().timeline {
+            return Deletions { in_step: true, since: true };
+        }
+        // Other queued requests may lie on both sides of the step, in its entry.
+        let (after, outcomes) =
+            (step.after.as_ref().map_or(u64::MAX, |after| after.point.index), self.log.outcomes.lock());
+        let is_shared = step.description.contains('.');
+        Deletions {
+            in_step: outcomes.may_have_deleted((before.index + 1).min(after)..=after),
+            since: outcomes.may_have_deleted(after.saturating_add(u64::from(!is_shared))..=u64::MAX),
+        }
+    }
+
+    /// Compares both states of a step and the state now. Also returns the file with the plan, if there is something to do.
+    async fn plan(
         &self,
         step: &UndoStep,
         permit: impl Send + 'static,
-        work: impl FnOnce(&Comparison) -> Result<T, difference::Error> + Send + 'static,
-    ) -> Result<Result<T, difference::Error>, Error> {
+    ) -> Result<Result<(Report, Option<TemporaryFile>), undo::Error>, Error> {
+        self.executor.free_space.ensure_space_for_layer()?;
         let (directory, now) = self.time_travel.present().await?;
-        let step = step.clone();
+        let (step, plan) = (step.clone(), self.temporaries.file("upload"));
         let (before, after) = (step.before.file.clone(), step.after.as_ref().map(|after| after.file.clone()));
-        let world = DatabaseFile::world(&self.world, [&before, &now].into_iter().chain(&after));
-        let states = StateFiles { vfs: world.disk.sqlite_vfs().into(), before, after, now };
+        let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&before, &now].into_iter().chain(&after));
+        let room = self.executor.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART;
+        let (vfs, scratch) = (disk.sqlite_vfs().into(), directory.path().into());
+        let (deletions, undone_by) = (self.deletions(&step), self.log.outcomes.lock().undone_by(&step.description));
+        let files =
+            StateFiles { disk: self.world.disk.clone(), vfs, before, after, now, directory: scratch, room, deletions };
         let stop = StopGuard::default();
         let handle = stop.handle();
-        let lane = Lane::background(&*world.lanes, "compare", ());
-        let compared = lane.call(move |()| {
-            let _held = (permit, step, directory);
-            let compared = Comparison::open(&states, &handle).and_then(|comparison| work(&comparison));
-            // SQLite only knows that a page can't be read.
-            let failure =
-                [&states.before, &states.now].into_iter().chain(&states.after).find_map(DatabaseFile::failure);
-            compared.map_err(|error| failure.map_or(error, |why| SqlError::generic(why).into()))
+        let lane = Lane::background(&*lanes, "compare", ());
+        let planned = lane.call(move |()| {
+            let _held = (permit, directory);
+            let states = States::open(files, handle)?;
+            let proved = match &step.beside {
+                Some(name) => undo::restore_beside(&states, &step.tables[0], name),
+                None if step.is_whole() => undo::compare(&states).map(|report| Proved { report, plan: None }),
+                None => undo::prove(&states, &step.tables),
+            };
+            // SQLite only knows that a page can't be read, and not even that if we have looked at the page ourselves.
+            let Proved { report, plan: path } =
+                states.failure().map_or(proved, |why| Err(SqlError::generic(why).into()))?;
+            if let Some(index) = undone_by.filter(|_| path.is_some()) {
+                let refusal = Some(format!(
+                    "write {index} has undone this write already, and others have written to its rows since"
+                ));
+                return Ok((Report { refusal, ..report }, None));
+            }
+            path.as_ref().map(|path| disk.rename(path, plan.path())).transpose()?;
+            Ok((report, path.map(|_| plan)))
         });
-        let compared = compared.await;
+        let planned = planned.await;
         drop(stop);
-        Ok(compared)
-    }
-}
-
-/// Writes the statements of an undo: into memory if they have `entry_bytes_max` bytes at most, else into a file.
-fn write(plan: Plan<'_>, entry_bytes_max: usize, mut converter: Converter) -> Result<Written, difference::Error> {
-    if plan.bytes <= entry_bytes_max {
-        let mut script = Script::of_entry();
-        plan.write(&mut script)?;
-        return Ok(Written::Entry(script.take(), plan.interpreter(script)));
-    }
-    let mut planned = Err(io::Error::from(io::ErrorKind::Other).into());
-    let written = converter.write(|to| {
-        let mut file = BufWriter::with_capacity(COPY_BYTES, to);
-        let mut script = Script::of_text(&mut file);
-        planned = plan.write(&mut script).map(|()| plan.interpreter(script));
-        file.flush().map_err(ImportError::Write)
-    });
-    match (written, planned) {
-        (Ok((file, received)), Ok(purpose)) => Ok(Written::Text(file, received, purpose)),
-        // This error says more, such as how much space is missing.
-        (Err(failure), Ok(_) | Err(difference::Error::Write(_))) => Ok(Written::Failed(failure)),
-        (_, Err(error)) => Err(error),
+        Ok(planned)
     }
 }

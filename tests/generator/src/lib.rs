@@ -10,6 +10,7 @@
 //! schema.tables[0].queries                  // equal databases give equal answers
 //! ```
 
+mod mistakes;
 mod names;
 mod random;
 pub mod random_sql;
@@ -131,6 +132,11 @@ impl Generator {
     /// `sqlite_version` is the oldest SQLite that has to run the statements, such as 3040001 for 3.40.1. STRICT needs 3.37.
     pub fn new(seed: u64, sqlite_version: u32) -> Generator {
         Generator { random: Random::new(seed), sqlite_version }
+    }
+
+    /// Returns a number for a choice of the caller's own.
+    pub fn below(&mut self, end: usize) -> usize {
+        self.random.below(end)
     }
 
     /// Returns some of the tables, at least one.

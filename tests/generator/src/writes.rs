@@ -45,7 +45,7 @@ impl Generator {
         format!("INSERT INTO {}({}) VALUES({})", identifier(&table.name), columns.join(", "), values.join(", "))
     }
 
-    fn value(&mut self, schema: &Schema, table: &Table, index: usize) -> String {
+    pub(crate) fn value(&mut self, schema: &Schema, table: &Table, index: usize) -> String {
         let random = &mut self.random;
         let may_be_rowid = index == 0 && (is_key_the_rowid(table) || table.kind == Kind::View);
         match table.columns[index].content {
@@ -77,7 +77,7 @@ impl Generator {
     }
 }
 
-fn written_columns(table: &Table) -> impl Iterator<Item = usize> {
+pub(crate) fn written_columns(table: &Table) -> impl Iterator<Item = usize> {
     (0..table.columns.len()).filter(|index| table.columns[*index].content != Content::Generated)
 }
 

@@ -69,6 +69,9 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
     timed("compare one table with that point", || get(&node, &format!("/db/compare?at={before}&table=purchase")))?;
     timed("compare before and after the write", || get(&node, &format!("/db/compare?write={index}&timeout=10m")))?;
     timed("undo the write", || node.post(&format!("/db/restore?write={index}&timeout=10m"), ""))?;
+    node.post("/db/execute", r#"["UPDATE purchase SET note = 'wrong' WHERE id = 7"]"#)?;
+    let index = get(&node, "/db/log?limit=1")?["writes"][0]["index"].take();
+    timed("undo a write of one row", || node.post(&format!("/db/restore?write={index}&complete"), ""))?;
     timed("for comparison: gzip -d of the backup", || {
         let mut gzip = Command::new("gzip");
         let status = gzip.arg("-dc").arg(directory.join("store/db.gz")).stdout(File::create(&source)?).status()?;

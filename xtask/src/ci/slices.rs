@@ -104,6 +104,15 @@ pub const SLICES: &[Slice] = &[
         ],
     },
     Slice {
+        name: "undo",
+        about: "random mistakes are undone exactly, or refused",
+        steps: &[Step {
+            name: "judged by stock SQLite",
+            minutes: 15,
+            work: Work::Tests(&["random_mistakes_are_undone_or_refused"], Release, Seeds("SEEDS")),
+        }],
+    },
+    Slice {
         name: "history",
         about: "any recovery point is restored correctly while leaders are killed",
         steps: &[Step {

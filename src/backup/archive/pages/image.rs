@@ -313,6 +313,10 @@ impl Image for StoredImage {
         self.base.root.shape.page_count
     }
 
+    fn name(&self) -> String {
+        self.base.name.clone()
+    }
+
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {
         let mut pages = (first - 1..).zip(out.chunks_mut(self.page_size()));
         pages.try_for_each(|(number, page)| self.read_page(number, page)).map_err(io::Error::other)

@@ -15,8 +15,9 @@ use rqlite_backup::archive::writes::LEADER_CLOCK_SKEW;
 use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::sql::{self, Class, classify};
+use rqlite_base::typed_time;
 use rqlite_storage::command::writes::{self, Origin, Write, Written};
-use rqlite_storage::command::{self, Author, Parameter};
+use rqlite_storage::command::{self, Author, Outline, Parameter};
 use rqlite_store::archive::Archived;
 use rqlite_store::writes::Outcome;
 
@@ -31,10 +32,12 @@ const WRITE_BYTES_MAX: usize = 16 << 10;
 parameters! {
     /// A [`Filter`] as the client writes it.
     pub(crate) struct Wanted {
-        /// Only writes since this time, such as `2026-12-21T14:03:00Z`, or `10m` for ten minutes ago.
+        /// Only writes since this time, such as `2026-12-21T14:03:00Z`, `14:03`, or `10m` for ten minutes ago.
         from: Option<String>,
         /// Only writes before this time.
         until: Option<String>,
+        /// The offset from UTC of those of these two times that name none, such as `+01:00`.
+        zone: Option<String>,
         /// Only writes whose SQL names this table.
         table: Option<String>,
         /// Only writes with this text in their SQL.
@@ -69,7 +72,10 @@ pub(crate) struct Filter {
 impl Filter {
     /// Parses the parameters of a request. `now` is the Unix time.
     pub(crate) fn parse(params: &Wanted, now: Duration) -> Result<Self, Failure> {
-        let time = |name, text: &Option<String>| text.as_ref().map(|text| time::parse(name, text, now)).transpose();
+        let zone = typed_time::offset(params.zone.as_deref().unwrap_or("Z"));
+        let zone = zone.ok_or_else(|| Failure::invalid("zone must be an offset from UTC, such as +01:00"))?;
+        let time =
+            |name, text: &Option<String>| text.as_ref().map(|text| time::parse(name, text, now, zone)).transpose();
         let rows = |name, text: &Option<String>| {
             let rows = text.as_deref().map(str::parse).transpose();
             rows.map_err(|_| Failure::invalid(format!("{name} must be a number of rows")))
@@ -98,6 +104,20 @@ impl Filter {
             limit,
             next: next.transpose().map_err(Failure::invalid)?,
         })
+    }
+
+    /// Returns the filter for the last write up to the entry at `index`.
+    pub(crate) fn up_to(timeline: &str, index: u64) -> Self {
+        Self { limit: 1, next: Some((timeline.into(), index + 1)), ..Self::default() }
+    }
+
+    /// Whether an undo or a load may be meant. Of these, only the outline is known.
+    fn matches_outline(&self, write: Write<'_>, outline: &Outline, sees_values: bool) -> bool {
+        let is_named = |table: &String| outline.tables.iter().any(|name| name.to_lowercase() == *table);
+        let texts = write.statements().map(|one| if sees_values { one.sql.to_string() } else { redact(&one.sql) });
+        let mut texts = texts.chain((write.origin == Origin::Undo).then(|| format!("undo {}", outline.undone)));
+        let has_text = self.text.as_ref().is_none_or(|text| texts.any(|sql| sql.to_lowercase().contains(text)));
+        has_text && self.table.as_ref().is_none_or(is_named)
     }
 
     /// Whether a write exceeds the row thresholds, or may do so.
@@ -201,6 +221,11 @@ impl Page {
         let time = writes::time(command);
         let is_in_time = from.is_none_or(|from| time >= from) && until.is_none_or(|until| time < until);
         let Some(write) = Write::of(command).filter(|_| is_in_time) else { return false };
+        if let Some(outline) = write.outline() {
+            return self.filter.matches_rows(write, outcome)
+                && self.filter.matches_outline(write, &outline, self.sees_values)
+                || outline.tables.is_empty();
+        }
         match write.origin {
             // These concern all tables.
             Origin::Load(_) | Origin::Boot => true,
@@ -240,6 +265,10 @@ impl Page {
     /// Returns the page as JSON.
     pub(crate) fn finish(self) -> Value {
         let mut page = json!({"writes": self.writes});
+        // The client learns how its times were understood.
+        for (name, time) in [("from", self.filter.from), ("until", self.filter.until)] {
+            time.into_iter().for_each(|time| page[name] = rfc3339(Some(time)).into());
+        }
         match self.progress {
             Progress::Paused if self.timeline.is_empty() => page["next"] = self.end.to_string().into(),
             Progress::Paused => page["next"] = format!("{}/{}", self.timeline, self.end).into(),
@@ -258,6 +287,7 @@ impl Page {
             Origin::Load(_) => "load",
             Origin::Boot => "boot",
             Origin::Vacuum => "vacuum",
+            Origin::Undo => "undo",
         };
         let mut json = json!({"index": index, "time": rfc3339(Some(writes::time(command))), "kind": kind});
         let author = if self.sees_values { writes::author(command) } else { Author::default() };
@@ -285,8 +315,15 @@ impl Page {
         }
         let mut budget = Budget { bytes: WRITE_BYTES_MAX, is_exceeded: !write.is_whole };
         let mut statements = Vec::new();
-        let mut names = Vec::new();
-        for written in write.statements() {
+        let (outline, borders) = (write.outline().unwrap_or_default(), write.borders());
+        if write.origin == Origin::Undo {
+            json["undone"] = outline.undone.into();
+        }
+        if !borders.is_empty() {
+            json["requests"] = (borders.len() + 1).into();
+        }
+        let mut names = outline.tables;
+        for (number, written) in (0..).zip(write.statements()) {
             if budget.bytes == 0 {
                 budget.is_exceeded = true;
                 break;
@@ -299,7 +336,11 @@ impl Page {
                     names.push(name);
                 }
             }
-            statements.push(self.statement(&written, &mut budget));
+            let mut statement = self.statement(&written, &mut budget);
+            if !borders.is_empty() {
+                statement["request"] = (borders.partition_point(|before| *before <= number) + 1).into();
+            }
+            statements.push(statement);
         }
         if !names.is_empty() {
             json["tables"] = names.into();

@@ -2,23 +2,17 @@
 
 use std::time::Duration;
 
-use crate::error::Failure;
-use rqlite_backup::archive::restore::RecoveryPoint;
-use rqlite_base::go;
+use chrono::{DateTime, FixedOffset};
 
-/// Parses an absolute time, or an age such as `10m`. `now` and the result are Unix times.
-pub(crate) fn parse(name: &str, text: &str, now: Duration) -> Result<Duration, Failure> {
-    if let Ok(ago) = go::Duration::parse(text)
-        && let Some(ago) = ago.positive()
-    {
-        return Ok(now.saturating_sub(ago));
-    }
-    match text.parse() {
-        Ok(RecoveryPoint::Time { timeline: None, time }) => Ok(time),
-        _ => Err(Failure::invalid(format!(
-            "{name} must be a time such as 2026-12-21T14:03:00Z, or how long ago it was, such as 10m"
-        ))),
-    }
+use crate::error::Failure;
+use rqlite_base::typed_time;
+
+/// Parses a time in the `zone` that it has unless it names one. `now` and the result are Unix times.
+pub(crate) fn parse(name: &str, text: &str, now: Duration, zone: FixedOffset) -> Result<Duration, Failure> {
+    let time = typed_time::parse(text, &(DateTime::UNIX_EPOCH + now).with_timezone(&zone));
+    let time =
+        time.ok_or_else(|| Failure::invalid(format!("{name} must be a time such as {}", typed_time::EXAMPLES)))?;
+    Ok(time.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -27,7 +21,7 @@ mod tests {
 
     #[test]
     fn times_are_absolute_or_relative() {
-        let error = "from must be a time such as 2026-12-21T14:03:00Z, or how long ago it was, such as 10m";
+        let error = &format!("from must be a time such as {}", typed_time::EXAMPLES);
         check("1970-01-01T00:01:00Z", Ok(60));
         check("1970-01-01 00:01:00", Ok(60));
         check("10m", Ok(3000));
@@ -38,7 +32,7 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: Result<u64, String>) {
-            let parsed = parse("from", text, Duration::from_secs(3600));
+            let parsed = parse("from", text, Duration::from_secs(3600), FixedOffset::east_opt(0).unwrap());
             assert_eq!(parsed.map_err(|error| error.to_string()), want.map(Duration::from_secs), "{text}");
         }
     }

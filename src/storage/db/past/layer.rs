@@ -56,6 +56,12 @@ impl DatabaseFile {
             .at(disk, path))
     }
 
+    /// Creates another layer over the image of this one, to which nothing was written.
+    pub(crate) fn fork(&self, disk: &dyn Disk, path: PathBuf) -> io::Result<Self> {
+        assert!(self.own_pages().is_some_and(|pages| pages.is_empty()), "only the pages of its image are forked");
+        Self::over(self.layer.as_ref().expect("it has an image").image.clone(), disk, path)
+    }
+
     /// Returns the same file under the name that it has, or is about to get, by a rename.
     pub fn at(&self, disk: &dyn Disk, path: PathBuf) -> Self {
         if let Some(layer) = &self.layer {
@@ -87,11 +93,21 @@ impl DatabaseFile {
 
     /// Returns the pages that may differ from those of the node's main file now, if they are known.
     pub(crate) fn changed_since(&self) -> Option<PageSet> {
-        let layer = self.layer.as_ref()?;
-        let mut pages = layer.image.changed_since()?;
-        let own = layer.own.lock();
-        pages.extend(own.written.iter().chain(own.after.saturating_add(1)..=layer.image.page_count()));
+        let mut pages = self.layer.as_ref()?.image.changed_since()?;
+        pages.extend(self.own_pages()?.iter());
         Some(pages)
+    }
+
+    /// Returns the pages that may differ from those of the layer's image.
+    pub(crate) fn own_pages(&self) -> Option<PageSet> {
+        let layer = self.layer.as_ref()?;
+        let own = layer.own.lock();
+        Some(own.written.iter().chain(own.after.saturating_add(1)..=layer.image.page_count()).collect())
+    }
+
+    /// Whether both are layers over the same pages.
+    pub(crate) fn shares_image(&self, other: &Self) -> bool {
+        self.layer.as_ref().zip(other.layer.as_ref()).is_some_and(|(one, other)| one.image.name() == other.image.name())
     }
 
     /// Returns the number of pages that the layer's image has.

@@ -27,6 +27,9 @@ pub trait Image: Send + Sync {
     /// Fills `out` with whole pages, from the page `first` on. As in SQLite, the first page of the file is 1.
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()>;
 
+    /// Two images with the same name have the same pages.
+    fn name(&self) -> String;
+
     /// Whether a read may have to wait for the network. Then it needs a lane of `Lanes::waiting`.
     fn may_wait(&self) -> bool {
         false

@@ -91,6 +91,10 @@ impl Image for RecentImage {
         self.page_count
     }
 
+    fn name(&self) -> String {
+        format!("before run {}", self.first)
+    }
+
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {
         // A checkpoint overwrites pages only after it has added their run, which needs this lock.
         let mut state = self.past.state.lock();

@@ -9,18 +9,14 @@ use std::ops::RangeInclusive;
 use crate::db::main_file::{self, MainFile};
 use crate::db::page_set::PageSet;
 use crate::db::past::DatabaseFile;
-use crate::db::vacuum::file::{Stop, number};
+use crate::db::vacuum::file::{Stop, number, varint};
 use crate::db::vacuum::node::{DEPTH_MAX, Node};
+use crate::db::value::Value;
 
-/// Most ranges for one table. The last one then takes in all that follow.
-const RANGES_MAX: usize = 1 << 16;
-
-/// Where the file's header has the reserved bytes of each page, and the first trunk page of the free list.
+/// Where the file's header has the reserved bytes of each page, the first trunk page of the free list, and 1 for UTF-8.
 const RESERVED: usize = 20;
 const FIRST_TRUNK: usize = 32;
-
-/// Ranges of rowids, in ascending order.
-pub(super) type Rowids = Vec<RangeInclusive<i64>>;
+const ENCODING: usize = 59;
 
 /// The pages don't tell, so SQLite compares all rows. If a page can't be read, it finds that out too.
 pub(super) struct Unknown;
@@ -43,6 +39,7 @@ pub(super) struct Pages<'a> {
     size: usize,
     usable: usize,
     count: u32,
+    is_utf8: bool,
 }
 
 /// Which pages differ between two states.
@@ -58,7 +55,7 @@ impl<'a> Pages<'a> {
         file.read_at(&mut header, 0)?;
         let size = main_file::page_size(&header);
         let count = (file.size()? / size as u64) as u32;
-        Ok(Self { file, size, usable: size - usize::from(header[RESERVED]), count })
+        Ok(Self { file, size, usable: size - usize::from(header[RESERVED]), count, is_utf8: header[ENCODING] == 1 })
     }
 
     fn read(&self, page: u32) -> Result<Vec<u8>, Unknown> {
@@ -118,6 +115,38 @@ impl<'a> Pages<'a> {
         Ok(false)
     }
 
+    /// Returns the first `count` values of an entry in a table WITHOUT ROWID, if they are in its page.
+    ///
+    /// Source: <https://sqlite.org/fileformat2.html#record_format>.
+    fn key(&self, node: &Node, cell: usize, count: usize) -> Result<Vec<Value>, Unknown> {
+        let cell = node.cell(cell)?;
+        let bytes = &node.bytes
+            [cell.range.start + if node.kind.is_leaf { 0 } else { 4 }..cell.overflow.unwrap_or(cell.range.end)];
+        let record = &bytes[varint(bytes, 0)?.1..];
+        let (header, mut at) = varint(record, 0)?;
+        let mut content = record.get(header as usize..).ok_or(Unknown)?;
+        let mut value = || {
+            let kind;
+            (kind, at) = varint(record, at)?;
+            let length = [0, 1, 2, 3, 4, 6, 8, 8, 0, 0]
+                .get(kind as usize)
+                .copied()
+                .unwrap_or(kind.saturating_sub(12) as usize / 2);
+            let bytes = content.split_off(..length).ok_or(Unknown)?;
+            let number =
+                || bytes[1..].iter().fold(i64::from(bytes[0] as i8), |number, byte| number << 8 | i64::from(*byte));
+            Ok(match kind {
+                1..=6 => Value::Integer(number()),
+                7 => Value::Real(f64::from_bits(number() as u64)),
+                8 | 9 => Value::Integer(kind as i64 - 8),
+                12.. if kind % 2 == 0 => Value::Blob(bytes.into()),
+                13.. if self.is_utf8 => Value::Text(bytes.into()),
+                _ => return Err(Unknown),
+            })
+        };
+        (0..count).map(|_| value()).collect()
+    }
+
     /// Calls `each` for the pages of the free list.
     fn free_pages(&self, mut each: impl FnMut(u32)) -> Result<(), Unknown> {
         let (mut trunk, mut left) = (number(&self.read(1)?, FIRST_TRUNK)?, self.count);
@@ -136,7 +165,7 @@ impl<'a> Pages<'a> {
 type Visit<'a> = dyn FnMut(u32, bool, &RangeInclusive<i64>) -> Result<(), Unknown> + 'a;
 
 impl ChangedPages {
-    /// Compares the pages of two files: only those that may differ, if both come from this node's recent past.
+    /// Compares the pages of two files: only those that may differ, if both are layers over the same image or over the recent past.
     pub(super) fn find(files: [&DatabaseFile; 2], [one, other]: [&Pages<'_>; 2]) -> Result<Self, Unknown> {
         if (one.size, one.usable) != (other.size, other.usable) {
             return Err(Unknown);
@@ -144,7 +173,8 @@ impl ChangedPages {
         let (common, most) = (one.count.min(other.count), one.count.max(other.count));
         let mut candidates = PageSet::default();
         for file in files {
-            let (pages, known) = file.changed_since().zip(file.image_pages()).unwrap_or_default();
+            let pages = if files[0].shares_image(files[1]) { file.own_pages() } else { file.changed_since() };
+            let (pages, known) = pages.zip(file.image_pages()).unwrap_or_default();
             candidates.extend(pages.iter().chain(known + 1..=common));
         }
         let mut found = Self { changed: (common + 1..=most).collect(), suspects: PageSet::default() };
@@ -195,19 +225,26 @@ impl ChangedPages {
         state.walk(root, &mut |page, _, _| if self.has_changed(state, page)? { Err(Unknown) } else { Ok(()) }).is_ok()
     }
 
-    /// Returns the rowids of a table's rows in `state` that may not be the same in `other`. Each comes with the table's root page.
-    pub(super) fn rowids(&self, (state, root): (&Pages<'_>, u32), other: (&Pages<'_>, u32)) -> Result<Rowids, Unknown> {
-        let mut shared = PageSet::default();
+    /// Calls `each` for the places of a table's rows in `state` that may not be the same in `other`: with the first and the last rowid of
+    /// a range, or with a primary key that has `width` columns. Each state comes with the table's root page.
+    pub(super) fn places(
+        &self,
+        (state, root): (&Pages<'_>, u32),
+        other: (&Pages<'_>, u32),
+        width: usize,
+        each: &mut dyn FnMut(&[Value]) -> Result<(), Unknown>,
+    ) -> Result<(), Unknown> {
+        let (mut shared, has_rowids) = (PageSet::default(), state.node(root)?.kind.is_table);
         other.0.walk(other.1, &mut |page, _, _| Ok(_ = shared.insert(page)))?;
-        let mut found = Rowids::new();
         state.walk(root, &mut |page, is_leaf, rowids| {
-            if is_leaf && (!shared.contains(page) || self.has_changed(state, page)?) {
-                let is_full = found.len() == RANGES_MAX;
-                let joined = found.pop_if(|last| is_full || last.end().checked_add(1) == Some(*rowids.start()));
-                found.push(*joined.as_ref().unwrap_or(rowids).start()..=*rowids.end());
+            if has_rowids && !is_leaf || shared.contains(page) && !self.has_changed(state, page)? {
+                return Ok(());
             }
-            Ok(())
-        })?;
-        Ok(found)
+            if has_rowids {
+                return each(&[rowids.start(), rowids.end()].map(|rowid| Value::Integer(*rowid)));
+            }
+            let node = state.node(page)?;
+            (0..node.cells).try_for_each(|cell| each(&state.key(&node, cell, width)?))
+        })
     }
 }

@@ -1,0 +1,185 @@
+//! Runs the steps of a [plan](super::plan): in a trial, and then on each node. Triggers and the actions of foreign keys are off.
+
+use std::path::Path;
+
+use rusqlite::config::DbConfig;
+use rusqlite::{OptionalExtension, ffi};
+use sha2::{Digest, Sha256};
+
+use super::states::attach_for_reads;
+use crate::command::Limits;
+use crate::db::SqlError;
+use crate::db::authorizer::seen;
+use crate::db::connection::Connection;
+use crate::db::execute::Executed;
+use crate::db::fault::{Failure, Fault};
+use crate::db::growth::{self, Count};
+use crate::db::outcome::Precision;
+use crate::db::value::ValueRef;
+use crate::db::writer::Writer;
+
+/// Ends a step that has written to `sqlite_schema`.
+pub(super) const READ_SCHEMA: &str = "PRAGMA writable_schema=RESET";
+
+/// A digest has two halves. The second one holds if another SQLite has computed real numbers a little differently.
+const HALF: usize = 12;
+
+/// Where a node finds a plan.
+#[derive(Clone, Copy)]
+pub enum PlanSource<'a> {
+    Entry(&'a [u8]),
+    File(&'a Path),
+}
+
+/// Whether a statement has failed because of the data, and would fail again.
+pub(super) fn is_about_content(error: &SqlError) -> bool {
+    [ffi::SQLITE_ERROR, ffi::SQLITE_CONSTRAINT, ffi::SQLITE_MISMATCH, ffi::SQLITE_CORRUPT].contains(&error.primary())
+}
+
+/// Runs the attached plan, and writes the digests to it.
+pub(super) fn try_out(connection: &Connection) -> Result<(), SqlError> {
+    connection.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
+    connection.run("BEGIN")?;
+    let mut number = 1;
+    while let Some((sql, _)) = read_step(connection, number)? {
+        let digest = run_step(connection, &sql)?;
+        connection.raw.execute("UPDATE plan.steps SET digest=? WHERE rowid=? AND digest NOT NULL", (digest, number))?;
+        number += 1;
+    }
+    connection.run("COMMIT")
+}
+
+/// Steps are read one at a time, because some of them make SQLite forget its schema.
+fn read_step(connection: &Connection, number: i64) -> Result<Option<(String, Option<Vec<u8>>)>, SqlError> {
+    let sql = "SELECT sql, digest FROM plan.steps WHERE rowid=?";
+    Ok(connection.inspect(|raw| raw.query_row(sql, [number], |row| row.try_into()).optional())?)
+}
+
+fn is_write(sql: &str) -> bool {
+    ["INSERT", "UPDATE", "DELETE"].iter().any(|verb| sql.starts_with(verb))
+}
+
+/// Returns the digest of the rows that a statement returns, or of how many it changes.
+fn run_step(connection: &Connection, sql: &str) -> Result<Vec<u8>, SqlError> {
+    if sql == READ_SCHEMA {
+        // This makes all other connections read it too.
+        let version = connection.pragma("main.schema_version")?.unwrap_or_default() as i32;
+        connection.run(&format!("PRAGMA main.schema_version={}", version.wrapping_add(1)))?;
+    }
+    let (mut common, mut reals, mut rough) = (Sha256::new(), Sha256::new(), Sha256::new());
+    connection.inspect(|raw| {
+        let mut statement = raw.prepare(sql)?;
+        let columns = statement.column_count();
+        let mut rows = statement.raw_query();
+        while let Some(row) = rows.next()? {
+            for value in (0..columns).map(|column| row.get_ref_unwrap(column)) {
+                common.update([value.data_type() as u8]);
+                match value {
+                    ValueRef::Null => {}
+                    ValueRef::Integer(integer) => common.update(integer.to_le_bytes()),
+                    ValueRef::Real(real) => {
+                        reals.update(real.to_le_bytes());
+                        rough.update((real as f32).to_le_bytes());
+                    }
+                    ValueRef::Text(bytes) | ValueRef::Blob(bytes) => {
+                        common.update((bytes.len() as u32).to_le_bytes());
+                        common.update(bytes);
+                    }
+                }
+            }
+        }
+        if is_write(sql) {
+            common.update(raw.changes().to_le_bytes());
+        }
+        Ok::<_, SqlError>(())
+    })?;
+    Ok([reals, rough].map(|reals| common.clone().chain_update(reals.finalize()).finalize()[..HALF].to_vec()).concat())
+}
+
+impl Writer {
+    /// Runs a plan in one transaction. `None`: nothing was changed, because something that it relies on is different now.
+    pub fn undo(
+        &mut self,
+        plan: PlanSource<'_>,
+        precision: Precision,
+        limits: &Limits,
+    ) -> Result<Option<Executed>, Fault> {
+        self.disable_sharing();
+        self.begin(limits, Count::Exact)?;
+        let (foreign_keys, is_defensive) = (self.foreign_keys()?, self.set_defensive(false)?);
+        self.set_foreign_keys(false)?;
+        self.set_triggers(false)?;
+        let ran = match self.attach(plan) {
+            Ok(()) => {
+                let ran = self.run_plan(precision);
+                self.roll_back()?;
+                self.internal("DETACH plan")?;
+                ran
+            }
+            Err(error) => Err(error.into()),
+        };
+        let executed = match ran {
+            Ok(executed) => executed,
+            Err(Failure::Result(error)) if is_about_content(&error) && !growth::is_over() => None,
+            Err(Failure::Result(error)) => Some(Executed { error: Some(error), ..Executed::default() }),
+            Err(Failure::Fault(fault)) => return Err(fault),
+            Err(Failure::Undo) => unreachable!("a plan shares no transaction"),
+        };
+        self.set_triggers(true)?;
+        self.set_foreign_keys(foreign_keys)?;
+        self.set_defensive(is_defensive)?;
+        // Virtual tables forget what they have cached, too.
+        self.connection.authorizer.see(seen::PRAGMA | seen::SCHEMA | seen::UNUSUAL_SCHEMA | seen::ALTER);
+        self.end()?;
+        Ok(executed)
+    }
+
+    fn set_triggers(&self, on: bool) -> Result<(), Fault> {
+        self.connection.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, on).map(drop).map_err(Fault::of)
+    }
+
+    /// After a success, the caller has to detach the plan before its bytes go.
+    fn attach(&self, plan: PlanSource<'_>) -> Result<(), SqlError> {
+        let bytes = match plan {
+            PlanSource::File(path) => return self.connection.run(&attach_for_reads(path, "plan")),
+            PlanSource::Entry(bytes) => bytes,
+        };
+        self.connection.run("ATTACH ':memory:' AS plan")?;
+        let (db, length) = (self.connection.handle(), bytes.len() as i64);
+        // SAFETY: the connection is open. SQLite only reads the bytes, and only while the plan is attached.
+        let code = self.connection.authorizer.internally(|| unsafe {
+            let flags = ffi::SQLITE_DESERIALIZE_READONLY;
+            ffi::sqlite3_deserialize(db, c"plan".as_ptr(), bytes.as_ptr().cast_mut(), length, length, flags)
+        });
+        if code != ffi::SQLITE_OK {
+            self.connection.run("DETACH plan")?;
+            return Err(SqlError::new(code, "the plan can't be opened"));
+        }
+        Ok(())
+    }
+
+    /// `None`: the plan was not committed.
+    fn run_plan(&mut self, precision: Precision) -> Result<Option<Executed>, Failure> {
+        let mut executed = Executed { changed: true, ..Executed::default() };
+        let compared = if precision == Precision::Exact { 0..HALF } else { HALF..2 * HALF };
+        self.internal("BEGIN")?;
+        let mut number = 1;
+        while let Some((sql, expected)) = read_step(&self.connection, number)? {
+            self.begin_recording();
+            let digest = run_step(&self.connection, &sql);
+            self.end_recording(0, digest.is_err());
+            let digest = digest?;
+            if expected.is_some_and(|expected| expected.get(compared.clone()) != digest.get(compared.clone())) {
+                return Ok(None);
+            }
+            if is_write(&sql) && !sql.contains("main.sqlite_") && !sql.contains("main.\"sqlite_") {
+                let rows = self.connection.raw.changes();
+                executed.counts[0] += rows as i64;
+                executed.rows_deleted += if sql.starts_with("DELETE") { rows } else { 0 };
+            }
+            number += 1;
+        }
+        self.commit()?;
+        Ok(Some(executed))
+    }
+}

@@ -1,0 +1,382 @@
+//! Keeps each row with the one that it refers to, whether or not SQLite enforces foreign keys. The scratch table `needs` says which `row`
+//! of `change` has to stay if an `other` one does.
+
+use super::plan::Plan;
+use super::rows::{Fate, Pair, Way};
+use super::schema::{KeyColumn, Table, column};
+use super::states::{BEFORE, NOW, RESULT, State, States};
+use super::{Error, Result, Undo, all, fingerprint, list, numbered};
+use rqlite_base::sql::identifier;
+
+/// A foreign key in one state.
+pub(super) struct ForeignKey {
+    child: String,
+    parent: String,
+    from: Vec<String>,
+    to: Vec<KeyColumn>,
+}
+
+impl ForeignKey {
+    /// Returns the condition that finds the `parent` row with these values, as SQLite does.
+    fn finds(&self, parent: &str, values: impl Iterator<Item = String>) -> String {
+        all(self.to.iter().zip(values).map(|(to, value)| format!("{}=+{value}", to.collated(parent))))
+    }
+
+    /// Returns the condition that the database `state` has a parent with these values.
+    fn has_parent(&self, state: &str, values: impl Iterator<Item = String>) -> String {
+        format!("EXISTS(SELECT 1 FROM {} parent WHERE {})", column(state, &self.parent), self.finds("parent", values))
+    }
+
+    fn from<'a>(&'a self, child: &'a str) -> impl Iterator<Item = String> + 'a {
+        self.from.iter().map(move |name| column(child, name))
+    }
+
+    fn to<'a>(&'a self, parent: &'a str) -> impl Iterator<Item = String> + 'a {
+        self.to.iter().map(move |to| to.of(parent))
+    }
+
+    /// Returns the condition that the row `c` refers to one of these `keys`. It reads the child's table once at most.
+    fn refers_to(&self, keys: &str) -> String {
+        let from =
+            self.from("c").zip(&self.to).map(|(from, to)| format!("{from} COLLATE {}", identifier(&to.collation)));
+        format!("({}) IN ({keys})", list(from))
+    }
+}
+
+impl States {
+    /// Leaves out the keys that lack their parent's table or columns. SQLite itself refuses to use them.
+    fn foreign_keys(&self, state: State, child: &str) -> Result<Vec<ForeignKey>> {
+        let parts: Vec<(i64, i64, String, String, Option<String>)> =
+            self.rows(&format!("PRAGMA {state}.foreign_key_list({})", identifier(child)), |row| row.try_into())?;
+        let mut keys = Vec::new();
+        for parts in parts.chunk_by(|one, next| one.0 == next.0) {
+            let Some(parent) = self.schema(state).table(&parts[0].2).filter(|parent| parent.is_stored()) else {
+                continue;
+            };
+            let columns = self.columns(state, &parent.name)?;
+            let to = |(_, position, _, _, to): &(i64, i64, String, String, Option<String>)| {
+                let is_named = |name: &str| to.as_ref().is_some_and(|to| to.eq_ignore_ascii_case(name));
+                let found =
+                    columns.iter().find(|it| is_named(&it.name) || to.is_none() && it.key_position == position + 1)?;
+                let (_, collation, ..) =
+                    self.connection.raw.column_metadata(Some(state), &*parent.name, &*found.name).ok()?;
+                Some(KeyColumn { name: found.name.clone(), collation: collation?.to_str().ok()?.into() })
+            };
+            if let Some(to) = parts.iter().map(to).collect() {
+                let from = parts.iter().map(|part| part.3.clone()).collect();
+                keys.push(ForeignKey { child: child.into(), parent: parent.name.clone(), from, to });
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Returns the condition that the parent `new` may be another row than `old`, which had its key in an earlier state. Without
+    /// AUTOINCREMENT, SQLite gives a rowid again once that row and all later ones are gone. The states can't tell that from an UPDATE, so
+    /// it is assumed if at least half of the values differ in all of these rows.
+    fn is_replaced(&self, key: &ForeignKey, [earlier, later]: [State; 2], [old, new]: [&str; 2]) -> Result<String> {
+        let definition = self.schema(later).table(&key.parent).filter(|table| self.schema(earlier).has(table));
+        if definition.is_none_or(|table| table.mentions("autoincrement")) {
+            return Ok("FALSE".into());
+        }
+        let table = self.table(later, &key.parent)?;
+        let rowid = &table.place[0];
+        let others = Vec::from_iter(table.columns.iter().filter(|name| **name != rowid.name).take(100));
+        if !table.has_rowid || others.is_empty() || key.to.iter().any(|to| to.name != rowid.name) {
+            return Ok("FALSE".into());
+        }
+        let differs = |old: &str, new: &str| {
+            let each = others.iter().map(|name| format!("({} IS NOT {})", column(old, name), column(new, name)));
+            format!("2*({})>={}", Vec::from_iter(each).join("+"), others.len())
+        };
+        let last_survivor = format!(
+            "SELECT {0} FROM {1} x CROSS JOIN {2} y ON {3}={0} WHERE NOT {4} ORDER BY 1 DESC LIMIT 1",
+            rowid.of("x"),
+            column(earlier, &table.name),
+            table.path(),
+            rowid.of("y"),
+            differs("x", "y")
+        );
+        Ok(format!("({} AND coalesce({}>({last_survivor}),TRUE))", differs(old, new), rowid.of(old)))
+    }
+
+    fn has_columns<'a>(&self, state: State, table: &str, mut names: impl Iterator<Item = &'a String>) -> Result<bool> {
+        let columns = self.columns(state, table)?;
+        Ok(names.all(|name| columns.iter().any(|column| column.name.eq_ignore_ascii_case(name))))
+    }
+}
+
+impl Undo<'_> {
+    fn pair_of(&self, name: &str, side: fn(&Pair) -> &Option<Table>) -> Option<(&Pair, &Table)> {
+        self.pairs.iter().find_map(|pair| Some((pair, side(pair).as_ref().filter(|table| table.name == name)?)))
+    }
+
+    /// Returns the keys by which rows that come back refer to others.
+    fn outgoing(&self) -> Result<Vec<(&Pair, &Table, ForeignKey)>> {
+        let mut found = Vec::new();
+        for (pair, child) in self.pairs.iter().filter_map(|pair| Some((pair, pair.before.as_ref()?))) {
+            found.extend(self.states.foreign_keys(BEFORE, &child.name)?.into_iter().map(|key| (pair, child, key)));
+        }
+        Ok(found)
+    }
+
+    /// Returns the keys by which rows refer to tables in which something goes back.
+    fn incoming(&self) -> Result<Vec<(&Pair, &Table, ForeignKey)>> {
+        let is_dropped =
+            |name: &str| self.pair_of(name, |pair| &pair.now).is_some_and(|(pair, _)| pair.way == Way::Rebuild);
+        let tables =
+            self.states.schema(NOW).objects.iter().filter(|object| object.is_stored() && object.mentions("references"));
+        let mut found = Vec::new();
+        for child in tables.filter(|child| !is_dropped(&child.name)) {
+            for key in self.states.foreign_keys(NOW, &child.name)? {
+                found.extend(self.pair_of(&key.parent, |pair| &pair.now).map(|(pair, parent)| (pair, parent, key)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the source of the rows `p` in `now` that lose their key, each with its row `w` of `change`.
+    fn losing(&self, pair: &Pair, parent: &Table, key: &ForeignKey) -> Result<String> {
+        let states = self.states;
+        let names = || key.to.iter().map(|to| &to.name);
+        let keeps = match &pair.before {
+            Some(old) if states.has_columns(BEFORE, &old.name, names())? => {
+                let place = if pair.way == Way::Rebuild { "TRUE".into() } else { old.is_at("b", "w.b") };
+                let is_replaced = match states.files.deletions.in_step {
+                    true => states.is_replaced(key, [BEFORE, states.after], ["b", "p"])?,
+                    false => "FALSE".into(),
+                };
+                let has_key = key.finds("b", key.to("p"));
+                format!("EXISTS(SELECT 1 FROM {} b WHERE {place} AND {has_key} AND NOT {is_replaced})", old.path())
+            }
+            _ => "FALSE".into(),
+        };
+        // The place is the same in both: a table with a key keeps its rowids, and nobody has written to one that is dropped.
+        let place = parent.is_at("p", if pair.way == Way::Rebuild { "w.a" } else { "w.n" });
+        Ok(format!("main.change w CROSS JOIN {} p ON {place} WHERE {} AND NOT {keeps}", parent.path(), pair.going()))
+    }
+
+    pub(super) fn find_dependencies(&self) -> Result<()> {
+        let states = self.states;
+        states.run(
+            "CREATE TABLE main.needs(other INTEGER, row INTEGER, reason, PRIMARY KEY(other, row)) WITHOUT ROWID",
+        )?;
+        // What needs this row stays in any case.
+        states.run(&format!("INSERT INTO main.change(id, fate) VALUES(0, {})", Fate::IsBack))?;
+        for (pair, child, key) in self.outgoing()? {
+            self.need_parents(pair, child, &key)?;
+        }
+        for (pair, parent, key) in self.incoming()? {
+            self.need_children(pair, parent, &key)?;
+        }
+        states.run("UPDATE main.change SET fate=reason FROM main.needs WHERE other=0 AND row=id")?;
+        states.run("DELETE FROM main.change WHERE id=0").map(drop)
+    }
+
+    /// A row comes back only to the parent that it had.
+    fn need_parents(&self, pair: &Pair, child: &Table, key: &ForeignKey) -> Result<()> {
+        let states = self.states;
+        let mut rows = format!(
+            "main.change w CROSS JOIN {} c ON {} CROSS JOIN {} p ON {}",
+            child.path(),
+            child.is_at("c", "w.b"),
+            column(BEFORE, &key.parent),
+            key.finds("p", key.from("c"))
+        );
+        let mut restored = "NULL";
+        if let Some((parents, parent)) = self.pair_of(&key.parent, |pair| &pair.before) {
+            rows +=
+                &format!(" LEFT JOIN main.change o ON o.pair={} AND {}", parents.number, parent.is_noted("p", "o.b"));
+            restored = "o.id";
+        }
+        rows += &format!(" WHERE {}", pair.going());
+        if let Some(now) = pair.now.as_ref().filter(|now| pair.way != Way::Rebuild && now.columns == child.columns) {
+            let [old, new] = ["c", "n"].map(|alias| fingerprint::of(key.from(alias)));
+            rows += &format!(
+                " AND NOT EXISTS(SELECT 1 FROM {} n WHERE {} AND {old}={new})",
+                now.path(),
+                now.is_at("n", "w.n")
+            );
+        }
+        // If the write has renamed the parent's table or columns, nobody has written to it since.
+        let is_renamed = |(pair, old): (&Pair, &Table)| {
+            pair.after.as_ref().is_none_or(|new| (&old.name, &old.columns) != (&new.name, &new.columns))
+        };
+        let is_there = match self.pair_of(&key.parent, |pair| &pair.before).is_some_and(is_renamed) {
+            true => "TRUE".into(),
+            false if states.has_columns(NOW, &key.parent, key.to.iter().map(|to| &to.name))? => {
+                key.has_parent(NOW, key.from("c"))
+            }
+            false => "FALSE".into(),
+        };
+        let deletions = states.files.deletions;
+        let has_deletions = if states.after == NOW { deletions.in_step } else { deletions.since };
+        let is_replaced = match states.is_replaced(key, [BEFORE, NOW], ["p", "parent"])? {
+            differs if has_deletions && differs != "FALSE" => {
+                let place = key.finds("parent", key.from("c"));
+                format!("EXISTS(SELECT 1 FROM {} parent WHERE {place} AND {differs})", column(NOW, &key.parent))
+            }
+            _ => "FALSE".into(),
+        };
+        let reason = format!(
+            "CASE WHEN {restored} NOT NULL THEN {} WHEN {is_there} THEN {} ELSE {} END",
+            Fate::ParentStays,
+            Fate::ParentReplaced,
+            Fate::ParentGone
+        );
+        let sql = format!(
+            "SELECT coalesce({restored},0), w.id, {reason} FROM {rows} AND ({restored} NOT NULL OR NOT {is_there} OR {is_replaced})"
+        );
+        states.run(&format!("INSERT OR IGNORE INTO main.needs {sql}")).map(drop)
+    }
+
+    /// A row keeps its key while a row refers to it that didn't before the write.
+    fn need_children(&self, pair: &Pair, parent: &Table, key: &ForeignKey) -> Result<()> {
+        let states = self.states;
+        let losing = self.losing(pair, parent, key)?;
+        if !states.exists(&losing)? {
+            return Ok(());
+        }
+        let children = self.pair_of(&key.child, |pair| &pair.now);
+        let child = children.map_or_else(|| states.table(NOW, &key.child), |(_, child)| Ok(child.clone()))?;
+        let mut rows = format!(
+            "{} c CROSS JOIN {} p ON {} CROSS JOIN main.change w ON w.pair={} AND {}",
+            child.path(),
+            parent.path(),
+            key.finds("p", key.from("c")),
+            pair.number,
+            parent.is_noted("p", if pair.way == Way::Rebuild { "w.a" } else { "w.n" })
+        );
+        let mut restored = "0".to_string();
+        if let Some((children, _)) = children {
+            let place = child.is_noted("c", "o.n");
+            rows += &format!(
+                " LEFT JOIN main.change o ON o.pair={} AND {place} AND o.fate<>{}",
+                children.number,
+                Fate::IsBack
+            );
+            restored = "coalesce(o.id,0)".into();
+        }
+        rows += &format!(" WHERE {}", key.refers_to(&format!("SELECT {} FROM {losing}", list(key.to("p")))));
+        let was_there = states.schema(BEFORE).table(&key.child).is_some_and(|old| states.schema(NOW).has(old));
+        let old = children
+            .and_then(|(pair, _)| pair.before.clone())
+            .or(was_there.then(|| Table { state: BEFORE, ..child.clone() }));
+        if let Some(old) = old.filter(|old| old.columns == child.columns) {
+            let [then, now] = ["b", "c"].map(|alias| fingerprint::of(key.from(alias)));
+            rows += &format!(
+                " AND NOT EXISTS(SELECT 1 FROM {} b WHERE {} AND {then}={now})",
+                old.path(),
+                old.is_same("b", &child, "c")
+            );
+        }
+        if pair.way == Way::Rebuild {
+            states.run(&format!(
+                "CREATE INDEX IF NOT EXISTS main.by_after_{} ON change({})",
+                pair.number,
+                numbered("a", parent.place.len())
+            ))?;
+        }
+        states
+            .run(&format!("INSERT OR IGNORE INTO main.needs SELECT {restored}, w.id, {} FROM {rows}", Fate::Referenced))
+            .map(drop)
+    }
+
+    /// Adds the check that no more rows refer to those that lose their key.
+    pub(super) fn guard_children(&self, plan: &mut Plan<'_>) -> Result<()> {
+        for (pair, parent, key) in self.incoming()? {
+            let losing = self.losing(pair, parent, &key)?;
+            let Some(places) =
+                plan.table(parent.place.len(), &format!("SELECT {} FROM {losing}", parent.place("p")))?
+            else {
+                continue;
+            };
+            let keys = format!(
+                "SELECT {} FROM {places} r CROSS JOIN {} p ON {}",
+                list(key.to("p")),
+                parent.on_node(),
+                parent.is_at("p", "r.c")
+            );
+            plan.check(&format!(
+                "SELECT count(*) FROM {} c WHERE {}",
+                column("main", &key.child),
+                key.refers_to(&keys)
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Returns a query for the keys of the parents that the rows which come back have had, and need afterwards.
+    fn needed_parents(&self, pair: &Pair, child: &Table, key: &ForeignKey) -> String {
+        let mut rows = format!(
+            "main.change w CROSS JOIN {} c ON {} WHERE {}",
+            child.path(),
+            child.is_at("c", "w.b"),
+            pair.going()
+        );
+        if let Some(now) = pair.now.as_ref().filter(|now| pair.way != Way::Rebuild && now.columns == child.columns) {
+            let [old, new] = ["c", "n"].map(|alias| fingerprint::of(key.from(alias)));
+            rows += &format!(
+                " AND NOT EXISTS(SELECT 1 FROM {} n WHERE {} AND {old}={new})",
+                now.path(),
+                now.is_at("n", "w.n")
+            );
+        }
+        let values = key.from("c").enumerate().map(|(number, value)| format!("+{value} COLLATE BINARY AS c{number}"));
+        format!("SELECT DISTINCT {} FROM {rows} AND {}", list(values), key.has_parent(BEFORE, key.from("c")))
+    }
+
+    /// Adds the check that these parents exist in the end.
+    pub(super) fn guard_parents(&self, plan: &mut Plan<'_>) -> Result<()> {
+        for (pair, child, key) in self.outgoing()? {
+            if let Some(keys) = plan.table(key.to.len(), &self.needed_parents(pair, child, &key))? {
+                plan.check(&format!(
+                    "SELECT count(*) FROM {keys} r WHERE {}",
+                    key.has_parent("main", columns_of("r"))
+                ))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses if a row of the result lacks a parent that it had.
+    pub(super) fn check_foreign_keys(&self) -> Result<()> {
+        let states = self.states;
+        let refuse = |key: &ForeignKey| {
+            Err(Error::Refused(format!("rows of {} would refer to nothing in {}", key.child, key.parent)))
+        };
+        for (pair, child, key) in self.outgoing()? {
+            let needed = format!("({}) r", self.needed_parents(pair, child, &key));
+            if states.exists(&needed)?
+                && states.exists(&format!("{needed} WHERE NOT {}", key.has_parent(RESULT, columns_of("r"))))?
+            {
+                return refuse(&key);
+            }
+        }
+        for (pair, parent, key) in self.incoming()? {
+            let losing = self.losing(pair, parent, &key)?;
+            let orphans = |state: State| {
+                let has = |table, names: Vec<&String>| states.has_columns(state, table, names.into_iter());
+                if !has(&key.child, key.from.iter().collect())?
+                    || !has(&key.parent, key.to.iter().map(|to| &to.name).collect())?
+                {
+                    return Ok(0);
+                }
+                let refers = key.refers_to(&format!("SELECT {} FROM {losing}", list(key.to("p"))));
+                let has_parent = key.has_parent(state, key.from("c"));
+                states.value::<i64>(&format!(
+                    "SELECT count(*) FROM {} c WHERE {refers} AND NOT {has_parent}",
+                    column(state, &key.child)
+                ))
+            };
+            let left = if states.exists(&losing)? { orphans(RESULT)? } else { 0 };
+            if left > 0 && left > orphans(BEFORE)? {
+                return refuse(&key);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn columns_of(alias: &str) -> impl Iterator<Item = String> {
+    (0..).map(move |number| format!("{alias}.c{number}"))
+}

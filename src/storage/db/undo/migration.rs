@@ -1,0 +1,280 @@
+//! Finds what differs in the schema, and how to undo that.
+//!
+//! A table keeps its pages if only names have changed in its definition. Any other table that differs is dropped, and made anew. Views,
+//! triggers and virtual tables are no more than rows in `sqlite_schema`, and are restored as such.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::plan::Plan;
+use super::schema::{Key, Object, Schema};
+use super::states::{BEFORE, NOW, State, States};
+use super::{Change, Error, Result, list};
+use rqlite_base::sql::{identifier, literal, words};
+
+pub(super) struct Migration<'a> {
+    states: &'a States,
+    /// The tables that the client has named, or none.
+    wanted: &'a [String],
+    /// Tables and indexes that keep their pages: as they were before, and after.
+    pub linked: Vec<(&'a Object, &'a Object)>,
+    /// The objects of `before` that differ in `after`, and the other way round.
+    pub old: Vec<&'a Object>,
+    pub new: Vec<&'a Object>,
+    /// What has to be done now. An object that somebody has changed back already isn't among these.
+    pub labels: Vec<(&'a Object, &'a Object)>,
+    pub dropped: Vec<&'a Object>,
+    pub created: Vec<&'a Object>,
+    /// The schema afterwards.
+    pub target: Schema,
+}
+
+impl<'a> Migration<'a> {
+    pub(super) fn find(states: &'a States, wanted: &'a [String]) -> Result<Self> {
+        let [before, after] = [BEFORE, states.after].map(|state| states.schema(state));
+        if let Some(unknown) = wanted.iter().find(|name| before.table(name).or(after.table(name)).is_none()) {
+            return Err(Error::Invalid(match before.named(unknown).or(after.named(unknown)) {
+                Some(other) => format!("the {} {unknown} is no table", other.kind),
+                None => format!("there is no table {unknown}, neither now nor at this recovery point"),
+            }));
+        }
+        if let Some(owner) = wanted.iter().find_map(|name| before.table(name).or(after.table(name))?.owner.as_ref()) {
+            return Err(Error::Invalid(format!(
+                "name the virtual table {owner}, not a table in which it keeps its data"
+            )));
+        }
+        let (linked, old, new, labels, dropped, created, target) = Default::default();
+        let mut migration = Self { states, wanted, linked, old, new, labels, dropped, created, target };
+        migration.link()?;
+        migration.find_work();
+        Ok(migration)
+    }
+
+    /// Whether the client wants this table back.
+    pub(super) fn wants(&self, table: &str) -> bool {
+        self.wanted.is_empty() || self.wanted.iter().any(|name| name.eq_ignore_ascii_case(table))
+    }
+
+    fn objects(&self, state: State) -> Vec<&'a Object> {
+        let objects = self.states.schema(state).objects.iter();
+        objects.filter(|object| self.wants(object.owner.as_ref().unwrap_or(&object.table))).collect()
+    }
+
+    fn link(&mut self) -> Result<()> {
+        let states = self.states;
+        let (old, new) = (self.objects(BEFORE), self.objects(states.after));
+        let [before, after] = [BEFORE, states.after].map(|state| states.schema(state));
+        let by_root: BTreeMap<u32, &Object> = new.iter().map(|object| (object.root, *object)).collect();
+        let successor = |object: &Object| by_root.get(&object.root).copied().filter(|next| next.kind == object.kind);
+        let tables = || old.iter().copied().filter(|object| object.is_stored());
+        let mut renames = BTreeSet::new();
+        for (table, next) in tables().filter_map(|table| Some((table, successor(table).filter(|next| *next != table)?)))
+        {
+            let columns =
+                states.columns(BEFORE, &table.name)?.into_iter().zip(states.columns(states.after, &next.name)?);
+            let names = columns.map(|(old, new)| (old.name, new.name)).chain([(table.name.clone(), next.name.clone())]);
+            renames.extend(names.map(|(old, new)| (old.to_ascii_lowercase(), new.to_ascii_lowercase())));
+        }
+        let renamed = |object: &Object| successor(object).filter(|next| is_renamed(&object.sql, &next.sql, &renames));
+        let same = |object: &Object| after.get(&object.key()).filter(|next| *next == object);
+        let link = |table: &'a Object| Some((table, same(table).or(renamed(table).filter(|next| !before.has(next)))?));
+        self.linked = tables().filter_map(link).collect();
+        let tables: BTreeMap<Key, &Object> = self.linked.iter().map(|(old, new)| (old.key(), *new)).collect();
+        for index in old.iter().filter(|object| object.kind == "index") {
+            let Some(table) = tables.get(&(false, index.table.to_ascii_lowercase())) else { continue };
+            let next = match index.name.rsplit_once('_').filter(|_| index.sql.is_empty()) {
+                Some((_, number)) => after.named(&format!("sqlite_autoindex_{}_{number}", table.name)),
+                None => same(index).or(renamed(index).filter(|next| next.name == index.name)),
+            };
+            self.linked.extend(next.filter(|next| next.is_on(&table.name)).map(|next| (*index, next)));
+        }
+        self.old = old.into_iter().filter(|object| !after.has(object)).collect();
+        self.new = new.into_iter().filter(|object| !before.has(object)).collect();
+        Ok(())
+    }
+
+    /// Whether nobody has changed the object with this name since the write.
+    pub(super) fn is_pending(&self, object: &Object) -> bool {
+        self.states.schema(NOW).get(&object.key()) == self.states.schema(self.states.after).get(&object.key())
+    }
+
+    fn find_work(&mut self) {
+        let [before, now] = [BEFORE, NOW].map(|state| self.states.schema(state));
+        self.labels = self.linked.iter().copied().filter(|(old, new)| old != new && self.is_pending(new)).collect();
+        let linked = self.linked.iter().filter(|(old, new)| old != new);
+        let (old_keys, new_keys): (BTreeSet<Key>, BTreeSet<Key>) =
+            linked.map(|(old, new)| (old.key(), new.key())).unzip();
+        let pending = |objects: &[&'a Object], linked: &BTreeSet<Key>| {
+            let objects = objects.iter().filter(|object| self.is_pending(object));
+            objects.map(|object| object.key()).filter(|key| !linked.contains(key)).collect::<BTreeSet<Key>>()
+        };
+        let (mut created, mut dropped) = (pending(&self.old, &old_keys), pending(&self.new, &new_keys));
+        // Indexes and triggers go with their table. The triggers of a table fire by their order, so they are restored together.
+        let renamed = self.labels.iter().filter(|(old, new)| old.name != new.name).map(|(_, new)| new.key());
+        let leaving: BTreeSet<Key> = dropped.iter().cloned().chain(renamed).collect();
+        let table = |object: &Object| (false, object.table.to_ascii_lowercase());
+        let reordered: BTreeSet<Key> =
+            created.iter().filter(|key| key.0).filter_map(|key| before.get(key)).map(table).collect();
+        for object in before.objects.iter().filter(|object| now.has(object) && object.key() != table(object)) {
+            if leaving.contains(&table(object)) || object.kind == "trigger" && reordered.contains(&table(object)) {
+                created.extend(Some(object.key()).filter(|key| !old_keys.contains(key)));
+                dropped.extend(Some(object.key()).filter(|key| !new_keys.contains(key)));
+            }
+        }
+        self.created = before.objects.iter().filter(|object| created.contains(&object.key())).collect();
+        self.dropped = now.objects.iter().filter(|object| dropped.contains(&object.key())).collect();
+        dropped.extend(self.labels.iter().map(|(_, new)| new.key()));
+        let staying = now.objects.iter().filter(|object| !dropped.contains(&object.key()));
+        self.target = staying
+            .chain(self.labels.iter().map(|(old, _)| *old))
+            .chain(self.created.iter().copied())
+            .cloned()
+            .collect();
+    }
+
+    /// Whether tables are dropped, created or renamed. That isn't done by halves.
+    pub(super) fn changes_tables(&self) -> bool {
+        self.old.iter().chain(&self.new).any(|object| object.is_table())
+    }
+
+    /// Refuses unless the schema can go back without harm to what was changed in it since.
+    pub(super) fn check(&self) -> Result<()> {
+        let [before, now] = [BEFORE, NOW].map(|state| self.states.schema(state));
+        let is_back = |object: &Object| now.get(&object.key()) == before.get(&object.key());
+        if let Some(object) =
+            self.old.iter().chain(&self.new).find(|object| !self.is_pending(object) && !is_back(object))
+        {
+            return Err(Error::Refused(format!("the {} {} has been changed since", object.kind, object.name)));
+        }
+        let after = self.states.schema(self.states.after);
+        for gone in self.new.iter().filter(|object| object.is_table() && now.get(&object.key()).is_none()) {
+            let is_successor = |table: &&Object| {
+                let names = [(gone.name.to_ascii_lowercase(), table.name.to_ascii_lowercase())].into();
+                let is_new = [before, after].iter().all(|schema| schema.get(&table.key()).is_none());
+                is_new && (table.is_stored() && table.root == gone.root || is_renamed(&gone.sql, &table.sql, &names))
+            };
+            if let Some(table) = now.objects.iter().find(is_successor) {
+                return Err(Error::Refused(format!(
+                    "the table {} may have been renamed to {} since",
+                    gone.name, table.name
+                )));
+            }
+        }
+        if let Some((old, new)) = self.linked.iter().find(|(old, new)| self.is_pending(old) != self.is_pending(new)) {
+            return Err(Error::Refused(format!(
+                "{} can't get the name {} back: one of the two was changed since",
+                new.name, old.name
+            )));
+        }
+        let renamed = self.labels.iter().filter(|(old, new)| old.name != new.name).map(|(_, new)| new);
+        let leaving: Vec<_> = self.dropped.iter().chain(renamed).filter(|object| object.is_on(&object.name)).collect();
+        for object in &self.target.objects {
+            let is_newer = !before.has(object);
+            if let Some(table) = leaving.iter().find(|table| is_newer && object.is_on(&table.name)) {
+                return Err(Error::Refused(format!(
+                    "the {} {} was added to {} since",
+                    object.kind, object.name, table.name
+                )));
+            }
+            let origin = if is_newer { NOW } else { BEFORE };
+            if (is_newer || !now.has(object))
+                && let Some(name) = self.lacking(object, origin)?
+            {
+                return Err(Error::Refused(format!(
+                    "the {} {} needs {name}, which would be missing",
+                    object.kind, object.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a table or a column that `object` mentions, and that exists in its `origin` but not afterwards.
+    fn lacking(&self, object: &Object, origin: State) -> Result<Option<String>> {
+        let schema = self.states.schema(origin);
+        let mentioned = words(&object.sql).filter_map(|word| schema.named(&word.name()?));
+        for table in mentioned.filter(|table| table.kind != "index" && !self.target.has(table)) {
+            let Some(successor) = self.target.named(&table.name) else { return Ok(Some(table.name.clone())) };
+            if table.is_stored() && successor.is_stored() {
+                let state = if self.states.schema(NOW).has(successor) { NOW } else { BEFORE };
+                let left = self.states.columns(state, &table.name)?;
+                let is_left = |name: &str| left.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+                let mut columns = self.states.columns(origin, &table.name)?.into_iter().map(|column| column.name);
+                if let Some(column) = columns.find(|name| !is_left(name) && object.mentions(name)) {
+                    return Ok(Some(format!("the column {column} of {}", table.name)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns what changes for clients: the kind and the name of each object.
+    pub(super) fn shown(&self) -> Vec<(Change, String, String)> {
+        let [before, after] = [BEFORE, self.states.after].map(|state| self.states.schema(state));
+        let is_in =
+            |schema: &Schema, object: &Object| schema.get(&object.key()).is_some_and(|other| other.kind == object.kind);
+        let back =
+            self.old.iter().map(|object| (if is_in(after, object) { Change::Changed } else { Change::Added }, object));
+        let gone = self.new.iter().filter(|object| !is_in(before, object)).map(|object| (Change::Removed, object));
+        let is_back = |object: &Object| self.states.schema(NOW).get(&object.key()) == before.get(&object.key());
+        let shown =
+            back.chain(gone).filter(|(_, object)| object.owner.is_none() && !object.sql.is_empty() && !is_back(object));
+        shown.map(|(change, object)| (change, object.kind.clone(), object.name.clone())).collect()
+    }
+
+    /// Adds the steps that come before those for the rows.
+    pub(super) fn write(&self, plan: &mut Plan<'_>) -> Result<()> {
+        let is_row = |object: &&&Object| object.root == 0;
+        let mut edits = Vec::new();
+        for Object { kind, name, .. } in self.dropped.iter().filter(is_row) {
+            edits.push(format!(
+                "DELETE FROM main.sqlite_schema WHERE type={} AND name={}",
+                literal(kind),
+                literal(name)
+            ));
+        }
+        for kind in ["index", "table"] {
+            let objects =
+                self.dropped.iter().filter(|object| object.kind == kind && object.root > 0 && !object.sql.is_empty());
+            edits.extend(objects.map(|object| format!("DROP {kind} main.{}", identifier(&object.name))));
+        }
+        if !self.labels.is_empty() {
+            // One statement, because two tables may swap their names.
+            let label = |(old, new): &(&Object, &Object)| {
+                format!("({})", list([&new.name, &old.name, &old.table, &old.sql].map(|text| literal(text))))
+            };
+            let labels = format!("FROM (VALUES {}) WHERE name=column1", list(self.labels.iter().map(label)));
+            edits.push(format!(
+                "UPDATE main.sqlite_schema SET name=column2, tbl_name=column3, sql=nullif(column4,'') {labels} AND type<>'trigger'"
+            ));
+            if self.states.has_counters(NOW)? {
+                edits.push(format!("UPDATE main.sqlite_sequence SET name=column2 {labels}"));
+            }
+        }
+        plan.edit_schema(edits)?;
+        self.created.iter().filter(|object| object.is_stored()).try_for_each(|table| plan.write(&table.sql))?;
+        let insert = |Object { kind, name, table, sql, .. }: &&Object| {
+            format!(
+                "INSERT INTO main.sqlite_schema VALUES({},0,{})",
+                list([kind, name, table].map(|text| literal(text))),
+                literal(sql)
+            )
+        };
+        plan.edit_schema(self.created.iter().filter(is_row).map(insert).collect())
+    }
+
+    /// Adds the steps that follow the rows.
+    pub(super) fn write_indexes(&self, plan: &mut Plan<'_>) -> Result<()> {
+        let mut indexes = self.created.iter().filter(|object| object.kind == "index" && !object.sql.is_empty());
+        indexes.try_for_each(|index| plan.write(&index.sql))
+    }
+}
+
+/// Whether two definitions differ only by these `renames`, and by how their names are quoted.
+fn is_renamed(old: &str, new: &str, renames: &BTreeSet<(String, String)>) -> bool {
+    words(old).count() == words(new).count()
+        && words(old).zip(words(new)).all(|(old, new)| {
+            let names =
+                old.name().zip(new.name()).map(|(old, new)| (old.to_ascii_lowercase(), new.to_ascii_lowercase()));
+            old.text == new.text || names.is_some_and(|names| renames.contains(&names))
+        })
+}

@@ -1,0 +1,174 @@
+//! Checks what a trial has made of the present: what goes back is as it was before the write, and everything else is as it is now.
+
+use super::rows::{Fate, Pair, Way};
+use super::schema::{Object, Table, column};
+use super::states::{BEFORE, NOW, RESULT, State};
+use super::{Error, Result, Undo, apply, list};
+use crate::db::SqlError;
+use rqlite_base::sql::identifier;
+
+impl Undo<'_> {
+    /// Returns the tables whose rows were written, each with its form in the result.
+    fn written(&self) -> Result<Vec<(&Pair, Table)>> {
+        let mut written = Vec::new();
+        for pair in self.pairs.iter().filter(|pair| !matches!(pair.way, Way::Confirm | Way::Shadows)) {
+            let exists = pair.now.is_some() || pair.way == Way::Rebuild;
+            if let Some(before) = pair.before.as_ref().filter(|_| exists)
+                && !self.is_left_to_search(pair)?
+            {
+                written.push((pair, Table { state: RESULT, ..before.clone() }));
+            }
+        }
+        Ok(written)
+    }
+
+    /// Returns a query for the rows of `change` whose old values aren't in the `result`.
+    fn missing(&self, pair: &Pair, result: &Table) -> Result<String> {
+        let rows = format!("FROM main.change w WHERE {} AND w.old NOT NULL", pair.going());
+        let place =
+            if result.has_rowid { format!("{}={}", result.place("r"), pair.rowid()) } else { result.is_at("r", "w.b") };
+        let is_there =
+            format!("EXISTS(SELECT 1 FROM {} r WHERE {place} AND {}=w.old)", result.path(), result.print("r"));
+        let mut missing = format!("SELECT id {rows} AND NOT {} AND NOT {is_there}", pair.is_moved());
+        if let Some(now) = pair.now.as_ref().filter(|_| pair.way != Way::Rebuild)
+            && self.states.exists(&format!("(SELECT 1 {rows} AND {})", pair.is_moved()))?
+        {
+            let none = "(SELECT NULL AS p0, NULL AS print WHERE FALSE)";
+            let arrived = self.states.differing(result, Some(now))?.unwrap_or(none.into());
+            let placed = format!("SELECT {} {rows} AND NOT {}", pair.rowid(), pair.is_moved());
+            let found =
+                format!("SELECT print, count(*) AS count FROM {arrived} WHERE p0 NOT IN ({placed}) GROUP BY print");
+            let moved = format!(
+                "SELECT id, old AS print, row_number() OVER (PARTITION BY old) AS rank {rows} AND {}",
+                pair.is_moved()
+            );
+            missing += &format!(
+                " UNION ALL SELECT id FROM ({moved}) LEFT JOIN ({found}) USING(print) WHERE rank > coalesce(count, 0)"
+            );
+        }
+        Ok(missing)
+    }
+
+    /// Lets the rows stay that SQLite has skipped because of a constraint; after the `last` trial, all of their table. Returns whether
+    /// another trial is needed.
+    pub(super) fn keep_rejected(&mut self, is_last: bool) -> Result<bool> {
+        let (mut is_repeated, mut replaced) = (false, Vec::new());
+        for (pair, result) in self.written()? {
+            let missing = self.missing(pair, &result)?;
+            if !self.states.exists(&format!("({missing})"))? {
+                continue;
+            }
+            is_repeated = true;
+            let rows = match pair.way {
+                _ if pair.owner.is_some() || pair.way == Way::Rebuild => {
+                    return Err(Error::Refused(format!("the old rows of {} violate its constraints", result.name)));
+                }
+                Way::Update => {
+                    replaced.push(pair.number);
+                    continue;
+                }
+                _ if is_last => pair.going(),
+                _ => format!("id IN ({missing})"),
+            };
+            self.states.run(&format!("UPDATE main.change AS w SET fate={} WHERE {rows}", Fate::Rejected))?;
+        }
+        replaced.into_iter().for_each(|number| self.pairs[number].way = Way::Replace);
+        Ok(is_repeated)
+    }
+
+    /// Refuses unless the rest of the result is right. The rows that go back are there.
+    pub(super) fn check_result(&self) -> Result<()> {
+        let (states, target) = (self.states, &self.migration.target);
+        let unproved =
+            |what: &str| Err(Error::Refused(format!("{what} wouldn't be as it should, according to a trial")));
+        let schema = states.result_schema();
+        let mut objects = target.objects.iter().chain(&schema.objects);
+        if let Some(object) = objects.find(|object| !schema.has(object) || !target.has(object)) {
+            return unproved(&format!("the {} {}", object.kind, object.name));
+        }
+        let written = self.written()?;
+        for (pair, result) in &written {
+            let now = pair.now.as_ref().filter(|_| pair.way != Way::Rebuild);
+            let count = |rows: Option<String>| {
+                rows.map_or(Ok(0), |rows| states.value::<i64>(&format!("SELECT count(*) FROM {rows}")))
+            };
+            let going = |condition: &str| count(Some(format!("main.change w WHERE {} AND {condition}", pair.going())));
+            let (mut lost, mut removed) = (None, 0);
+            if let Some(now) = now {
+                (lost, removed) = (states.differing(now, Some(result))?, going("w.n0 NOT NULL")?);
+                let place = super::all((0..now.place.len()).map(|at| format!("w.n{at}=l.p{at}")));
+                let others = lost.as_ref().map(|lost| {
+                    format!("{lost} l WHERE NOT EXISTS(SELECT 1 FROM main.change w WHERE {} AND {place})", pair.going())
+                });
+                if count(others)? > 0 {
+                    return unproved(&format!("a later row of {}", result.name));
+                }
+            }
+            let arrived = if now.is_some() { states.differing(result, now)? } else { Some(result.path()) };
+            if count(arrived)? - count(lost)? != going("w.old NOT NULL")? - removed {
+                return unproved(&format!("the number of rows in {}", result.name));
+            }
+        }
+        // The data of a virtual table changes with its rows, and a table that is only renamed has been compared too.
+        let is_written = |name: &str| written.iter().any(|(_, table)| table.name == name);
+        for table in
+            target.objects.iter().filter(|table| table.is_stored() && table.owner.is_none() && !is_written(&table.name))
+        {
+            if !states.is_untouched(NOW, RESULT, [&table.name; 2]) {
+                let now = states.table(NOW, &table.name)?;
+                if states.exists(&states.surplus(Some(&now), &Table { state: RESULT, ..now.clone() })?)? {
+                    return unproved(&format!("the table {}", table.name));
+                }
+            }
+        }
+        self.check_foreign_keys()?;
+        self.check_searches(RESULT)?;
+        self.check_statements()
+    }
+
+    /// Refuses if the new schema makes a table or a view unusable, for example because a later trigger or foreign key needs what goes.
+    fn check_statements(&self) -> Result<()> {
+        let (states, migration) = (self.states, &self.migration);
+        if migration.dropped.is_empty() && migration.created.is_empty() && migration.labels.is_empty() {
+            return Ok(());
+        }
+        states.connection.pragma("foreign_keys=on")?;
+        for object in migration.target.objects.iter().filter(|object| object.is_stored() || object.kind == "view") {
+            for (at, error) in self.statement_errors(RESULT, object)?.into_iter().enumerate() {
+                let Some(error) = error else { continue };
+                let mut has_failed = false;
+                for state in
+                    [BEFORE, NOW].into_iter().filter(|state| states.schema(state).named(&object.name).is_some())
+                {
+                    has_failed |= self.statement_errors(state, object)?[at].is_some();
+                }
+                if !has_failed {
+                    let error = error.message.replace(&format!("{RESULT}."), "");
+                    return Err(Error::Refused(format!(
+                        "statements on {} would fail afterwards: {error}",
+                        object.name
+                    )));
+                }
+            }
+        }
+        Ok(_ = states.connection.pragma("foreign_keys=off")?)
+    }
+
+    /// Returns why SQLite can't compile a SELECT, an INSERT, an UPDATE and a DELETE, with their triggers and foreign keys.
+    fn statement_errors(&self, state: State, object: &Object) -> Result<[Option<SqlError>; 4]> {
+        let columns = self.states.columns(state, &object.name).unwrap_or_default();
+        let set = columns.iter().filter(|it| it.hidden == 0).map(|it| format!("{}=NULL", identifier(&it.name)));
+        let (name, set) = (column(state, &object.name), list(set));
+        let statements = [
+            format!("SELECT * FROM {name}"),
+            format!("INSERT INTO {name} DEFAULT VALUES"),
+            format!("UPDATE {name} SET {set}"),
+            format!("DELETE FROM {name}"),
+        ];
+        let errors = statements.map(|sql| self.states.connection.raw.prepare(&sql).err().map(SqlError::from));
+        match errors.iter().flatten().find(|error| !apply::is_about_content(error)) {
+            Some(error) => Err(error.clone().into()),
+            None => Ok(errors),
+        }
+    }
+}

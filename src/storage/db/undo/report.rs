@@ -1,0 +1,230 @@
+//! Describes an undo for its client: how many rows go back, a few of them, and those that stay.
+
+use sha2::{Digest, Sha256};
+
+use super::rows::{Fate, Pair, STAYS};
+use super::schema::Table;
+use super::{Error, Result, Undo, fingerprint, list};
+use crate::db::value::{Value, ValueRef};
+
+/// Number of samples for each kind of change in a table.
+pub(super) const SAMPLES: usize = 3;
+
+/// Longer values are cut off.
+pub(super) const VALUE_BYTES_MAX: usize = 1 << 10;
+
+/// Most rows that a report names because they stay, and the most bytes of their values.
+const KEPT_ROWS_MAX: usize = 1000;
+const KEPT_BYTES_MAX: usize = 1 << 20;
+
+/// What an undo does with a row, or with a part of the schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// It brings something back.
+    Added,
+    Removed,
+    Changed,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Report {
+    /// Kind and name of each table, index, view and trigger that differs, and of whatever else isn't a row.
+    pub schema: Vec<(Change, String, String)>,
+    /// Tables whose rows differ.
+    pub tables: Vec<TableReport>,
+    /// Why nothing can be undone.
+    pub refusal: Option<String>,
+    /// Identifies the rows that stay, if any do.
+    pub conflicts: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TableReport {
+    pub name: String,
+    pub columns: Vec<String>,
+    pub counts: Counts,
+    pub samples: Vec<Sample>,
+    pub kept: Vec<KeptRow>,
+}
+
+/// Numbers of rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub added: u64,
+    pub removed: u64,
+    pub changed: u64,
+    /// Rows that stay as they are.
+    pub kept: u64,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Sample {
+    pub change: Change,
+    pub row: Vec<Value>,
+    /// For a changed row, its values now.
+    pub now: Option<Vec<Value>>,
+}
+
+/// A row that stays as it is, with the change that isn't made.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeptRow {
+    pub sample: Sample,
+    pub reason: &'static str,
+}
+
+impl Report {
+    /// Returns the number of rows that stay.
+    pub fn kept(&self) -> u64 {
+        self.tables.iter().map(|table| table.counts.kept).sum()
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.refusal.is_none() && self.kept() == 0
+    }
+}
+
+/// The condition for each change in the table `change`.
+const CHANGES: [(Change, &str); 3] = [
+    (Change::Added, "new IS NULL"),
+    (Change::Changed, "old NOT NULL AND new NOT NULL"),
+    (Change::Removed, "old IS NULL"),
+];
+
+impl Undo<'_> {
+    pub(super) fn report(&self) -> Result<Report> {
+        let mut report = Report { schema: self.migration.shown(), ..Report::default() };
+        let (mut rows_left, mut bytes_left) = (KEPT_ROWS_MAX, KEPT_BYTES_MAX);
+        let is_shown = |pair: &&Pair| {
+            pair.owner.is_none()
+                || pair.table().name.ends_with("_config") && pair.before.is_some() && pair.after.is_some()
+        };
+        for pair in self.pairs.iter().filter(is_shown) {
+            let going = CHANGES.map(|(_, change)| format!("{} AND {change}", pair.going()));
+            let staying = format!("w.pair={} AND {STAYS}", pair.number);
+            let count = |rows: &str| {
+                self.states
+                    .value::<i64>(&format!("SELECT count(*) FROM main.change w WHERE {rows}"))
+                    .map(|count| count as u64)
+            };
+            let counts = Counts {
+                added: count(&going[0])?,
+                changed: count(&going[1])?,
+                removed: count(&going[2])?,
+                kept: count(&staying)?,
+            };
+            if counts == Counts::default() {
+                continue;
+            }
+            let (name, columns) = (pair.table().name.clone(), pair.table().columns.clone());
+            let mut table = TableReport { name, columns, counts, ..TableReport::default() };
+            for rows in &going {
+                self.each_row(pair, rows, SAMPLES, |sample, _| (table.samples.push(sample), true).1)?;
+            }
+            self.each_row(pair, &staying, rows_left, |sample, fate| {
+                let bytes = sample.row.iter().chain(sample.now.iter().flatten()).map(size).sum();
+                (rows_left, bytes_left) = (rows_left - 1, bytes_left.saturating_sub(bytes));
+                table.kept.push(KeptRow { sample, reason: Fate::REASONS[fate - Fate::Changed as usize] });
+                bytes_left > 0
+            })?;
+            report.tables.push(table);
+        }
+        if report.kept() > 0 {
+            report.conflicts = Some(self.conflicts()?);
+        }
+        let changed = |kind: &str, name: &str| (Change::Changed, kind.to_string(), name.to_string());
+        report.schema.extend(self.changed_searches()?.iter().map(|name| changed("full-text index", name)));
+        match self.pragmas() {
+            Err(Error::Refused(_)) => {}
+            pragmas => report.schema.extend(pragmas?.iter().map(|(name, _)| changed("pragma", name))),
+        }
+        // A counter follows its rows, so it is only worth a line if they don't change.
+        if report.schema.is_empty() && report.tables.is_empty() {
+            report.schema.extend(self.counters()?.iter().map(|counter| changed("counter of", &counter.table)));
+        }
+        Ok(report)
+    }
+
+    fn conflicts(&self) -> Result<String> {
+        let print = fingerprint::of(["pair", "old", "new"].map(String::from));
+        let mut query = self
+            .states
+            .connection
+            .raw
+            .prepare(&format!("SELECT hex({print}) FROM main.change WHERE {STAYS} ORDER BY id"))?;
+        let mut digest = Sha256::new();
+        for print in query.query_map([], |row| row.get::<_, String>(0))? {
+            digest.update(print?);
+        }
+        Ok(digest.finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    /// Calls `each` for the first `count` rows of `change` that meet a `condition`, with their fate, while it returns true.
+    fn each_row(
+        &self,
+        pair: &Pair,
+        condition: &str,
+        count: usize,
+        mut each: impl FnMut(Sample, usize) -> bool,
+    ) -> Result<()> {
+        let shown = pair.table();
+        // A table that is rebuilt has other columns.
+        let is_alike =
+            |table: &Table| pair.way != super::rows::Way::Rebuild && table.columns.len() == shown.columns.len();
+        let (mut values, mut joins) = (Vec::new(), String::new());
+        for (table, alias) in [(&pair.before, "b"), (&pair.after, "a"), (&pair.now, "n")] {
+            let value = |(at, name): (usize, &String)| match table {
+                Some(table) if is_alike(table) => super::schema::column(alias, &table.columns[at]),
+                Some(table) if table.columns.contains(name) => super::schema::column(alias, name),
+                _ => "NULL".into(),
+            };
+            values.push(list(shown.columns.iter().enumerate().map(value)));
+            joins.extend(table.as_ref().map(|table| {
+                format!(" LEFT JOIN {} {alias} ON {}", table.path(), table.is_at(alias, &format!("w.{alias}")))
+            }));
+        }
+        let raw = &self.states.connection.raw;
+        let read = |side: usize, id: i64| {
+            let sql = format!("SELECT {} FROM main.change w{joins} WHERE w.id=?", values[side]);
+            raw.prepare_cached(&sql)?
+                .query_row([id], |row| (0..shown.columns.len()).map(|at| row.get_ref(at).map(cut)).collect())
+        };
+        let sql = format!(
+            "SELECT id, fate, old NOT NULL, new NOT NULL, n0 NOT NULL FROM main.change w WHERE {condition} ORDER BY id LIMIT {count}"
+        );
+        for (id, fate, has_old, has_new, has_now) in
+            self.states.rows(&sql, |row| <(i64, u8, bool, bool, bool)>::try_from(row))?
+        {
+            let current = || read(if has_now { 2 } else { 1 }, id);
+            let sample = match (has_old, has_new) {
+                (true, false) => Sample { change: Change::Added, row: read(0, id)?, now: None },
+                (true, true) => {
+                    let now = (has_now || fate == Fate::GoesBack as u8).then(current).transpose()?;
+                    Sample { change: Change::Changed, row: read(0, id)?, now }
+                }
+                (false, _) => Sample { change: Change::Removed, row: current()?, now: None },
+            };
+            if !each(sample, fate.into()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn size(value: &Value) -> usize {
+    match value {
+        Value::Text(bytes) | Value::Blob(bytes) => size_of::<Value>() + bytes.len(),
+        _ => size_of::<Value>(),
+    }
+}
+
+fn cut(value: ValueRef<'_>) -> Value {
+    match value {
+        ValueRef::Text(text) if text.len() > VALUE_BYTES_MAX => {
+            let text = String::from_utf8_lossy(&text[..VALUE_BYTES_MAX]);
+            Value::Text(format!("{}…", text.trim_end_matches('\u{fffd}')).into_bytes())
+        }
+        ValueRef::Blob(blob) => Value::Blob(blob[..blob.len().min(VALUE_BYTES_MAX)].into()),
+        value => value.into(),
+    }
+}

@@ -1,0 +1,237 @@
+//! The schema of a state, and the pieces of SQL that follow from it.
+
+use std::collections::BTreeMap;
+
+use super::{all, fingerprint, list};
+use rqlite_base::sql::{VirtualTable, identifier, words};
+
+/// The name of a state on the connection.
+pub(super) type State = &'static str;
+
+/// A row of `sqlite_schema`.
+#[derive(Clone, Debug)]
+pub(super) struct Object {
+    pub kind: String,
+    pub name: String,
+    /// The table or view that it belongs to.
+    pub table: String,
+    /// Empty for the index of a constraint.
+    pub sql: String,
+    pub root: u32,
+    /// The virtual table that keeps its data in `table`.
+    pub owner: Option<String>,
+}
+
+/// Identifies an object. Triggers have names of their own, and all other objects share theirs.
+pub(super) type Key = (bool, String);
+
+/// The objects of a state in their order, without SQLite's own tables.
+#[derive(Default)]
+pub(super) struct Schema {
+    pub objects: Vec<Object>,
+    positions: BTreeMap<Key, usize>,
+}
+
+/// A table in one state.
+#[derive(Clone, Debug)]
+pub(super) struct Table {
+    pub state: State,
+    pub name: String,
+    /// The columns that can be written.
+    pub columns: Vec<String>,
+    /// What says where a row is stored: the rowid, or the primary key of a table WITHOUT ROWID.
+    pub place: Vec<KeyColumn>,
+    pub has_rowid: bool,
+    /// Whether clients needn't know the rowid, so that a row may get another one.
+    pub hides_rowid: bool,
+    /// The primary key of such a table.
+    pub key: Vec<KeyColumn>,
+    pub is_virtual: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct KeyColumn {
+    pub name: String,
+    pub collation: String,
+}
+
+/// A row of `PRAGMA table_xinfo`.
+pub(super) struct Column {
+    pub name: String,
+    pub declared: String,
+    pub key_position: i64,
+    /// 1: hidden by a virtual table. 2 and 3: generated.
+    pub hidden: i64,
+}
+
+impl Object {
+    pub(super) fn key(&self) -> Key {
+        (self.kind == "trigger", self.name.to_ascii_lowercase())
+    }
+
+    pub(super) fn is_table(&self) -> bool {
+        self.kind == "table"
+    }
+
+    /// Whether it is a table with pages of its own.
+    pub(super) fn is_stored(&self) -> bool {
+        self.is_table() && self.root > 0
+    }
+
+    pub(super) fn is_on(&self, table: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table)
+    }
+
+    /// Whether a word of its SQL may mean `name`.
+    pub(super) fn mentions(&self, name: &str) -> bool {
+        words(&self.sql).any(|word| word.name().is_some_and(|word| word.eq_ignore_ascii_case(name)))
+    }
+
+    /// For a full-text index that doesn't store its texts: the table or view that has them, or an empty name.
+    pub(super) fn content(&self) -> Option<String> {
+        VirtualTable::of(&self.sql)?.content().map(String::from)
+    }
+}
+
+/// Where an object is stored doesn't count.
+impl PartialEq for Object {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.kind, &self.name, &self.sql) == (&other.kind, &other.name, &other.sql) && self.is_on(&other.table)
+    }
+}
+
+impl Schema {
+    pub(super) fn get(&self, key: &Key) -> Option<&Object> {
+        self.positions.get(key).map(|at| &self.objects[*at])
+    }
+
+    /// Returns the table, view or index with this name.
+    pub(super) fn named(&self, name: &str) -> Option<&Object> {
+        self.get(&(false, name.to_ascii_lowercase()))
+    }
+
+    pub(super) fn table(&self, name: &str) -> Option<&Object> {
+        self.named(name).filter(|object| object.is_table())
+    }
+
+    pub(super) fn has(&self, object: &Object) -> bool {
+        self.get(&object.key()) == Some(object)
+    }
+
+    /// Returns the tables in which the virtual table `owner` keeps its data.
+    pub(super) fn shadows(&self, owner: &str) -> Vec<&Object> {
+        let is_shadow = |object: &&Object| object.owner.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(owner));
+        self.objects.iter().filter(|object| object.is_table()).filter(is_shadow).collect()
+    }
+
+    /// Returns the names of the tables whose writes reach a full-text index: by its content, or by triggers.
+    pub(super) fn feeders(&self, index: &Object) -> Vec<&str> {
+        let mut sources: Vec<&Object> = index.content().and_then(|name| self.named(&name)).into_iter().collect();
+        let is_feeding = |object: &&Object| object.kind == "trigger" && object.mentions(&index.name);
+        sources.extend(self.objects.iter().filter(is_feeding).filter_map(|trigger| self.named(&trigger.table)));
+        let mut at = 0;
+        while let Some(source) = sources.get(at).copied() {
+            let named =
+                words(&source.sql).filter(|_| source.kind == "view").filter_map(|word| self.named(&word.name()?));
+            sources.extend(named.filter(|object| !sources.contains(object)).collect::<Vec<_>>());
+            at += 1;
+        }
+        sources.into_iter().filter(|source| source.is_stored()).map(|source| &*source.name).collect()
+    }
+}
+
+impl FromIterator<Object> for Schema {
+    fn from_iter<I: IntoIterator<Item = Object>>(objects: I) -> Self {
+        let objects = Vec::from_iter(objects);
+        Self { positions: objects.iter().enumerate().map(|(at, object)| (object.key(), at)).collect(), objects }
+    }
+}
+
+impl KeyColumn {
+    pub(super) fn of(&self, alias: &str) -> String {
+        column(alias, &self.name)
+    }
+
+    /// Returns the column for a comparison that its index can answer.
+    pub(super) fn collated(&self, alias: &str) -> String {
+        format!("{} COLLATE {}", self.of(alias), identifier(&self.collation))
+    }
+}
+
+pub(super) fn column(alias: &str, name: &str) -> String {
+    format!("{alias}.{}", identifier(name))
+}
+
+impl Table {
+    /// Returns its name on the connection that has all states.
+    pub(super) fn path(&self) -> String {
+        column(self.state, &self.name)
+    }
+
+    /// Returns its name in a plan.
+    pub(super) fn on_node(&self) -> String {
+        column("main", &self.name)
+    }
+
+    pub(super) fn values(&self, alias: &str) -> Vec<String> {
+        self.columns.iter().map(|name| column(alias, name)).collect()
+    }
+
+    pub(super) fn print(&self, alias: &str) -> String {
+        fingerprint::of(self.values(alias))
+    }
+
+    pub(super) fn place(&self, alias: &str) -> String {
+        list(self.place.iter().map(|part| part.of(alias)))
+    }
+
+    /// Returns the condition that a join has found the row `alias`.
+    pub(super) fn is_found(&self, alias: &str) -> String {
+        format!("{} NOT NULL", self.place[0].of(alias))
+    }
+
+    /// Returns the condition that finds the row `alias` at the place in the columns `prefix0`, `prefix1` and so on.
+    pub(super) fn is_at(&self, alias: &str, prefix: &str) -> String {
+        self.is_placed(alias, (0..).map(|number| format!("{prefix}{number}")))
+    }
+
+    /// Does the same for the place of a row of `other`.
+    pub(super) fn is_beside(&self, alias: &str, other: &Table, other_alias: &str) -> String {
+        self.is_placed(alias, other.place.iter().map(|part| part.of(other_alias)))
+    }
+
+    fn is_placed(&self, alias: &str, values: impl Iterator<Item = String>) -> String {
+        let own = |part: &KeyColumn| if self.has_rowid { part.of(alias) } else { part.collated(alias) };
+        all(self.place.iter().zip(values).map(|(part, value)| format!("{}={value}", own(part))))
+    }
+
+    /// Returns the condition that finds the columns `prefix0` and so on with the place of the row `alias`.
+    pub(super) fn is_noted(&self, alias: &str, prefix: &str) -> String {
+        // With an affinity on this side, no index would be used on the other one.
+        all(self.place.iter().enumerate().map(|(number, part)| format!("{prefix}{number}=+{}", part.of(alias))))
+    }
+
+    /// Returns the condition that nothing but its hidden rowid identifies a row.
+    pub(super) fn is_anonymous(&self, alias: &str) -> String {
+        match &self.key[..] {
+            [] => self.hides_rowid.to_string(),
+            key => format!("(NOT {})", all(key.iter().map(|part| format!("{} NOT NULL", part.of(alias))))),
+        }
+    }
+
+    /// Returns the condition that finds the row `alias` that is the same one as a row of `other`, the same table in another state.
+    pub(super) fn is_same(&self, alias: &str, other: &Table, other_alias: &str) -> String {
+        if self.key.is_empty() {
+            return self.is_beside(alias, other, other_alias);
+        }
+        let parts = self.key.iter().zip(&other.key);
+        let same_key = all(parts.map(|(own, other)| format!("{}={}", own.collated("keyed"), other.of(other_alias))));
+        let by_key = format!("(SELECT {} FROM {} keyed WHERE {same_key})", self.place("keyed"), self.path());
+        let (is_anonymous, rowid) = (other.is_anonymous(other_alias), other.place(other_alias));
+        format!(
+            "({}=iif({is_anonymous},{rowid},{by_key}) AND {}={is_anonymous})",
+            self.place(alias),
+            self.is_anonymous(alias)
+        )
+    }
+}

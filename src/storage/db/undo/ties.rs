@@ -1,0 +1,139 @@
+//! Finds what belongs together without a foreign key: a row and its copy in a virtual table that triggers keep in step, and a value that
+//! the write has moved from one row to another.
+
+use super::rows::{Fate, Pair, Way};
+use super::schema::{Object, Table, column};
+use super::states::{BEFORE, NOW, States};
+use super::{Error, Result, Undo, fingerprint, list};
+
+/// Whether `object` is a virtual table with rows of its own, such as an R*Tree, or a full-text index that stores its texts.
+fn has_own_rows(object: &Object) -> bool {
+    object.is_table() && !object.is_stored() && object.content().is_none()
+}
+
+/// Returns the `wanted` tables, and the virtual tables that their triggers have written to. The error is a refusal.
+pub(super) fn with_followers(states: &States, wanted: &[String]) -> Result<Vec<String>, String> {
+    let [before, now] = [BEFORE, NOW].map(|state| states.schema(state));
+    let is_wanted = |name: &str| wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(name));
+    let mut all = wanted.to_vec();
+    for follower in now.objects.iter().filter(|object| has_own_rows(object) && !is_wanted(&object.name)) {
+        let feeders = [before.feeders(follower), now.feeders(follower)].concat();
+        let Some(feeder) = feeders.iter().find(|name| is_wanted(name)) else { continue };
+        if before.has(follower) && states.is_untouched(BEFORE, NOW, [&follower.name; 2]) {
+            continue;
+        }
+        if !before.has(follower) || !feeders.iter().all(|name| is_wanted(name)) {
+            return Err(format!(
+                "triggers keep {0} in step with {feeder}, but it was created since, or other tables feed it too. Name {0} as well",
+                follower.name
+            ));
+        }
+        all.push(follower.name.clone());
+    }
+    Ok(all)
+}
+
+impl Undo<'_> {
+    /// Adds to `needs` that the rows of a virtual table and of the tables that feed it go back together.
+    pub(super) fn tie_followers(&self) -> Result<()> {
+        let states = self.states;
+        let [before, after] = [BEFORE, states.after].map(|state| states.schema(state));
+        let feeding = |names: Vec<&str>| {
+            Vec::from_iter(
+                self.pairs.iter().filter(|pair| names.contains(&&*pair.table().name) && pair.way != Way::Confirm),
+            )
+        };
+        let target = &self.migration.target;
+        for follower in target.objects.iter().filter(|object| has_own_rows(object) && !before.has(object)) {
+            for pair in feeding(target.feeders(follower)) {
+                if states.exists(&format!("main.change w WHERE {}", pair.going()))? {
+                    let (name, feeder) = (&follower.name, &pair.table().name);
+                    return Err(Error::Refused(format!(
+                        "{name} can't be kept in step with {feeder}: it was created since"
+                    )));
+                }
+            }
+        }
+        for own in self.pairs.iter().filter(|pair| pair.table().is_virtual && pair.way == Way::Replace) {
+            let follower = before.table(&own.table().name).expect("both states have it");
+            let feeders = feeding([before.feeders(follower), after.feeders(follower)].concat());
+            let pairs = list(feeders.iter().chain([&own]).map(|pair| pair.number.to_string()));
+            let rows = format!("main.change WHERE pair IN ({pairs})");
+            // Rows with the same `knot` stay together. Unless the rowids tell which belong to each other, all do.
+            let knot = match feeders[..] {
+                [] => continue,
+                [feeder] if self.has_same_rowids(own, feeder)? => "coalesce(b0,a0)",
+                _ => "0",
+            };
+            let knots = format!("SELECT id, min(id) OVER (PARTITION BY {knot}) AS first FROM {rows}");
+            for ends in ["id, first", "first, id"] {
+                let reason = Fate::Follows;
+                states.run(&format!(
+                    "INSERT OR IGNORE INTO main.needs SELECT {ends}, {reason} FROM ({knots}) WHERE id<>first"
+                ))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether each changed row of a `follower` has the rowid, and one of the values, of a changed row of its `feeder`.
+    fn has_same_rowids(&self, follower: &Pair, feeder: &Pair) -> Result<bool> {
+        for (own, other, side) in [(&follower.before, &feeder.before, "w.b"), (&follower.after, &feeder.after, "w.a")] {
+            let (Some(own), Some(other)) = (own, other.as_ref().filter(|other| other.has_rowid)) else {
+                return Ok(false);
+            };
+            let values = list(other.values("o").into_iter().map(|value| format!("+{value}")));
+            let shared = own.values("f").into_iter().take(100).map(|value| format!("+{value} IN ({values})"));
+            let twin = format!(
+                "SELECT 1 FROM {} o WHERE {} AND ({})",
+                other.path(),
+                other.is_at("o", side),
+                Vec::from_iter(shared).join(" OR ")
+            );
+            let rows = format!("main.change w CROSS JOIN {} f ON {}", own.path(), own.is_at("f", side));
+            if self.states.exists(&format!("{rows} WHERE w.pair={} AND NOT EXISTS({twin})", follower.number))? {
+                return Ok(false);
+            }
+        }
+        let own = format!("SELECT coalesce(b0,a0) FROM main.change WHERE pair={}", follower.number);
+        let others = format!("SELECT coalesce(b0,a0) FROM main.change WHERE pair={}", feeder.number);
+        let is_rekeyed = format!("main.change WHERE pair={} AND a0<>b0", feeder.number);
+        Ok(!self.states.exists(&format!("({own} EXCEPT {others})"))? && !self.states.exists(&is_rekeyed)?)
+    }
+
+    /// Adds to `needs` that a row keeps a text or a blob which the write has taken from a row that stays. Numbers are too often equal by
+    /// chance. Each value has a negative number in `needs`, between the rows that have lost it and those that have got it.
+    pub(super) fn tie_moved_values(&self) -> Result<()> {
+        let states = self.states;
+        states.run("CREATE TABLE main.moved(print, row, is_lost, PRIMARY KEY(print, is_lost, row)) WITHOUT ROWID")?;
+        for pair in
+            self.pairs.iter().filter(|pair| pair.owner.is_none() && matches!(pair.way, Way::Update | Way::Replace))
+        {
+            let (Some(old), Some(new)) = (&pair.before, &pair.after) else { continue };
+            let join = |table: &Table, alias: &str| {
+                format!("LEFT JOIN {} {alias} ON {}", table.path(), table.is_at(alias, &format!("w.{alias}")))
+            };
+            let rows = format!(
+                "main.change w {} {} WHERE w.pair={} AND w.old NOT NULL",
+                join(old, "b"),
+                join(new, "a"),
+                pair.number
+            );
+            for (old_name, new_name) in old.columns.iter().zip(&new.columns) {
+                let values = [column("b", old_name), column("a", new_name)];
+                let [lost, got] = values.clone().map(|value| fingerprint::of([value]));
+                for (value, print, is_lost) in [(&values[0], &lost, true), (&values[1], &got, false)] {
+                    let is_content = format!("typeof({value}) IN ('text','blob') AND octet_length({value})>0");
+                    states.run(&format!(
+                        "INSERT OR IGNORE INTO main.moved SELECT {print}, w.id, {is_lost} FROM {rows} AND {is_content} AND {lost}<>{got}"
+                    ))?;
+                }
+            }
+        }
+        let numbered = "SELECT row, is_lost, -dense_rank() OVER (ORDER BY print) AS value FROM main.moved \
+                        WHERE print IN (SELECT print FROM main.moved WHERE NOT is_lost)";
+        let ends = "iif(is_lost,row,value), iif(is_lost,value,row)";
+        let sql = format!("INSERT OR IGNORE INTO main.needs SELECT {ends}, {} FROM ({numbered})", Fate::HasMovedValue);
+        states.run(&sql).map(drop)
+    }
+}

@@ -1,0 +1,256 @@
+//! Random mistakes in random databases are undone after random later writes. Stock SQLite says what each state has, and judges the undo,
+//! its repetition, the undo of the undo, and each refusal.
+//!
+//! `SEEDS=0..5000 cargo test --workspace --test it -- random_undo:: --nocapture` tries more of them. The files of a seed that fails are kept.
+
+mod content;
+
+use std::path::PathBuf;
+use std::{env, fs};
+
+use generator::{Generator, Schema};
+use harness::node::{Node, get};
+use serde_json::{Value, json};
+
+use crate::dumps::{file_of, load};
+use crate::system_sqlite;
+use content::Lines;
+
+/// Three queued requests share an entry.
+const FLAGS: [&str; 4] = ["-write-queue-batch-size", "3", "-write-queue-timeout", "1m"];
+
+#[test]
+fn random_mistakes_are_undone_or_refused() {
+    let seeds = env::var("SEEDS").unwrap_or("0..40".into());
+    let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..100");
+    let mut node = Node::started(&FLAGS);
+    let (mut free, mut undone) = (0, 0);
+    for seed in first.parse().unwrap()..end.parse().unwrap() {
+        let mut case = Case::new(seed, &mut node);
+        if let Some((is_free, answer)) = case.run() {
+            (free, undone) = (free + u32::from(is_free), undone + u32::from(is_free && answer["complete"] == true));
+            if is_free && answer["complete"] != true {
+                println!("seed {seed} has no conflict, but: {:.300}", answer.to_string());
+            }
+        }
+        fs::remove_dir_all(&case.directory).unwrap();
+    }
+    println!("{undone} of {free} mistakes without conflicting later writes were undone");
+    assert!(free > 0 && undone * 100 >= free * 95);
+}
+
+struct Case<'a> {
+    seed: u64,
+    node: &'a mut Node,
+    generator: Generator,
+    schema: Schema,
+    directory: PathBuf,
+    /// What the node and stock SQLite begin their writes with.
+    pragma: String,
+}
+
+/// A write, and the states before and after it.
+struct Mistake {
+    name: String,
+    before: Lines,
+    after: Lines,
+    /// What has followed it in its entry.
+    later: Vec<String>,
+}
+
+impl<'a> Case<'a> {
+    fn new(seed: u64, node: &'a mut Node) -> Self {
+        let mut generator = Generator::new(seed, system_sqlite::version());
+        let schema = generator.schema();
+        let directory = tempfile::Builder::new().prefix(&format!("undo-seed-{seed}-")).tempdir().unwrap().keep();
+        let mut case =
+            Self { seed, node, generator, schema, directory, pragma: format!("PRAGMA foreign_keys={}", seed % 5 != 4) };
+        let (file, writes) = (case.directory.join("first.sqlite"), case.writes(80));
+        system_sqlite::try_run(
+            &file,
+            format!("PRAGMA synchronous=OFF;\n{}", case.script(&[case.schema.statements.clone(), writes].concat())),
+        );
+        load(case.node, &fs::read(file).unwrap());
+        case.node.execute(&case.pragma);
+        case
+    }
+
+    fn writes(&mut self, count: usize) -> Vec<String> {
+        (0..count).map(|_| self.generator.write(&self.schema)).collect()
+    }
+
+    fn script(&self, statements: &[String]) -> String {
+        format!("{};\n{}\n;\n", self.pragma, statements.join("\n;\n"))
+    }
+
+    /// Downloads the database to a file with this name.
+    fn state(&self, name: &str) -> Lines {
+        let file = self.directory.join(name);
+        fs::write(&file, file_of(self.node)).unwrap();
+        Lines::of(&file, "")
+    }
+
+    /// Lets stock SQLite make the file `name` of the file `from`.
+    fn stock(&self, from: &str, statements: &[String], name: &str) -> Lines {
+        fs::copy(self.directory.join(from), self.directory.join(name)).unwrap();
+        Lines::of(&self.directory.join(name), &self.script(statements))
+    }
+
+    fn send(&self, path: &str, body: Value) -> Value {
+        let answer = self.node.post(path, body.to_string());
+        assert!(answer.status == 200, "seed {}: {}", self.seed, answer.text());
+        answer.json()
+    }
+
+    fn last_write(&self) -> Value {
+        get(self.node, "/db/log?limit=1").json()["writes"][0]["index"].take()
+    }
+
+    /// `None`: there is no write that stock SQLite could judge.
+    fn mistake(&mut self) -> Option<Mistake> {
+        let count = self.generator.below(4);
+        let mut statements = self.writes(count);
+        let is_migration = self.seed % 3 == 0;
+        let own = if is_migration {
+            self.generator.migration(&self.schema)
+        } else {
+            vec![self.generator.wide_write(&self.schema)]
+        };
+        let at = self.generator.below(statements.len() + 1);
+        statements.splice(at..at, own);
+        fs::write(self.directory.join("mistake.sql"), self.script(&statements)).unwrap();
+        let (before, last) = (self.state("before"), self.last_write());
+        match self.generator.below(6) {
+            0 => _ = self.send("/db/execute?transaction", json!(statements)),
+            1 => {
+                let mut baton = Value::Null;
+                for sql in
+                    ["BEGIN"].into_iter().chain(statements.iter().map(String::as_str)).chain(["COMMIT", "ROLLBACK"])
+                {
+                    let request = json!({"baton": baton, "requests": [{"type": "execute", "stmt": {"sql": sql}}]});
+                    baton = self.send("/v2/pipeline", request)["baton"].take();
+                }
+            }
+            2 => {
+                let (earlier, later) = (self.writes(2), self.writes(2));
+                for (request, wait) in [(&earlier, ""), (&statements, ""), (&later, "&wait")] {
+                    self.send(&format!("/db/execute?queue{wait}"), json!(request));
+                }
+                fs::rename(self.directory.join("before"), self.directory.join("start")).unwrap();
+                let (before, after) =
+                    (self.stock("start", &earlier, "before"), self.stock("before", &statements, "after"));
+                // Versions of SQLite differ, for example in what they allow in a migration.
+                let agrees = self.stock("after", &later, "end") == self.state("own end");
+                return agrees.then(|| Mistake { name: format!("{}.2", self.last_write()), before, after, later });
+            }
+            _ => _ = self.send("/db/execute", json!(statements)),
+        }
+        let name = Some(self.last_write()).filter(|index| *index != last)?.to_string();
+        Some(Mistake { name, before, after: self.state("after"), later: Vec::new() })
+    }
+
+    /// Returns whether no later write conflicts with the mistake, and the answer.
+    fn run(&mut self) -> Option<(bool, Value)> {
+        let Mistake { name, before, after, later: mut all_later } = self.mistake()?;
+        let count = [0, 0, 1, 2, 4, 8][self.generator.below(6)];
+        let later = self.writes(count);
+        if count > 0 {
+            self.send("/db/execute", json!(later));
+        }
+        all_later.extend(later);
+        fs::write(self.directory.join("later.sql"), self.script(&all_later)).unwrap();
+        let unvacuumed = self.state("now");
+        let now = match self.generator.below(50) {
+            0 => {
+                self.node.kill();
+                self.node.start();
+                unvacuumed.clone()
+            }
+            // The first runs in parts, and the second is SQLite's own, which gives new rowids.
+            choice @ 1..=8 => {
+                self.send("/db/execute", if choice <= 4 { json!(["VACUUM"]) } else { json!(["SELECT 1", "VACUUM"]) });
+                self.state("now")
+            }
+            _ => unvacuumed.clone(),
+        };
+
+        let what = format!("{}: write {name}", self.directory.display());
+        let restore = |query: &str| {
+            let answer = self.node.post(&format!("/db/restore?{query}"), "");
+            assert!(
+                answer.status == 200 || answer.text().starts_with("nothing was changed"),
+                "{what}: {}",
+                answer.text()
+            );
+            if answer.status == 200 { answer.json() } else { json!({"refusal": answer.text()}) }
+        };
+        let answer = restore(&format!("write={name}"));
+        let (result, what) = (self.state("result"), format!("{what}: {:.600}", answer.to_string()));
+        let same = |got: &Lines, want: &Lines, why: &str| {
+            assert!(got == want, "{what}: {why}: {:.3000}", format!("{:#?}", want.step_to(got)))
+        };
+        if answer["index"].is_null() {
+            same(&result, &now, "nothing was written, but the database has changed");
+        }
+        if let Some(why) = fault([&before, &after, &unvacuumed, &now, &result], &answer) {
+            panic!("{what}: {why:.1000}");
+        }
+        if all_later.is_empty() && now == after {
+            same(&result, &before, "without later writes, the database is not as it was");
+        }
+        // Without the mistake, the later writes would have done the same, and to other rows.
+        let (mistaken, written) = (before.visible().step_to(&after.visible()), after.visible().step_to(&now.visible()));
+        let unmistaken = self.stock("before", &all_later, "unmistaken").visible();
+        let altered = mistaken.only(&["schema"]);
+        let is_free = before.visible().step_to(&unmistaken) == written
+            && written.iter().all(|(line, _)| mistaken.count(&line) == 0)
+            && !written.tables().iter().any(|table| altered.tables().contains(table));
+        if is_free && answer["complete"] == true {
+            same(&result.visible(), &unmistaken, "it is not as if the mistake had never been made");
+        }
+        if let Some(undo) = answer["undo"].as_str() {
+            let again = restore(&format!("write={name}"));
+            assert!(again["index"].is_null(), "{what}: a second request has written too: {again}");
+            let undone = restore(undo.split_once('?').unwrap().1);
+            assert!(undone["complete"] == true, "{what}: its undo: {undone}");
+            same(&self.state("undone"), &now, "its undo doesn't lead back");
+        }
+        Some((is_free, answer))
+    }
+}
+
+/// Returns what is wrong with the `result` of an undo, if anything is.
+fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], answer: &Value) -> Option<String> {
+    let first = |lines: Lines, why: &str| lines.iter().next().map(|(line, _)| format!("{why}: {line}"));
+    let [old, new, present, got] = [before, after, now, result].map(Lines::visible);
+    let kept = answer["tables"].as_array().into_iter().flatten();
+    let unnamed = kept.filter(|table| table["kept"] != table["kept_rows"].as_array().map_or(0, Vec::len)).count();
+    let is_wrong = |(line, owed): &(String, i64)| {
+        // A later write may have done a part of it.
+        let done = (present.count(line) - new.count(line)) * owed.signum();
+        let undone = (got.count(line) - present.count(line)) * owed.signum();
+        !(owed.abs() - done.max(0)..=owed.abs()).contains(&undone)
+    };
+    let all = new.step_to(&old);
+    let extra = present.step_to(&got).iter().filter(|(line, _)| all.count(line) == 0).collect::<Lines>();
+    let missed = all.iter().filter(is_wrong).chain(extra.iter()).filter(|_| answer["complete"] == true).collect();
+    let orphans = |lines: &Lines| lines.only(&["orphans"]);
+    let sound = before.only(&["sound"]);
+    let known = orphans(before).size() + orphans(unvacuumed).without(&orphans(before)).size();
+    let has_rows_gone = present.without(&got).only(&["row"]).size() > got.without(&present).only(&["row"]).size();
+    let is_owing = old.without(&new).without(&got).only(&["row"]).size() > 0;
+    first(
+        present.without(&got).without(&after.without(before).visible()),
+        "gone, although the mistake hasn't written it",
+    )
+    .or_else(|| {
+        first(got.without(&present).without(&before.without(after).visible()), "added, although it wasn't there before")
+    })
+    .or_else(|| first(present.without(&new).without(&got), "a later write is lost"))
+    .or_else(|| first(missed, "the undo says that it is complete"))
+    .or_else(|| first(result.only(&["damage"]).without(now), "damaged"))
+    .or_else(|| first(sound.without(&sound.without(now)).without(result), "this index was sound"))
+    .or_else(|| (orphans(result).size() > known).then(|| "more rows refer to nothing".into()))
+    .or_else(|| (has_rows_gone && is_owing).then(|| "rows are removed, although others haven't come back".into()))
+    .or_else(|| (unnamed > 0).then(|| "a row that stays isn't named".into()))
+}

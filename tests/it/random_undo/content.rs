@@ -1,0 +1,96 @@
+//! What a database has, as stock SQLite prints it, and the arithmetic on such lines.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use crate::system_sqlite::{self, exactly};
+
+/// Writes a query for each table, whatever a migration has made of the schema, and runs these.
+const SCRIPT: &str = r#"
+CREATE TEMP VIEW listed AS SELECT l.*, sql, printf('"%w"', l.name) AS quoted, l.type = 'virtual' AND sql LIKE '% USING fts%' AS is_search,
+    l.type = 'virtual' AND (sql LIKE '%content=%' OR sql LIKE '%content =%') AS is_index,
+    (SELECT min(column1) FROM (VALUES('rowid'), ('oid'), ('_rowid_')) WHERE column1 NOT IN (SELECT name FROM pragma_table_xinfo(l.name))) AS id
+  FROM pragma_table_list l JOIN main.sqlite_schema s ON s.name = l.name AND s.type = 'table'
+  WHERE schema = 'main' AND l.type IN ('table', 'virtual') AND l.name NOT GLOB 'sqlite_*';
+.output QUERIES
+SELECT printf('SELECT ''row'', ''%s'', %s || %s FROM %s;', hex(name),
+    (SELECT group_concat(replace(EXACTLY, '#', printf('"%w"', c.name)), ', ') FROM pragma_table_xinfo(listed.name) c WHERE hidden <> 1),
+    iif(wr, '''@''', iif(type = 'virtual', '''/'' || rowid || ''@''', '''@'' || ' || id)), quoted) FROM listed WHERE NOT is_index;
+SELECT printf('SELECT ''found'', ''%s'', ''%s'', rowid || ''@'' || %s FROM %s WHERE %s MATCH ''%s'';', hex(name), column1,
+    iif(sql LIKE '%fts5%', 'round(rank, 12)', ''''''), quoted, quoted, column1)
+  FROM listed, (VALUES('apple'), ('banana'), ('cherry'), ('running'), ('Grüße'), ('東京')) WHERE is_search;
+SELECT printf('SELECT ''orphans'', ''%s'', rowid, fkid FROM pragma_foreign_key_check(%Q);', hex(name), name) FROM listed WHERE sql LIKE '%REFERENCES%';
+SELECT 'SELECT ''counter'', hex(name), seq FROM sqlite_sequence;' FROM sqlite_schema WHERE name = 'sqlite_sequence';
+SELECT printf('INSERT INTO %s(%s, rank) VALUES(''integrity-check'', 1); SELECT ''sound'', ''%s'' WHERE changes();', quoted, quoted, hex(name))
+  FROM listed WHERE sql LIKE '% USING fts5%';
+SELECT printf('SELECT ''sound'', ''%s'' WHERE rtreecheck(%Q) = ''ok'';', hex(name), name) FROM listed WHERE type = 'virtual' AND NOT is_search;
+.output stdout
+SELECT 'schema', hex(tbl_name), type, hex(name), hex(sql) FROM main.sqlite_schema WHERE name NOT GLOB 'sqlite_s*';
+SELECT 'pragma', '', * FROM pragma_user_version;
+SELECT 'damage', '', * FROM pragma_integrity_check WHERE integrity_check <> 'ok' AND integrity_check NOT LIKE '%FTS%';
+.read QUERIES
+"#;
+
+/// How often each line occurs. A line is `KIND|TABLE|…`. What follows an `@` may change for good reasons: a hidden rowid, or a rank.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Lines(BTreeMap<String, i64>);
+
+impl Lines {
+    /// Reads the database after running `writes` in it.
+    pub fn of(file: &Path, writes: &str) -> Self {
+        let queries = file.with_extension("sql");
+        let script = SCRIPT
+            .replace("QUERIES", &queries.display().to_string())
+            .replace("EXACTLY", &generator::literal(&exactly("#")));
+        // Writes fail by constraints, and checks because a migration has left a table out. Then their lines are missing.
+        let (lines, _) = system_sqlite::try_run(file, format!("PRAGMA synchronous=OFF;\n{writes}{script}"));
+        let lines: Self = lines.lines().map(|line| (line.to_string(), 1)).collect();
+        assert!(lines.only(&["pragma"]).size() == 1, "{}: {lines:?}", file.display());
+        lines
+    }
+
+    pub fn only(&self, kinds: &[&str]) -> Self {
+        self.iter().filter(|(line, _)| kinds.contains(&line.split('|').next().unwrap())).collect()
+    }
+
+    /// Leaves out what may change for good reasons.
+    pub fn visible(&self) -> Self {
+        let lines = self.only(&["row", "found", "schema", "pragma"]);
+        lines.iter().map(|(line, count)| (line.split('@').next().unwrap().into(), count)).collect()
+    }
+
+    /// Returns the lines that `other` has less often.
+    pub fn without(&self, other: &Self) -> Self {
+        self.iter().map(|(line, count)| (line.clone(), (count - other.count(&line)).max(0))).collect()
+    }
+
+    /// Returns how much more often `other` has each line.
+    pub fn step_to(&self, other: &Self) -> Self {
+        other.iter().chain(self.iter().map(|(line, count)| (line, -count))).collect()
+    }
+
+    pub fn count(&self, line: &str) -> i64 {
+        self.0.get(line).copied().unwrap_or(0)
+    }
+
+    pub fn size(&self) -> i64 {
+        self.0.values().map(|count| count.abs()).sum()
+    }
+
+    pub fn tables(&self) -> Vec<&str> {
+        self.0.keys().filter_map(|line| line.split('|').nth(1)).collect()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (String, i64)> {
+        self.0.iter().map(|(line, count)| (line.clone(), *count))
+    }
+}
+
+impl FromIterator<(String, i64)> for Lines {
+    fn from_iter<I: IntoIterator<Item = (String, i64)>>(lines: I) -> Self {
+        let mut counts = BTreeMap::new();
+        lines.into_iter().for_each(|(line, count)| *counts.entry(line).or_default() += count);
+        counts.retain(|_, count| *count != 0);
+        Self(counts)
+    }
+}

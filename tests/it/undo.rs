@@ -1,0 +1,189 @@
+//! What an undo says about itself, and how it meets queued writes, the list of writes and other nodes. All nodes run without flags for it.
+
+use harness::cluster::Cluster;
+use harness::node::{Node, get};
+use serde_json::{Value, json};
+
+use crate::cdc::Endpoint;
+
+fn last_write(node: &Node) -> Value {
+    get(node, "/db/log?limit=1").json()["writes"][0].take()
+}
+
+/// Returns the index of the write.
+fn mistake(node: &Node, sql: &str) -> Value {
+    node.execute(sql);
+    last_write(node)["index"].take()
+}
+
+/// Returns the answer, or the text of a refusal.
+fn restore(node: &Node, query: &str) -> Result<Value, String> {
+    let answer = node.post(&format!("/db/restore?{query}"), "");
+    assert!(matches!(answer.status, 200 | 400), "{query}: {}", answer.text());
+    if answer.is_success() { Ok(answer.json()) } else { Err(answer.text()) }
+}
+
+fn value(node: &Node, sql: &str) -> Value {
+    node.query(sql)[0][0].take()
+}
+
+#[test]
+fn a_part_is_never_undone_in_silence() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE accounts(name PRIMARY KEY, balance); INSERT INTO accounts VALUES('Ada', 10), ('Bo', 0)");
+    let transfer = mistake(&node, "UPDATE accounts SET balance = 5");
+    node.execute("UPDATE accounts SET balance = 7 WHERE name = 'Bo'");
+    let balances = || value(&node, "SELECT group_concat(balance) FROM accounts");
+    let refusal = restore(&node, &format!("write={transfer}&complete")).unwrap_err();
+    assert!(refusal.starts_with("nothing was changed: a row of accounts would stay as it is, because it was changed"));
+    let shown = get(&node, &format!("/db/compare?write={transfer}")).json();
+    let agreed = format!("write={transfer}&accept={}", shown["conflicts"].as_str().unwrap());
+    // As many rows would stay, but not the same.
+    node.execute("UPDATE accounts SET balance = 12 - balance");
+    assert!(restore(&node, &agreed).unwrap_err().starts_with("nothing was changed: the conflicts are others now"));
+    node.execute("UPDATE accounts SET balance = 12 - balance");
+    assert_eq!(balances(), "5,7");
+    let done = restore(&node, &agreed).unwrap();
+    let kept = json!([{"change": "changed", "row": ["Bo", 0], "now": ["Bo", 7], "reason": "it was changed since"}]);
+    for answer in [shown, done] {
+        assert_eq!((&answer["complete"], &answer["tables"][0]["kept_rows"]), (&json!(false), &kept));
+    }
+    assert_eq!(balances(), "10,7");
+}
+
+#[test]
+fn a_table_is_restored_beside_one_that_cannot_go_back() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE people(name, phone); INSERT INTO people VALUES('Ada', '0123')");
+    let dropped = mistake(&node, "ALTER TABLE people DROP COLUMN phone");
+    node.execute("INSERT INTO people VALUES('Bo')");
+    let refusal = restore(&node, &format!("write={dropped}")).unwrap_err();
+    assert!(refusal.contains("people has been written to since") && refusal.contains("beside="), "{refusal}");
+    let shown = get(&node, &format!("/db/compare?write={dropped}")).json();
+    assert!(shown["complete"] == false && refusal.contains(shown["refusal"].as_str().unwrap()), "{shown}");
+
+    let beside = format!("write={dropped}&table=people&beside=old");
+    let done = restore(&node, &beside).unwrap();
+    assert_eq!(
+        node.query("SELECT * FROM people LEFT JOIN old USING(name)"),
+        [json!(["Ada", "0123"]), json!(["Bo", null])]
+    );
+    assert!(restore(&node, &beside).unwrap_err().starts_with("there is a table old already"));
+    restore(&node, &format!("write={}", done["index"])).unwrap();
+    assert_eq!(value(&node, "SELECT group_concat(name) FROM sqlite_schema"), "people");
+}
+
+#[test]
+fn a_request_that_comes_again_leaves_newer_rows_alone() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, a)");
+    let request = format!("write={}", mistake(&node, "INSERT INTO t(a) VALUES('x')"));
+    let undo = restore(&node, &request).unwrap()["index"].take();
+    assert_eq!(last_write(&node)["rows_deleted"], 1);
+    assert_eq!(restore(&node, &request).unwrap(), json!({"complete": true, "tables": []}));
+    // It applies again once its undo is undone.
+    restore(&node, &format!("write={undo}")).unwrap();
+    let undo = restore(&node, &request).unwrap()["index"].take();
+    node.execute("INSERT INTO t(a) VALUES('x')");
+    assert!(restore(&node, &request).unwrap_err().contains(&format!("write {undo} has undone this write already")));
+}
+
+#[test]
+fn the_way_back_from_a_rollback_outlasts_further_ones() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(a)");
+    node.execute("INSERT INTO t VALUES('later')");
+    let rollback = format!("at={}", last_write(&node)["before"].as_str().unwrap());
+    let answers = [(); 5].map(|()| restore(&node, &rollback).unwrap());
+    assert!(node.post(answers[0]["undo"].as_str().unwrap(), "").is_success());
+    assert_eq!(value(&node, "SELECT a FROM t"), "later");
+}
+
+/// The states alone can't tell a new row with the old number from a changed one.
+#[test]
+fn rows_only_come_back_to_a_changed_parent_if_nothing_was_deleted() {
+    for (later, is_complete) in
+        [("UPDATE p SET name = 'Eve'", true), ("DELETE FROM p; INSERT INTO p(name) VALUES('Eve')", false)]
+    {
+        let node = Node::started(&[]);
+        node.execute("CREATE TABLE p(id INTEGER PRIMARY KEY, name); CREATE TABLE c(p REFERENCES p)");
+        node.execute("INSERT INTO p VALUES(1, 'Ada'); INSERT INTO c VALUES(1)");
+        let deleted = mistake(&node, "DELETE FROM c");
+        node.execute(later);
+        assert_eq!(restore(&node, &format!("write={deleted}")).unwrap()["complete"], is_complete, "{later}");
+    }
+}
+
+#[test]
+fn queued_requests_are_undone_one_by_one() {
+    let node = Node::started(&["-write-queue-batch-size", "3", "-write-queue-timeout", "1m"]);
+    node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a); INSERT INTO t(a) VALUES('old')");
+    for (sql, wait) in
+        [("INSERT INTO t(a) VALUES('first')", ""), ("DELETE FROM t", ""), ("INSERT INTO t(a) VALUES('last')", "&wait")]
+    {
+        assert!(node.post(&format!("/db/execute?queue{wait}"), json!([sql]).to_string()).is_success());
+    }
+    let write = last_write(&node);
+    assert_eq!((&write["requests"], &write["statements"][1]["request"]), (&json!(3), &json!(2)));
+    let undo = |request: &str| restore(&node, &format!("write={}{request}", write["index"]));
+    for unclear in ["", ".0", ".4"] {
+        assert!(undo(unclear).unwrap_err().starts_with("write: 3 queued requests share"));
+    }
+    let rows = || value(&node, "SELECT group_concat(a) FROM t");
+    undo(".2").unwrap();
+    assert_eq!(rows(), "old,first,last");
+    undo(".all").unwrap();
+    assert_eq!(rows(), "old,first");
+}
+
+#[test]
+fn an_undo_and_a_load_are_listed_as_what_they_are() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE other(a)");
+    assert!(node.post("/db/load", "CREATE TABLE loaded(a);\nINSERT INTO loaded VALUES(1);\n").is_success());
+    let load = last_write(&node);
+    assert_eq!(load["tables"], json!(["loaded"]));
+    restore(&node, &format!("write={}", load["index"])).unwrap();
+    let undo = last_write(&node);
+    let undone = format!("write={}", load["index"]);
+    assert_eq!([&undo["kind"], &undo["undone"], &undo["tables"]], [&json!("undo"), &json!(undone), &json!(["loaded"])]);
+    let count = |filter: &str| get(&node, &format!("/db/log?{filter}")).json()["writes"].as_array().unwrap().len();
+    assert_eq!(["table=loaded", "table=other", "text=undo", "text=delete"].map(count), [2, 1, 1, 0]);
+}
+
+#[test]
+fn the_answer_says_how_a_time_was_read() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(a)");
+    let listed = get(&node, "/db/log?from=2026-12-21+14:03&until=2026-12-21T15:00Z&zone=%2B01:00").json();
+    assert_eq!([&listed["from"], &listed["until"]], ["2026-12-21T13:03:00Z", "2026-12-21T15:00:00Z"]);
+    let refusal = get(&node, "/db/query?at=2001-02-03T04:05+01:00&q=SELECT+1").text();
+    assert!(refusal.contains("The time was read as 2001-02-03T03:05:00Z"), "{refusal}");
+    let answer = node.request("GET", "/db/query?at=1ns&q=SELECT+1", &[], Vec::new());
+    let time = answer.headers()["x-rqlite-at-time"].to_str().unwrap();
+    assert!(time[..19] >= node.status("store.recent_past.from").as_str().unwrap()[..19], "{time}");
+}
+
+/// A plan of more than 4 MiB takes another way through the log.
+#[test]
+fn all_nodes_and_the_consumers_of_changes_see_an_undo() {
+    let endpoint = Endpoint::start();
+    let cluster = Cluster::form_with(3, &["-cdc-config", &endpoint.url]);
+    let leader = &cluster.nodes[cluster.leader(0)];
+    leader.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, a)");
+    for (id, bytes) in [(1, 10), (2, 5 << 20)] {
+        leader.execute(&format!("INSERT INTO t VALUES({id}, randomblob({bytes}))"));
+        let deleted = mistake(leader, &format!("DELETE FROM t WHERE id = {id}"));
+        let index = restore(cluster.follower(), &format!("write={deleted}&complete")).unwrap()["index"].take();
+        let has_row = |node: &Node| {
+            let path = format!("/db/query?level=none&q=SELECT+length(a)+FROM+t+WHERE+id={id}");
+            node.status("store.raft.applied_index").as_u64() >= index.as_u64()
+                && get(node, &path).json()["results"][0]["values"] == json!([[bytes]])
+        };
+        cluster.nodes.iter().for_each(|node| node.wait_until(has_row));
+        let events = || endpoint.transactions().into_iter().find(|transaction| transaction["index"] == index);
+        leader.wait_until(|_| events().is_some());
+        let event = events().unwrap()["events"][0].take();
+        assert_eq!([&event["op"], &event["table"], &event["new_row_id"]], [&json!("INSERT"), &json!("t"), &json!(id)]);
+    }
+}
