@@ -55,11 +55,11 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
     node.post("/db/execute", r#"["CREATE TABLE later(n)"]"#)?;
     let earlier = get(&node, "/db/log?limit=1")?["writes"][0]["before"].as_str().unwrap_or_default().to_string();
     node.post("/snapshot", "")?;
-    node.post("/db/execute", r#"["DELETE FROM purchase WHERE customer = 7"]"#)?;
+    node.post("/db/execute", r#"["DELETE FROM purchase WHERE id <= 10"]"#)?;
 
     let mistake = timed("find the write", || get(&node, "/db/log?deleted=0&limit=1"))?["writes"][0].take();
     let (before, index) = (mistake["before"].as_str().context("the write is in the log archive")?, &mistake["index"]);
-    let query = format!("/db/query?at={before}&timeout=10m&q=SELECT+count(*)+FROM+purchase+WHERE+customer=7");
+    let query = format!("/db/query?at={before}&timeout=10m&q=SELECT+count(*)+FROM+purchase+WHERE+id%3C=10");
     let found = timed("first query at the recovery point before it", || get(&node, &query))?;
     ensure!(found["results"][0]["values"][0][0] == mistake["rows_deleted"], "{found}, but {mistake}");
     timed("second query", || get(&node, &query))?;
