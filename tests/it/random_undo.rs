@@ -110,7 +110,7 @@ impl<'a> Case<'a> {
     fn mistake(&mut self) -> Option<Mistake> {
         let count = self.generator.below(4);
         let mut statements = self.writes(count);
-        let is_migration = self.seed % 3 == 0;
+        let is_migration = self.seed.is_multiple_of(3);
         let own = if is_migration {
             self.generator.migration(&self.schema)
         } else {

@@ -4,8 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::RECENT;
-use super::{DatabaseCopy, TimeTravel};
+use futures::future::Either;
+
+use super::{DatabaseCopy, RECENT, TimeTravel};
 use crate::Error;
 use crate::execute::Executor;
 use crate::load::Loads;
@@ -137,14 +138,14 @@ impl Undo {
             let file = disk.open(&path, Open::Read)?;
             let length = file.len()?;
             if length > ENTRY_BYTES_MAX {
-                return measure(&*disk, &path).map(Err);
+                return measure(&*disk, &path).map(Either::Right);
             }
             let mut bytes = vec![0; length as usize];
-            file.read_at(&mut bytes, 0).map(|_| Ok(bytes))
+            file.read_at(&mut bytes, 0).map(|_| Either::Left(bytes))
         });
         let bytes = match read.await.map_err(Error::io("reading the plan of the undo"))? {
-            Ok(bytes) => bytes,
-            Err(mut received) => {
+            Either::Left(bytes) => bytes,
+            Either::Right(mut received) => {
                 drop(hold);
                 self.executor.check_writable()?;
                 self.executor.free_space.ensure_free(received.length.saturating_mul(2))?;

@@ -49,8 +49,11 @@ pub(super) fn try_out(connection: &Connection) -> Result<(), SqlError> {
     connection.run("COMMIT")
 }
 
+/// A statement, and its digest if it is checked.
+type Step = (String, Option<Vec<u8>>);
+
 /// Steps are read one at a time, because some of them make SQLite forget its schema.
-fn read_step(connection: &Connection, number: i64) -> Result<Option<(String, Option<Vec<u8>>)>, SqlError> {
+fn read_step(connection: &Connection, number: i64) -> Result<Option<Step>, SqlError> {
     let sql = "SELECT sql, digest FROM plan.steps WHERE rowid=?";
     Ok(connection.inspect(|raw| raw.query_row(sql, [number], |row| row.try_into()).optional())?)
 }
