@@ -28,6 +28,14 @@ fn latency(node: &Node, mut goes_on: impl FnMut() -> bool) -> Duration {
     times[times.len() * 99 / 100]
 }
 
+/// Returns the bytes in the files below `path`.
+fn stored_bytes(path: &Path) -> u64 {
+    match path.read_dir() {
+        Ok(entries) => entries.flatten().map(|entry| stored_bytes(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}
+
 /// Returns a stopped node with a gigabyte in its table `t`.
 fn gigabyte(directory: &Path) -> Node {
     let mut node = Node::new(directory, &[]);
@@ -84,7 +92,16 @@ fn a_gigabyte_of_pages_is_stored_and_read_in_little_memory() {
         assert!(more <= 96, "{what}: {more} MiB");
     };
     let base_index = || node.status("auto_backups.history.base_index").as_u64().unwrap_or(0);
-    eventually("there is a base backup", || base_index() > 0);
+    // Compressing a gigabyte takes minutes on a busy machine, so each wait is for another part of it.
+    let wait_for_base = |index: u64| {
+        while base_index() < index {
+            let stored = stored_bytes(&directory.path().join("store"));
+            eventually("more is stored", || {
+                base_index() >= index || stored_bytes(&directory.path().join("store")) > stored
+            });
+        }
+    };
+    wait_for_base(1);
     check("the first base backup");
 
     // Now only the store has the old pages.
@@ -93,7 +110,7 @@ fn a_gigabyte_of_pages_is_stored_and_read_in_little_memory() {
         node.execute(&format!("UPDATE t SET a = substr(a, 2) WHERE (rowid - 1) >> 16 = {part}"));
     }
     let changed = node.status("store.db_applied_index").as_u64().unwrap();
-    eventually("all pages are stored again", || base_index() >= changed);
+    wait_for_base(changed);
     let scan = json!(["SELECT count(*) FROM t WHERE length(a) = 1000"]).to_string();
     let answer = node.post(&format!("/db/query?at={at}"), scan).json();
     assert_eq!(answer["results"][0]["values"][0][0], ROWS, "{answer}");
