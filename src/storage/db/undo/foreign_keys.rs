@@ -35,6 +35,15 @@ impl ForeignKey {
         self.to.iter().map(move |to| to.of(parent))
     }
 
+    /// Returns the further condition that the old row `c`, which is `w` in `change`, doesn't have this reference now.
+    fn and_is_new(&self, pair: &Pair, child: &Table) -> String {
+        let now = pair.now.as_ref().filter(|now| pair.way != Way::Rebuild && now.columns == child.columns);
+        let [old, new] = ["c", "n"].map(|alias| fingerprint::of(self.from(alias)));
+        now.map_or(String::new(), |now| {
+            format!(" AND NOT EXISTS(SELECT 1 FROM {} n WHERE {} AND {old}={new})", now.path(), now.is_at("n", "w.n"))
+        })
+    }
+
     /// Returns the condition that the row `c` refers to one of these `keys`. It reads the child's table once at most.
     fn refers_to(&self, keys: &str) -> String {
         let from =
@@ -189,14 +198,7 @@ impl Undo<'_> {
             restored = "o.id";
         }
         rows += &format!(" WHERE {}", pair.going());
-        if let Some(now) = pair.now.as_ref().filter(|now| pair.way != Way::Rebuild && now.columns == child.columns) {
-            let [old, new] = ["c", "n"].map(|alias| fingerprint::of(key.from(alias)));
-            rows += &format!(
-                " AND NOT EXISTS(SELECT 1 FROM {} n WHERE {} AND {old}={new})",
-                now.path(),
-                now.is_at("n", "w.n")
-            );
-        }
+        rows += &key.and_is_new(pair, child);
         // If the write has renamed the parent's table or columns, nobody has written to it since.
         let is_renamed = |(pair, old): (&Pair, &Table)| {
             pair.after.as_ref().is_none_or(|new| (&old.name, &old.columns) != (&new.name, &new.columns))
@@ -313,14 +315,7 @@ impl Undo<'_> {
             child.is_at("c", "w.b"),
             pair.going()
         );
-        if let Some(now) = pair.now.as_ref().filter(|now| pair.way != Way::Rebuild && now.columns == child.columns) {
-            let [old, new] = ["c", "n"].map(|alias| fingerprint::of(key.from(alias)));
-            rows += &format!(
-                " AND NOT EXISTS(SELECT 1 FROM {} n WHERE {} AND {old}={new})",
-                now.path(),
-                now.is_at("n", "w.n")
-            );
-        }
+        rows += &key.and_is_new(pair, child);
         let values = key.from("c").enumerate().map(|(number, value)| format!("+{value} COLLATE BINARY AS c{number}"));
         format!("SELECT DISTINCT {} FROM {rows} AND {}", list(values), key.has_parent(BEFORE, key.from("c")))
     }
