@@ -105,10 +105,16 @@ pub struct Consistency {
 
 impl Consistency {
     /// Whether reads may be answered: everything that was committed before the last restart is applied again
-    /// (`docs/design/hazards.md#h22`), and the backup that the cluster starts from is loaded.
+    /// (`docs/design/hazards.md#h22`), and a new cluster has its settings and the backup that it starts from.
     pub fn is_ready(&self) -> bool {
         let is_applied = self.raft.state().applied() >= self.ready_at;
-        is_applied && !self.awaits_backup() && !self.observed.lock().is_waiting
+        is_applied && !self.awaits_settings() && !self.awaits_backup() && !self.observed.lock().is_waiting
+    }
+
+    /// Whether this node leads a new cluster whose first settings, such as `-fk`, aren't applied yet.
+    fn awaits_settings(&self) -> bool {
+        let is_new = self.observed.lock().cluster_id.is_empty();
+        is_new && self.leadership.is_leader()
     }
 
     /// Whether this node leads a cluster that still waits for the backup that it starts from.
@@ -176,7 +182,13 @@ impl Consistency {
     ) -> Result<ReadBasis, Error> {
         if !self.is_ready() {
             // After a start this takes only a moment, as soon as the cluster has a leader.
-            let _ = Box::pin(self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout)).await;
+            let waiting = async {
+                let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
+                while self.awaits_settings() {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let _ = Box::pin(tokio::time::timeout(timeout, waiting)).await;
             if !self.is_ready() {
                 return Err(Error::NotReady);
             }

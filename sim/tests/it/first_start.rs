@@ -3,14 +3,18 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use hyper::Method;
 use rqlite::data_dir::DataDir;
 use rqlite::db::database::{Database, Paths};
 use rqlite::raft::log::Log;
 use rqlite::world::{World, os};
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
+use tokio::time::sleep;
 
 use crate::node_state::{DATA, Host};
+use crate::restartable_cluster::run;
 
 /// Does what a first start does before Raft runs, in the same order.
 fn start(host: &Host) -> Result<(), String> {
@@ -46,4 +50,19 @@ fn every_interruption_of_a_first_start_starts_again() {
             }
         }
     }
+}
+
+/// The first leader needs an entry of its own to make `-fk` count.
+#[test]
+fn a_new_cluster_is_ready_only_with_its_settings() {
+    run(["n1"], |[mut node]| async move {
+        node.flags = &["-fk"];
+        node.disk.set_slowness(Duration::from_millis(100));
+        node.start().await;
+        while node.call(Method::GET, "/readyz", "").await.is_err() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let answer = node.call(Method::GET, "/db/query?q=PRAGMA+foreign_keys", "").await.unwrap();
+        assert_eq!(answer["results"][0]["values"][0][0], 1);
+    });
 }
