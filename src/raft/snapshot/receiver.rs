@@ -84,6 +84,10 @@ impl Receiver {
         } else {
             is_newer_snapshot(&vote, &ours, meta.last_log_id, committed)
         };
+        // Raft counts a snapshot as committed before it is installed, which may still fail. The sender would rely on it.
+        if !is_wanted && !request.is_shared && vote >= ours && self.raft.log.last() < meta.last_log_id {
+            return Ok(Err("this snapshot is still being installed".into()));
+        }
         if !is_wanted {
             return Ok(Ok(message(if vote < ours { &ours } else { &vote })));
         }
