@@ -19,9 +19,10 @@ read_flags() {
             -*)
                 case $flag in
                     # These have no value.
-                    compress-snap-transport | fk | h | hash-password | help | http-verify-client | node-no-verify | \
-                        node-verify-client | otlp-insecure | otlp-no-verify | prove | raft-cluster-remove-shutdown | \
-                        raft-non-voter | raft-remove-shutdown | raft-shutdown-stepdown | version | write-queue-tx) ;;
+                    check-takeover | compress-snap-transport | fk | h | hash-password | help | http-verify-client | \
+                        node-no-verify | node-verify-client | otlp-insecure | otlp-no-verify | prove | \
+                        raft-cluster-remove-shutdown | raft-non-voter | raft-remove-shutdown | raft-shutdown-stepdown | \
+                        undo-takeover | version | write-queue-tx) ;;
                     *)
                         shift $(($# > 1))
                         value=$1

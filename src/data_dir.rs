@@ -12,6 +12,7 @@ use crate::db::database::{Paths, generation_of};
 use crate::db::state;
 use crate::db::temporary::is_temporary;
 use crate::raft::log;
+use crate::takeover::{self, files};
 use crate::world::disk::{read_small, remove_all, replace_small, shortage};
 use crate::world::{Disk, Open, World};
 
@@ -24,9 +25,6 @@ const RESERVE: u64 = 8 << 20;
 
 // These entries may need a new segment of the log.
 const _: () = assert!(RESERVE >= log::SEGMENT_BYTES);
-
-/// Files and directories that only the data directories of rqlite have.
-const RQLITE_FILES: &[&str] = &["raft.db", "wsnapshots", "rsnapshots", "snapshots"];
 
 /// The directories of a node. A first start may leave them empty if it is interrupted before it writes `node.json`.
 const DIRECTORIES: &[&str] = &["db", "raft", "raft/log", "tmp"];
@@ -47,11 +45,10 @@ fn is_needed(directory: &str, name: &str) -> bool {
 /// Why the data directory can't be used. Each text is one line that names the path.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error(
-        "data directory {} was made by rqlite, whose files this program can't read; take a backup with rqlite, then load \
-         it here", .0.display()
-    )]
+    #[error("data directory {} is rqlite's, and has to be taken over first", .0.display())]
     MadeByRqlite(PathBuf),
+    #[error(transparent)]
+    Takeover(#[from] takeover::Error),
     #[error(
         "data directory {} contains {name}, but no node.json, and a node needs this name; give it another directory",
         path.display()
@@ -153,6 +150,11 @@ impl DataDir {
         if !is_preexisting {
             reserve(disk, path).map_err(io(&path.join("reserve")))?;
         }
+        match files::guard(disk, path) {
+            Ok(None) => {}
+            Ok(Some(found)) => tracing::error!("{found}"),
+            Err(error) => tracing::warn!("{error}; until the next start, nothing keeps rqlite from starting here"),
+        }
         Ok(Self { _lock: lock, path: path.to_path_buf(), node, is_preexisting })
     }
 
@@ -250,10 +252,12 @@ fn check(disk: &dyn Disk, path: &Path, node_id: &str) -> Result<Option<NodeFile>
     let missing = |part: String| Error::Missing { path: path.to_path_buf(), part };
     let Some(node) = NodeFile::read(disk, path)? else {
         let names = disk.list(path).map_err(io(path))?;
-        if names.iter().any(|name| RQLITE_FILES.contains(&name.as_str())) {
-            return Err(Error::MadeByRqlite(path.to_path_buf()));
-        }
-        return match foreign(disk, path).map_err(io(path))? {
+        let shared: &[&str] = match files::owner(disk, path)? {
+            files::Owner::Rqlite => return Err(Error::MadeByRqlite(path.to_path_buf())),
+            files::Owner::Changing => &["extensions"],
+            _ => &[],
+        };
+        return match foreign(disk, path, shared).map_err(io(path))? {
             // Only a node's directory contains a file of this name.
             Some(_) if names.iter().any(|name| name == "db.state") => Err(missing("node.json".into())),
             Some(name) => Err(Error::Foreign { path: path.to_path_buf(), name }),
@@ -277,17 +281,24 @@ fn check(disk: &dyn Disk, path: &Path, node_id: &str) -> Result<Option<NodeFile>
     }
 }
 
+/// Fails if a directory of rqlite has something that a takeover leaves in place, under a name that the node needs.
+pub fn check_beside_rqlite(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+    let shared = [&files::NAMES_OF_RQLITE[..], &["extensions", "raft/log", "tmp"]].concat();
+    let name = foreign(disk, path, &shared).map_err(io(path))?;
+    name.map_or(Ok(()), |name| Err(Error::Foreign { path: path.to_path_buf(), name }))
+}
+
 /// Returns the name of something that isn't the node's own, but has a name that the node needs. Other files may be there:
-/// logs, notes, or the `lost+found` of a file system.
-fn foreign(disk: &dyn Disk, path: &Path) -> io::Result<Option<String>> {
-    for directory in [""].iter().chain(DIRECTORIES) {
+/// logs, notes, or the `lost+found` of a file system. The names in `except` don't count.
+fn foreign(disk: &dyn Disk, path: &Path, except: &[&str]) -> io::Result<Option<String>> {
+    for directory in [""].iter().chain(DIRECTORIES).filter(|name| !except.contains(name)) {
         let names = match disk.stat(&path.join(directory)) {
             Ok(stat) if stat.is_dir => disk.list(&path.join(directory))?,
             Ok(_) => return Ok(Some(directory.to_string())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
-        if let Some(name) = names.iter().find(|name| is_needed(directory, name)) {
+        if let Some(name) = names.iter().find(|name| is_needed(directory, name) && !except.contains(&name.as_str())) {
             let name = if directory.is_empty() { name.clone() } else { format!("{directory}/{name}") };
             return Ok(Some(name));
         }

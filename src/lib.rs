@@ -32,3 +32,4 @@ pub use rqlite_raft as raft;
 pub use rqlite_shell as shell;
 pub use rqlite_storage::{changes, command, db};
 pub use rqlite_store as store;
+pub use rqlite_takeover as takeover;

@@ -3,6 +3,7 @@
 pub mod drill;
 
 mod backups;
+mod directory;
 
 use std::fmt::Display;
 use std::io;
@@ -40,7 +41,7 @@ use crate::store::{
     self, Store, attest, checkpoint, leader, maintenance, members, reap, retire, settings, sqlite_upgrade, timing,
 };
 use crate::tls;
-use crate::world::disk::{FREE_MIN, is_full, shortage};
+use crate::world::disk::{FREE_MIN, shortage};
 use crate::world::net::BoxFuture;
 use crate::world::{World, spawn};
 
@@ -53,12 +54,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// A read that is older than this is interrupted when a checkpoint waits for it.
 const READ_AGE_MAX: Duration = Duration::from_secs(300);
-
-/// How often a node with a full disk checks whether there is space again.
-const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How long to wait for the lock of the data directory. After SIGKILL, the system takes a while to end a process with much memory.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The answer to plain HTTP on a port with HTTPS.
 ///
@@ -169,9 +164,9 @@ async fn run_with(
     let https = https.transpose().map_err(reported(Error::HttpTls))?;
     let nodes = encrypted(&world, &config, &metrics)?;
     let auth = Auth::open(&world, config.auth.as_deref(), metrics.clone()).map_err(reported(Error::Auth))?;
-    let mut data_dir = tokio::select! {
+    let locked = tokio::select! {
         biased;
-        data_dir = lock(&world, &config) => data_dir?,
+        locked = directory::lock(&world, &config) => locked?,
         () = stop_requested(stop.clone()) => return Ok(()),
     };
     if !config.extensions.is_empty() {
@@ -180,7 +175,7 @@ async fn run_with(
         extensions::load(&world, &config.extensions, &directory, &temporary).map_err(reported(Error::Extensions))?;
     }
     let peers = nodes.net.listen(&config.raft_addr).await;
-    let peers = peers.map_err(|error| Error::ListenRaft { address: config.raft_addr.clone(), error })?;
+    let mut peers = peers.map_err(|error| Error::ListenRaft { address: config.raft_addr.clone(), error })?;
     let listener = world.net.listen(&config.http_addr).await;
     let listener = listener.map_err(|error| Error::Listen { address: config.http_addr.clone(), error })?;
     let listener = match https {
@@ -224,9 +219,11 @@ async fn run_with(
     world.host.report_started();
     spawn(hour::record_samples(api.clone()));
 
+    let mut directory = None;
     let opened = async {
         wait_for_space(&world, &config, &api).await;
-        open(&world, &nodes, &config, &api, &mut data_dir, (auto, backups, cdc), shares.reads).await
+        let own = directory.insert(locked.take_over(&nodes, &config, &mut *peers, &api.not_ready_reason).await?);
+        open(&world, &nodes, &config, &api, own, (auto, backups, cdc), shares.reads).await
     };
     let (store, restore) = tokio::select! {
         biased;
@@ -247,9 +244,16 @@ async fn run_with(
     let Open { queue, cluster: client, .. } = api.open.get().expect("the store is open");
     spawn(peer::server::serve(peers, server(&world, &store, client, &config, &api), shares.peers));
     spawn(cluster::find_leader::watch(store.clone(), client.clone()));
+    let others = directory.as_ref().and_then(|own| own.others(&config.node_id));
+    let forming = async {
+        if let Some(others) = others {
+            cluster::form::await_takeover(&store, client, &config.cluster, &others).await?;
+        }
+        cluster::form::form(&world, &store, client, &config.cluster, api.discovery.as_ref()).await
+    };
     let formed = tokio::select! {
         biased;
-        formed = cluster::form::form(&world, &store, client, &config.cluster, api.discovery.as_ref()) => formed,
+        formed = forming => formed,
         why = store.failed() => return only_read(&store, &config, &api, stop_requested(stop), why).await,
         () = stop_requested(stop.clone()) => {
             // A member has answered clients while it looked for its cluster.
@@ -291,7 +295,7 @@ async fn run_with(
     if let Some(reporter) = reporter {
         reporter.finish().await;
     }
-    drop(data_dir);
+    drop(directory);
     Ok(())
 }
 
@@ -312,7 +316,7 @@ async fn only_read(
     api.not_ready_reason.set(Some(text));
     let freed = async {
         while store.free_space().disk_shortage().is_some() {
-            sleep(SPACE_CHECK_INTERVAL).await;
+            sleep(directory::SPACE_CHECK_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -320,31 +324,6 @@ async fn only_read(
         () = stop_requested => Ok(()),
         () = freed => Err(Error::DiskFull("the disk has space again".into())),
     }
-}
-
-/// Opens the data directory. If an earlier process is still ending, this waits for it. It also waits as long as the disk is
-/// read-only or has no space for the smallest file.
-async fn lock(world: &World, config: &Config) -> Result<DataDir, data_dir::Error> {
-    let open = || DataDir::open(world, &config.data_dir, &config.node_id);
-    let mut opened = open();
-    if let Err(error @ data_dir::Error::Io { error: cause, .. }) = &opened
-        && is_full(cause)
-    {
-        tracing::error!("{error}; the node starts as soon as it can write there");
-    }
-    while matches!(&opened, Err(data_dir::Error::Io { error, .. }) if is_full(error)) {
-        sleep(SPACE_CHECK_INTERVAL).await;
-        opened = open();
-    }
-    if let Err(error @ data_dir::Error::InUse(_)) = &opened {
-        tracing::info!("{error}; waiting up to {LOCK_TIMEOUT:?} for it to end");
-    }
-    let began = Instant::now();
-    while matches!(opened, Err(data_dir::Error::InUse(_))) && began.elapsed() < LOCK_TIMEOUT {
-        sleep(Duration::from_millis(50)).await;
-        opened = open();
-    }
-    opened
 }
 
 /// Waits for disk space, for about a minute at most, if a full disk has ended this node at least twice in a row.
@@ -364,7 +343,7 @@ async fn wait_for_space(world: &World, config: &Config, api: &Api) {
     api.not_ready_reason.set(Some(text));
     let began = Instant::now();
     while began.elapsed() < wait && free() < before + FREE_MIN {
-        sleep(SPACE_CHECK_INTERVAL).await;
+        sleep(directory::SPACE_CHECK_INTERVAL).await;
     }
     api.not_ready_reason.set(None);
 }
@@ -448,16 +427,21 @@ async fn open(
     nodes: &World,
     config: &Config,
     api: &Api,
-    data_dir: &mut DataDir,
+    own: &mut directory::Own,
     (auto, backups, cdc): (Option<Auto>, Option<Reloaded<backups::Settings>>, Option<Cdc>),
     reads_max: usize,
 ) -> Result<(Store, Option<Restore>), Error> {
-    let start = if data_dir.is_preexisting { "starting with the data in" } else { "starting as a new node in" };
+    let (takeover, data_dir) = (own.takeover(), &mut own.data_dir);
+    let start = if data_dir.is_preexisting || takeover.is_some() {
+        "starting with the data in"
+    } else {
+        "starting as a new node in"
+    };
     tracing::info!("{start} {}", config.data_dir.display());
     let restore = auto.as_ref().and_then(|auto| auto.restore.clone());
     let awaits_backup = match &restore {
-        Some(restore) => data_dir.begin_with(world, &restore.location.to_string())?,
-        None => false,
+        Some(restore) if takeover.is_none() => data_dir.begin_with(world, &restore.location.to_string())?,
+        _ => false,
     };
     let memory = memory(world, config);
     let reads = store::memory::for_reads(memory);
@@ -506,12 +490,13 @@ async fn open(
         reap: config.reap.clone(),
         skipped_entries: config.skipped_entries.clone(),
         awaits_backup,
+        takeover,
         startup_blocker: api.not_ready_reason.clone(),
         metrics: api.metrics.clone(),
     };
     let store = Store::open(nodes, options).await?;
     // No other node can reach this one yet, so it has neither voted nor acknowledged anything.
-    data_dir.complete(world)?;
+    own.complete(world, &config.data_dir)?;
     // A node that has restored its backup doesn't need it again.
     let awaits_backup = awaits_backup && !store.consistency().was_written();
     if restore.is_some() && !awaits_backup {
@@ -546,7 +531,7 @@ async fn open(
     }
     if let Some(settings) = backups {
         let (world, store, metrics) = (world.clone(), store.clone(), api.metrics.clone());
-        let begins_with = data_dir.begins_with().into();
+        let begins_with = own.data_dir.begins_with().into();
         spawn(backups::run(world, store, metrics, settings, running, begins_with));
     }
     let Some(Auto { http, recovered, .. }) = auto else { return Ok((store, None)) };

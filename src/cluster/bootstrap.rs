@@ -256,7 +256,10 @@ pub(crate) async fn run(
 async fn finds_cluster(client: &Client, joining: &Joining, targets: &[String]) -> bool {
     let described = targets.iter().map(|target| client.describe(target, DESCRIBE_TIMEOUT));
     let described = join_all(described).await;
-    let member = targets.iter().zip(described).find(|(_, result)| result.as_ref().is_ok_and(|node| node.is_member));
+    let member = targets.iter().zip(described).find(|(_, result)| match result {
+        Ok(node) => node.is_member,
+        Err(error) => matches!(error, Error::Peer(error) if error.is_of_rqlite()),
+    });
     if let Some((target, _)) = member
         && joining.logged.is_new("cluster", target)
     {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::bootstrap;
 use super::client::Client;
@@ -148,6 +148,39 @@ pub fn form<'a>(
             tracing::warn!("`-bootstrap-expect` has no effect without `-join`, so this node doesn't wait for others");
         }
         form_alone(store).await
+    })
+}
+
+/// Waits until a node that has handed its data of rqlite over to another node has got the database from there. Until then it knows
+/// no members, and would form a new cluster. A cluster that has removed it meanwhile is joined again through `members`, if the
+/// command line names other nodes.
+pub fn await_takeover<'a>(
+    store: &'a Store,
+    client: &'a Client,
+    options: &'a Options,
+    members: &'a [String],
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let joining = joining(store, options, false);
+        let mut asked = Instant::now();
+        while !store.members().has_peers().await? {
+            sleep(Duration::from_millis(50)).await;
+            let is_called = store.leadership().last_contact().is_some_and(|age| age < LEADER_TIMEOUT);
+            if is_called || asked.elapsed() < LEADER_TIMEOUT {
+                continue;
+            }
+            if joining.logged.is_new("takeover", "") {
+                tracing::warn!(
+                    "no leader has sent the database to this node for {LEADER_TIMEOUT:?}; start the other nodes, or with -join \
+                     this one if it was removed from the cluster"
+                );
+            }
+            if !options.join.is_empty() || options.discovery.is_some() {
+                joining.round(client, members).await?;
+            }
+            asked = Instant::now();
+        }
+        Ok(())
     })
 }
 

@@ -59,8 +59,11 @@ enum RoundOutcome {
 
 /// Whether the request reached no node that could have refused it.
 fn is_unreachable(error: &Error) -> bool {
-    use peer::Error::{Broken, Dial, Timeout};
-    matches!(error, Error::NoLeader | Error::Peer(Dial { .. } | Broken(_) | Timeout))
+    use peer::Error::{Broken, Dial, Rqlite, TakingOver, Timeout};
+    matches!(
+        error,
+        Error::NoLeader | Error::Peer(Dial { .. } | Broken(_) | Timeout | Rqlite { .. } | TakingOver { .. })
+    )
 }
 
 impl Joining {

@@ -20,7 +20,8 @@ pub(crate) struct Addresses {
 }
 
 /// The flags that make the program do one task instead of running a node.
-const TASKS: [&str; 5] = ["auto-backup-test", "history", "restore-from", "drill", "hash-password"];
+const TASKS: [&str; 7] =
+    ["auto-backup-test", "history", "restore-from", "drill", "check-takeover", "undo-takeover", "hash-password"];
 
 /// Refuses a flag that asks for another result than the program would give. A task ignores a node's other flags and its data directory,
 /// because scripts and the container's entrypoint pass them along.

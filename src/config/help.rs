@@ -90,6 +90,8 @@ mod tests {
             	Maximum time for bootstrap process (default 2m0s)
           -cdc-config string
             	Set CDC HTTP endpoint, "stdout", or path to CDC config file
+          -check-takeover
+            	Check the data directory of a stopped rqlite without changing it, say what a start would do, and exit. Not in rqlite
           -cluster-connect-timeout duration
             	Timeout for initial connection to other nodes (default 30s)
           -compress-snap-transport
@@ -226,6 +228,8 @@ mod tests {
             	Comma-delimited list of indexes of log entries to skip without applying them. Set it on all nodes. Not in rqlite
           -trace-profile string
             	Path to file for trace profiling information
+          -undo-takeover
+            	Put rqlite's files back into the data directory as they were before the takeover, and exit. Not in rqlite
           -version
             	Show version information and exit
           -write-lock-idle-timeout duration

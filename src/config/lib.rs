@@ -162,6 +162,10 @@ pub enum Outcome {
         reports: Vec<PathBuf>,
         extensions: Vec<PathBuf>,
     },
+    /// Say what a node with this configuration would do with the data directory of rqlite, then exit.
+    CheckTakeover(Box<Config>),
+    /// Put rqlite's files back into this data directory, then exit.
+    UndoTakeover(PathBuf),
     /// Read a password and print its hash, then exit.
     HashPassword,
     /// Print the texts and exit. A text that isn't empty ends with a line break.
@@ -245,6 +249,8 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
     }
 
     match config(&args, cwd) {
+        Ok(config) if args.flag("check-takeover") => Outcome::CheckTakeover(Box::new(config)),
+        Ok(config) if args.flag("undo-takeover") => Outcome::UndoTakeover(config.data_dir),
         Ok(config) => Outcome::Run(Box::new(config)),
         Err(error) => exit(1, format!("{error}\n")),
     }

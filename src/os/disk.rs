@@ -13,7 +13,7 @@ use std::time::UNIX_EPOCH;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::resource::{Resource, getrlimit};
 
-use rqlite_base::world::disk::{Disk, File, Open, Stat};
+use rqlite_base::world::disk::{Disk, File, Open, Stat, link_by_copy};
 
 /// Giving back the space of a file of this many bytes can take long, on some file systems a second for each GB.
 const LARGE: u64 = 64 << 20;
@@ -48,6 +48,12 @@ impl Disk for FileSystem {
             Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(fs::TryLockError::Error(error)) => Err(error),
         }
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        // The file's last writer may not have synced it.
+        let linked = fs::hard_link(from, to).map(|()| fs::File::open(to)?.sync_all());
+        linked.unwrap_or_else(|_| link_by_copy(self, from, to))
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {

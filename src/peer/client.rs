@@ -8,11 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-use super::connection::Handshake;
-use super::{Connection, Error, Hello, Identity, Peers, Purpose, identity};
+use super::{Connection, Error, Hello, Identity, Peers, Purpose, greeting, identity};
 use rqlite_base::world::Net;
 
 /// An older idle connection isn't reused. The other side closes it after [`super::server::IDLE_TIMEOUT`].
@@ -130,13 +128,7 @@ impl Client {
     /// Returns the hello of the node at `address`, or `None` if none answers in time. This node sends an empty hello, so
     /// that the other node doesn't check it in turn.
     pub async fn probe(&self, address: &str) -> Option<Hello> {
-        let asked = async {
-            let mut stream = self.shared.net.connect(address).await.ok()?;
-            stream.write_all(&[Purpose::Cluster as u8]).await.ok()?;
-            let mut handshake = Handshake::new(stream);
-            handshake.send(&Hello::default()).await.ok()?;
-            handshake.receive().await.ok()
-        };
+        let asked = greeting::probe(&*self.shared.net, address);
         tokio::time::timeout(PROBE_TIMEOUT, asked).await.ok().flatten()
     }
 
@@ -183,14 +175,7 @@ impl Client {
         let mut handshake_timeout = HANDSHAKE_TIMEOUT;
         let exchanged = loop {
             // With TLS, connecting already waits for an answer.
-            let exchanged = async {
-                let mut stream = self.shared.net.connect(address).await.map_err(Error::Broken)?;
-                stream.write_all(&[purpose as u8]).await.map_err(Error::Broken)?;
-                let mut handshake = Handshake::new(stream);
-                handshake.send(&ours).await?;
-                let theirs: Hello = handshake.receive().await?;
-                Ok((handshake, theirs))
-            };
+            let exchanged = greeting::greet(&*self.shared.net, address, purpose, &ours);
             match tokio::time::timeout(handshake_timeout, exchanged).await {
                 Ok(exchanged) => break exchanged,
                 Err(_) => handshake_timeout *= 2,
@@ -198,8 +183,12 @@ impl Client {
         };
         let (handshake, theirs) = exchanged.map_err(|error| match error {
             Error::Broken(source) => dial(address, source),
+            rqlite @ Error::Rqlite { .. } => self.shared.peers.met_rqlite(address, rqlite),
             other => Error::Refused { address: address.into(), reason: other.to_string() },
         })?;
+        if theirs.takeover.is_some() {
+            return Err(Error::TakingOver { address: address.into() });
+        }
         if !theirs.in_use_at.is_empty() {
             return Err(Error::InUse { id: ours.node_id, address: theirs.in_use_at });
         }

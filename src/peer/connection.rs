@@ -80,7 +80,8 @@ impl Handshake {
         let hello = Hello::decode(bytes).map_err(|_| Error::Protocol("the hello can't be decoded"))?;
         // These texts are logged.
         let texts = [&hello.node_id, &hello.raft_addr, &hello.cluster_id, &hello.refusal, &hello.in_use_at];
-        if texts.iter().any(|text| text.contains(char::is_control)) {
+        let chosen = hello.takeover.iter().flat_map(|takeover| [&takeover.candidate, &takeover.incarnation]);
+        if texts.into_iter().chain(chosen).any(|text| text.contains(char::is_control)) {
             return Err(Error::Protocol("the hello contains control characters"));
         }
         Ok(hello)

@@ -10,6 +10,14 @@ pub enum Error {
     /// One of the two nodes refuses to talk to the other.
     #[error("{address}: {reason}")]
     Refused { address: String, reason: String },
+    #[error(
+        "the node at {address} runs rqlite, and this program can't be in one cluster with it: stop rqlite on all nodes, and \
+         start this program in their data directories (see the guide \"Migrate from rqlite\")"
+    )]
+    Rqlite { address: String },
+    /// The node at the address waits to take over the data of a cluster of rqlite.
+    #[error("the node at {address} is still taking over the data of rqlite")]
+    TakingOver { address: String },
     /// Another process with this node's id is at the address.
     #[error("node id {id} is in use at {address}")]
     InUse { id: String, address: String },
@@ -28,7 +36,12 @@ pub enum Error {
 impl Error {
     /// Whether the request certainly did not arrive.
     pub fn is_unsent(&self) -> bool {
-        matches!(self, Self::Dial { .. } | Self::Refused { .. } | Self::InUse { .. })
+        matches!(self, Self::Dial { .. } | Self::Refused { .. } | Self::InUse { .. }) || self.is_of_rqlite()
+    }
+
+    /// Whether the other node has data of rqlite.
+    pub fn is_of_rqlite(&self) -> bool {
+        matches!(self, Self::Rqlite { .. } | Self::TakingOver { .. })
     }
 }
 

@@ -14,6 +14,7 @@ use hashlink::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::Error;
 use super::proto::Hello;
 use rqlite_base::format_version::{self, LATEST};
 
@@ -79,7 +80,15 @@ impl Identity {
         let ClusterInfo { cluster_id, incarnation, skipped, format_version: level } = self.cluster.get();
         let cluster_level = format_version::named(level);
         let cluster_release = format_version::release(level).into();
-        Hello { cluster_id, incarnation, skipped, cluster_level, cluster_release, ..self.node.clone() }
+        Hello {
+            cluster_id,
+            incarnation,
+            skipped,
+            cluster_level,
+            cluster_release,
+            greets_safely: true,
+            ..self.node.clone()
+        }
     }
 }
 
@@ -144,6 +153,14 @@ impl Peers {
         if before.as_deref() != Some(reason) {
             tracing::warn!("node {id} was refused: {reason}");
         }
+    }
+
+    /// Logs the `error` that rqlite runs at `address`, the first time. Returns the error.
+    pub(super) fn met_rqlite(&self, address: &str, error: Error) -> Error {
+        if self.refusals.lock().insert(address.into(), "rqlite".into()).is_none() {
+            tracing::error!("{error}");
+        }
+        error
     }
 
     /// Returns where the node of `hello` was last heard from, if that was at another address.

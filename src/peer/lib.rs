@@ -14,6 +14,7 @@
 
 pub mod client;
 pub mod connection;
+pub mod greeting;
 pub mod identity;
 pub mod server;
 pub mod weight;
@@ -34,18 +35,9 @@ pub use error::Error;
 pub use identity::{Cluster, Identity, Peers};
 pub use proto::Hello;
 
-/// What a connection is for, which its first byte says.
-///
-/// Source: `docs/reference/server.md`.
+/// What a connection is for, which its first byte says ([`greeting`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
     Raft = 1,
     Cluster = 2,
-}
-
-impl Purpose {
-    /// Returns the purpose that `byte` stands for.
-    pub(crate) fn of(byte: u8) -> Option<Self> {
-        [Self::Raft, Self::Cluster].into_iter().find(|purpose| *purpose as u8 == byte)
-    }
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::client::{InUseAt, in_use};
 use super::connection::Handshake;
-use super::{Client, Connection, Error, Purpose, identity};
+use super::{Client, Connection, Error, Purpose, greeting, identity};
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Listener, Stream, spawn};
 
@@ -128,7 +128,7 @@ async fn serve_connection(
 ) -> Result<(), Error> {
     let timed_out = |_| Error::Timeout;
     let byte = timeout(HANDSHAKE_TIMEOUT, stream.read_u8()).await.map_err(timed_out)??;
-    let purpose = Purpose::of(byte).ok_or(Error::Protocol("the first byte is no valid purpose"))?;
+    let purpose = greeting::purpose_of(byte).ok_or(Error::Protocol("the first byte is no valid purpose"))?;
     let Some(service) = server.services.get(&purpose) else {
         return Err(Error::Protocol("this node offers no service for this purpose"));
     };

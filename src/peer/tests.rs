@@ -354,3 +354,52 @@ fn connections_with_invalid_bytes_are_closed() {
         }
     });
 }
+
+/// Serves as rqlite does. Records each length that it would allocate.
+async fn rqlite(mut listener: Box<dyn Listener>, lengths: Arc<Mutex<Vec<u64>>>) {
+    while let Ok((mut stream, _)) = listener.accept().await {
+        let lengths = lengths.clone();
+        spawn(async move {
+            stream.read_u8().await.ok().filter(|service| [1, 2].contains(service))?;
+            let length = stream.read_u64_le().await.ok()?;
+            lengths.lock().push(length);
+            stream.read_u16().await.ok()?;
+            stream.write_all(b"\x0a\0\0\0\0\0\0\0\x0a\x08http://a").await.ok()
+        });
+    }
+}
+
+#[test]
+fn rqlite_is_recognised_and_gets_no_length_but_that_of_its_own_probe() {
+    run(async {
+        let (wires, lengths) = (Wires::default(), Arc::<Mutex<Vec<u64>>>::default());
+        spawn(rqlite(wires.listen(ADDRESS).await.unwrap(), lengths.clone()));
+        let client = wires.client("n1", "a", "", "n1:4002");
+        for purpose in [Purpose::Raft, Purpose::Cluster] {
+            assert!(matches!(client.open(purpose, ADDRESS, SECOND).await, Err(Error::Rqlite { .. })));
+        }
+        assert_eq!(client.probe(ADDRESS).await, None);
+        assert_eq!(greeting::meet(&wires, ADDRESS, &client.identity().hello()).await, Some(greeting::Found::Rqlite));
+        assert_eq!(*lengths.lock(), [2, 2, 2]);
+    });
+}
+
+#[test]
+fn an_earlier_release_gets_the_first_byte_that_it_knows() {
+    run(async {
+        let wires = Wires::default();
+        let mut listener = wires.listen(ADDRESS).await.unwrap();
+        spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let Ok(first @ (1 | 2)) = stream.read_u8().await else { continue };
+                let mut handshake = connection::Handshake::new(stream);
+                let Ok(theirs) = handshake.receive().await else { continue };
+                let ours =
+                    Hello { node_id: "n2".into(), version: format!("{first} {}", theirs.node_id), ..Hello::default() };
+                handshake.send(&ours).await.unwrap();
+            }
+        });
+        let connection = wires.client("n1", "a", "", "n1:4002").open(Purpose::Raft, ADDRESS, SECOND).await.unwrap();
+        assert_eq!(connection.peer.version, "1 n1");
+    });
+}

@@ -25,7 +25,7 @@ pub type Digest = [u8; 32];
 pub const FORMAT_VERSION_MIN: u32 = 3;
 
 /// The digest before the first entry that is covered.
-pub(crate) const INITIAL_DIGEST: Digest = [0; 32];
+pub const INITIAL_DIGEST: Digest = [0; 32];
 
 /// Number of entries whose digests are kept. When the leader asks for one, the others may already be a little further.
 const RECENT_MAX: usize = 1024;

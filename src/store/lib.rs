@@ -35,6 +35,7 @@ pub mod settings;
 pub mod sqlite_upgrade;
 pub mod status;
 pub mod stream;
+pub mod takeover;
 pub mod time_travel;
 pub mod timing;
 pub mod transaction;
@@ -107,6 +108,8 @@ pub struct Options {
     /// The cluster starts from a backup (`-auto-restore`). Until that is loaded, its leader answers no reads and
     /// accepts no writes.
     pub awaits_backup: bool,
+    /// The data directory was rqlite's.
+    pub takeover: Option<takeover::Takeover>,
     pub startup_blocker: StartupBlocker,
     pub metrics: Arc<Metrics>,
 }

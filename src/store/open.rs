@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use super::fatal::Fatal;
 use super::members::hand_over::votes_alone;
 use super::parts::{Opened, Parts};
-use super::{Error, Options, Store, draw_id, memory, recovery, suspect};
+use super::{Error, Options, Store, draw_id, memory, recovery, suspect, takeover};
 use rqlite_base::format_version;
 use rqlite_base::version::RQLITE_VERSION;
 use rqlite_base::world::{Lane, World};
@@ -65,6 +65,7 @@ impl Store {
             // A sole voter commits an entry as soon as the entry is in its log. So clients may have seen more than the
             // saved commit index covers, and the whole log must be applied again.
             let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
+            let ready_at = ready_at.max(takeover::ready_at(&options));
             let opened = Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at };
             Ok(Self { parts: Arc::new(Parts::new(world, options, opened)), author: None })
         })
@@ -84,10 +85,12 @@ async fn read(
     let (skipped, metrics) = (options.skipped_entries.clone(), options.metrics.clone());
     let (changes_max, recent_past) = (options.changes_max, options.recent_past);
     let instance = options.node.instance.clone();
+    let options = options.clone();
     let reading = lane.call(move |()| {
         let settings = log::Options { sync: metrics.times.log_sync.clone(), ..Default::default() };
         let log = Log::open(&world, &directory, settings, move |why| on_fatal(why))?;
         let mut machine = Machine::open(&world, &paths, metrics)?;
+        takeover::begin(&world, &options, &mut machine)?;
         check_log_reaches_database(&log, &machine, &directory)?;
         let past = machine.keep_past(recent_past);
         log.keep_purged(past.clone());

@@ -55,22 +55,20 @@ fn a_start_waits_until_the_killed_process_has_ended() {
 }
 
 #[test]
-fn a_directory_of_rqlite_is_refused_and_untouched() {
+fn a_damaged_directory_of_rqlite_is_refused_and_untouched() {
     for theirs in ["raft.db", "wsnapshots/2-5-1795384222775/meta.json"] {
         let directory = tempfile::tempdir().unwrap();
-        let node = Node::new(directory.path(), &[]);
+        let mut node = Node::new(directory.path(), &[]);
         let file = node.data_dir.join(theirs);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(&file, "theirs").unwrap();
         fs::write(node.data_dir.join("db.sqlite"), "theirs too").unwrap();
 
         let before = files(&node.data_dir);
-        let data_dir = node.data_dir.display();
-        let want = format!(
-            "data directory {data_dir} was made by rqlite, whose files this program can't read; take a backup with rqlite, \
-             then load it here"
-        );
-        check_refused(&node, &want);
+        node.spawn();
+        assert_eq!(node.wait().code(), Some(1));
+        let want = format!("cannot take over rqlite's data: {}/raft.db: it is ", node.data_dir.display());
+        assert!(node.log().contains(&want) && node.log().contains("take a backup"), "{}", node.log());
         assert_eq!(files(&node.data_dir), before);
     }
 }

@@ -100,6 +100,7 @@ mod shared_stores;
 mod shell;
 mod store_differences;
 mod streams;
+mod takeover;
 mod time_travel;
 mod transactions;
 mod undo;

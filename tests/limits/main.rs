@@ -18,4 +18,5 @@ mod signals;
 mod small_disk;
 mod stacks;
 mod start_after_kill;
+mod takeover;
 mod threads;

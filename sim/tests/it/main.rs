@@ -55,6 +55,7 @@ mod slow_disk;
 mod small_cluster;
 mod stalled_snapshot;
 mod store_outage;
+mod takeover;
 mod time_travel;
 mod transactions;
 mod versions;

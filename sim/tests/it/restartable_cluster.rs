@@ -88,6 +88,16 @@ impl Node {
         self.machine.name()
     }
 
+    pub fn raft_addr(&self) -> String {
+        self.machine.raft_addr()
+    }
+
+    /// Whether the node's process has been started, and hasn't ended.
+    pub fn is_running(&self) -> bool {
+        let plan = self.plan.borrow();
+        plan.process.is_some() && plan.stop.is_some()
+    }
+
     /// Starts the node. Without any data, it forms a cluster of its own.
     pub async fn start(&self) {
         self.follow(Some(Vec::new())).await;
@@ -215,10 +225,12 @@ pub fn run<const N: usize, F: Future<Output = ()> + 'static>(
     names: [&'static str; N],
     test: impl FnOnce([Node; N]) -> F + 'static,
 ) {
-    in_child_process(1, || run_here(names, test));
+    in_child_process(1, || run_here(1, names, test));
 }
 
-fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
+/// Does the same in this process, with the faults of disks drawn from `seed`.
+pub fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
+    seed: u64,
     names: [&'static str; N],
     test: impl FnOnce([Node; N]) -> F + 'static,
 ) {
@@ -227,9 +239,10 @@ fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
         lane_longest_ms: 0,
         disk_bytes: None,
         storage: None,
-        ..Options::draw(1)
+        ..Options::draw(seed)
     };
-    let shared = enter(options.seed, Trace::silent());
+    let trace = std::env::var_os("TRACE").map_or(Trace::silent(), |path| Trace::start(Path::new(&path)).unwrap());
+    let shared = enter(options.seed, trace);
     // Long ticks make it cheap to wait for minutes.
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(1_000))

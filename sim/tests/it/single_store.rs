@@ -108,6 +108,7 @@ impl SingleStore {
             reap: Default::default(),
             skipped_entries: Vec::new(),
             awaits_backup: false,
+            takeover: None,
             startup_blocker: Default::default(),
             metrics: Default::default(),
         };

@@ -78,6 +78,10 @@ pub trait Disk: Send + Sync {
     }
     /// Renames a file. Replaces `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Gives the file at `from` the second name `to`, which must be free. Where there are no hard links, `to` is a durable copy.
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        link_by_copy(self, from, to)
+    }
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes an empty directory.
@@ -131,6 +135,22 @@ pub fn remove_all(disk: &dyn Disk, path: &Path) -> io::Result<()> {
         remove_all(disk, &path.join(name))?;
     }
     disk.remove_dir(path)
+}
+
+/// Does what [`Disk::link`] does, without a hard link.
+pub fn link_by_copy(disk: &(impl Disk + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
+    let (source, target) = (disk.open(from, Open::Read)?, disk.open(to, Open::CreateNew)?);
+    let mut piece = vec![0; 1 << 20];
+    let mut offset = 0;
+    loop {
+        match source.read_at(&mut piece, offset)? {
+            0 => return target.sync(),
+            length => {
+                target.write_at(&piece[..length], offset)?;
+                offset += length as u64;
+            }
+        }
+    }
 }
 
 /// Reads a whole small file. Returns `None` if it doesn't exist.

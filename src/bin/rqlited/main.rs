@@ -9,6 +9,7 @@ mod profiles;
 mod query;
 mod recovery;
 mod signals;
+mod takeover;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::ffi::OsString;
@@ -55,6 +56,8 @@ fn main() -> ExitCode {
         }
         Outcome::Query { config, at, sql, extensions } => return query::run(&config, &at, &sql, &extensions),
         Outcome::Drill { config, reports, extensions } => return drill::run(&config, &reports, &extensions),
+        Outcome::CheckTakeover(config) => return takeover::check(&config),
+        Outcome::UndoTakeover(path) => return takeover::undo(&path),
         Outcome::HashPassword => return hash_password(),
         Outcome::Exit { code, stdout, stderr } => {
             print!("{stdout}");

@@ -85,6 +85,22 @@ pub fn check(disk: &dyn Disk, path: &Path) -> Result<(), CheckError> {
     parts::check_here(disk, path).map(drop)
 }
 
+/// Checks the temporary file at `path` on this thread, and does the [`rebuild`] that it needs. Returns the warnings. `is_intact`: a
+/// checksum has shown that the file is as its SQLite wrote it, so only what that one has computed is checked.
+pub fn adapt(disk: &dyn Disk, path: &Path, is_intact: bool) -> Result<Vec<String>, CheckError> {
+    let find = || if is_intact { parts::check_computed(disk, path) } else { parts::check_here(disk, path) };
+    let mut findings = find()?;
+    let mut warnings = Vec::new();
+    if findings.needs_rebuild() {
+        warnings = rebuild(disk, path, &findings)?;
+        findings = find()?;
+        findings.refuse_stale()?;
+    }
+    warnings.extend(findings.missing());
+    warnings.append(&mut findings.warnings);
+    Ok(warnings)
+}
+
 impl Findings {
     /// Whether the file may be used only after [`rebuild`].
     pub fn needs_rebuild(&self) -> bool {
@@ -103,20 +119,18 @@ impl Findings {
 
     /// Logs what the schema needs, but this program doesn't have.
     pub fn log_missing(&self) {
-        let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
-        let collations = list(&self.collations);
-        let functions = list(&self.functions);
-        if !collations.is_empty() {
-            tracing::warn!("the database uses collations that rqlited doesn't have; queries may fail: {collations}");
-        }
-        if !functions.is_empty() {
-            tracing::warn!(
-                "the database uses functions that rqlited doesn't have; writes to their tables will fail: {functions}"
-            );
-        }
-        for table in &self.unusable {
-            tracing::warn!("the database contains {table}");
-        }
+        self.missing().iter().for_each(|missing| tracing::warn!("{missing}"));
+    }
+
+    fn missing(&self) -> Vec<String> {
+        let list = |names: &BTreeSet<String>, what: &str| {
+            let list = Vec::from_iter(names.iter().cloned()).join(", ");
+            (!names.is_empty()).then(|| format!("the database uses {what}: {list}"))
+        };
+        let collations = list(&self.collations, "collations that rqlited doesn't have; queries may fail");
+        let functions = list(&self.functions, "functions that rqlited doesn't have; writes to their tables will fail");
+        let tables = self.unusable.iter().map(|table| format!("the database contains {table}"));
+        collations.into_iter().chain(functions).chain(tables).collect()
     }
 
     /// Notes the function or collation that SQLite's message `why` says is missing. Returns false for any other message.

@@ -37,6 +37,7 @@ pub mod query;
 pub mod read_memory;
 pub mod read_snapshot;
 pub mod readers;
+pub mod rqlite;
 mod schema;
 pub mod session;
 pub mod setup;

@@ -13,6 +13,7 @@ pub mod log;
 pub mod messages;
 pub mod snapshot;
 pub mod sql;
+pub mod takeover;
 
 mod directory;
 
@@ -20,7 +21,7 @@ mod directory;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 9] = [
     ("configuration", configuration::run),
     ("database", database::run),
     ("flags", flags::run),
@@ -29,6 +30,7 @@ pub const TARGETS: [Target; 8] = [
     ("messages", messages::run),
     ("snapshot", snapshot::run),
     ("sql", sql::run),
+    ("takeover", takeover::run),
 ];
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ mod mistakes;
 mod names;
 mod random;
 pub mod random_sql;
+pub mod rqlite;
 mod schema;
 mod values;
 mod virtual_tables;

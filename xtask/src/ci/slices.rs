@@ -71,6 +71,11 @@ pub const SLICES: &[Slice] = &[
                 ),
             },
             Step {
+                name: "takeovers",
+                minutes: 2,
+                work: Work::Tests(&["no_acknowledged_write_is_lost_whatever_fails"], Development, Seeds("SEEDS")),
+            },
+            Step {
                 name: "crashes in checkpoints",
                 minutes: 2,
                 work: Work::Tests(&["sim::it::checkpoint::more_seeds"], Development, Seeds("CRASH_SEEDS")),

@@ -50,6 +50,15 @@ pub(crate) fn check_here(disk: &dyn Disk, path: &Path) -> Result<Findings, Check
     combine(Parts::new(disk, path)?.work())
 }
 
+/// Checks only the header of the file at `path`, and what another SQLite may have computed differently.
+pub(super) fn check_computed(disk: &dyn Disk, path: &Path) -> Result<Findings, CheckError> {
+    let mut parts = Parts::new(disk, path)?;
+    parts.items.retain(|item| item.is_computed);
+    parts.next = AtomicUsize::new(1);
+    let unusable = unusable_tables(&parts.first.lock().0).map_err(|error| CheckError::Invalid(describe(error)))?;
+    Ok(Findings { unusable, ..combine(parts.work())? })
+}
+
 /// Checks the file at `path` on background lanes. `permit` is held until they have ended, even if the caller gives up before that.
 pub async fn check_on_lanes(
     world: &World,

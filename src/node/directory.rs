@@ -1,0 +1,137 @@
+//! Locks the data directory, and takes it over first if it is rqlite's.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::config::Config;
+use crate::data_dir::{self, DataDir, Error};
+use crate::db::database::Paths;
+use crate::db::setup;
+use crate::store::takeover::{Replayed, Takeover};
+use crate::store::{Node, StartupBlocker};
+use crate::takeover::files::{self, Directory, Outcome, Owner};
+use crate::takeover::{self, Member, together};
+use crate::world::disk::is_full;
+use crate::world::{Listener, World};
+
+/// How often a node with a full disk checks whether there is space again.
+pub(super) const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long to wait for the lock of the data directory. After SIGKILL, the system takes a while to end a process with much memory.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A data directory that no other process can use.
+pub(super) enum Locked {
+    Own(Box<Own>),
+    Rqlite(Directory),
+}
+
+/// The node's data directory.
+pub(super) struct Own {
+    pub data_dir: DataDir,
+    /// How the takeover has ended, if the directory was rqlite's.
+    outcome: Option<Outcome>,
+    /// Present until the store has been opened for the first time after a takeover.
+    unfinished: Option<Directory>,
+}
+
+/// Locks the data directory. Waits while its disk is full, and a short time for another process to end.
+pub(super) async fn lock(world: &World, config: &Config) -> Result<Locked, Error> {
+    let Config { data_dir: path, .. } = config;
+    let open = || {
+        let outcome = match files::owner(&*world.disk, path)? {
+            Owner::Node => None,
+            Owner::TakenOver(outcome) => Some(outcome),
+            Owner::Changing => return Ok(Locked::Rqlite(Directory::open(world.disk.clone(), path)?)),
+            Owner::Rqlite => {
+                data_dir::check_beside_rqlite(&*world.disk, path)?;
+                files::check_extensions(&*world.disk, path, !config.extensions.is_empty())?;
+                return Ok(Locked::Rqlite(Directory::open(world.disk.clone(), path)?));
+            }
+        };
+        let data_dir = DataDir::open(world, path, &config.node_id)?;
+        Ok(Locked::Own(Box::new(Own { data_dir, outcome, unfinished: None })))
+    };
+    let lacks_space = |error: &Error| matches!(error, Error::Io { error, .. } | Error::Takeover(takeover::Error::Io { error, .. }) if is_full(error));
+    let is_in_use = |error: &Error| matches!(error, Error::InUse(_) | Error::Takeover(takeover::Error::InUse(_)));
+    let mut opened = open();
+    if let Some(error) = opened.as_ref().err().filter(|error| lacks_space(error)) {
+        tracing::error!("{error}; the node starts as soon as it can write there");
+    }
+    while opened.as_ref().is_err_and(lacks_space) {
+        sleep(SPACE_CHECK_INTERVAL).await;
+        opened = open();
+    }
+    if let Some(error) = opened.as_ref().err().filter(|error| is_in_use(error)) {
+        tracing::info!("{error}; waiting up to {LOCK_TIMEOUT:?} for it to end");
+    }
+    let began = Instant::now();
+    while opened.as_ref().is_err_and(is_in_use) && began.elapsed() < LOCK_TIMEOUT {
+        sleep(Duration::from_millis(50)).await;
+        opened = open();
+    }
+    opened
+}
+
+impl Locked {
+    /// Makes the directory the node's own. `nodes` has the network between the nodes, and `peers` is this node's port there.
+    pub(super) async fn take_over(
+        self,
+        nodes: &World,
+        config: &Config,
+        peers: &mut dyn Listener,
+        not_ready_reason: &StartupBlocker,
+    ) -> Result<Own, Error> {
+        let directory = match self {
+            Self::Own(own) => return Ok(*own),
+            Self::Rqlite(directory) => directory,
+        };
+        setup::initialize(&Paths::new(&config.data_dir).temporary());
+        let reason = not_ready_reason.clone();
+        let options = together::Options {
+            node_id: config.node_id.clone(),
+            raft_addr: config.raft_adv.clone(),
+            foreign_keys: config.foreign_keys,
+            join: config.cluster.join.clone(),
+            on_wait: Box::new(move |why| reason.set(Some(why))),
+        };
+        let (directory, outcome) = together::run(nodes, directory, peers, &options).await?;
+        not_ready_reason.set(None);
+        let data_dir = DataDir::open(nodes, &config.data_dir, &config.node_id)?;
+        Ok(Own { data_dir, outcome: Some(outcome), unfinished: Some(directory) })
+    }
+}
+
+impl Own {
+    /// Returns how the store begins.
+    pub(super) fn takeover(&self) -> Option<Takeover> {
+        let Outcome { has_won, incarnation, index, members } = self.outcome.clone()?;
+        let Some(directory) = self.unfinished.as_ref().filter(|_| has_won) else {
+            return Some(Takeover::Receive(incarnation));
+        };
+        // A member says the rest about itself when it connects.
+        let node = |Member { id, address, is_voter }| {
+            (id, Node { raft_addr: address, wants_vote: is_voter, ..Node::default() })
+        };
+        let members = members.into_iter().map(node).collect();
+        Some(Takeover::Install(Replayed { file: directory.replayed(), index, incarnation, members }))
+    }
+
+    /// Returns the addresses that the other members had at the takeover; `None` if there was none.
+    pub(super) fn others(&self, node_id: &str) -> Option<Vec<String>> {
+        let others = self.outcome.as_ref()?.members.iter().filter(|member| member.id != node_id);
+        Some(others.map(|member| member.address.clone()).collect())
+    }
+
+    /// Notes that the store is open; see [`DataDir::complete`].
+    pub(super) fn complete(&mut self, world: &World, path: &Path) -> Result<(), Error> {
+        self.data_dir.complete(world)?;
+        self.unfinished.take().map(Directory::finish).transpose()?;
+        if let Some(kept) = files::kept(&*world.disk, path) {
+            tracing::info!("rqlite's files are kept in {} for -undo-takeover, until you remove them", kept.display());
+        }
+        Ok(())
+    }
+}

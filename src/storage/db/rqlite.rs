@@ -1,0 +1,302 @@
+//! Runs the requests in a log of rqlite as rqlite ran them, for a takeover.
+//!
+//! This server's own rules ([`super::execute`]) would give other results: rqlite lets a transaction last from one request to the
+//! next, allows temporary tables, and refuses no function. Statements that failed are in its log too, and have to fail again.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::{TransactionState, ffi};
+
+use super::authorizer::Role;
+use super::connection::Connection;
+use super::execute::{check_names, too_few_arguments};
+use super::fault::{self, Fault};
+use super::frames::checkpoint;
+use super::statement::{Prepared, Statement};
+use super::{SqlError, entry, extensions};
+use crate::command::Parameter;
+use rqlite_base::sql::{Class, Verb, classify, statements, words};
+use rqlite_base::world::Disk;
+
+/// Pragmas that change no data, but would change this process, or how safe and how large the replay is.
+const IGNORED_PRAGMAS: [&str; 13] = [
+    "cache_size",
+    "cache_spill",
+    "data_store_directory",
+    "hard_heap_limit",
+    "journal_mode",
+    "locking_mode",
+    "mmap_size",
+    "soft_heap_limit",
+    "synchronous",
+    "temp_store",
+    "temp_store_directory",
+    "threads",
+    "wal_autocheckpoint",
+];
+
+/// rqlite's SQLite lacks these, unless an extension brings them. A write that called one has failed there.
+const MATH_FUNCTIONS: [&str; 29] = [
+    "acos", "acosh", "asin", "asinh", "atan", "atan2", "atanh", "ceil", "ceiling", "cos", "cosh", "degrees", "exp",
+    "floor", "ln", "log", "log10", "log2", "mod", "pi", "pow", "power", "radians", "sin", "sinh", "sqrt", "tan",
+    "tanh", "trunc",
+];
+
+/// The log doesn't say whether a timeout struck. A statement is stopped only after far more steps than any machine makes in that time,
+/// and in half a second more.
+const STEPS_PER_SECOND: f64 = 1e9;
+const STEPS_PER_CALL: i32 = 10_000;
+
+/// A request to `/db/execute` or `/db/request`, or an SQL text for `/db/load`.
+#[derive(Debug, Default)]
+pub struct Request {
+    pub texts: Vec<Text>,
+    pub is_transaction: bool,
+    /// The request is for `/db/request`.
+    pub may_read: bool,
+    /// An error ends the request, and the transaction that its SQL has begun.
+    pub rolls_back: bool,
+    /// For each text; zero: none.
+    pub timeout: Duration,
+}
+
+/// One or more statements.
+#[derive(Debug, Default)]
+pub struct Text {
+    pub sql: Bytes,
+    pub parameters: Vec<Parameter>,
+    /// The text runs as a query, because it has RETURNING.
+    pub is_query: bool,
+}
+
+/// Why the replay can't go on.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Fault(#[from] Fault),
+    #[error("the database is damaged: {0}")]
+    Damaged(String),
+    #[error("it attaches another database file, which has changed since")]
+    Attaches,
+    #[error(
+        "it has an UPDATE or DELETE with LIMIT, which this server doesn't have; the application has to do without it"
+    )]
+    HasLimit,
+}
+
+/// The flags and the version of the rqlite that wrote the log.
+#[derive(Clone, Copy, Debug)]
+pub struct Rules {
+    pub foreign_keys: bool,
+    /// Only v10 binds NULL to the parameters of a write without any arguments, and is known to lack the math functions.
+    pub is_v10: bool,
+}
+
+/// rqlite's one connection for writes.
+pub struct Replay {
+    connection: Connection,
+    rules: Rules,
+    /// Whether the authorizer has refused a file since this was last cleared.
+    has_refused_file: Arc<AtomicBool>,
+    steps_left: Arc<AtomicU64>,
+}
+
+impl Replay {
+    /// Opens the temporary database at `path`, which exists. The frames of its WAL, if it has one, are a part of it.
+    pub fn open(disk: &dyn Disk, path: &Path, rules: Rules) -> Result<Self, Error> {
+        fault::clear();
+        Self::connect(disk, path, rules).map_err(|error| fatal(&error).unwrap_or(Error::Damaged(error.message)))
+    }
+
+    fn connect(disk: &dyn Disk, path: &Path, rules: Rules) -> Result<Self, SqlError> {
+        let mut connection = Connection::open(path, disk.sqlite_vfs(), Role::Internal)?;
+        for pragma in ["synchronous=OFF", "journal_mode=wal", "wal_autocheckpoint=1000"] {
+            connection.pragma(pragma)?;
+        }
+        connection.set_foreign_keys(rules.foreign_keys)?;
+        // These are SQLite's defaults, and ours are lower.
+        for (limit, value) in
+            [(ffi::SQLITE_LIMIT_LENGTH, 1_000_000_000), (ffi::SQLITE_LIMIT_LIKE_PATTERN_LENGTH, 50_000)]
+        {
+            // SAFETY: the connection is open.
+            unsafe { ffi::sqlite3_limit(connection.handle(), limit, value) };
+        }
+        let has_refused_file = Arc::<AtomicBool>::default();
+        let refused = has_refused_file.clone();
+        let has_math = !rules.is_v10 || !extensions::names().is_empty();
+        connection.raw.authorizer(Some(move |context: AuthContext<'_>| {
+            let verdict = authorize(context.action, has_math);
+            let is_function = matches!(context.action, AuthAction::Function { .. });
+            refused.fetch_or(verdict == Authorization::Deny && !is_function, Ordering::Relaxed);
+            verdict
+        }))?;
+        let steps_left = Arc::new(AtomicU64::new(u64::MAX));
+        let left = steps_left.clone();
+        let charge = |left: u64| left.checked_sub(STEPS_PER_CALL as u64);
+        let is_over = move || left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge).is_err();
+        connection.raw.progress_handler(STEPS_PER_CALL, Some(is_over))?;
+        Ok(Self { connection, rules, has_refused_file, steps_left })
+    }
+
+    /// Runs a request at the time `now_ms`, with random numbers from `seed`. Returns the errors of its texts.
+    pub fn run(&mut self, request: &Request, now_ms: u64, seed: &[u8]) -> Result<Vec<SqlError>, Error> {
+        fault::clear();
+        entry::scope(now_ms, seed, || self.request(request))
+    }
+
+    /// Whether a transaction is open that has written.
+    pub fn has_uncommitted(&self) -> bool {
+        self.connection.raw.transaction_state(Some("main")).is_ok_and(|state| state == TransactionState::Write)
+    }
+
+    /// Rolls back what is uncommitted, and leaves the database complete without its WAL, which is empty.
+    pub fn close(mut self) -> Result<(), Error> {
+        self.own("ROLLBACK")?;
+        let frames = checkpoint(&self.connection, ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
+        if frames.log == 0 { Ok(()) } else { Err(Fault("the WAL could not be checkpointed".into()).into()) }
+    }
+
+    fn request(&mut self, request: &Request) -> Result<Vec<SqlError>, Error> {
+        let mut errors = Vec::new();
+        if request.is_transaction
+            && let Some(error) = self.own("BEGIN")?
+        {
+            return Ok(vec![error]);
+        }
+        for text in request.texts.iter().filter(|text| !text.sql.is_empty()) {
+            // Without a zero byte at the end, SQLite would copy the rest of the text for each statement.
+            let sql = [&text.sql[..], &[0]].concat();
+            let mut is_query = text.is_query;
+            if request.may_read {
+                match self.prepare(&sql)? {
+                    Ok(first) => is_query |= first.statement.is_none_or(|statement| statement.is_readonly()),
+                    // The transaction goes on without this text.
+                    Err(error) => {
+                        errors.push(error);
+                        continue;
+                    }
+                }
+            }
+            let steps = (request.timeout.as_secs_f64() + 0.5) * STEPS_PER_SECOND;
+            self.steps_left.store(if request.timeout.is_zero() { u64::MAX } else { steps as u64 }, Ordering::Relaxed);
+            let binds_nulls = self.rules.is_v10 && !is_query && request.timeout.is_zero();
+            let ran = self.text(&sql, &text.parameters, is_query, binds_nulls);
+            self.steps_left.store(u64::MAX, Ordering::Relaxed);
+            let Err(error) = ran? else { continue };
+            errors.push(error);
+            if request.is_transaction || request.rolls_back {
+                self.own("ROLLBACK")?;
+                return Ok(errors);
+            }
+        }
+        if request.is_transaction
+            && let Some(error) = self.own("COMMIT")?
+        {
+            errors.push(error);
+            self.own("ROLLBACK")?;
+        }
+        Ok(errors)
+    }
+
+    /// Runs the statements of a text up to the first error. Of a query, all are prepared, but only the last one runs.
+    fn text(
+        &mut self,
+        mut rest: &[u8],
+        parameters: &[Parameter],
+        is_query: bool,
+        binds_nulls: bool,
+    ) -> Result<Result<(), SqlError>, Error> {
+        if let Err(error) = check_names(parameters) {
+            return Ok(Err(error));
+        }
+        let mut bound = 0;
+        while !matches!(rest, [] | [0, ..]) {
+            let Prepared { statement, tail } = match self.prepare(rest)? {
+                Ok(prepared) => prepared,
+                Err(error) => return Ok(Err(error)),
+            };
+            rest = rest[tail..].trim_ascii_start();
+            let Some(mut statement) = statement else { continue };
+            let wanted = statement.parameter_count();
+            if bound + wanted > parameters.len() && !(binds_nulls && parameters.is_empty()) {
+                return Ok(Err(too_few_arguments(wanted, parameters.len())));
+            }
+            let mut ran = statement.bind(parameters, bound);
+            bound += wanted;
+            if !is_query || matches!(rest, [] | [0, ..]) {
+                ran = ran.and_then(|()| run(&mut statement, is_query));
+            }
+            if let Err(error) = ran {
+                return fatal(&error).map_or(Ok(Err(error)), Err);
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    fn prepare(&mut self, sql: &[u8]) -> Result<Result<Prepared, SqlError>, Error> {
+        self.has_refused_file.store(false, Ordering::Relaxed);
+        match self.connection.prepare_bytes(sql, 0) {
+            Ok((prepared, _)) => Ok(Ok(prepared)),
+            // The file of a VACUUM INTO is refused only while the statement runs. It fails, and changes nothing either way.
+            Err(_) if self.has_refused_file.load(Ordering::Relaxed) => Err(Error::Attaches),
+            Err(error) if has_limit(sql, &error) => Err(Error::HasLimit),
+            Err(error) => fatal(&error).map_or(Ok(Err(error)), Err),
+        }
+    }
+
+    /// Runs a statement of rqlite's own, and returns its error.
+    fn own(&mut self, sql: &str) -> Result<Option<SqlError>, Error> {
+        let error = self.connection.run(sql).err();
+        error.as_ref().and_then(fatal).map_or(Ok(error), Err)
+    }
+}
+
+/// Runs a query to its end, and any other statement to its first row.
+fn run(statement: &mut Statement, is_query: bool) -> Result<(), SqlError> {
+    while statement.step()? && is_query {}
+    statement.reset()
+}
+
+/// Returns why the replay ends, if rqlite can't have had the same `error`.
+fn fatal(error: &SqlError) -> Option<Error> {
+    if let Some(recorded) = fault::take() {
+        return Some(Fault(recorded).into());
+    }
+    let is_damage = matches!(error.primary(), ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB);
+    // A client can make a full-text index disagree with its table.
+    (is_damage && error.code != ffi::SQLITE_CORRUPT_VTAB).then(|| Error::Damaged(error.message.clone()))
+}
+
+/// Whether the first statement of `sql` has failed with `error` because only rqlite's SQLite parses its ORDER BY or LIMIT.
+fn has_limit(sql: &[u8], error: &SqlError) -> bool {
+    let message = error.message.to_ascii_lowercase();
+    ["near \"limit\": syntax error", "near \"order\": syntax error"].contains(&message.as_str())
+        && statements(&String::from_utf8_lossy(sql)).find(|first| classify(first) != Class::Empty).is_some_and(
+            |first| {
+                matches!(classify(first), Class::Write(Verb::Update | Verb::Delete, _))
+                    && words(first).any(|word| word.is("LIMIT"))
+            },
+        )
+}
+
+/// Keeps the replay away from all other files.
+fn authorize(action: AuthAction<'_>, has_math: bool) -> Authorization {
+    match action {
+        AuthAction::Function { function_name } if !has_math && MATH_FUNCTIONS.contains(&function_name) => {
+            Authorization::Deny
+        }
+        AuthAction::Attach { filename: "" | ":memory:" } => Authorization::Allow,
+        AuthAction::Attach { .. } | AuthAction::Unknown { code: ffi::SQLITE_ATTACH, .. } => Authorization::Deny,
+        AuthAction::Pragma { pragma_name, pragma_value: Some(_) }
+            if IGNORED_PRAGMAS.iter().any(|name| name.eq_ignore_ascii_case(pragma_name)) =>
+        {
+            Authorization::Ignore
+        }
+        _ => Authorization::Allow,
+    }
+}

@@ -1,0 +1,244 @@
+//! Decides whose data the cluster goes on with. Pure: [`super::together`] asks the other nodes, and acts.
+//!
+//! This is one election by Raft's rules: a voter wins with the support of most of *its* voters, and a node supports only a log that is
+//! as recent as its own. There are no terms. A candidacy has a random name, and a node stays with one until the candidate itself has
+//! given it up. So two can't win, whatever fails.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::entry::{Member, Position};
+
+/// Begins the name of each candidacy, which becomes the cluster's incarnation.
+const PREFIX: &str = "rqlite-";
+
+/// Whom a node supports. It may be the node itself.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Choice {
+    pub candidate: String,
+    pub incarnation: String,
+}
+
+/// What a node has, and what it has chosen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Ballot {
+    pub position: Position,
+    /// Whether its own log counts it among the voters.
+    pub is_voter: bool,
+    pub choice: Option<Choice>,
+}
+
+/// What another node has said in this round.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Seen {
+    Rqlite,
+    Waiting(Ballot),
+    /// The node is past the takeover, or never had one. It has this incarnation.
+    Running(String),
+}
+
+/// What a node does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// The text says for what.
+    Wait(String),
+    /// Become a candidate. `is_complete`: all voters have been compared.
+    Stand {
+        is_complete: bool,
+    },
+    Support(Choice),
+    Win,
+    /// Another node has won, with a log that ends at `position`.
+    Follow {
+        choice: Choice,
+        position: Position,
+    },
+}
+
+/// Returns the name of a candidacy with the log that ends at `position`.
+pub(crate) fn incarnation(position: Position, random: u64) -> String {
+    format!("{PREFIX}{}-{}-{random:016x}", position.term, position.index)
+}
+
+fn position_of(incarnation: &str) -> Option<Position> {
+    let mut parts = incarnation.strip_prefix(PREFIX)?.split('-');
+    Some(Position { term: parts.next()?.parse().ok()?, index: parts.next()?.parse().ok()? })
+}
+
+/// Returns what the node `id` does next. `seen` has the other nodes that have answered, by id.
+pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<String, Seen>) -> Step {
+    for (other, seen) in seen {
+        if let Seen::Running(incarnation) = seen
+            && let Some(position) = position_of(incarnation)
+        {
+            return Step::Follow {
+                choice: Choice { candidate: other.clone(), incarnation: incarnation.clone() },
+                position,
+            };
+        }
+    }
+    let ballot = |other: &str| match seen.get(other) {
+        _ if other == id => Some(own),
+        Some(Seen::Waiting(ballot)) => Some(ballot),
+        _ => None,
+    };
+    let others = || seen.keys().filter_map(|other| Some((other.as_str(), ballot(other)?)));
+    let rank = |(id, ballot): &(&str, &Ballot)| (ballot.position, Reverse(id.to_string()));
+    let stands = |(id, ballot): &(&str, &Ballot)| ballot.choice.as_ref().is_some_and(|choice| choice.candidate == *id);
+    let candidate = others().filter(stands).max_by_key(rank).filter(|(_, best)| best.position >= own.position);
+    let support = |(_, ballot): (&str, &Ballot)| Step::Support(ballot.choice.clone().expect("a candidate has chosen"));
+    let voters: Vec<_> = members.iter().filter(|member| member.is_voter).collect();
+    let lacking = |counts: &dyn Fn(&Ballot) -> bool| -> Vec<&Member> {
+        voters.iter().copied().filter(|voter| !ballot(&voter.id).is_some_and(counts)).collect()
+    };
+    let needed = voters.len() / 2 + 1;
+
+    match &own.choice {
+        Some(choice) if choice.candidate == id => {
+            let lacking = lacking(&|ballot| ballot.choice == own.choice);
+            return match candidate.filter(|better| rank(better) > rank(&(id, own))) {
+                _ if voters.len() - lacking.len() >= needed => Step::Win,
+                Some(better) => support(better),
+                None => Step::Wait(format!("for most voters to agree to this node's data: {}", list(&lacking, seen))),
+            };
+        }
+        Some(Choice { candidate, .. }) if ballot(candidate).is_none_or(|theirs| theirs.choice == own.choice) => {
+            return Step::Wait(format!("for node {candidate}, whose data this node has agreed to"));
+        }
+        _ => {}
+    }
+    if let Some(candidate) = candidate {
+        return support(candidate);
+    }
+    let rqlites: Vec<_> = members.iter().filter(|member| seen.get(&member.id) == Some(&Seen::Rqlite)).collect();
+    if !rqlites.is_empty() {
+        return Step::Wait(format!("until rqlite is stopped on all nodes: {}", list(&rqlites, seen)));
+    }
+    let absent = lacking(&|_| true);
+    if voters.len() - absent.len() < needed {
+        let (all, absent) = (voters.len(), list(&absent, seen));
+        return Step::Wait(format!("until {needed} of the {all} voters run this program: {absent}"));
+    }
+    let best = others().chain([(id, own)]).filter(|(_, ballot)| ballot.is_voter).max_by_key(rank);
+    match best {
+        Some((best, _)) if best != id => Step::Wait(format!("for node {best}, which replays the most recent log")),
+        Some(_) if voters.len() - lacking(&|ballot| ballot.position <= own.position).len() >= needed => {
+            Step::Stand { is_complete: absent.is_empty() }
+        }
+        _ => Step::Wait(format!("for a voter with a more recent log: {}", list(&absent, seen))),
+    }
+}
+
+/// Says for each of `members` what is at its address.
+fn list(members: &[&Member], seen: &BTreeMap<String, Seen>) -> String {
+    let describe = |Member { id, address, .. }: &&Member| {
+        let state = match seen.get(id) {
+            None => "doesn't answer",
+            Some(Seen::Rqlite) => "runs rqlite",
+            Some(Seen::Waiting(_)) => "hasn't agreed yet",
+            Some(Seen::Running(_)) => "runs this program, but not with its data from rqlite",
+        };
+        format!("node {id} at {address} {state}")
+    };
+    members.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn members(count: usize) -> Vec<Member> {
+        (0..count).map(|n| Member { id: n.to_string(), address: format!("h:{n}"), is_voter: true }).collect()
+    }
+
+    fn ballot(term: u64, index: u64) -> Ballot {
+        Ballot { position: Position { term, index }, is_voter: true, choice: None }
+    }
+
+    #[test]
+    fn a_later_term_beats_a_longer_log() {
+        let seen = |id: &str, ballot| BTreeMap::from([(id.to_string(), Seen::Waiting(ballot))]);
+        assert_eq!(next("0", &ballot(3, 5), &members(3), &seen("1", ballot(2, 9))), Step::Stand { is_complete: false });
+        let waits = Step::Wait("for node 0, which replays the most recent log".into());
+        assert_eq!(next("1", &ballot(2, 9), &members(3), &seen("0", ballot(3, 5))), waits);
+    }
+
+    #[test]
+    fn a_node_says_whom_it_waits_for() {
+        let mut seen = BTreeMap::new();
+        let mut check = |id: &str, theirs, want: &str| {
+            seen.insert(id.to_string(), theirs);
+            assert_eq!(next("0", &ballot(2, 9), &members(3), &seen), Step::Wait(want.into()));
+        };
+        let other = "runs this program, but not with its data from rqlite";
+        let want =
+            format!("until 2 of the 3 voters run this program: node 1 at h:1 {other}, node 2 at h:2 doesn't answer");
+        check("1", Seen::Running(String::new()), &want);
+        check("2", Seen::Rqlite, "until rqlite is stopped on all nodes: node 2 at h:2 runs rqlite");
+        check("1", Seen::Waiting(ballot(2, 9)), "until rqlite is stopped on all nodes: node 2 at h:2 runs rqlite");
+    }
+
+    /// Nodes that ask and act in any order. A node acts on answers that are as old as its last round.
+    struct Nodes {
+        ballots: Vec<Ballot>,
+        answers: Vec<BTreeMap<String, Seen>>,
+        winners: Vec<usize>,
+        candidacies: u64,
+    }
+
+    impl Nodes {
+        fn ask(&mut self, node: usize, other: usize) {
+            if node != other {
+                self.answers[node].insert(other.to_string(), Seen::Waiting(self.ballots[other].clone()));
+            }
+        }
+
+        fn act(&mut self, node: usize) {
+            let (id, answers) = (node.to_string(), std::mem::take(&mut self.answers[node]));
+            if self.winners.contains(&node) {
+                return;
+            }
+            let members = members(self.ballots.len());
+            let own = &mut self.ballots[node];
+            match next(&id, own, &members, &answers) {
+                Step::Stand { .. } => {
+                    self.candidacies += 1;
+                    own.choice =
+                        Some(Choice { candidate: id, incarnation: incarnation(own.position, self.candidacies) });
+                }
+                Step::Support(choice) => own.choice = Some(choice),
+                Step::Win => self.winners.push(node),
+                Step::Wait(_) | Step::Follow { .. } => {}
+            }
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(2000))]
+
+        #[test]
+        fn exactly_one_node_wins_and_it_has_what_most_voters_have(
+            logs in prop::collection::vec((1..3u64, 1..3u64), 1..=5),
+            events in prop::collection::vec((0..5usize, 0..7usize), 0..300),
+        ) {
+            let count = logs.len();
+            let ballots: Vec<_> = logs.iter().map(|(term, index)| ballot(*term, *index)).collect();
+            let mut nodes = Nodes { ballots, answers: vec![BTreeMap::new(); count], winners: Vec::new(), candidacies: 0 };
+            for (node, event) in events {
+                if event < count { nodes.ask(node % count, event) } else { nodes.act(node % count) }
+            }
+            // The network is whole again.
+            for node in (0..count).cycle().take(8 * count) {
+                (0..count).for_each(|other| nodes.ask(node, other));
+                nodes.act(node);
+            }
+            prop_assert_eq!(nodes.winners.len(), 1);
+            let newer = logs.iter().filter(|log| **log > logs[nodes.winners[0]]).count();
+            prop_assert!(newer * 2 < count);
+        }
+    }
+}

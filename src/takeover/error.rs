@@ -1,0 +1,59 @@
+//! Why a directory isn't taken over, or isn't given back.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// What is left to do if rqlite's files can't be read here, but perhaps by rqlite.
+const BY_BACKUP: &str = "rqlite's files are unchanged. To move anyway, start rqlite, stop its writers, take a backup, and load \
+                         that into nodes with empty directories";
+
+/// Each text is one line that says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "cannot take over rqlite's data: {}: {why}. {BY_BACKUP}. If most voters of the cluster have sound directories, they take \
+         over without this one, and the node can join them with an empty directory",
+        path.display()
+    )]
+    Damaged { path: PathBuf, why: String },
+    /// The files are sound, but nothing shows that the result would be rqlite's.
+    #[error("cannot take over rqlite's data: {0}. {BY_BACKUP}")]
+    Unprovable(String),
+    /// The text names a remedy.
+    #[error("cannot take over rqlite's data: {0}")]
+    Refused(String),
+    #[error("{} is locked: rqlite or rqlited is running in this directory; stop it first", .0.display())]
+    InUse(PathBuf),
+    #[error("cannot put rqlite's files back: {0}")]
+    Undo(String),
+    #[error("{}: {error}", path.display())]
+    Io { path: PathBuf, error: io::Error },
+}
+
+impl Error {
+    pub(crate) fn damaged(path: &Path, why: impl Into<String>) -> Self {
+        Self::Damaged { path: path.into(), why: why.into() }
+    }
+
+    /// Returns a function that converts an error at `path`.
+    pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Self {
+        let path = path.to_path_buf();
+        move |error| Self::Io { path: path.clone(), error }
+    }
+
+    /// Does the same for a file of rqlite that is being read. Its readers report damage as [`invalid`].
+    pub(crate) fn reading(path: &Path) -> impl Fn(io::Error) -> Self {
+        let path = path.to_path_buf();
+        move |error| match error.kind() {
+            io::ErrorKind::NotFound => Self::damaged(&path, "it is missing"),
+            io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => Self::damaged(&path, error.to_string()),
+            io::ErrorKind::UnexpectedEof => Self::damaged(&path, "something in it ends too early"),
+            _ => Self::Io { path: path.clone(), error },
+        }
+    }
+}
+
+/// Returns the error for damage in a file.
+pub(crate) fn invalid(why: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.into())
+}

@@ -1,0 +1,199 @@
+//! Finds the files of rqlite's newest snapshot.
+//!
+//! v10 has `wsnapshots/`: a database in one snapshot, and WALs in the later ones, each with a checksum. v8 and v9 have `rsnapshots/`,
+//! with one database beside the newest snapshot.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::Error;
+use super::entry::{Configuration, Member, Position};
+use super::error::invalid;
+use rqlite_base::world::disk::read_small;
+use rqlite_base::world::{Disk, Open};
+
+pub(crate) const V10: &str = "wsnapshots";
+pub(crate) const V8: &str = "rsnapshots";
+
+const CHECKSUM: &str = ".crc32";
+
+/// The newest snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshot {
+    pub position: Position,
+    pub members: Vec<Member>,
+    pub database: Part,
+    /// To be applied to the database in this order.
+    pub wals: Vec<Part>,
+}
+
+/// A file of a snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct Part {
+    pub path: PathBuf,
+    pub bytes: u64,
+    pub crc32c: Option<u32>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Meta {
+    term: u64,
+    index: u64,
+    configuration: Configuration,
+}
+
+#[derive(Deserialize)]
+struct Checksum {
+    #[serde(default)]
+    crc: String,
+    #[serde(default, rename = "type")]
+    kind: String,
+    #[serde(default)]
+    disabled: bool,
+}
+
+impl Snapshot {
+    /// Returns the newest snapshot in the data directory `data`, if there is one. Its files exist, but aren't read yet.
+    pub(crate) fn newest(disk: &dyn Disk, data: &Path) -> Result<Option<Self>, Error> {
+        let (new, old) = (directories(disk, &data.join(V10))?, directories(disk, &data.join(V8))?);
+        let (database, wals) = match (new.is_empty(), old.is_empty()) {
+            (true, true) => return Ok(None),
+            (false, true) => parts_of_v10(disk, &new)?,
+            (true, false) => parts_of_v8(disk, &old)?,
+            (false, false) => return Err(unfinished(&data.join(V8))),
+        };
+        let (position, directory) = new.last().or(old.last()).expect("one list isn't empty");
+        let path = directory.join("meta.json");
+        let members = json::<Meta>(disk, &path).and_then(|Meta { term, index, configuration }| {
+            if *position != (Position { term, index }) {
+                return Err(invalid("it belongs to another snapshot"));
+            }
+            configuration.members()
+        });
+        Ok(Some(Self { position: *position, members: members.map_err(Error::reading(&path))?, database, wals }))
+    }
+
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
+        [&self.database].into_iter().chain(&self.wals)
+    }
+}
+
+impl Part {
+    fn new(disk: &dyn Disk, path: PathBuf, crc32c: Option<u32>) -> Result<Self, Error> {
+        let bytes = disk.stat(&path).map_err(Error::reading(&path))?.size;
+        Ok(Self { path, bytes, crc32c })
+    }
+
+    /// Gives each piece of the file to `take`, with its offset. Fails at the end if the checksum is wrong.
+    pub(crate) fn read(
+        &self,
+        disk: &dyn Disk,
+        mut take: impl FnMut(&[u8], u64) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let file = disk.open(&self.path, Open::Read).map_err(Error::reading(&self.path))?;
+        let mut piece = vec![0; self.bytes.clamp(1, 1 << 20) as usize];
+        let (mut offset, mut crc32c) = (0, 0);
+        loop {
+            let length = file.read_at(&mut piece, offset).map_err(Error::reading(&self.path))?;
+            if length == 0 {
+                break;
+            }
+            crc32c = crc32c::crc32c_append(crc32c, &piece[..length]);
+            take(&piece[..length], offset)?;
+            offset += length as u64;
+        }
+        match self.crc32c {
+            Some(wanted) if wanted != crc32c => Err(Error::damaged(&self.path, "its checksum is wrong")),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the error for the sign at `path` that rqlite has begun something that only it can finish.
+pub(crate) fn unfinished(path: &Path) -> Error {
+    let path = path.display();
+    Error::Refused(format!(
+        "rqlite has unfinished work ({path}); start rqlite v10 and stop it again, which finishes that"
+    ))
+}
+
+/// Returns the names in `directory`; none if it doesn't exist.
+pub(crate) fn names(disk: &dyn Disk, directory: &Path) -> Result<Vec<String>, Error> {
+    match disk.list(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        names => names.map_err(Error::io(directory)),
+    }
+}
+
+/// Returns the snapshots in `folder`, the oldest first. Each is called `TERM-INDEX-MILLISECONDS`.
+fn directories(disk: &dyn Disk, folder: &Path) -> Result<Vec<(Position, PathBuf)>, Error> {
+    let parse = |name: &String| {
+        let numbers: Vec<u64> = name.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let [term, index, _] = numbers[..] else { return None };
+        Some((Position { term, index }, folder.join(name)))
+    };
+    let mut found: Vec<_> = names(disk, folder)?.iter().filter_map(parse).collect();
+    found.sort();
+    Ok(found)
+}
+
+fn parts_of_v10(disk: &dyn Disk, snapshots: &[(Position, PathBuf)]) -> Result<(Part, Vec<Part>), Error> {
+    let mut wals = Vec::new();
+    for (_, directory) in snapshots.iter().rev() {
+        // A checksum names its file too, so that one that is missing is noticed.
+        let mut files: Vec<_> = names(disk, directory)?.iter().map(|name| name.replace(CHECKSUM, "")).collect();
+        files.retain(|name| name == "data.db" || name.ends_with(".wal"));
+        files.sort();
+        files.dedup();
+        if files.is_empty() {
+            return Err(Error::damaged(directory, "this snapshot has neither a database nor a WAL"));
+        }
+        for name in files.iter().rev().filter(|name| name.ends_with(".wal")) {
+            wals.push(checked_part(disk, directory.join(name))?);
+        }
+        if files.iter().any(|name| name == "data.db") {
+            wals.reverse();
+            return Ok((checked_part(disk, directory.join("data.db"))?, wals));
+        }
+    }
+    Err(Error::damaged(&snapshots[0].1, "neither this snapshot nor a later one has a database"))
+}
+
+fn checked_part(disk: &dyn Disk, path: PathBuf) -> Result<Part, Error> {
+    let sidecar = with_suffix(&path, CHECKSUM);
+    let crc32c =
+        json(disk, &sidecar).and_then(|Checksum { crc, kind, disabled }| match u32::from_str_radix(&crc, 16) {
+            _ if disabled => Ok(None),
+            Ok(crc32c) if kind == "castagnoli" => Ok(Some(crc32c)),
+            _ => Err(invalid("it has no CRC-32C")),
+        });
+    Part::new(disk, path, crc32c.map_err(Error::reading(&sidecar))?)
+}
+
+fn parts_of_v8(disk: &dyn Disk, snapshots: &[(Position, PathBuf)]) -> Result<(Part, Vec<Part>), Error> {
+    let exists = |path: &PathBuf| disk.exists(path).map_err(Error::io(path));
+    let ((_, newest), older) = snapshots.split_last().expect("there is a snapshot");
+    let (mut database, wal) = (with_suffix(newest, ".db"), with_suffix(newest, ".db-wal"));
+    if !exists(&wal)? {
+        return Ok((Part::new(disk, database, None)?, Vec::new()));
+    }
+    // rqlite has crashed before it renamed the database of the snapshot before.
+    if let (false, Some((_, previous))) = (exists(&database)?, older.last()) {
+        database = with_suffix(previous, ".db");
+    }
+    Ok((Part::new(disk, database, None)?, vec![Part::new(disk, wal, None)?]))
+}
+
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+fn json<T: for<'a> Deserialize<'a>>(disk: &dyn Disk, path: &Path) -> io::Result<T> {
+    let bytes = read_small(disk, path)?.ok_or(io::ErrorKind::NotFound)?;
+    serde_json::from_slice(&bytes).map_err(|error| invalid(format!("it is damaged ({error})")))
+}

@@ -1,0 +1,160 @@
+//! Reads and checks everything in rqlite's data directory that a takeover needs. Changes nothing.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use super::Error;
+use super::bolt::Bolt;
+use super::entry::{Content, Entry, Member, Position, in_entry};
+use super::error::invalid;
+use super::snapshot::{self, Snapshot, names, unfinished};
+use rqlite_base::world::{Disk, Open};
+use rqlite_storage::db::check::MAGIC;
+
+pub(crate) const LOG: &str = "raft.db";
+
+/// While one of these exists, the snapshots or the members aren't what they seem.
+const UNFINISHED: [&str; 4] =
+    ["wsnapshots/REAP_PLAN", "wsnapshots/UPGRADE_8_10_PLAN", "UPGRADE_8_10_PLAN", "raft/peers.json"];
+
+/// What a node of rqlite has: its newest snapshot, and the log after it.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    pub position: Position,
+    pub members: Vec<Member>,
+    /// Number of requests and loads after the snapshot.
+    pub writes: u64,
+    pub warnings: Vec<String>,
+    /// Term of the last write, or else of the snapshot.
+    pub(crate) written_in: u64,
+    pub(crate) directory: PathBuf,
+    pub(crate) snapshot: Option<Snapshot>,
+    /// Index of the last load after the snapshot. Nothing before it matters.
+    pub(crate) last_load: Option<u64>,
+    pub(crate) is_v10: bool,
+}
+
+impl Survey {
+    /// Reads the data directory of a stopped rqlite.
+    pub fn read(disk: &dyn Disk, directory: &Path) -> Result<Self, Error> {
+        let exists = |name: &str| disk.exists(&directory.join(name)).map_err(Error::io(directory));
+        for name in UNFINISHED {
+            if exists(name)? {
+                return Err(unfinished(&directory.join(name)));
+            }
+        }
+        // v7 has them there, and later versions convert them.
+        if !names(disk, &directory.join("snapshots"))?.is_empty() {
+            return Err(unfinished(&directory.join("snapshots")));
+        }
+        let snapshot = Snapshot::newest(disk, directory)?;
+        for part in snapshot.iter().flat_map(Snapshot::parts).filter(|part| part.crc32c.is_some()) {
+            part.read(disk, |_, _| Ok(()))?;
+        }
+        let position = snapshot.as_ref().map(|snapshot| snapshot.position).unwrap_or_default();
+        let mut survey = Self {
+            position,
+            members: snapshot.as_ref().map(|snapshot| snapshot.members.clone()).unwrap_or_default(),
+            writes: 0,
+            warnings: Vec::new(),
+            written_in: position.term,
+            directory: directory.into(),
+            snapshot,
+            last_load: None,
+            is_v10: exists(snapshot::V10)?,
+        };
+        survey.read_log(disk)?;
+        if survey.members.is_empty() {
+            let directory = directory.display();
+            let why = format!("this rqlite was never a member of a cluster, and has no data; empty {directory}");
+            return Err(Error::Refused(why));
+        }
+        Ok(survey)
+    }
+
+    /// Returns the member `id`.
+    pub fn member(&self, id: &str) -> Result<&Member, Error> {
+        self.members.iter().find(|member| member.id == id).ok_or_else(|| {
+            let members: Vec<_> = self.members.iter().map(|it| format!("{} at {}", it.id, it.address)).collect();
+            Error::Refused(format!(
+                "this node's id, {id}, is not among the members ({}); start it with rqlite's flags, above all -node-id. If the \
+                 node was removed from its cluster, empty its directory",
+                members.join(", ")
+            ))
+        })
+    }
+
+    /// Returns where the newest snapshot ends, and how many bytes it has.
+    pub fn snapshot(&self) -> Option<(Position, u64)> {
+        self.snapshot.as_ref().map(|snapshot| (snapshot.position, snapshot.parts().map(|part| part.bytes).sum()))
+    }
+
+    pub(crate) fn log_path(&self) -> PathBuf {
+        self.directory.join(LOG)
+    }
+
+    pub(crate) fn open_log(&self, disk: &dyn Disk) -> Result<Bolt, Error> {
+        disk.open(&self.log_path(), Open::Read).and_then(Bolt::open).map_err(Error::reading(&self.log_path()))
+    }
+
+    fn read_log(&mut self, disk: &dyn Disk) -> Result<(), Error> {
+        let (bolt, path) = (self.open_log(disk)?, self.log_path());
+        if bolt.has_one_meta {
+            self.warnings.push(format!(
+                "one of the two meta pages of {} is invalid, as after a power failure. The other one counts, as it does for rqlite. \
+                 If the disk has damaged it later, the last write may be missing",
+                path.display()
+            ));
+        }
+        let reading = Error::reading(&path);
+        let mut entries = bolt.logs().map_err(&reading)?;
+        let snapshot = self.position;
+        // A node that was sent a snapshot keeps the entries that this has overruled, until later ones replace them.
+        let mut is_overruled = false;
+        while let Some((index, value)) = entries.next().map_err(&reading)? {
+            if index <= snapshot.index {
+                continue;
+            }
+            let Entry { position, content, .. } = Entry::decode(index, value).map_err(&reading)?;
+            if self.position == snapshot && position.term < snapshot.term {
+                is_overruled = true;
+                continue;
+            }
+            if index - 1 != self.position.index || is_overruled {
+                let (from, to) = (self.position.index + 1, index - 1);
+                return Err(Error::damaged(
+                    &path,
+                    format!("entries {from} to {to} are in neither the log nor a snapshot"),
+                ));
+            }
+            if position.term < self.position.term || index > i64::MAX as u64 / 2 {
+                return Err(reading(in_entry(index, invalid("it can't follow the one before"))));
+            }
+            self.position = position;
+            match content {
+                Content::Nothing => continue,
+                Content::Members(members) => {
+                    self.members = members;
+                    continue;
+                }
+                Content::Unknown(what) => return Err(Error::Unprovable(format!("entry {index} of its log {what}"))),
+                Content::Request(_) => {}
+                Content::Load(file) => {
+                    let is_database = is_database(file).map_err(|error| reading(in_entry(index, error)))?;
+                    self.last_load = is_database.then_some(index).or(self.last_load);
+                }
+            }
+            self.writes += 1;
+            self.written_in = position.term;
+        }
+        Ok(())
+    }
+}
+
+/// Reads the file of a load to its end. Returns whether rqlite has loaded it.
+fn is_database(mut file: impl Read) -> io::Result<bool> {
+    let mut start = Vec::new();
+    file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut start)?;
+    io::copy(&mut file, &mut io::sink())?;
+    Ok(start == MAGIC)
+}

@@ -1,0 +1,396 @@
+//! Nodes start in the data directories of rqlite: in those that rqlite wrote (`fixtures/rqlite-directories`), and in generated ones.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+
+use generator::rqlite::{self as theirs, Entry, Files, Request};
+use harness::node::{Node, get, write_config};
+use harness::programs::program;
+use serde_json::{Value, json};
+
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/rqlite-directories");
+
+/// The nodes of a sample, which aren't started yet.
+struct Sample {
+    nodes: Vec<Node>,
+    /// What rqlite answers with these directories.
+    expected: Value,
+}
+
+impl Sample {
+    /// Gives the nodes free ports, also in rqlite's files. No checksum covers the addresses.
+    fn unpack(name: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let archive = format!("{SAMPLES}/{name}.tar.xz");
+        assert!(program("tar").args(["-xJf", &archive, "-C"]).arg(directory.path()).status().unwrap().success());
+        let expected: Value =
+            serde_json::from_slice(&fs::read(directory.path().join("expected.json")).unwrap()).unwrap();
+        let texts = |list: &Value| {
+            list.as_array().into_iter().flatten().map(|it| it.as_str().unwrap().to_string()).collect::<Vec<_>>()
+        };
+        let described = expected["nodes"].as_array().unwrap();
+        let mut addresses = texts(&expected["voters"]);
+        addresses.extend(described.iter().map(|node| node["raft_addr"].as_str().unwrap().to_string()));
+        let mut moved: BTreeMap<_, _> = addresses.into_iter().map(|old| (old, harness::node::free_address())).collect();
+        let mut nodes: Vec<_> = described.iter().map(|_| Node::temporary(&[])).collect();
+        moved.extend(
+            described.iter().zip(&nodes).map(|(old, new)| (old["raft_addr"].as_str().unwrap().into(), new.raft())),
+        );
+        let voters: Vec<_> = texts(&expected["voters"]).iter().map(|old| moved[old].clone()).collect();
+        for (node, described) in nodes.iter_mut().zip(described) {
+            let mut flags = [texts(&expected["flags"]), texts(&described["flags"])].concat();
+            flags.push(format!("-node-id={}", described["id"].as_str().unwrap()));
+            if !voters.is_empty() {
+                let expect = if flags.iter().any(|flag| flag == "-raft-non-voter") { 0 } else { voters.len() };
+                flags.extend([format!("-join={}", voters.join(",")), format!("-bootstrap-expect={expect}")]);
+            }
+            node.add_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+            let mut files = Vec::from_iter(files(&directory.path().join(described["dir"].as_str().unwrap())));
+            for (_, bytes) in files.iter_mut().filter(|(name, _)| name == "raft.db" || name.ends_with("meta.json")) {
+                let found =
+                    moved.iter().flat_map(|(old, new)| memchr::memmem::find_iter(bytes, old).map(move |at| (at, new)));
+                for (at, new) in found.collect::<Vec<_>>() {
+                    bytes[at..at + new.len()].copy_from_slice(new.as_bytes());
+                }
+            }
+            put(node, &files);
+        }
+        Self { nodes, expected }
+    }
+
+    fn start(&mut self) {
+        self.nodes.iter_mut().for_each(Node::spawn);
+        self.nodes.iter_mut().for_each(Node::wait_until_ready);
+    }
+
+    /// Asks each node for its own copy. Returns the answers that are open, but the same on all nodes.
+    fn check(&self) -> Vec<Value> {
+        let own = |node: &Node, sql: &Value| {
+            let answer = node.post("/db/query?level=none", json!([sql]).to_string());
+            assert!(answer.is_success(), "{sql}: {}", answer.text());
+            answer.json()["results"][0].get("values").cloned().unwrap_or(json!([]))
+        };
+        let open =
+            |node| self.expected["same"].as_array().into_iter().flatten().map(|sql| own(node, sql)).collect::<Vec<_>>();
+        for node in &self.nodes {
+            for query in self.expected["queries"].as_array().unwrap() {
+                assert_eq!(own(node, &query["sql"]), query["values"], "{}: {}", self.expected["about"], query["sql"]);
+            }
+            assert_eq!(open(node), open(&self.nodes[0]));
+        }
+        open(&self.nodes[0])
+    }
+}
+
+/// Returns all files below `directory`, by their paths there.
+fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
+    let (mut files, mut left) = (BTreeMap::new(), vec![directory.to_path_buf()]);
+    while let Some(path) = left.pop() {
+        if path.is_dir() {
+            left.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else {
+            files.insert(path.strip_prefix(directory).unwrap().display().to_string(), fs::read(path).unwrap());
+        }
+    }
+    files
+}
+
+fn put(node: &Node, files: &Files) {
+    for (name, bytes) in files {
+        let path = node.data_dir.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+}
+
+/// Returns a node of rqlite v10 whose log has `entries` after a table `t`.
+fn single(entries: &[Entry]) -> Node {
+    let node = Node::temporary(&[]);
+    let mut log = vec![
+        (1, Entry::Members(vec![("1".into(), node.raft(), true)])),
+        (2, Entry::sql(&["CREATE TABLE t(v UNIQUE)"])),
+    ];
+    log.extend(entries.iter().map(|entry| (2, entry.clone())));
+    put(&node, &vec![theirs::log(1, &log)]);
+    fs::create_dir(node.data_dir.join("wsnapshots")).unwrap();
+    node
+}
+
+/// Runs the program with the node's flags and `flag`. Returns whether that has succeeded, and what it has printed.
+fn task(node: &Node, flag: &str) -> (bool, String) {
+    let command = node.command();
+    let mut arguments: Vec<_> = command.get_args().collect();
+    arguments.insert(arguments.len() - 1, flag.as_ref());
+    let output = std::process::Command::new(command.get_program()).args(arguments).output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+/// Both a check and a start say `why`, and change nothing.
+#[track_caller]
+fn check_refused(mut node: Node, why: &str) {
+    let before = files(&node.data_dir);
+    let (is_ok, said) = task(&node, "-check-takeover");
+    assert!(!is_ok && said.contains(why), "{said}");
+    node.spawn();
+    assert_eq!(node.wait().code(), Some(1));
+    assert!(node.log().contains(why), "{}", node.log());
+    assert!(files(&node.data_dir) == before && !node.data_dir.join("takeover").exists());
+}
+
+/// Answers at `address` as rqlite does. Returns the largest length that it has been told to allocate.
+fn imitate_rqlite(address: &str) -> Arc<AtomicU64> {
+    let (listener, largest) = (TcpListener::bind(address).unwrap(), Arc::<AtomicU64>::default());
+    let serve = |mut stream: TcpStream, largest: Arc<AtomicU64>| {
+        let (mut service, mut length) = ([0], [0; 8]);
+        stream.read_exact(&mut service).ok().filter(|()| service == [2])?;
+        stream.read_exact(&mut length).ok()?;
+        largest.fetch_max(u64::from_le_bytes(length), Ordering::Relaxed);
+        stream.read_exact(&mut [0; 2]).ok()?;
+        stream.write_all(b"\x0a\0\0\0\0\0\0\0\x0a\x08http://a").ok()
+    };
+    let shared = largest.clone();
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let largest = shared.clone();
+            thread::spawn(move || serve(stream, largest));
+        }
+    });
+    largest
+}
+
+#[test]
+fn what_rqlite_has_written_is_taken_over_whole() {
+    let archives = fs::read_dir(SAMPLES).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    let names: Vec<_> = archives.filter_map(|name| Some(name.strip_suffix(".tar.xz")?.to_string())).collect();
+    assert_eq!(names.len(), 18);
+    for name in names.iter().filter(|name| !name.starts_with("refused")) {
+        let mut sample = Sample::unpack(name);
+        sample.start();
+        let open = sample.check();
+        sample.nodes.last().unwrap().execute("CREATE TABLE later(a)");
+        sample.nodes.iter_mut().for_each(Node::kill);
+        sample.start();
+        assert_eq!(sample.check(), open, "{name}");
+        assert_eq!(sample.nodes[0].query("SELECT count(*) FROM later"), [json!([0])]);
+    }
+}
+
+#[test]
+fn too_few_voters_wait_and_change_nothing() {
+    for name in ["refused-minority", "refused-replica-alone"] {
+        let node = &mut Sample::unpack(name).nodes.swap_remove(0);
+        let before = files(&node.data_dir);
+        node.spawn();
+        node.wait_until(|node| node.log().contains("voters run this program: node "));
+        let answer = get(node, "/readyz");
+        assert!(answer.status == 503 && answer.text().contains("doesn't answer"), "{}", answer.text());
+        assert_eq!(get(node, "/readyz?noleader").status, 200);
+        assert_eq!(get(node, "/db/query?level=none&q=SELECT+1").status, 503);
+        node.stop();
+        assert!(files(&node.data_dir) == before && !node.data_dir.join("takeover").exists());
+    }
+}
+
+#[test]
+fn a_rolling_replacement_waits_for_the_last_rqlite() {
+    let mut sample = Sample::unpack("three-stopped");
+    let largest = imitate_rqlite(&sample.nodes[2].raft());
+    let before = files(&sample.nodes[0].data_dir);
+    sample.nodes[..2].iter_mut().for_each(Node::spawn);
+    for node in &sample.nodes[..2] {
+        node.wait_until(|node| node.log().contains("until rqlite is stopped on all nodes: node 3"));
+    }
+    sample.nodes[0].kill();
+    assert!(files(&sample.nodes[0].data_dir) == before);
+    assert_eq!(largest.load(Ordering::Relaxed), 2);
+}
+
+#[test]
+fn a_member_that_is_away_stays_and_comes_later_at_another_address() {
+    let mut sample = Sample::unpack("three-one-far-behind");
+    let mut late = sample.nodes.remove(0);
+    sample.start();
+    assert_eq!(get(&sample.nodes[0], "/nodes").json().as_object().unwrap().len(), 3);
+    sample.nodes[0].execute("CREATE TABLE later(a)");
+    late.relocate();
+    late.start();
+    late.wait_until(|late| late.post("/db/query?level=none", r#"["SELECT * FROM later"]"#).is_success());
+    sample.nodes.push(late);
+    sample.check();
+}
+
+#[test]
+fn a_new_node_does_no_harm_to_an_rqlite_and_forms_no_cluster_beside_it() {
+    let address = harness::node::free_address();
+    let largest = imitate_rqlite(&address);
+    let mut node = Node::temporary(&["-bootstrap-expect=1", "-bootstrap-expect-timeout=3s"]);
+    node.add_flags(&["-join", &format!("{},{address}", node.raft())]);
+    node.spawn();
+    assert_eq!(node.wait().code(), Some(1));
+    assert!(node.log().contains(&format!("ERROR: the node at {address} runs rqlite")), "{}", node.log());
+    assert_eq!(largest.load(Ordering::Relaxed), 2);
+}
+
+#[test]
+fn a_check_changes_nothing_and_an_undo_brings_everything_back() {
+    let mut sample = Sample::unpack("one-killed");
+    let before = files(&sample.nodes[0].data_dir);
+    let (is_ok, said) = task(&sample.nodes[0], "-check-takeover");
+    assert!(is_ok && said.contains("A start takes over this data at once."), "{said}");
+    assert!(files(&sample.nodes[0].data_dir) == before);
+
+    sample.start();
+    let node = &mut sample.nodes[0];
+    node.execute("CREATE TABLE later(a)");
+    assert!(files(&node.data_dir.join("takeover/rqlite")) == before);
+    assert!(fs::read(node.data_dir.join("raft.db")).unwrap().starts_with(b"This is a data directory of rqlited"));
+    assert!(!node.data_dir.join("db.sqlite").exists());
+    let (is_ok, said) = task(node, "-undo-takeover");
+    assert!(!is_ok && said.contains("stop it first"), "{said}");
+    node.stop();
+    let (is_ok, said) = task(node, "-undo-takeover");
+    assert!(is_ok && said.contains("rqlited.1"), "{said}");
+    let mut after = files(&node.data_dir);
+    after.retain(|name, _| !name.starts_with("rqlited.1/"));
+    assert!(after == before);
+
+    let original: PathBuf = node.data_dir.clone();
+    node.data_dir.push("rqlited.1");
+    node.start();
+    node.execute("INSERT INTO later VALUES(1)");
+    node.stop();
+    node.data_dir = original;
+    node.start();
+    node.execute("CREATE TABLE later(a)");
+    sample.check();
+}
+
+#[test]
+fn rqlite_cannot_start_in_our_directory_and_is_noticed_if_it_did() {
+    let mut node = Node::started(&[]);
+    node.execute("CREATE TABLE ours(a)");
+    node.stop();
+    assert!(fs::read(node.data_dir.join("raft.db")).unwrap().starts_with(b"This is a data directory of rqlited"));
+    let newer = theirs::log(1, &[(1, Entry::Blank)]);
+    put(&node, &vec![newer.clone()]);
+    node.start();
+    assert!(node.log().contains("ERROR: rqlite has run in this node's directory"), "{}", node.log());
+    node.execute("INSERT INTO ours VALUES(1)");
+    assert!(fs::read(node.data_dir.join("raft.db")).unwrap() == newer.1);
+}
+
+#[test]
+fn requests_are_replayed_by_the_rules_of_rqlite() {
+    let insert = |value: &str| format!("INSERT INTO t VALUES({value})");
+    let request = |values: &[&str], request: Request| {
+        let text = |value: &&str| {
+            (if value.starts_with(char::is_numeric) { insert(value) } else { value.to_string() }, Vec::new())
+        };
+        Entry::Write(Request { texts: values.iter().map(text).collect(), ..request })
+    };
+    let (plain, unified) = (Request::default, || Request { is_unified: true, ..Request::default() });
+    let with_arguments =
+        |sql: &str, arguments: &[u32]| Entry::Write(Request { texts: vec![(sql.into(), arguments.into())], ..plain() });
+    let endless = "INSERT INTO t WITH c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT max(n) FROM c";
+    let mut node = single(&[
+        request(&["1", "1", "", "oops", "2"], plain()),
+        request(&["90", "1", "91"], Request { is_transaction: true, ..plain() }),
+        request(&["92", "oops"], Request { is_transaction: true, ..plain() }),
+        request(&["3", "oops", "4"], Request { is_transaction: true, ..unified() }),
+        request(&["BEGIN; INSERT INTO t VALUES(93); oops; COMMIT", "94"], Request { rolls_back: true, ..plain() }),
+        request(&["BEGIN", "95"], plain()),
+        request(&["96"], Request { is_transaction: true, ..plain() }),
+        request(&["ROLLBACK", "CREATE TEMP TABLE five AS SELECT 5"], plain()),
+        request(
+            &["INSERT INTO t SELECT * FROM five", "INSERT INTO t VALUES(6); oops; INSERT INTO t VALUES(97)"],
+            plain(),
+        ),
+        request(&["SELECT 1; INSERT INTO t VALUES(98); INSERT INTO t VALUES(7)"], unified()),
+        with_arguments("INSERT INTO t VALUES(?); INSERT INTO t VALUES(?); INSERT INTO t VALUES(?)", &[8, 9]),
+        with_arguments("INSERT INTO t VALUES(?)", &[10, 99]),
+        request(
+            &["INSERT INTO t VALUES(sqrt(121))", "VACUUM INTO 'nowhere/copy'", "PRAGMA hard_heap_limit=1"],
+            plain(),
+        ),
+        request(&[endless], Request { timeout_ns: 1, ..plain() }),
+        Entry::Load(b"no database".into()),
+        Entry::Command(1),
+        request(
+            &["CREATE TABLE times(at DEFAULT CURRENT_TIMESTAMP)", "INSERT INTO times DEFAULT VALUES", "BEGIN"],
+            plain(),
+        ),
+    ]);
+    node.start();
+    assert_eq!(node.query("SELECT group_concat(v ORDER BY v) FROM t"), [json!(["1,2,3,4,5,6,7,8,9,10"])]);
+    assert_eq!(node.query("SELECT at FROM times"), [json!(["2020-09-13 12:26:40"])]);
+    assert!(node.log().contains("WARN: statements in the log have failed (no such function: sqrt)"), "{}", node.log());
+}
+
+#[test]
+fn what_cannot_be_proved_is_refused() {
+    check_refused(Sample::unpack("refused-damaged").nodes.swap_remove(0), "data.db: its checksum is wrong");
+    check_refused(single(&[Entry::Command(7)]), "entry 3 of its log is a load in chunks");
+    check_refused(single(&[Entry::sql(&["ATTACH 'other' || '.db' AS other"])]), "it attaches another database file");
+    check_refused(single(&[Entry::sql(&["SELECT 1; delete from t order by v limit 1"])]), "DELETE with LIMIT");
+    check_refused(
+        single(&[Entry::sql(&["BEGIN"]), Entry::sql(&["INSERT INTO t VALUES(1)"])]),
+        "neither COMMIT nor ROLLBACK",
+    );
+    check_refused(single(&[Entry::Load(b"SQLite format 3\0, but no more".into())]), "shorter than a database header");
+    let with = |name: &str, bytes: Vec<u8>| {
+        let node = single(&[]);
+        put(&node, &vec![(name.into(), bytes)]);
+        node
+    };
+    for name in ["raft/peers.json", "wsnapshots/REAP_PLAN", "snapshots/1-2-3/state.bin"] {
+        check_refused(with(name, Vec::new()), "rqlite has unfinished work");
+    }
+    check_refused(with("extensions/vec0.so", Vec::new()), "rqlite ran with the extensions vec0.so");
+    check_refused(with("raft.db", theirs::log(5, &[(2, Entry::Blank)]).1), "entries 1 to 4 are in neither");
+    check_refused(with("raft.db", theirs::log(1, &[]).1), "never a member of a cluster");
+    check_refused(with("past", Vec::new()), "contains past, but no node.json");
+    let mut other = single(&[]);
+    other.add_flags(&["-node-id=2"]);
+    check_refused(other, "this node's id, 2, is not among the members (1 at ");
+    let running = single(&[]);
+    let log = fs::File::open(running.data_dir.join("raft.db")).unwrap();
+    log.lock().unwrap();
+    check_refused(running, "is locked: rqlite or rqlited is running");
+}
+
+/// Two nodes have gone back to rqlite and taken writes, while the third still runs with the first takeover.
+#[test]
+fn newer_writes_of_rqlite_do_not_give_way_to_an_earlier_takeover() {
+    let mut nodes = ["1", "2", "3"].map(|id| Node::temporary(&["-node-id", id]));
+    let members = nodes.iter().zip(1..).map(|(node, id)| (format!("{id}"), node.raft(), true)).collect();
+    let mut log = vec![(1, Entry::Members(members)), (2, Entry::sql(&["CREATE TABLE t(v)"]))];
+    nodes.iter().for_each(|node| put(node, &vec![theirs::log(1, &log)]));
+    nodes.iter_mut().for_each(Node::spawn);
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    nodes[1].kill();
+    assert!(task(&nodes[1], "-undo-takeover").0);
+    log.push((3, Entry::sql(&["INSERT INTO t VALUES(1)"])));
+    put(&nodes[1], &vec![theirs::log(1, &log)]);
+    nodes[1].spawn();
+    assert_eq!(nodes[1].wait().code(), Some(1));
+    assert!(nodes[1].log().contains("but this node has later writes, up to entry 3 of term 3"), "{}", nodes[1].log());
+}
+
+#[test]
+fn the_data_of_rqlite_counts_for_more_than_a_backup_to_start_from() {
+    let (directory, mut node) = (tempfile::tempdir().unwrap(), single(&[Entry::sql(&["INSERT INTO t VALUES(1)"])]));
+    let settings =
+        json!({"version": 1, "type": "file", "interval": "1s", "sub": {"dir": directory.path(), "name": "backup"}});
+    let settings = write_config(directory.path(), "settings.json", &settings);
+    node.add_flags(&["-auto-backup", &settings, "-auto-restore", &settings]);
+    node.start();
+    assert_eq!(node.query("SELECT v FROM t"), [json!([1])]);
+    // Nothing was written since, but rqlite's last backup may lack its last writes.
+    node.wait_until(|_| directory.path().join("backup").exists());
+}
