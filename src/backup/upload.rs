@@ -114,7 +114,7 @@ impl<'a> Upload<'a> {
         let options = Options { format, compress: settings.compress, noleader: false, timeout: QUORUM_TIMEOUT };
         let Some(sealed) = store.backups().sealed_backup(options).await? else { return Ok(None) };
         if let (Some(found), Some(owner)) = (&found, &owner) {
-            self.prepare_replacement(found, owner, is_loaded).await?;
+            self.prepare_replacement(found, owner, &state, is_loaded).await?;
         }
         self.claim().await?;
         let replaced = found.as_ref().map_or(0, |found| identity::number(&found.labels));
@@ -195,7 +195,13 @@ impl<'a> Upload<'a> {
 
     /// Fails if the old backup must not be replaced. Otherwise copies it, unless this cluster made it: the other cluster may only be
     /// down, and have no other backup.
-    async fn prepare_replacement(&self, found: &ObjectInfo, owner: &Owner, is_loaded: bool) -> Result<(), Failure> {
+    async fn prepare_replacement(
+        &self,
+        found: &ObjectInfo,
+        owner: &Owner,
+        state: &DatabaseState,
+        is_loaded: bool,
+    ) -> Result<(), Failure> {
         let location = &self.backups.location;
         let cluster = || identity::state(&found.labels).map_or("before".into(), |state| state.cluster_id);
         match owner {
@@ -214,7 +220,13 @@ impl<'a> Upload<'a> {
                 "this node was to start from the backup in {location}, but did not: that backup is not replaced; load it, \
                  or choose another name"
             ))),
-            Owner::Rqlite => self.keep_copy(found, "rqlite").await,
+            Owner::Rqlite => match self.keep_copy(found, "rqlite").await {
+                // An earlier cluster has made that copy, and the operator has gone back to rqlite since.
+                Err(Failure::Refused(_)) if is_loaded => {
+                    self.keep_copy(found, &format!("rqlite.{}", state.cluster_id)).await
+                }
+                copied => copied,
+            },
             Owner::Foreign if self.backups.job.settings.adopt => self.keep_copy(found, &cluster()).await,
             Owner::Foreign => Err(Failure::Refused(format!(
                 "{location} is not a backup of this cluster: choose another name, or set \"adopt\": true to have it \

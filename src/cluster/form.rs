@@ -171,8 +171,8 @@ pub fn await_takeover<'a>(
             }
             if joining.logged.is_new("takeover", "") {
                 tracing::warn!(
-                    "no leader has sent the database to this node for {LEADER_TIMEOUT:?}; start the other nodes, or with -join \
-                     this one if it was removed from the cluster"
+                    "no leader has sent the database to this node for {LEADER_TIMEOUT:?}; start the other nodes. If they are \
+                     running, this node has a new address or was removed: start it with -join"
                 );
             }
             if !options.join.is_empty() || options.discovery.is_some() {

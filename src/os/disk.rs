@@ -51,9 +51,15 @@ impl Disk for FileSystem {
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        // The file's last writer may not have synced it.
-        let linked = fs::hard_link(from, to).map(|()| fs::File::open(to)?.sync_all());
+        // A relative symbolic link would lead nowhere from another directory. The file's last writer may not have synced it.
+        let linked = fs::hard_link(fs::canonicalize(from)?, to).map(|()| fs::File::open(to)?.sync_all());
         linked.unwrap_or_else(|_| link_by_copy(self, from, to))
+    }
+
+    fn copy_access(&self, from: &Path, to: &Path) {
+        let Ok(meta) = fs::metadata(from) else { return };
+        let _ = fs::set_permissions(to, meta.permissions());
+        let _ = std::os::unix::fs::chown(to, Some(meta.uid()), Some(meta.gid()));
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {

@@ -74,6 +74,8 @@ fn first_state(world: &World, options: &Options, Replayed { index, incarnation, 
         membership: StoredMembership::new(last, membership),
         cluster_id: draw_id(world),
         incarnation: incarnation.clone(),
+        // A recovery must not take this cluster for one that began empty.
+        loaded_sha256: incarnation.clone(),
         foreign_keys: options.foreign_keys,
         foreign_keys_default: options.foreign_keys,
         time_ms: world.clock.unix_now().as_millis() as u64,

@@ -27,6 +27,8 @@ pub(crate) struct Ballot {
     pub position: Position,
     /// Whether its own log counts it among the voters.
     pub is_voter: bool,
+    /// Whether it would replay its log with `-fk`.
+    pub foreign_keys: bool,
     pub choice: Option<Choice>,
 }
 
@@ -121,6 +123,13 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
         let (all, absent) = (voters.len(), list(&absent, seen));
         return Step::Wait(format!("until {needed} of the {all} voters run this program: {absent}"));
     }
+    // Only one of them can have rqlite's flag, and the result must not depend on who replays.
+    if let Some((other, _)) = others().find(|(_, ballot)| ballot.is_voter && ballot.foreign_keys != own.foreign_keys) {
+        let (with, without) = if own.foreign_keys { (id, other) } else { (other, id) };
+        return Step::Wait(format!(
+            "until all voters have -fk as rqlite had it: node {with} has it, and node {without} doesn't"
+        ));
+    }
     let best = others().chain([(id, own)]).filter(|(_, ballot)| ballot.is_voter).max_by_key(rank);
     match best {
         Some((best, _)) if best != id => Step::Wait(format!("for node {best}, which replays the most recent log")),
@@ -156,7 +165,7 @@ mod tests {
     }
 
     fn ballot(term: u64, index: u64) -> Ballot {
-        Ballot { position: Position { term, index }, is_voter: true, choice: None }
+        Ballot { position: Position { term, index }, is_voter: true, foreign_keys: false, choice: None }
     }
 
     #[test]
@@ -165,6 +174,13 @@ mod tests {
         assert_eq!(next("0", &ballot(3, 5), &members(3), &seen("1", ballot(2, 9))), Step::Stand { is_complete: false });
         let waits = Step::Wait("for node 0, which replays the most recent log".into());
         assert_eq!(next("1", &ballot(2, 9), &members(3), &seen("0", ballot(3, 5))), waits);
+    }
+
+    #[test]
+    fn nobody_replays_while_the_voters_differ_in_foreign_keys() {
+        let seen = BTreeMap::from([("1".to_string(), Seen::Waiting(Ballot { foreign_keys: true, ..ballot(2, 5) }))]);
+        let why = "until all voters have -fk as rqlite had it: node 1 has it, and node 0 doesn't";
+        assert_eq!(next("0", &ballot(2, 9), &members(3), &seen), Step::Wait(why.into()));
     }
 
     #[test]

@@ -12,7 +12,7 @@ const BY_BACKUP: &str = "rqlite's files are unchanged. To move anyway, start rql
 pub enum Error {
     #[error(
         "cannot take over rqlite's data: {}: {why}. {BY_BACKUP}. If most voters of the cluster have sound directories, they take \
-         over without this one, and the node can join them with an empty directory",
+         over without this one, and the node can join them with an empty directory and -join",
         path.display()
     )]
     Damaged { path: PathBuf, why: String },

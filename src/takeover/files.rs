@@ -295,11 +295,12 @@ impl Drop for Directory {
 pub fn undo(disk: &dyn Disk, path: &Path) -> Result<Option<PathBuf>, Error> {
     let (marker, kept_files) = (path.join(UNDOING), path.join(KEPT));
     let has = |name: &str| exists(disk, &path.join(name));
+    disk.stat(path).map_err(Error::io(path))?;
+    let _node = has("LOCK")?.then(|| lock_file(disk, &path.join("LOCK"))).transpose()?;
     let begun = read_small(disk, &marker).map_err(Error::io(&marker))?;
     if begun.is_none() {
         check_undo(disk, path)?;
     }
-    let _node = has("LOCK")?.then(|| lock_file(disk, &path.join("LOCK"))).transpose()?;
     guard(disk, path)?;
     let _log = lock(disk, path)?;
     let name = match begun {
@@ -384,6 +385,7 @@ fn link_all(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
         Ok(_) => {
             disk.create_dir(to)?;
             disk.list(from)?.iter().try_for_each(|name| link_all(disk, &from.join(name), &to.join(name)))?;
+            disk.copy_access(from, to);
             disk.sync_dir(to)
         }
     }

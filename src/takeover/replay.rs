@@ -38,7 +38,7 @@ impl Replayed {
         let start =
             survey.snapshot().map_or("no snapshot".into(), |(position, _)| format!("a snapshot up to {position}"));
         format!(
-            "{start}; writes after it: {}; statements that fail, as they did for rqlite: {failed}; the database has {bytes} bytes",
+            "{start}; writes after it: {}; statements that fail: {failed}; the database has {bytes} bytes",
             survey.writes
         )
     }
@@ -86,7 +86,7 @@ fn apply_log(world: &World, survey: &Survey, rules: Rules, file: &Path, replayed
     let first = survey.last_load.unwrap_or(survey.snapshot().map_or(0, |(position, _)| position.index) + 1);
     let mut entries = bolt.logs().map_err(&reading)?;
     let mut replay = None;
-    let mut missing = BTreeSet::new();
+    let (mut missing, mut violations) = (BTreeSet::new(), 0);
     while let Some((index, value)) = entries.next().map_err(&reading)? {
         if !(first..=survey.position.index).contains(&index) {
             continue;
@@ -112,6 +112,7 @@ fn apply_log(world: &World, survey: &Survey, rules: Rules, file: &Path, replayed
         let time_ms = time_ms.unwrap_or_else(|| world.clock.unix_now().as_millis() as u64);
         for error in replay.run(&request, time_ms, &seed).map_err(failed)? {
             replayed.failed += 1;
+            violations += u64::from(error.message.starts_with("FOREIGN KEY constraint failed"));
             if MISSING.iter().any(|start| error.message.starts_with(start)) && missing.len() < MISSING_SHOWN_MAX {
                 missing.insert(escape::line(&error.message).replace(MISSING[1], MISSING[0]));
             }
@@ -121,6 +122,12 @@ fn apply_log(world: &World, survey: &Survey, rules: Rules, file: &Path, replayed
         let missing = Vec::from_iter(missing).join(", ");
         let warning =
             format!("statements in the log have failed ({missing}); if rqlite had these, their writes are missing");
+        replayed.warnings.push(warning);
+    }
+    if violations > 0 {
+        let warning = format!(
+            "statements in the log that violate a foreign key: {violations}; if rqlite ran without -fk, their writes are missing"
+        );
         replayed.warnings.push(warning);
     }
     let Some(replay) = replay else { return Ok(()) };

@@ -74,7 +74,12 @@ pub fn run<'a>(
         let is_voter = survey.member(&options.node_id)?.is_voter;
         survey.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         tracing::info!("taking over the data of rqlite, whose log ends with {} on this node", survey.position);
-        let ballot = Mutex::new(Ballot { position: survey.position, is_voter, choice: state.choice });
+        let ballot = Mutex::new(Ballot {
+            position: survey.position,
+            is_voter,
+            foreign_keys: options.foreign_keys,
+            choice: state.choice,
+        });
         let takeover = Takeover { world, options, directory, survey, ballot, callers: Mutex::default() };
         let deciding = async {
             match state.outcome {
@@ -153,7 +158,7 @@ impl Takeover<'_> {
         Err(Error::Refused(format!(
             "node {other} runs with rqlite's data up to {taken}, but this node has later writes, up to {}. If the cluster has gone \
              back to rqlite meanwhile, stop node {other} and empty its directory. Otherwise these writes were never acknowledged: \
-             empty this node's directory, and let it join",
+             empty this node's directory, and start it with -join",
             self.survey.position
         )))
     }
@@ -189,7 +194,8 @@ impl Takeover<'_> {
         });
         let replayed = replaying.await?;
         replayed.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        tracing::info!("replayed rqlite's log: {}", replayed.summary(&self.survey));
+        let keys = if foreign_keys { "with" } else { "without" };
+        tracing::info!("replayed rqlite's log {keys} foreign keys (-fk): {}", replayed.summary(&self.survey));
         Ok(())
     }
 
@@ -234,13 +240,21 @@ impl Takeover<'_> {
         if theirs.takeover.as_ref().is_some_and(|theirs| theirs.callee == *node_id) && callers.len() < CALLERS_MAX {
             callers.insert(theirs.raft_addr.clone());
         }
-        let Ballot { position: Position { term, index }, is_voter, choice } = self.ballot.lock().clone();
+        let Ballot { position: Position { term, index }, is_voter, foreign_keys, choice } = self.ballot.lock().clone();
         let (candidate, incarnation) = choice.map(|choice| (choice.candidate, choice.incarnation)).unwrap_or_default();
         Hello {
             node_id: node_id.clone(),
             raft_addr: raft_addr.clone(),
             refusal: format!("refused: node {node_id} is still taking over the data of rqlite"),
-            takeover: Some(proto::Takeover { term, index, is_voter, candidate, incarnation, callee: String::new() }),
+            takeover: Some(proto::Takeover {
+                term,
+                index,
+                is_voter,
+                candidate,
+                incarnation,
+                callee: String::new(),
+                foreign_keys,
+            }),
             ..Hello::default()
         }
     }
@@ -265,7 +279,9 @@ impl Waiting {
     }
 }
 
-fn ballot(proto::Takeover { term, index, is_voter, candidate, incarnation, .. }: proto::Takeover) -> Ballot {
+fn ballot(
+    proto::Takeover { term, index, is_voter, candidate, incarnation, foreign_keys, .. }: proto::Takeover,
+) -> Ballot {
     let choice = (!candidate.is_empty()).then_some(Choice { candidate, incarnation });
-    Ballot { position: Position { term, index }, is_voter, choice }
+    Ballot { position: Position { term, index }, is_voter, foreign_keys, choice }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -259,6 +260,8 @@ fn a_check_changes_nothing_and_an_undo_brings_everything_back() {
     let mut after = files(&node.data_dir);
     after.retain(|name, _| !name.starts_with("rqlited.1/"));
     assert!(after == before);
+    let (is_ok, said) = task(node, "-undo-takeover");
+    assert!(is_ok && said.contains("is rqlite's already"), "{said}");
 
     let original: PathBuf = node.data_dir.clone();
     node.data_dir.push("rqlited.1");
@@ -269,6 +272,23 @@ fn a_check_changes_nothing_and_an_undo_brings_everything_back() {
     node.start();
     node.execute("CREATE TABLE later(a)");
     sample.check();
+}
+
+#[test]
+fn relative_links_and_permissions_survive_an_undo() {
+    let mut node = single(&[Entry::sql(&["INSERT INTO t VALUES(1)"])]);
+    let (log, snapshots) = (node.data_dir.join("raft.db"), node.data_dir.join("wsnapshots"));
+    let elsewhere = tempfile::tempdir_in(node.data_dir.parent().unwrap()).unwrap();
+    fs::rename(&log, elsewhere.path().join("log")).unwrap();
+    symlink(Path::new("..").join(elsewhere.path().file_name().unwrap()).join("log"), &log).unwrap();
+    fs::set_permissions(&snapshots, fs::Permissions::from_mode(0o710)).unwrap();
+    let before = fs::read(&log).unwrap();
+    node.start();
+    assert_eq!(node.query("SELECT v FROM t"), [json!([1])]);
+    node.stop();
+    assert!(task(&node, "-undo-takeover").0);
+    assert!(fs::read(&log).unwrap() == before);
+    assert_eq!(fs::metadata(&snapshots).unwrap().permissions().mode() & 0o777, 0o710);
 }
 
 #[test]
@@ -380,6 +400,23 @@ fn newer_writes_of_rqlite_do_not_give_way_to_an_earlier_takeover() {
     nodes[1].spawn();
     assert_eq!(nodes[1].wait().code(), Some(1));
     assert!(nodes[1].log().contains("but this node has later writes, up to entry 3 of term 3"), "{}", nodes[1].log());
+}
+
+#[test]
+fn a_second_takeover_keeps_both_backups_of_rqlite() {
+    let (directory, mut node) = (tempfile::tempdir().unwrap(), single(&[]));
+    let file = |name: &str| directory.path().join(name);
+    let settings = json!({"type": "file", "interval": "100ms", "sub": {"dir": directory.path(), "name": "backup"}});
+    fs::write(file("backup.rqlite"), "first").unwrap();
+    fs::write(file("backup"), "second").unwrap();
+    fs::write(file("METADATA.json"), json!({"id": "7", "timestamp": 1, "name": file("backup")}).to_string()).unwrap();
+    node.add_flags(&["-auto-backup", &write_config(directory.path(), "settings.json", &settings)]);
+    node.start();
+    node.wait_until(|_| fs::read(file("backup")).is_ok_and(|bytes| bytes != b"second"));
+    node.stop();
+    let mut copies = files(directory.path());
+    copies.retain(|name, _| name.starts_with("backup.rqlite"));
+    assert_eq!(Vec::from_iter(copies.into_values()), [&b"first"[..], b"second"]);
 }
 
 #[test]

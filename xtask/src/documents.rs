@@ -10,7 +10,7 @@ use crate::step::ROOT;
 /// Prefixes of texts that look like source paths, but aren't.
 const NOT_SOURCE: [&[&str]; 5] = [
     // What a build or a node makes.
-    &["target/", "raft/vote"],
+    &["target/", "raft/vote", "takeover/rqlite"],
     // Media types.
     &["application/", "text/"],
     // Go's packages.

@@ -82,6 +82,8 @@ pub trait Disk: Send + Sync {
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         link_by_copy(self, from, to)
     }
+    /// Gives the directory `to` the owner and the permissions of `from`, as far as this process may.
+    fn copy_access(&self, _from: &Path, _to: &Path) {}
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes an empty directory.

@@ -68,7 +68,7 @@ fn plan(own: &Member, members: &[Member]) -> String {
     match members {
         [_] => "A start takes over this data at once.".into(),
         _ if own.is_voter => {
-            format!("{waits} All nodes then get the data of the voter with the latest term and, in it, entry.")
+            format!("{waits} All nodes then get the data of the voter with the most recent log.")
         }
         _ => format!("{waits} This read replica then gets the data from them."),
     }
@@ -76,6 +76,12 @@ fn plan(own: &Member, members: &[Member]) -> String {
 
 pub fn undo(path: &Path) -> ExitCode {
     run(async |world| {
+        // A script for all nodes also meets those that were still waiting.
+        if matches!(files::owner(&*world.disk, path), Ok(Owner::Rqlite)) {
+            drop(files::lock(&*world.disk, path)?);
+            print(&format!("{} is rqlite's already.", path.display()));
+            return Ok(());
+        }
         let moved = files::undo(&*world.disk, path)?;
         print(&format!("rqlite can start in {} again, with its data from before the takeover.", path.display()));
         if let Some(moved) = moved {
