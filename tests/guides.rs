@@ -163,6 +163,11 @@ fn security() {
 }
 
 #[test]
+fn import() {
+    check("docs/guide/import.md");
+}
+
+#[test]
 fn shell() {
     check("docs/guide/shell.md");
 }

@@ -11,14 +11,16 @@ use super::api::{Body, Call, Failure, Params, Response};
 use super::params::{Forwarding, parameters};
 use super::{load, response};
 use rqlite_import::Error;
-use rqlite_import::table::Options;
-use rqlite_store::upload::table::{Preview, SqlText, TableRequest, TableResult, Target};
+use rqlite_import::table::{Column, Options, Target, Value as Stored};
+use rqlite_store::upload::table::{Preview, SqlText, TableRequest, TableResult};
 
 parameters! {
     pub(crate) struct Table {
         /// The table that gets the rows. Without it, the response is a preview.
         table: Option<String>,
-        /// The table's text columns, as a JSON array.
+        /// The columns of the table if it exists, as a JSON array. Each has the name, type, notnull and hidden of `PRAGMA table_xinfo`.
+        columns: Option<String>,
+        /// In place of `columns`: the names of the table's text columns, and an empty string for each other one.
         texts: Option<String>,
         /// How the file is read.
         options: String,
@@ -29,10 +31,8 @@ parameters! {
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Table>, body: Body) -> Result<Response, Failure> {
     let options = options(&params.options).map_err(Failure::invalid)?;
-    let action = match params.table {
-        Some(table) => TableRequest::Import(Target { table, texts: texts(params.texts.as_deref())? }),
-        None => TableRequest::Preview,
-    };
+    let options = Options { table: targets(params.columns.as_deref(), params.texts.as_deref())?, ..options };
+    let action = params.table.map_or(TableRequest::Preview, TableRequest::Import);
     let (permit, (held, memory)) = (call.transfer_permit()?, call.api.memory.quarter()?);
     let body = body.into_data_stream();
     let length = call.content_length();
@@ -56,15 +56,36 @@ fn options(text: &str) -> Result<Options, Error> {
     }
 }
 
-/// Reads the names of columns from a JSON array.
-fn texts(json: Option<&str>) -> Result<Vec<String>, Failure> {
-    serde_json::from_str(json.unwrap_or("[]")).map_err(|_| Failure::invalid("texts must be a JSON array of names"))
+/// Reads the parameter `columns`, or else `texts`.
+fn targets(columns: Option<&str>, texts: Option<&str>) -> Result<Vec<Target>, Failure> {
+    let Some(columns) = columns else {
+        let texts: Vec<String> = serde_json::from_str(texts.unwrap_or("[]"))
+            .map_err(|_| Failure::invalid("texts must be a JSON array of names"))?;
+        let target =
+            |name: String| Target { kind: if name.is_empty() { "" } else { "TEXT" }.into(), name, ..Target::default() };
+        return Ok(texts.into_iter().map(target).collect());
+    };
+    let columns: Vec<(String, String, u8, u8)> = serde_json::from_str(columns).map_err(|_| {
+        Failure::invalid("columns must be a JSON array with [name, type, notnull, hidden] for each column")
+    })?;
+    let target =
+        |(name, kind, not_null, hidden)| Target { name, kind, is_not_null: not_null != 0, is_generated: hidden != 0 };
+    Ok(columns.into_iter().filter(|column| column.3 != 1).map(target).collect())
 }
 
 fn json(preview: Preview) -> Value {
-    let Preview { description, warnings, columns, count, rows } = preview;
-    let columns: Vec<Value> = columns.into_iter().map(|(name, kind)| json!({"name": name, "type": kind})).collect();
-    json!({"description": description, "warnings": warnings, "columns": columns, "count": count, "rows": rows})
+    let Preview { description, lines, warnings, columns, count, rows } = preview;
+    let column = |Column { name, kind, notes, .. }| json!({"name": name, "type": kind, "notes": notes});
+    let value = |value: Option<Stored>| match value.unwrap_or(Stored::Null) {
+        Stored::Null => Value::Null,
+        Stored::Integer(integer) => integer.into(),
+        Stored::Real(real) if real.is_finite() => real.into(),
+        Stored::Text(text) => text.into(),
+        other => other.literal().into(),
+    };
+    let columns: Value = columns.into_iter().map(column).collect();
+    let rows: Value = rows.into_iter().map(|row| row.into_iter().map(value).collect::<Value>()).collect();
+    json!({"description": description, "lines": lines, "warnings": warnings, "columns": columns, "count": count, "rows": rows})
 }
 
 /// Does what `/db/load` does with the text as its body.

@@ -6,6 +6,7 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rusqlite::types::ValueRef;
 
+use super::csv::{Csv, Quotes};
 use super::error::Error;
 use super::measure::Measure;
 use super::names;
@@ -57,24 +58,38 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
     let null = session.settings.null.clone().or_else(|| (*mode == Mode::Csv).then(String::new));
     let table = table.or_else(|| session.settings.table.clone());
     let settings = Settings { mode: *mode, null, table, timer: false, widths: Vec::new(), ..session.settings.clone() };
-    let mut columns = Columns(Vec::new());
+    let mut columns = Columns::default();
     query(session, &settings, &format!("SELECT * FROM {source} LIMIT 0")).await?.parse(&mut columns)?;
-    let values: Vec<String> = columns.0.iter().map(|name| exact(name)).collect();
+    let values: Vec<String> = columns.names.iter().map(|name| exact(name)).collect();
     let sql = format!("SELECT {} FROM {source}", values.join(", "));
     let mut spool = query(session, &settings, &sql).await?;
     let mut measure = Measure::new(&settings);
-    session.parse(&mut spool, &mut AsJson { sink: &mut measure, has_formulas })?;
+    let mut inexact = false;
+    session.parse(&mut spool, &mut AsJson { sink: &mut measure, has_formulas, inexact: &mut inexact })?;
     let rows = measure.rows();
     let mut out = BufWriter::new(file);
     match mode {
         Mode::Insert => {
             let table = identifier(settings.table.as_deref().unwrap_or("table"));
-            let start = format!("INSERT INTO {table}({}) VALUES(", columns.0.join(","));
+            let start = format!("INSERT INTO {table}({}) VALUES(", columns.names.join(","));
             session.parse(&mut spool, &mut Inserts { out: &mut out, start })?;
         }
-        _ => {
-            session.parse(&mut spool, &mut AsJson { sink: &mut Writer::new(&mut out, None, measure), has_formulas })?
+        Mode::Csv => {
+            let mut quotes = Quotes::new(&settings, &columns.types);
+            session.parse(&mut spool, &mut AsJson { sink: &mut quotes, has_formulas, inexact: &mut inexact })?;
+            let sink = &mut Csv { out: &mut out, quotes };
+            session.parse(&mut spool, &mut AsJson { sink, has_formulas, inexact: &mut inexact })?;
         }
+        _ => {
+            let sink = &mut Writer::new(&mut out, None, measure).in_order();
+            session.parse(&mut spool, &mut AsJson { sink, has_formulas, inexact: &mut inexact })?;
+        }
+    }
+    if inexact && *mode != Mode::Insert {
+        eprintln!(
+            "Warning: BLOBs are written as base64, and come back only into a BLOB column; texts that aren't UTF-8 are changed. A \
+             .sql file keeps both"
+        );
     }
     out.flush()?;
     out.into_inner().map_err(|error| error.into_error())?.finish()?;
@@ -146,6 +161,8 @@ struct AsJson<'a> {
     sink: &'a mut dyn Sink,
     /// Whether a text may be a formula for a spreadsheet.
     has_formulas: bool,
+    /// Is set if a value can't be written as it is.
+    inexact: &'a mut bool,
 }
 
 impl Sink for AsJson<'_> {
@@ -158,13 +175,19 @@ impl Sink for AsJson<'_> {
     }
 
     fn row(&mut self, row: &[Value]) -> io::Result<()> {
-        let json = |value| match Exact::from(value) {
+        let row: Vec<Exact> = row.iter().map(Exact::from).collect();
+        let is_inexact = |value: &Exact| match value {
+            Exact::Text(text) => std::str::from_utf8(text).is_err(),
+            value => matches!(value, Exact::Blob(_)),
+        };
+        *self.inexact |= row.iter().any(is_inexact);
+        let json = |value| match value {
             Exact::Text(text) if self.has_formulas => Value::string(&String::from_utf8_lossy(&text)),
             Exact::Text(text) => Value::string(&cell(&String::from_utf8_lossy(&text))),
             Exact::Blob(blob) => Value::string(&BASE64_STANDARD.encode(blob)),
             Exact::Other(sql) => Value::number(&sql),
         };
-        self.sink.row(&row.iter().map(json).collect::<Vec<_>>())
+        self.sink.row(&row.into_iter().map(json).collect::<Vec<_>>())
     }
 
     fn end(&mut self, seconds: Option<f64>) -> io::Result<()> {
@@ -172,12 +195,20 @@ impl Sink for AsJson<'_> {
     }
 }
 
-/// The quoted names of a result's columns.
-struct Columns(Vec<String>);
+/// The quoted names of a result's columns, and their types.
+#[derive(Default)]
+struct Columns {
+    names: Vec<String>,
+    types: Vec<String>,
+}
 
 impl Sink for Columns {
     fn columns(&mut self, names: &[Value]) -> io::Result<()> {
-        self.0 = names.iter().map(|name| identifier(&name.text())).collect();
+        self.names = names.iter().map(|name| identifier(&name.text())).collect();
         Ok(())
+    }
+
+    fn types(&mut self, types: &[String]) {
+        self.types = types.into();
     }
 }

@@ -22,9 +22,9 @@ use super::sql::query;
 use super::transaction;
 use super::upload::{Upload, loaded};
 use rqlite_base::escape;
-use rqlite_base::sql::{identifier, literal};
-use rqlite_import::table::sql::{self, columns};
-use rqlite_import::table::{Limits, Options, Table, separator};
+use rqlite_base::sql::{literal, words};
+use rqlite_import::table::sql::{insert, list};
+use rqlite_import::table::{Limits, Options, Table, Target, Value as Stored, separator};
 
 /// Number of bytes up to which all rows are sent in one request.
 const REQUEST_MAX: usize = 16 << 20;
@@ -39,7 +39,7 @@ struct Arguments {
 
 pub(crate) async fn import(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let defaults = Options {
-        has_names: session.settings.headers,
+        lacks_names: !session.settings.headers,
         null: session.settings.null.clone().unwrap_or_default(),
         separator: session.separator,
         ..Options::default()
@@ -50,24 +50,16 @@ pub(crate) async fn import(session: &mut Session, argument: Option<&str>) -> Res
     if !is_in_transaction {
         session.refuse_in_transaction(".import")?;
     }
+    let options = Options { table: columns(session, &target).await?, ..options };
+    let may_drop_rows = !options.table.is_empty() && resolves_conflicts(session, &target).await?;
     let path = PathBuf::from(&name);
     let read =
         move || Table::open(source_file::open(&path)?, options, Limits::default()).map_err(Error::file_content(&path));
-    let mut table = tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
-    eprint_escaped(&format!("{name}: {}", table.description));
-    table.warnings.iter().for_each(|warning| eprint_escaped(&format!("Warning: {name}: {warning}")));
-
-    // The target's text columns keep the zeros of a number. This query returns their names, and an empty string for each
-    // other column.
-    let texts = format!(
-        "SELECT iif(type NOT LIKE '%INT%' AND (type LIKE '%CHAR%' OR type LIKE '%CLOB%' OR type LIKE '%TEXT%'), lower(name), '') \
-         FROM pragma_table_info({})",
-        literal(&target)
-    );
-    let settings = session.settings.clone();
-    let mut texts_of = Names::default();
-    query(session, &settings, &texts).await?.parse(&mut texts_of)?;
-    table.keep_texts(&texts_of.0);
+    let table = tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
+    report(&name, &table);
+    if may_drop_rows {
+        eprint_escaped(&format!("Warning: {target} has ON CONFLICT or a trigger that may ignore or replace rows"));
+    }
 
     let count = table.count;
     let path = PathBuf::from(&name);
@@ -76,17 +68,62 @@ pub(crate) async fn import(session: &mut Session, argument: Option<&str>) -> Res
     let notice = InterruptNotice((!is_in_transaction).then_some("either all rows were imported, or none"));
     let sent = match rows {
         Payload::Request { body, lines } if is_in_transaction => {
-            add_to_transaction(session, &body, &lines, &name).await
+            add_to_transaction(session, &body, &lines, &name).await.map(|()| None)
         }
         Payload::Text(_) if is_in_transaction => {
             Err(Error::Usage(format!("{name} is too long for a transaction; type COMMIT or ROLLBACK first")))
         }
-        Payload::Request { body, lines } => send(session, body, &lines, &name).await,
-        Payload::Text(file) => load(session, file, &name).await,
+        Payload::Request { body, lines } => send(session, body, &lines, &name).await.map(Some),
+        Payload::Text(file) => load(session, file, &name).await.map(|()| None),
     };
     notice.dismiss();
-    sent?;
+    let count = sent?.filter(|_| may_drop_rows).unwrap_or(count);
     session.print(&format!("{count} {} imported\n", if count == 1 { "row" } else { "rows" }))
+}
+
+/// Returns the columns of the table `target`; none if it doesn't exist.
+async fn columns(session: &mut Session, target: &str) -> Result<Vec<Target>, Error> {
+    let sql = format!(
+        "SELECT json_array(name, type, \"notnull\", hidden) FROM pragma_table_xinfo({}) WHERE hidden != 1",
+        literal(target)
+    );
+    let column = |json: &String| {
+        let (name, kind, not_null, hidden): (_, _, u8, u8) = serde_json::from_str(json).map_err(Error::Json)?;
+        Ok(Target { name, kind, is_not_null: not_null != 0, is_generated: hidden != 0 })
+    };
+    texts(session, &sql).await?.iter().map(column).collect()
+}
+
+/// Whether an INSERT into `target` may succeed without adding a row.
+async fn resolves_conflicts(session: &mut Session, target: &str) -> Result<bool, Error> {
+    let sql =
+        format!("SELECT sql FROM sqlite_schema WHERE tbl_name = {} COLLATE NOCASE AND sql NOT NULL", literal(target));
+    let resolves = |sql: &String| {
+        let words: Vec<_> = words(sql).filter(|word| !word.is("(")).collect();
+        words.windows(2).any(|pair| {
+            (pair[0].is("CONFLICT") || pair[0].is("RAISE")) && (pair[1].is("IGNORE") || pair[1].is("REPLACE"))
+        })
+    };
+    Ok(texts(session, &sql).await?.iter().any(resolves))
+}
+
+async fn texts(session: &mut Session, sql: &str) -> Result<Vec<String>, Error> {
+    let (settings, mut texts) = (session.settings.clone(), Names::default());
+    query(session, &settings, sql).await?.parse(&mut texts)?;
+    Ok(texts.0)
+}
+
+/// Prints how the file `name` is read.
+fn report(name: &str, table: &Table<File>) {
+    eprint_escaped(&format!("{name}: {}", table.description));
+    table.lines.iter().for_each(|line| eprint_escaped(&format!("  {line}")));
+    let columns: Vec<_> =
+        table.columns.iter().map(|it| format!("{} {}", it.name, it.kind).trim_end().to_string()).collect();
+    eprint_escaped(&format!("  columns: {}", columns.join(", ")));
+    for column in &table.columns {
+        column.notes.iter().for_each(|note| eprint_escaped(&format!("  {}: {note}", column.name)));
+    }
+    table.warnings.iter().for_each(|warning| eprint_escaped(&format!("Warning: {name}: {warning}")));
 }
 
 /// Prints a text that may contain values from the file, which must not control a terminal.
@@ -94,14 +131,16 @@ fn eprint_escaped(text: &str) {
     eprintln!("{}", if std::io::stderr().is_terminal() { escape::screen(text) } else { text.into() });
 }
 
-async fn send(session: &mut Session, body: Vec<u8>, lines: &[u64], name: &str) -> Result<(), Error> {
+/// Returns how many rows were written.
+async fn send(session: &mut Session, body: Vec<u8>, lines: &[u64], name: &str) -> Result<u64, Error> {
     let request = Request::post("db/execute?transaction=").body(body).without_timeout();
     let written: Writes = accepted(session.client.send(request).await?).await?.json().await?;
+    let count = written.results.iter().skip(1).filter(|write| write.rows_affected > 0).count() as u64;
     let failed = written.results.into_iter().zip(lines).find_map(|(write, line)| Some((write.error?, line)));
     match (failed, written.error) {
         (Some((why, line)), _) => Err(Error::Sql(format!("{name}:{line}: {why}; nothing was imported"))),
         (None, Some(why)) => Err(Error::Request(format!("{name}: {why}"))),
-        (None, None) => Ok(()),
+        (None, None) => Ok(count),
     }
 }
 
@@ -147,16 +186,10 @@ impl Payload {
         add(&mut body, &[table.definition(target).into()]);
         let names = table.names();
         let read = table.rows(&mut |line, values| {
-            let given = names.iter().zip(values).filter_map(|(name, value)| Some((name.as_str(), value?)));
-            let (names, values): (Vec<&str>, Vec<Value>) = given.unzip();
-            let insert = format!("INSERT INTO {}{} VALUES", identifier(target), columns(&names));
-            // The API would take some texts for BLOBs, so they go into the statement.
-            let statement: Vec<Value> = if values.iter().any(is_like_blob) {
-                let values: Vec<String> = values.iter().map(sql::literal).collect();
-                vec![format!("{insert}({})", values.join(",")).into()]
-            } else {
-                let placeholders = vec!["?"; values.len()].join(",");
-                std::iter::once(format!("{insert}({placeholders})").into()).chain(values).collect()
+            let (insert, values) = insert(target, &names, values);
+            let statement = match values.iter().map(parameter).collect::<Option<Vec<_>>>() {
+                Some(values) => [vec![(insert + &list(values.iter().map(|_| "?".into()))).into()], values].concat(),
+                None => vec![(insert + &list(values.iter().map(Stored::literal))).into()],
             };
             add(&mut body, &statement);
             lines.push(line);
@@ -187,10 +220,16 @@ fn add(body: &mut Vec<u8>, statement: &[Value]) {
     serde_json::to_writer(body, statement).expect("values can be written as JSON");
 }
 
-/// Whether a value is a text such as `x'00ff'`.
-fn is_like_blob(value: &Value) -> bool {
-    let is_like = |text: &str| text.trim().starts_with(['x', 'X']) && text.trim().ends_with('\'');
-    value.as_str().is_some_and(is_like)
+/// Returns a value as a parameter, unless it has to be in the statement. The API takes a text such as `x'00ff'` for a BLOB.
+fn parameter(value: &Stored) -> Option<Value> {
+    match value {
+        Stored::Null => Some(Value::Null),
+        Stored::Integer(integer) => Some((*integer).into()),
+        Stored::Real(real) => real.is_finite().then(|| (*real).into()),
+        Stored::Text(text) if text.trim().starts_with(['x', 'X']) && text.trim().ends_with('\'') => None,
+        Stored::Text(text) => Some(text.as_str().into()),
+        Stored::Blob(_) => None,
+    }
 }
 
 /// Parses the arguments of `.import`.

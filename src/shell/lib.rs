@@ -25,6 +25,7 @@ mod command;
 mod compare;
 mod completion;
 mod confirm;
+mod csv;
 mod editor;
 mod error;
 mod explain;

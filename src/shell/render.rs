@@ -30,6 +30,8 @@ pub(crate) struct Writer<'a> {
     /// The statements that the results belong to, as far as they are known, and the number of results so far.
     statements: &'a [String],
     results: usize,
+    /// Whether the fields of JSON are sorted by name.
+    sorts: bool,
 }
 
 struct Column {
@@ -44,12 +46,17 @@ impl<'a> Writer<'a> {
         let widths = Some(Vec::new());
         let columns = Vec::new();
         let rows = 0;
-        Writer { out, settings, screen, measured, widths, columns, rows, statements: &[], results: 0 }
+        Writer { out, settings, screen, measured, widths, columns, rows, statements: &[], results: 0, sorts: true }
     }
 
     /// Names the statements that the results belong to.
     pub(crate) fn of(self, statements: &'a [String]) -> Writer<'a> {
         Writer { statements, ..self }
+    }
+
+    /// Keeps the fields of JSON in the order of the columns.
+    pub(crate) fn in_order(self) -> Writer<'a> {
+        Writer { sorts: false, ..self }
     }
 
     /// Returns the frame of a table that fits.
@@ -84,8 +91,10 @@ impl<'a> Writer<'a> {
     /// Quirk: fields are sorted by name, and if several columns have the same name, only the last one is printed.
     fn json_row(&mut self, row: &[Value]) -> io::Result<()> {
         write!(self.out, "{}", if self.rows == 0 { "[\n  {" } else { ",\n  {" })?;
-        let fields: BTreeMap<&str, (&str, &Value)> =
-            self.columns.iter().zip(row).map(|(column, value)| (&*column.name, (&*column.json, value))).collect();
+        let columns = self.columns.iter().zip(row).enumerate();
+        let place = |at: usize| if self.sorts { 0 } else { at };
+        let fields: BTreeMap<(usize, &str), (&str, &Value)> =
+            columns.map(|(at, (column, value))| ((place(at), &*column.name), (&*column.json, value))).collect();
         for (index, (name, value)) in fields.into_values().enumerate() {
             let comma = if index == 0 { "" } else { "," };
             write!(self.out, "{comma}\n    {name}: {}", indented(value))?;

@@ -29,7 +29,8 @@ fn imports_and_exports() {
     write("bare.tsv", b"6\tFay\t1.5\n7\tGus\t\n");
     write("crew.json", b"\n[{\"id\": 8, \"name\": \"Hal\", \"note\": {\"a\": [1, 2]}}]");
     write("crew.jsonl", b"{\"id\":9,\"note\":true}\n\n{\"note\":9007199254740993,\"id\":10}\n{\"id\":11}\n");
-    write("twice.json", b"[{\"id\": 12},\n {\"id\": 8},\n {\"rank\": 1}]");
+    write("twice.json", b"[{\"id\": 12},\n {\"id\": 8},\n {\"id\": 13}]");
+    write("other.json", b"[{\"id\": 12},\n {\"rank\": 1}]");
     write("broken.json", b"[{\"id\": 11},\n {\"id\": 12]");
     write("empty.csv", b"");
     write("open.csv", b"id,name\n1,a\n2,\"b\n3,c\n");
@@ -45,6 +46,7 @@ fn imports_and_exports() {
     run(&[".import crew.json typed"]);
     run(&[".import crew.jsonl typed"]);
     run(&[".import twice.json typed"]);
+    run(&[".import other.json typed"]);
     run(&[".import broken.json typed"]);
     run(&[".import empty.csv typed"]);
     run(&[".import open.csv opened", "SELECT * FROM opened"]);
@@ -87,6 +89,21 @@ fn imports_and_exports() {
     insta::assert_snapshot!(transcript);
 }
 
+/// `SEEDS=0..500` tries more tables.
+#[test]
+fn random_tables_of_other_programs_keep_their_meaning() {
+    let (node, directory, root) = (Node::start(), tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
+    let ran = Command::new(format!("{root}/target/python/bin/python"))
+        .arg(format!("{root}/fixtures/tables/random_tables.py"))
+        .arg(harness::programs::rqlite())
+        .args([node.address.port().to_string(), std::env::var("SEEDS").unwrap_or("0..12".into())])
+        .current_dir(&directory)
+        .output()
+        .expect("`cargo xtask test` installs Python's packages");
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+    println!("{}", String::from_utf8_lossy(&ran.stdout));
+}
+
 /// All rows are imported or none, also if there are too many for one request.
 #[test]
 fn long_imports() {
@@ -101,7 +118,9 @@ fn long_imports() {
         let ran = run(&[&import, ".mode csv", ".headers off", &count]);
         let sums = format!("{rows},{},{}\n", rows * (rows + 1) / 2, rows * (length + 1));
         assert_eq!(ran.stdout, format!("{rows} rows imported\n{sums}"));
-        assert_eq!(ran.stderr, "rows.csv: a text in UTF-8 with commas between the values\n");
+        let report =
+            format!("  {} lines read: names in line 1, {rows} rows\n  columns: id INTEGER, text TEXT\n", rows + 1);
+        assert_eq!(ran.stderr, format!("rows.csv: a text in UTF-8 with commas between the values\n{report}"));
 
         let unique = format!("DELETE FROM {table} WHERE id < {rows}; CREATE UNIQUE INDEX {table}_id ON {table}(id)");
         let ran = run(&[&unique, &import]);
@@ -196,7 +215,8 @@ fn an_interrupted_import_says_what_is_known() {
     was_asked.recv().unwrap();
     assert!(Command::new("kill").arg(child.id().to_string()).status().unwrap().success());
     let ran = finish(child, "");
-    let said = "t.csv: a text in UTF-8 with a single column\ninterrupted; either all rows were imported, or none\n";
+    let said = "t.csv: a text in UTF-8 with a single column\n  2 lines read: names in line 1, 1 row\n  columns: id INTEGER\n\
+                interrupted; either all rows were imported, or none\n";
     assert_eq!(ran.stderr, said);
     assert_eq!(ran.code, 128 + 15);
     drop(release);

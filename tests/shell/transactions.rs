@@ -80,7 +80,7 @@ fn a_script_sees_what_it_has_written() {
     }
 
     let script = "BEGIN;\n.headers on\n.import more.csv crew\n.headers off\nSELECT count(*) FROM crew;\nCOMMIT;\nSELECT max(id) FROM crew;";
-    let format = "a text in UTF-8 with commas between the values";
+    let format = "a text in UTF-8 with commas between the values\n  3 lines read: names in line 1, 2 rows\n  columns: id INTEGER, name";
     assert_eq!(run(&[], script), format!("2 rows imported\n3\n9\nmore.csv: {format}\ncode 0"));
     let script = "BEGIN;\nDELETE FROM crew WHERE id = 9;\n.headers on\n.import twice.csv crew\nCOMMIT;";
     let why = "UNIQUE constraint failed: crew.id; nothing of the transaction was written; nothing was imported";

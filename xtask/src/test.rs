@@ -28,7 +28,7 @@ const PROGRAMS: [(&str, &str); 11] = [
 
 /// What the tests use from PyPI: object stores, clients of rqlite and libSQL, a validator of Kubernetes manifests, an OTLP
 /// collector, a parser of metrics, and an OpenAPI fuzzer.
-const FROM_PYPI: [&str; 13] = [
+const FROM_PYPI: [&str; 14] = [
     "moto[server]==5.2.7",
     "gcp-storage-emulator==2026.7.19",
     "sqlalchemy-rqlite==2.0",
@@ -37,6 +37,7 @@ const FROM_PYPI: [&str; 13] = [
     "libsql-experimental==0.0.55",
     "SQLAlchemy==2.0.59",
     "pandas==3.1.2",
+    "openpyxl==3.1.5",
     "kubernetes-validate==1.37.0",
     "grpcio==1.86.1",
     "opentelemetry-proto==1.46.2",

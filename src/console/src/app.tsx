@@ -4,6 +4,7 @@ import { Backup } from './backup';
 import { Theme } from './chart';
 import { Badge, Cluster, fetchMembers, role } from './cluster';
 import { usePath, usePolled, useStored } from './hooks';
+import { ImportPage, isNamedAsTable } from './import';
 import type { QueryTarget } from './recovery-point';
 import { WriteList } from './write-list';
 import { Query } from './query';
@@ -14,6 +15,7 @@ const PAGES = {
   '': 'Cluster',
   query: 'Query',
   schema: 'Schema',
+  import: 'Import',
   past: 'Recent writes',
   backup: 'Backup',
   status: 'Status',
@@ -36,6 +38,7 @@ export function App() {
     document.documentElement.style.colorScheme = theme;
   }, [theme]);
   const [dropped, setDropped] = useState<File>();
+  const [imported, setImported] = useState<File>();
   useEffect(() => {
     // Without this, the browser would leave the console to show the file.
     const keep = (event: DragEvent) => event.preventDefault();
@@ -43,8 +46,9 @@ export function App() {
       event.preventDefault();
       const file = event.dataTransfer?.files[0];
       if (!file) return;
-      setDropped(file);
-      location.hash = '#/backup';
+      const isForImport = location.hash === '#/import' || isNamedAsTable(file);
+      (isForImport ? setImported : setDropped)(file);
+      location.hash = isForImport ? '#/import' : '#/backup';
     };
     addEventListener('dragover', keep);
     addEventListener('drop', drop);
@@ -80,6 +84,7 @@ export function App() {
       <Theme.Provider value={theme}>{title === 'Cluster' && <Cluster {...cluster} />}</Theme.Provider>
       <Query hidden={title !== 'Query'} view={view} onView={setView} mayTimeTravel={!!missing && !missing['/db/query/past']} />
       {title === 'Schema' && <Schema path={rest.join('/')} />}
+      {title === 'Import' && <ImportPage file={imported} onChoose={setImported} />}
       <WriteList
         hidden={title !== 'Recent writes'}
         chosen={page === 'past' ? rest.join('/') : ''}

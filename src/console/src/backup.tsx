@@ -153,13 +153,13 @@ function Restore({ isSingleNode, dropped, mayCompare }: Omit<Props, 'members'> &
   };
   return (
     <section>
-      <h2>Restore or import</h2>
+      <h2>Restore</h2>
       <p>
         To undo a single mistake, such as a wrong DELETE, and keep everything else, see <a href="#/past">recent writes</a>.
       </p>
       <p>
         An SQLite file replaces the whole database. SQL text runs in the current one. The rows of a CSV, TSV, JSON or Excel file
-        are imported into a table. Any of these may be compressed.
+        are <a href="#/import">imported</a> into a table. Any of these may be compressed.
       </p>
       <label class="drop">
         <input type="file" disabled={isRunning} onChange={(event) => choose(event.currentTarget.files?.[0])} />

@@ -1,118 +1,165 @@
 import { useEffect, useState } from 'preact/hooks';
 import { get, literal, query, rows, type Value } from './api';
-import { plural } from './format';
+import { bytes, plural } from './format';
+import { OptionControls, type Options, optionsText } from './import-options';
 import { Table } from './table';
 import { type Progress, ProgressView, upload } from './upload';
 
 /** What the node has found in a file. */
 interface Preview {
   description: string;
+  /** How many lines were read, and which are left out. */
+  lines: string[];
   warnings: string[];
-  columns: { name: string; type: string }[];
+  columns: { name: string; type: string; notes: string[] }[];
   count: number;
-  rows: (Value | object)[][];
+  rows: Value[][];
+}
+
+/** A preview, with what it was made for. The import uses exactly these parameters. */
+interface Reading {
+  preview: Preview;
+  table: string;
+  exists: boolean;
+  params: Record<string, string>;
 }
 
 /** Maximum size of a file that the node inspects if the file's name doesn't show its type. */
 const INSPECT_BYTES_MAX = 64 << 20;
 
+/** Each preview uploads the file, so it waits until the user has stopped typing. */
+const TYPING_PAUSE_MS = 500;
+
+function unpackedName(file: File): string {
+  return file.name.replace(/\.(gz|bz2|xz|zst|zip)$/i, '');
+}
+
+export function isNamedAsTable(file: File): boolean {
+  return /\.(csv|tsv|tab|json|jsonl|ndjson|xls[xmb]?|ods)$/i.test(unpackedName(file));
+}
+
 /** Whether a file has a table, and neither a database nor SQL text. */
 export async function isTable(file: File): Promise<boolean> {
-  const name = file.name.replace(/\.(gz|bz2|xz|zst|zip)$/i, '');
-  if (/\.(csv|tsv|tab|json|jsonl|ndjson|xls[xmb]?|ods)$/i.test(name)) return true;
-  if (/\.(sql|dump|db3?|sqlite3?)$/i.test(name) || file.size > INSPECT_BYTES_MAX) return false;
+  if (isNamedAsTable(file)) return true;
+  if (/\.(sql|dump|db3?|sqlite3?)$/i.test(unpackedName(file)) || file.size > INSPECT_BYTES_MAX) return false;
   const answer = await fetch('../console/table', content(file)).catch(() => undefined);
   return !!answer && answer.status !== 415;
 }
 
+/** The page. `file` may also have been dropped on another one. */
+export function ImportPage({ file, onChoose }: { file?: File; onChoose: (file?: File) => void }) {
+  return (
+    <main>
+      <h1>Import</h1>
+      <p>
+        Adds the rows of a CSV, TSV, JSON or Excel file to a table: all of them, or none. For a database or SQL text, see{' '}
+        <a href="#/backup">backup and restore</a>.
+      </p>
+      <label class="drop">
+        <input type="file" onChange={(event) => onChoose(event.currentTarget.files?.[0] ?? file)} />
+        {file ? `${file.name}, ${bytes(file.size)}` : 'Choose a file, or drop it here'}
+      </label>
+      {file && <Import key={`${file.name} ${file.lastModified}`} file={file} />}
+    </main>
+  );
+}
+
 /** Shows the table in a file, and writes its rows to a table of the database. */
 export function Import({ file }: { file: File }) {
-  const [preview, setPreview] = useState<Preview>();
+  const [reading, setReading] = useState<Reading>();
   const [table, setTable] = useState(file.name.replace(/\..*$/, ''));
-  const [options, setOptions] = useState('');
+  const [options, setOptions] = useState<Options>({});
   const [progress, setProgress] = useState<Progress>();
   const failed = ({ message }: Error) => setProgress({ error: message });
   useEffect(() => {
     let isCancelled = false;
-    setPreview(undefined);
-    setProgress(undefined);
-    get<Preview>(`console/table?${new URLSearchParams({ options })}`, content(file)).then(
-      (preview) => isCancelled || setPreview(preview),
-      (error) => isCancelled || failed(error),
-    );
+    setReading(undefined);
+    setProgress({ sent: 1 });
+    const show = (reading: Reading) => {
+      setReading(reading);
+      setProgress(undefined);
+    };
+    const timer = setTimeout(() => {
+      read(file, table, options).then(
+        (reading) => isCancelled || show(reading),
+        (error) => isCancelled || failed(error),
+      );
+    }, TYPING_PAUSE_MS);
     return () => {
       isCancelled = true;
+      clearTimeout(timer);
     };
-  }, [file, options]);
+  }, [file, table, options]);
 
-  const write = async ({ count }: Preview) => {
-    const { results } = await query([`SELECT lower(name), type FROM pragma_table_info(${literal(table)})`]);
-    const known = rows(results[0]);
-    if (known.length && !confirm(`The table ${table} exists. Add ${plural(count, 'row')} to it?`)) return;
-    // A number keeps its leading zeros in a text column.
-    const isText = (type: Value) => /CHAR|CLOB|TEXT/i.test(String(type)) && !/INT/i.test(String(type));
-    const texts = known.map(([name, type]) => (isText(type!) ? name : ''));
-    const params = new URLSearchParams({ options, table, texts: JSON.stringify(texts) });
+  const write = async ({ preview: { count }, table, exists, params }: Reading) => {
+    if ((await columnsOf(table)) !== params.columns) {
+      // The preview is made again.
+      return setOptions({ ...options });
+    }
+    if (exists && !confirm(`The table ${table} exists. Add ${plural(count, 'row')} to it?`)) return;
     setProgress({ sent: 0 });
-    const ended = await upload(`../console/table?${params}`, 'application/octet-stream', file, (sent) => setProgress({ sent }));
+    const path = `../console/table?${new URLSearchParams({ ...params, table })}`;
+    const ended = await upload(path, 'application/octet-stream', file, (sent) => setProgress({ sent }));
     setProgress('done' in ended ? { done: `Done. Imported ${plural(count, 'row')} into ${table}.` } : ended);
   };
 
-  // The options aren't part of the form, so Enter updates the preview and doesn't import.
-  const choices = (
-    <p>
-      <label title="The same options as for the shell's .import">
-        Options{' '}
-        <input placeholder="--dates dmy" value={options} onChange={(event) => setOptions(event.currentTarget.value)} />
-      </label>
-    </p>
-  );
-  if (!preview) {
-    return (
-      <>
-        <ProgressView progress={progress} />
-        {progress && choices}
-      </>
-    );
-  }
-  const { description, warnings, columns, count } = preview;
-  const shown = preview.rows.map((row) => row.map((value) => (isObject(value) ? JSON.stringify(value) : value)));
   return (
     <>
-      <p>This file is {description}.</p>
-      {warnings.map((warning, at) => (
-        <p key={at} class="warning">
-          {warning}
-        </p>
-      ))}
-      {choices}
-      {count > shown.length && <p>These are the first {shown.length} rows:</p>}
-      <Table columns={columns.map(({ name }) => name)} notes={columns.map(({ type }) => type.toLowerCase())} rows={shown} />
-      <form
-        class="bar"
-        onSubmit={(event) => {
-          event.preventDefault();
-          write(preview).catch(failed);
-        }}
-      >
+      <p class="bar">
         <label>
-          Into the table{' '}
-          <input required value={table} onInput={(event) => setTable(event.currentTarget.value)} />
+          Into the table <input value={table} onInput={(event) => setTable(event.currentTarget.value)} />
         </label>
-        <button class="main" disabled={!!progress && !('error' in progress)}>
-          Import {plural(count, 'row')}
-        </button>
-      </form>
+        {reading && table && (reading.exists ? 'It exists, and its columns decide the types.' : 'It will be created.')}
+      </p>
+      <OptionControls options={options} onChange={setOptions} />
+      {reading && <Report {...reading.preview} />}
+      {reading && (
+        <p>
+          <button type="button" class="main" disabled={!table || (!!progress && !('error' in progress))} onClick={() => write(reading).catch(failed)}>
+            Import {plural(reading.preview.count, 'row')}
+          </button>
+        </p>
+      )}
       <ProgressView progress={progress} />
     </>
   );
 }
 
+/** Shows what the shell prints before an import, and the first rows. */
+function Report({ description, lines, warnings, columns, count, rows }: Preview) {
+  const notes = columns.flatMap(({ name, notes }) => notes.map((note) => `${name}: ${note}`));
+  return (
+    <>
+      <p>This file is {description}.</p>
+      <ul>
+        {[...lines, ...notes].map((line, at) => (
+          <li key={at}>{line}</li>
+        ))}
+      </ul>
+      {warnings.map((warning, at) => (
+        <p key={at} class="warning">
+          {warning}
+        </p>
+      ))}
+      {count > rows.length && <p>These are the first {rows.length} rows:</p>}
+      <Table columns={columns.map(({ name }) => name)} notes={columns.map(({ type }) => type.toLowerCase())} rows={rows} />
+    </>
+  );
+}
+
+async function read(file: File, table: string, options: Options): Promise<Reading> {
+  const params = { options: optionsText(options), columns: await columnsOf(table) };
+  const preview = await get<Preview>(`console/table?${new URLSearchParams(params)}`, content(file));
+  return { preview, table, exists: params.columns !== '[]', params };
+}
+
+/** Returns the parameter `columns` for a table. */
+async function columnsOf(table: string): Promise<string> {
+  const { results } = await query([`SELECT name, type, "notnull", hidden FROM pragma_table_xinfo(${literal(table)})`]);
+  return JSON.stringify(rows(results[0]));
+}
+
 /** Returns a request that uploads a file. A form's content type could fail the node's CSRF check. */
 function content(file: File): RequestInit {
   return { method: 'POST', headers: { 'Content-Type': 'application/octet-stream' }, body: file };
-}
-
-function isObject(value: Value | object): value is object {
-  return typeof value === 'object' && value !== null;
 }

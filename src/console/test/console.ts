@@ -243,17 +243,27 @@ await step('a backup can be restored', async () => {
   await page.getByRole('cell', { name: `${count}`, exact: true }).waitFor();
 });
 
-await step('a dropped table is imported', async () => {
-  await open('Backup');
-  const table = Buffer.from('id;name;price\r\n1;K\xe4se;1,50\r\n2;Brot;2,25\r\n', 'latin1');
-  await page.locator('input[type=file]').setInputFiles({ name: 'products.csv', mimeType: '', buffer: table });
-  await page.getByText('decimal commas').waitFor();
+await step('a table is imported as its report says', async () => {
+  const choose = (name: string, text: string) =>
+    page.locator('input[type=file]').setInputFiles({ name, mimeType: '', buffer: Buffer.from(text, 'latin1') });
+  await open('Import');
+  await choose('products.csv', 'Our prices\r\n\r\nid;name;price;since\r\n1;K\xe4se;1,50;01/02/2024\r\n2;Brot;2,25;03/04/2024\r\n');
+  await page.getByText('may begin with the day or with the month').waitFor();
+  await page.getByRole('combobox', { name: /^Dates/ }).selectOption('Day first');
+  await page.getByText('price: the comma is decimal').waitFor();
+  await page.getByText('left out: 2 lines above the names').waitFor();
   await picture('import');
   await page.getByRole('button', { name: 'Import 2 rows' }).click();
   await page.getByText('Done. Imported 2 rows into products.').waitFor();
   await open('Query');
-  await run("SELECT price FROM products WHERE name = 'Käse'");
-  await page.getByRole('cell', { name: '1.5', exact: true }).waitFor();
+  await run("SELECT price || ' ' || since FROM products WHERE name = 'Käse'");
+  await page.getByRole('cell', { name: '1.5 2024-02-01', exact: true }).waitFor();
+
+  await open('Backup');
+  await choose('products.csv', 'id,name,price\n3,Tee,free\n');
+  await page.getByText("line 2: column price has 'free', but the table's column is for numbers").waitFor();
+  await page.getByRole('textbox', { name: /^Text for NULL/ }).fill('free');
+  await page.getByRole('button', { name: 'Import 1 row' }).waitFor();
 });
 
 await step('the status of each node can be seen', async () => {
@@ -267,7 +277,7 @@ await step('the status of each node can be seen', async () => {
 await step('a phone shows every page without scrolling sideways', async () => {
   await page.setViewportSize({ width: 360, height: 740 });
   await page.getByRole('button', { name: 'Dark' }).click();
-  for (const name of ['Query', 'Schema', 'Recent writes', 'Backup', 'Status', 'Cluster']) {
+  for (const name of ['Query', 'Schema', 'Import', 'Recent writes', 'Backup', 'Status', 'Cluster']) {
     await open(name);
     const width = await page.evaluate(() => document.documentElement.scrollWidth);
     assert.equal(width, 360, name);

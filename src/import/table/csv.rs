@@ -6,9 +6,17 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
 
-use super::{COLUMNS_MAX, Cell, Row};
+use super::cell::{Cell, Form, Row};
 use crate::Error;
-use crate::encoding::Utf8;
+use crate::encoding::{DetectedEncoding, Utf8};
+
+const UTF_8: DetectedEncoding = DetectedEncoding { encoding: encoding_rs::UTF_8, has_bom: false, guessed_from: None };
+
+/// Spreadsheets have no more columns.
+pub(crate) const COLUMNS_MAX: usize = 16_384;
+
+/// The separator of sqlite3's `--ascii`. With it, the byte before it ends a row, and quotes mean nothing.
+pub(crate) const UNIT: u8 = 0x1f;
 
 /// Characters that separate values, with the words for a message. If two of them fit equally, the first one counts: a comma
 /// also occurs in numbers and sentences.
@@ -18,10 +26,12 @@ pub(crate) const SEPARATORS: &[(u8, &str)] = &[(b'\t', "tabs"), (b';', "semicolo
 pub(crate) struct Rows<R> {
     text: BufReader<Utf8<R>>,
     separator: u8,
+    pub has_quotes: bool,
     /// Number of bytes that a row may have. It must fit into memory.
     row_max: usize,
-    /// Number of lines that were read.
-    lines: u64,
+    /// Number of lines and of rows that were read.
+    pub lines: u64,
+    rows: u64,
     /// How the last line ended.
     line_end: &'static str,
     /// The lines of the current row, without their ends.
@@ -30,7 +40,16 @@ pub(crate) struct Rows<R> {
 
 impl<R: Read> Rows<R> {
     pub(crate) fn new(text: Utf8<R>, separator: u8, row_max: usize) -> Rows<R> {
-        Rows { text: BufReader::new(text), separator, row_max, lines: 0, line_end: "", row: Vec::new() }
+        Rows {
+            text: BufReader::new(text),
+            separator,
+            has_quotes: separator != UNIT,
+            row_max,
+            lines: 0,
+            rows: 0,
+            line_end: "",
+            row: Vec::new(),
+        }
     }
 
     /// Returns the next row. `None`: the text has ended.
@@ -43,26 +62,27 @@ impl<R: Read> Rows<R> {
         let mut cells = Vec::new();
         let mut at = 0;
         loop {
-            let (value, end) = self.value(at, line)?;
+            let (form, value, end) = self.value(at, line)?;
             let value = String::from_utf8(value).map_err(|_| Error::unusable(format!("line {line} isn't UTF-8")))?;
-            cells.push(Cell::text(value));
+            cells.push(Cell::new(form, value));
             if cells.len() > COLUMNS_MAX {
                 return Err(Error::unusable(format!("line {line} has more than {COLUMNS_MAX} values")));
             }
             if end == self.row.len() {
-                return Ok(Some(Row { line, cells }));
+                self.rows += 1;
+                return Ok(Some(Row { line, number: self.rows, cells }));
             }
             at = end + 1;
         }
     }
 
     /// Returns the value that begins at `at`, and where it ends: at a separator, or at the end of the row.
-    fn value(&mut self, at: usize, line: u64) -> Result<(Vec<u8>, usize), Error> {
+    fn value(&mut self, at: usize, line: u64) -> Result<(Form, Vec<u8>, usize), Error> {
         let is_space = |byte: &&u8| **byte == b' ' || (**byte == b'\t' && self.separator != b'\t');
         let start = at + self.row[at..].iter().take_while(is_space).count();
-        if self.row.get(start) != Some(&b'"') {
+        if self.row.get(start) != Some(&b'"') || !self.has_quotes {
             let end = self.end(at);
-            return Ok((self.row[at..end].trim_ascii().to_vec(), end));
+            return Ok((Form::Plain, self.row[at..end].to_vec(), end));
         }
         let mut value = Vec::new();
         let mut from = start + 1;
@@ -85,10 +105,16 @@ impl<R: Read> Rows<R> {
             value.push(b'"');
             from += 1;
         }
-        // Usually nothing but spaces follows.
+        // If more than spaces follows, as in `"Big" Bob`, the quotes belong to the value.
         let end = self.end(from);
-        value.extend_from_slice(self.row[from..end].trim_ascii_end());
-        Ok((value, end))
+        match self.row[from..end].trim_ascii() {
+            [] => Ok((Form::Quoted, value, end)),
+            _ if self.lines == line => Ok((Form::Plain, self.row[at..end].to_vec(), end)),
+            _ => Err(Error::unusable(format!(
+                "line {line}: a quote opens a value, and text follows the next one in line {}",
+                self.lines
+            ))),
+        }
     }
 
     fn end(&self, from: usize) -> usize {
@@ -105,7 +131,11 @@ impl<R: Read> Rows<R> {
                 break;
             }
             has_read = true;
-            let end = memchr::memchr2(b'\n', b'\r', text);
+            let end = if self.separator == UNIT {
+                memchr::memchr(UNIT - 1, text)
+            } else {
+                memchr::memchr2(b'\n', b'\r', text)
+            };
             self.row.extend_from_slice(&text[..end.unwrap_or(text.len())]);
             let (last, length) = end.map_or((None, text.len()), |end| (Some(text[end]), end + 1));
             self.text.consume(length);
@@ -132,22 +162,38 @@ impl<R: Read> Rows<R> {
     }
 }
 
+/// Returns why the quotes in `cell` may be ordinary characters, as in what PostgreSQL and many scripts write.
+pub(crate) fn doubt_quotes(cell: &Cell, separator: u8, columns: usize) -> Option<&'static str> {
+    let count = |byte| memchr::memchr_iter(byte, cell.text.as_bytes()).count();
+    match cell.form {
+        Form::Plain => (count(b'"') > 0).then_some("some quotes are kept, and those around a whole value are dropped"),
+        _ if count(b'\n') == 0 || columns < 2 => None,
+        _ => (count(separator) == count(b'\n') * (columns - 1))
+            .then_some("a value in quotes has lines that look like rows"),
+    }
+}
+
 /// Finds the separator with which most rows have the same number of values. `None`: there is a single column.
 pub(crate) fn separator(start: &str) -> Option<u8> {
     let mut best: Option<(u32, u8)> = None;
     for (separator, _) in SEPARATORS {
-        let text = Utf8::new(start.as_bytes(), super::UTF_8);
+        let text = Utf8::new(start.as_bytes(), UTF_8);
         let mut rows = Rows::new(text, *separator, usize::MAX);
-        let mut widths = BTreeMap::new();
+        let (mut widths, mut separates) = (BTreeMap::new(), false);
         // The last row may be cut, so an error there says nothing.
         while let Ok(Some(row)) = rows.next() {
-            if !row.is_empty() {
+            // A wrong separator cuts values in quotes apart.
+            let is_cut =
+                |cell: &Cell| cell.form == Form::Plain && cell.text.starts_with('"') && cell.text.contains("\",\"");
+            if !row.is_empty() && !row.cells.iter().any(is_cut) {
+                // A sign that only ends values below the first line belongs to them.
+                separates |= row.width() > 1 || (widths.is_empty() && row.cells.len() > 1);
                 *widths.entry(row.cells.len()).or_insert(0) += 1;
             }
         }
         widths.remove(&1);
         let most = widths.into_iter().map(|(width, rows)| (rows, width)).max();
-        if most.is_some_and(|(rows, _)| best.is_none_or(|(most, _)| rows > most)) {
+        if separates && most.is_some_and(|(rows, _)| best.is_none_or(|(most, _)| rows > most)) {
             best = most.map(|(rows, _)| (rows, *separator));
         }
     }
@@ -165,18 +211,19 @@ mod tests {
         check("id,name\r1,Ann\r", "1: id|name\n2: 1|Ann\n");
         check("a,\"x\r\ny, \"\"z\"\"\"\r\nb,\r\n", "1: a|x\r\ny, \"z\"\n3: b|\n");
         check("id, \"a, b\" ,  c  , \" d \"\n", "1: id|a, b|c| d \n");
-        check("5\" pipe,\"Big\" Bob,\"\"\n\n", "1: 5\" pipe|Big Bob|\n2: \n");
+        check("5\" pipe,\"Big\" Bob,\"\"\n\n", "1: 5\" pipe|\"Big\" Bob|\n2: \n");
         check("1,a\n2,\"b\n3,c\n", "1: 1|a\nline 2: the quotes of a value aren't closed");
+        check("1,\"a\n2,\"b\"\n", "line 1: a quote opens a value, and text follows the next one in line 2");
         check(&",".repeat(20_000), "line 1 has more than 16384 values");
 
         #[track_caller]
         fn check(text: &str, want: &str) {
-            let mut rows = Rows::new(Utf8::new(text.as_bytes(), crate::table::UTF_8), b',', 1 << 20);
+            let mut rows = Rows::new(Utf8::new(text.as_bytes(), UTF_8), b',', 1 << 20);
             let mut got = String::new();
             loop {
                 match rows.next() {
-                    Ok(Some(Row { line, cells })) => {
-                        let cells: Vec<_> = cells.iter().map(Cell::shown).collect();
+                    Ok(Some(Row { line, cells, .. })) => {
+                        let cells: Vec<_> = cells.iter().map(Cell::bare).collect();
                         got += &format!("{line}: {}\n", cells.join("|"));
                     }
                     Ok(None) => break,
@@ -199,6 +246,9 @@ mod tests {
         check("id|name\n1|Ann\n", Some(b'|'));
         check("A title\n\nname,note\nAnn,\"a; b\"\nBo,c; d\n", Some(b','));
         check("name\nAnn\n", None);
+        check("a,b,\n\"a;b\",\"a\tb\"\n\"a;b\",\"a\tb\"\n", Some(b','));
+        check("code\nx = 1;\n", None);
+        check("name;\nAnn;\n", Some(b';'));
 
         #[track_caller]
         fn check(text: &str, want: Option<u8>) {

@@ -1,13 +1,13 @@
 //! Dates as people and spreadsheets write them. SQLite's functions for dates understand only `2024-01-31`.
 
-use chrono::{NaiveDate, NaiveTime};
+use chrono::{Datelike, NaiveDate, NaiveTime};
 
 /// The format of a date. A column may fit several formats.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DateFormat {
     /// `2024-01-31`, which is stored as it is.
     Iso,
-    /// `2024/01/31` or `2024.1.31`
+    /// `2024/1/31` or `2024.01.31`
     YearFirst,
     /// `31.01.2024`, `31/1/2024` or `31-01-2024`
     DayFirst,
@@ -52,22 +52,24 @@ pub(crate) fn read(text: &str, date_format: DateFormat) -> Option<String> {
         }
         None => (text, None),
     };
+    // 2024.1.3 and 6.1.7601 are versions. `%Y` also accepts years such as 24.
+    let is_version = date_format == DateFormat::YearFirst && date.contains('.') && date.len() < 10;
     let date = formats(date_format).iter().find_map(|format| NaiveDate::parse_from_str(date, format).ok())?;
-    // `%Y` also accepts years such as 24.
-    let date = Some(date).filter(|date| *date >= NaiveDate::from_ymd_opt(1000, 1, 1).expect("it exists"))?;
+    let date = Some(date).filter(|date| ((1000..2300).contains(&date.year()) || date.year() == 9999) && !is_version)?;
     let Some(time) = time else { return Some(date.to_string()) };
     let time = TIMES.iter().find_map(|format| NaiveTime::parse_from_str(time, format).ok())?;
     Some(format!("{date} {time}"))
 }
 
+/// Returns the formats in which a text is a date.
+pub(crate) fn formats_of(text: &str) -> impl Iterator<Item = DateFormat> {
+    DATE_FORMATS.iter().copied().filter(move |format| read(text, *format).is_some())
+}
+
 /// Whether a text is a date whose year has only two digits.
 pub(crate) fn is_short(text: &str) -> bool {
-    let parts: Vec<&str> = text.split(['.', '/', '-']).collect();
-    let is_number = |part: &&str| (1..=2).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
     let is_date = |format| NaiveDate::parse_from_str(text, format).is_ok();
-    parts.len() == 3
-        && parts.iter().all(is_number)
-        && parts[2].len() == 2
+    text.rfind(['.', '/']).is_some_and(|at| at + 3 == text.len())
         && ["%d.%m.%y", "%d/%m/%y", "%m/%d/%y"].into_iter().any(is_date)
 }
 
@@ -88,6 +90,8 @@ mod tests {
             ("31 Jan 2024", "Name 2024-01-31"),
             ("January 31, 2024", "Name 2024-01-31"),
             ("31.01.24", ""),
+            ("2024.1.3", ""),
+            ("6.1.7601", ""),
             ("2024-13-01", ""),
             ("2024-01-311", ""),
             ("10.12.1.2024", ""),

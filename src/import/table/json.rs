@@ -3,10 +3,10 @@
 use std::cell::Cell as Counter;
 use std::io::{self, BufReader, Read};
 
-use serde::de::{Deserializer, Error as _, SeqAccess, Visitor};
-use serde_json::{Map, Value};
+use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 
-use super::Cell;
+use super::cell::{Cell, Form, Row};
 use crate::Error;
 use crate::encoding::Utf8;
 
@@ -45,24 +45,30 @@ impl<R: Read> Read for Counted<'_, R> {
     }
 }
 
-type Consumer<'a> = &'a mut dyn FnMut(u64, Map<String, Value>) -> Result<bool, Error>;
+/// The keys and values of an object as they are written. A `serde_json::Value` would round long numbers, and hide repeated keys.
+#[derive(Default)]
+struct Object(Vec<(String, Box<RawValue>)>);
 
-/// Calls `take` with each object and its last line, until that returns false. `is_array` says whether the text begins with a
-/// bracket.
-pub(crate) fn for_each_object(
+/// Calls `take` with each object, until that returns false, and adds its keys to `names`. Returns the number of objects. `is_array`
+/// says whether the text begins with a bracket.
+pub(crate) fn for_each_row(
     text: Utf8<impl Read>,
     is_array: bool,
     object_max: usize,
-    take: Consumer<'_>,
-) -> Result<(), Error> {
+    names: &mut Vec<String>,
+    take: &mut dyn FnMut(Row) -> Result<bool, Error>,
+) -> Result<u64, Error> {
     let position = Position::default();
     let counted = Counted { text: BufReader::new(text), position: &position, object_max };
     let mut deserializer = serde_json::Deserializer::from_reader(counted);
     // The last result of `take`. Only an error can stop the parser, so `pass` makes one up.
-    let mut taken = Ok(true);
+    let (mut taken, mut number) = (Ok(true), 0);
     let mut pass = |object| {
         position.since_object.set(0);
-        taken = take(position.lines.get() + 1, object);
+        let line = position.lines.get() + 1;
+        number += 1;
+        let cells = cells(object, names).map_err(|why| Error::unusable(format!("line {line}: {why}")));
+        taken = cells.and_then(|cells| take(Row { line, number, cells }));
         if matches!(taken, Ok(true)) { Ok(()) } else { Err(serde_json::Error::custom("stopped")) }
     };
     let read = if is_array {
@@ -70,7 +76,7 @@ pub(crate) fn for_each_object(
     } else {
         deserializer.into_iter().try_for_each(|object| pass(object?))
     };
-    let (true, Err(error)) = (taken?, read) else { return Ok(()) };
+    let (true, Err(error)) = (taken?, read) else { return Ok(number) };
     // Python writes NaN, Infinity and None.
     let is_name = error.is_syntax() && matches!(position.last.get(), b'N' | b'I' | b'n');
     let remedy = if is_name { "; JSON has neither NaN nor Infinity, and null stands for a missing value" } else { "" };
@@ -78,7 +84,7 @@ pub(crate) fn for_each_object(
 }
 
 /// Passes the objects of an array on, one by one.
-struct Objects<'a>(&'a mut dyn FnMut(Map<String, Value>) -> Result<(), serde_json::Error>);
+struct Objects<'a>(&'a mut dyn FnMut(Object) -> Result<(), serde_json::Error>);
 
 impl<'de> Visitor<'de> for Objects<'_> {
     type Value = ();
@@ -95,39 +101,67 @@ impl<'de> Visitor<'de> for Objects<'_> {
     }
 }
 
-/// Adds the names in an object to those of the columns. SQLite doesn't distinguish upper and lower case in them.
-pub(crate) fn add_names(names: &mut Vec<String>, object: &Map<String, Value>) -> Result<(), Error> {
-    for name in object.keys() {
-        if !names.iter().any(|known| known.eq_ignore_ascii_case(name)) {
-            names.push(name.clone());
-        }
+impl<'de> Deserialize<'de> for Object {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Object, D::Error> {
+        deserializer.deserialize_map(Object::default())
     }
-    if names.len() > COLUMNS_MAX {
-        return Err(Error::unusable(format!("the objects have more than {COLUMNS_MAX} different names")));
-    }
-    Ok(())
 }
 
-/// Returns the values of an object in the order of `names`.
-pub(crate) fn cells(mut object: Map<String, Value>, names: &[String]) -> Vec<Cell> {
-    // Usually each object has the same names in the same order.
-    let mut cell = |name: &String| match object.swap_remove(name) {
-        Some(value) => cell(value),
-        None => {
-            let other = object.keys().find(|known| known.eq_ignore_ascii_case(name)).cloned();
-            other.and_then(|other| object.swap_remove(&other)).map_or(Cell::Absent, self::cell)
+impl<'de> Visitor<'de> for Object {
+    type Value = Object;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Object, A::Error> {
+        while let Some(entry) = map.next_entry()? {
+            self.0.push(entry);
         }
-    };
-    names.iter().map(&mut cell).collect()
+        Ok(self)
+    }
 }
 
-/// Arrays and objects are stored as JSON text, and integers that SQLite would round as texts.
-fn cell(value: Value) -> Cell {
-    match value {
-        Value::Null => Cell::Missing,
-        Value::String(text) => Cell::Literal(text),
-        Value::Number(number) if number.is_u64() && !number.is_i64() => Cell::Literal(number.to_string()),
-        Value::Array(_) | Value::Object(_) => Cell::Literal(value.to_string()),
-        value => Cell::Typed(value),
+/// Returns the values of an object in the order of `names`, to which its new keys are added.
+fn cells(object: Object, names: &mut Vec<String>) -> Result<Vec<Cell>, String> {
+    let mut cells = vec![Cell::new(Form::Absent, ""); names.len()];
+    for (index, (name, value)) in object.0.into_iter().enumerate() {
+        // Usually each object has the same names in the same order.
+        let known = if names.get(index) == Some(&name) { Some(index) } else { names.iter().position(|it| *it == name) };
+        let text = value.get();
+        let cell = match text.as_bytes()[0] {
+            b'n' => Cell::new(Form::Null, ""),
+            b't' | b'f' => Cell::new(Form::Bool, text),
+            b'"' => Cell::new(
+                Form::Literal,
+                serde_json::from_str::<String>(text).map_err(|_| format!("{name} isn't Unicode"))?,
+            ),
+            b'[' | b'{' => Cell::new(Form::Literal, compact(text).unwrap_or_else(|| text.into())),
+            _ => Cell::new(Form::Number, text),
+        };
+        match known {
+            Some(at) if cells[at].form == Form::Absent => cells[at] = cell,
+            Some(_) => return Err(format!("an object has the key {name} twice")),
+            None if names.len() == COLUMNS_MAX => {
+                return Err(format!("the objects have more than {COLUMNS_MAX} different names"));
+            }
+            None => {
+                names.push(name);
+                cells.push(cell);
+            }
+        }
     }
+    Ok(cells)
+}
+
+/// Returns JSON without white space between its tokens, and without needless escapes. `None`: a text isn't Unicode.
+fn compact(mut json: &str) -> Option<String> {
+    let mut result = String::new();
+    while let Some(at) = json.find('"') {
+        let mut texts = serde_json::Deserializer::from_str(&json[at..]).into_iter::<String>();
+        result.extend(json[..at].split_ascii_whitespace());
+        result += &serde_json::Value::from(texts.next()?.ok()?).to_string();
+        json = &json[at + texts.byte_offset()..];
+    }
+    Some(result + &String::from_iter(json.split_ascii_whitespace()))
 }

@@ -1,462 +1,290 @@
 //! Reads a table from a file, as people and spreadsheets save it: a text with separators, JSON, or a workbook.
 //!
-//! The file is read in several passes: to find the header row, to infer the columns' types, and to get the rows. So nothing
-//! is written before the whole file is checked, and memory doesn't grow with its size. An ambiguous file is refused, and
-//! the message names the option that decides.
+//! The file is read three times: to judge each column by its values, to try their conversion, and to get the rows. So nothing is
+//! written before the whole file is checked, and memory doesn't grow with its size. `docs/guide/import.md` has the rules.
 
-pub mod column;
+pub mod quoting;
+pub mod sql;
+
+mod cell;
+mod column;
+mod convert;
 mod csv;
-pub(crate) mod dates;
+mod dates;
 mod json;
 mod layout;
-pub(crate) mod numbers;
+mod numbers;
 mod options;
-pub mod sql;
+mod source;
+mod tally;
 mod workbook;
-mod workbook_size;
+mod xlsx;
 
 use std::collections::BTreeSet;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{Read, Seek};
 
-use serde_json::Value;
-
-use self::column::ColumnStats;
-pub use self::column::Kind;
-use self::csv::SEPARATORS;
-use self::dates::DateFormat;
+pub use self::cell::Value;
+use self::cell::{Cell, Form, Row};
+use self::column::Stats;
+use self::convert::{Note, Plan};
 use self::layout::Layout;
-use self::numbers::Decimal;
-pub use self::options::{Options, separator};
-use self::workbook::Sheet;
+pub use self::options::{Limits, Options, Target, separator};
+use self::source::Source;
+use self::tally::{Tally, plural, shortened};
 use super::Error;
-use super::encoding::{self, DetectedEncoding, Utf8};
-use rqlite_base::sql::words;
-
-const UTF_8: DetectedEncoding = DetectedEncoding { encoding: encoding_rs::UTF_8, has_bom: false, guessed_from: None };
 
 /// Number of rows in which the names of the columns are searched.
 const SAMPLE_ROWS: usize = 200;
 
-/// Number of bytes in which the separator is searched.
-const SAMPLE_BYTES: u64 = 64 << 10;
-
-/// Spreadsheets have no more columns.
-const COLUMNS_MAX: usize = 16_384;
-
 /// Number of wrong rows that a message names.
 const ROWS_NAMED: usize = 10;
 
-/// A value in a file.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Cell {
-    Missing,
-    /// A JSON object doesn't have this name. Then the column has its default.
-    Absent,
-    /// It may be a number or a date.
-    Text(String),
-    /// A text in a JSON file, which may be a date, but no number.
-    Literal(String),
-    Typed(Value),
-}
-
-impl Cell {
-    fn text(text: impl Into<String>) -> Cell {
-        let text = text.into();
-        if text.is_empty() { Cell::Missing } else { Cell::Text(text) }
-    }
-
-    fn is_missing(&self) -> bool {
-        matches!(self, Cell::Missing | Cell::Absent)
-    }
-
-    fn shown(&self) -> String {
-        match self {
-            Cell::Missing | Cell::Absent => String::new(),
-            Cell::Text(text) | Cell::Literal(text) => text.clone(),
-            Cell::Typed(value) => value.to_string(),
-        }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Row {
-    /// The line of a text or a sheet where the row begins.
-    pub line: u64,
-    pub cells: Vec<Cell>,
-}
-
-impl Row {
-    /// About how much memory the row takes.
-    fn bytes(&self) -> usize {
-        let text = |cell: &Cell| match cell {
-            Cell::Text(text) | Cell::Literal(text) => text.len(),
-            Cell::Typed(_) | Cell::Missing | Cell::Absent => 0,
-        };
-        self.cells.iter().map(|cell| size_of::<Cell>() + text(cell)).sum()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.cells.iter().all(Cell::is_missing)
-    }
-
-    /// Whether the row is never part of a table: Excel's `sep=` line, a Markdown fence, or the end-of-file character of
-    /// DOS.
-    fn is_noise(&self) -> bool {
-        let text = self.cells.first().map(Cell::shown).unwrap_or_default();
-        (self.line == 1 && text.starts_with("sep="))
-            || (self.width() == 1 && (text.starts_with("```") || text == "\u{1a}"))
-    }
-}
+const WITHOUT: &str = "by --without";
 
 /// A column of the table.
-#[derive(Clone, Debug, PartialEq)]
 pub struct Column {
     pub name: String,
-    pub kind: Kind,
+    /// Its type in the database.
+    pub kind: String,
+    /// What is converted, with examples.
+    pub notes: Vec<String>,
     /// The column's index in the file.
     at: usize,
+    plan: Plan,
 }
 
-/// How much memory the reader of a table may take.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// Number of bytes that a row may have.
-    pub row: usize,
-    /// Number of bytes that a workbook may take. `None`: as many as it needs.
-    pub workbook: Option<u64>,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Limits { row: 64 << 20, workbook: None }
-    }
-}
-
-/// Where the rows are.
-enum RowSource<R> {
-    Text { file: R, found: DetectedEncoding, separator: u8 },
-    Json { file: R, found: DetectedEncoding, is_array: bool, names: Vec<String> },
-    Sheet(Sheet<R>),
-}
-
-/// A table in a file.
+/// A table in a file, with the report on it.
 pub struct Table<R> {
-    source: RowSource<R>,
+    source: Source<R>,
     options: Options,
-    limits: Limits,
-    names_line: u64,
+    layout: Layout,
     pub columns: Vec<Column>,
     /// Number of rows.
     pub count: u64,
-    /// The detected format, in one line.
+    /// The format, in one line.
     pub description: String,
-    /// What is stored as it is, although it may mean something else.
+    /// How many lines were read, and what has become of them.
+    pub lines: Vec<String>,
+    /// What may mean something else than what is stored.
     pub warnings: Vec<String>,
 }
 
 impl<R: Read + Seek> Table<R> {
     /// Reads a whole file to learn what is in it.
-    pub fn open(mut file: R, options: Options, limits: Limits) -> Result<Table<R>, Error> {
-        let mut head = Vec::new();
-        (&mut file).take(4096).read_to_end(&mut head).map_err(Error::Read)?;
-        if workbook::is_workbook(&head, &mut file) {
-            if let Some(bytes_max) = limits.workbook {
-                workbook_size::check(&mut file, bytes_max)?;
-            }
-            let sheet = Sheet::open(file, options.sheet.as_deref())?;
-            let mut description = format!("the sheet '{}' of a workbook", sheet.name);
-            if !sheet.others.is_empty() {
-                description += &format!(" (it also has {}; --sheet chooses)", sheet.others.join(", "));
-            }
-            return Table::new(RowSource::Sheet(sheet), options, limits, description).infer_columns();
+    pub fn open(file: R, options: Options, limits: Limits) -> Result<Table<R>, Error> {
+        let (source, description) = Source::open(file, &options, limits)?;
+        let (layout, columns, lines, warnings) = Default::default();
+        let mut table = Table { source, options, layout, columns, count: 0, description, lines, warnings };
+        if !table.source.is_json() {
+            let (mut sample, mut bytes) = (Vec::new(), 0);
+            table.for_each_row(&mut |row| {
+                bytes += row.cells.iter().map(|cell| size_of::<Cell>() + cell.text.len()).sum::<usize>();
+                sample.push(row);
+                Ok(sample.len() < SAMPLE_ROWS && bytes < limits.row)
+            })?;
+            table.layout = layout::find(sample, &table.options, table.source.separator())?;
         }
-        // These formats are binary, so they are refused before the encoding is detected.
-        if head.starts_with(b"SQLite format 3") || head.starts_with(b"%PDF") {
-            refuse_non_tables(&String::from_utf8_lossy(&head))?;
-        }
-        let found = match options.encoding {
-            Some(found) => found,
-            None => encoding::detect(from_start(&mut file)?)?,
-        };
-        let mut start = Vec::new();
-        let text = Utf8::new(from_start(&mut file)?, found);
-        text.take(SAMPLE_BYTES).read_to_end(&mut start).map_err(Error::reading)?;
-        let start = String::from_utf8_lossy(&start);
-        refuse_non_tables(&start)?;
-        let name = found.encoding.name();
-        if let Some(is_array) = json_start(&start) {
-            let source = RowSource::Json { file, found, is_array, names: Vec::new() };
-            let mut table = Table::new(source, options, limits, format!("JSON in {name}"));
-            table.find_names()?;
-            return table.infer_columns();
-        }
-        let marked =
-            start.strip_prefix("sep=").and_then(|rest| rest.bytes().next()).filter(|byte| !b"\r\n".contains(byte));
-        let separator = options.separator.or(marked).or_else(|| csv::separator(&start));
-        let words = SEPARATORS.iter().find(|(known, _)| Some(*known) == separator).map(|(_, words)| *words);
-        let description = match (separator, words) {
-            (None, _) => format!("a text in {name} with a single column"),
-            (_, Some(words)) => format!("a text in {name} with {words} between the values"),
-            (Some(byte), None) => format!("a text in {name} with '{}' between the values", char::from(byte)),
-        };
-        let source = RowSource::Text { file, found, separator: separator.unwrap_or(b',') };
-        Table::new(source, options, limits, description).infer_columns()
+        let stats = table.measure()?;
+        table.judge(&stats)?;
+        table.convert_all()?;
+        Ok(table)
     }
 
-    fn new(source: RowSource<R>, options: Options, limits: Limits, description: String) -> Table<R> {
-        Table { source, options, limits, names_line: 0, columns: vec![], count: 0, description, warnings: vec![] }
-    }
-
-    /// Finds the names and kinds of the columns.
-    fn infer_columns(mut self) -> Result<Table<R>, Error> {
-        let names = match &self.source {
-            RowSource::Json { names, .. } => names.clone(),
-            _ => {
-                let mut sample = Vec::new();
-                let mut bytes = 0;
-                let most = self.limits.row;
-                self.for_each_row(&mut |row| {
-                    bytes += row.bytes();
-                    sample.push(row);
-                    Ok(sample.len() < SAMPLE_ROWS && bytes < most)
-                })?;
-                let Layout { names_line, names } = layout::find(&sample, &self.options)?;
-                self.names_line = names_line;
-                names
-            }
-        };
-        if names.is_empty() {
-            return Err(Error::unusable("the file has no rows"));
-        }
-        let guessed = match &self.source {
-            RowSource::Text { found, .. } | RowSource::Json { found, .. } => {
-                found.guessed_from.map(|line| (line, found.encoding.name()))
-            }
-            RowSource::Sheet(_) => None,
-        };
-        // The first value that shows whether the guess is right.
+    /// Checks the shape of the rows, and returns what each column has.
+    fn measure(&mut self) -> Result<Vec<Stats>, Error> {
+        let (width, is_json) = (self.layout.names.len(), self.source.is_json());
+        let mut stats = vec![Stats::default(); width];
+        let (mut count, mut last, mut wrong) = (0, None, Vec::new());
+        // The first value that shows whether the guess of the encoding is right.
         let mut non_ascii = None;
-        let mut columns = vec![ColumnStats::default(); names.len()];
-        let mut last = None;
-        let mut count = 0;
-        let mut wrong = Vec::new();
-        self.for_each_row(&mut |row| {
-            count += 1;
-            let has = if row.width() > names.len() { row.width() } else { row.cells.len() };
-            if has < names.len() || row.width() > names.len() {
-                let values = if has == 1 { "value" } else { "values" };
-                wrong.push(format!("line {} has {has} {values} instead of {}", row.line, names.len()));
+        let (separator, mut quotes, mut has_quoted) = (self.source.separator(), Tally::default(), false);
+        let (read, left_out) = self.for_each_row(&mut |row| {
+            for (cell, separator) in row.cells.iter().filter_map(|cell| Some((cell, separator?))) {
+                has_quoted |= matches!(cell.form, Form::Quoted | Form::Literal);
+                csv::doubt_quotes(cell, separator, width)
+                    .inspect(|why| quotes.add(*why, row.line, || cell.text.clone()));
             }
-            for (column, cell) in columns.iter_mut().zip(&row.cells) {
-                column.add(row.line, cell);
+            let has = if row.width() > width { row.width() } else { row.cells.len().min(width) };
+            if has != width && !is_json {
+                wrong.push(format!("line {} has {} instead of {width}", row.line, plural(has as u64, "value")));
             }
-            if guessed.is_some() && non_ascii.is_none() {
-                non_ascii = row.cells.iter().map(Cell::shown).find(|text| !text.is_ascii());
-            }
-            last = Some(row);
+            stats.resize(if is_json { row.cells.len() } else { width }, Stats::default());
+            let columns = stats.len();
+            stats.iter_mut().zip(&row.cells).for_each(|(stats, cell)| stats.add(row.line, cell, columns));
+            non_ascii =
+                non_ascii.take().or_else(|| Some(shortened(&row.cells.iter().find(|it| !it.text.is_ascii())?.text)));
+            (count, last) = (count + 1, Some(row));
             Ok(wrong.len() < ROWS_NAMED)
         })?;
         if !wrong.is_empty() {
+            wrong.extend(
+                (width == 1).then(|| "for a single column, give --separator a sign that the file lacks".into()),
+            );
             return Err(Error::unusable(wrong.join("\n")));
         }
-        if let Some((line, name)) = guessed {
-            let reads = non_ascii.map_or(String::new(), |text| format!(", which reads '{}'", column::shortened(&text)));
-            let why =
-                format!("line {line} isn't UTF-8, so the encoding is a guess: {name}{reads}; --encoding names another");
-            self.warnings.push(why);
-        }
-        if count == 0 {
-            self.warnings.push("the file has names of columns, but no rows".into());
-        }
-        let is_json = matches!(self.source, RowSource::Json { .. });
         if let Some(last) = last.filter(|_| !is_json && !self.options.all) {
-            layout::check_totals(&last, names.len())?;
+            layout::check_totals(&last, width, stats.iter().any(Stats::ends_with_sum))?;
         }
-        let is_comma = matches!(self.source, RowSource::Text { separator: b',', .. });
-        let names = unique(names, &columns);
-        let kinds = column::infer_kinds(&columns, &names, &self.options, is_comma, &mut self.warnings)?;
-        let all = names.into_iter().zip(kinds).enumerate();
-        // Spreadsheets add empty columns at the end.
-        self.columns =
-            all.filter(|(_, (name, _))| !name.is_empty()).map(|(at, (name, kind))| Column { name, kind, at }).collect();
-        self.count = count;
-        self.describe();
-        Ok(self)
-    }
-
-    /// Adds unusual findings to the description.
-    fn describe(&mut self) {
-        if self.names_line > 1 {
-            self.description += &format!(", names in line {}", self.names_line);
+        if left_out.get(WITHOUT).map_or(0, |seen| seen.count) < self.options.without.len() as u64 {
+            return Err(Error::unusable("--without names a line in which no row begins"));
         }
-        let kinds = || self.columns.iter().map(|column| column.kind);
-        if kinds().any(|kind| matches!(kind, Kind::Integer(Decimal::Comma) | Kind::Number(Decimal::Comma))) {
-            self.description += ", decimal commas";
+        for (why, seen) in quotes.all().filter(|_| has_quoted) {
+            self.warnings.push(format!("{why} ({}); --no-quotes keeps all quotes", seen.place()));
         }
-        let dates: Vec<&str> = [
-            (DateFormat::YearFirst, "2024/12/31"),
-            (DateFormat::DayFirst, "31/12/2024"),
-            (DateFormat::MonthFirst, "12/31/2024"),
-            (DateFormat::Name, "31 Dec 2024"),
-        ]
-        .into_iter()
-        .filter(|(date_format, _)| kinds().any(|kind| kind == Kind::Date(*date_format)))
-        .map(|(_, example)| example)
-        .collect();
-        if !dates.is_empty() {
-            self.description += &format!(", dates such as {}", dates.join(" and "));
+        if let Some(names) = self.source.names() {
+            (self.layout.names, self.layout.has_names) = (names.to_vec(), true);
         }
-    }
-
-    /// Collects the names in all objects.
-    fn find_names(&mut self) -> Result<(), Error> {
-        let RowSource::Json { file, found, is_array, names } = &mut self.source else { return Ok(()) };
-        json::for_each_object(Utf8::new(from_start(file)?, *found), *is_array, self.limits.row, &mut |_, object| {
-            json::add_names(names, &object)?;
-            Ok(true)
-        })
-    }
-
-    /// Keeps all digits of numbers that go to columns for texts. `texts` has the name of each such column in lower case, and an
-    /// empty text for each other column of the database's table.
-    pub fn keep_texts(&mut self, texts: &[String]) {
-        for (at, column) in self.columns.iter_mut().enumerate() {
-            let takes_text = if self.options.has_names {
-                texts.contains(&column.name.to_ascii_lowercase())
-            } else {
-                texts.get(at).is_some_and(|name| !name.is_empty())
-            };
-            if takes_text && matches!(column.kind, Kind::Integer(_) | Kind::Number(_)) {
-                column.kind = Kind::Text;
-            }
+        if stats.is_empty() && self.options.table.is_empty() {
+            return Err(Error::unusable("the file has no rows with values"));
         }
-    }
-
-    /// Calls `take` with the values of each row, in the order of `columns`, until it returns false. `None`: the row says
-    /// nothing about this column.
-    pub fn rows(&mut self, take: &mut dyn FnMut(u64, Vec<Option<Value>>) -> Result<bool, Error>) -> Result<(), Error> {
-        let columns = std::mem::take(&mut self.columns);
-        let taken = self.for_each_row(&mut |Row { line, mut cells }| {
-            let value =
-                |column: &Column| match cells.get_mut(column.at).map(|cell| std::mem::replace(cell, Cell::Missing)) {
-                    Some(Cell::Absent) => None,
-                    cell => Some(column.kind.convert(cell.unwrap_or(Cell::Missing))),
-                };
-            take(line, columns.iter().map(value).collect())
-        });
-        self.columns = columns;
-        taken
-    }
-
-    /// Calls `take` with each row below the names that belongs to the table, until it returns false.
-    fn for_each_row(&mut self, take: &mut dyn FnMut(Row) -> Result<bool, Error>) -> Result<(), Error> {
-        let options = &self.options;
-        let names_line = self.names_line;
-        let row_max = self.limits.row;
-        let first = names_line.max(options.skip.unwrap_or(0));
-        let mut take = |mut row: Row| {
-            if row.line <= first || row.is_empty() || row.is_noise() || options.without.contains(&row.line) {
-                return Ok(true);
-            }
-            // MySQL and PostgreSQL write \N for NULL.
-            let is_null = |cell: &&mut Cell| matches!(cell, Cell::Text(text) if *text == options.null || text == "\\N");
-            row.cells.iter_mut().filter(is_null).for_each(|cell| *cell = Cell::Missing);
-            take(row)
+        self.warnings.extend(self.source.doubt(non_ascii));
+        self.warnings.extend((count == 0 && !is_json).then(|| "the file has names of columns, but no rows".into()));
+        let names = match self.layout.line {
+            _ if is_json => String::new(),
+            0 => "no names, ".into(),
+            line => format!("names in line {line}, "),
         };
-        match &mut self.source {
-            RowSource::Text { file, found, separator } => {
-                let mut rows = csv::Rows::new(Utf8::new(from_start(file)?, *found), *separator, row_max);
-                while let Some(row) = rows.next()? {
-                    if !take(row)? {
-                        break;
+        self.lines.push(format!(
+            "{} read: {names}{}",
+            plural(read, if is_json { "object" } else { "line" }),
+            plural(count, "row")
+        ));
+        for (why, seen) in left_out.all() {
+            self.lines.push(format!("left out: {} {why} ({})", plural(seen.count, "line"), seen.place()));
+        }
+        self.count = count;
+        Ok(stats)
+    }
+
+    /// Names the columns, and decides how each is stored.
+    fn judge(&mut self, stats: &[Stats]) -> Result<(), Error> {
+        let Layout { names, has_names, .. } = &self.layout;
+        let mut stored = self.options.table.iter().filter(|target| !target.is_generated);
+        let mut known = BTreeSet::new();
+        for (at, (given, own)) in names.iter().zip(stats).enumerate() {
+            let wanted = if given.is_empty() { format!("column{}", at + 1) } else { given.clone() };
+            let is_free = |name: &String| name == &wanted || !names.iter().any(|it| it.eq_ignore_ascii_case(name));
+            let mut free =
+                std::iter::once(wanted.clone()).chain((2..).map(|n| format!("{wanted}_{n}"))).filter(is_free);
+            let name =
+                free.find(|name| known.insert(name.to_ascii_lowercase())).expect("there are more numbers than names");
+            let target = if *has_names { self.options.target(&name) } else { stored.next() };
+            match target {
+                // Spreadsheets add empty columns at the end.
+                None if given.is_empty() && own.is_empty() => {
+                    self.lines.push(format!("left out: column {}, which has neither a name nor values", at + 1));
+                    continue;
+                }
+                Some(Target { is_generated: true, .. }) => {
+                    self.warnings.push(format!("column {name} is left out, because the table computes it"));
+                    continue;
+                }
+                None if self.options.knows_table() => {
+                    let hint = "; if the file has no names, use --no-names, and if it has others, --skip 1 --no-names";
+                    let why = if *has_names {
+                        format!("no column named {name}{}", if self.source.is_json() { "" } else { hint })
+                    } else {
+                        format!("only {}", plural(at as u64, "column"))
+                    };
+                    return Err(Error::unusable(format!("the table has {why}")));
+                }
+                _ if name != wanted => {
+                    self.warnings.push(format!("two columns are called {wanted} for SQLite, so one becomes {name}"))
+                }
+                _ => {}
+            }
+            let name = target.filter(|it| !it.name.is_empty()).map_or(name, |it| it.name.clone());
+            let file = column::File { layout: &self.layout, separator: self.source.separator(), columns: stats, at };
+            let (plan, doubt) =
+                own.judge(&self.options, target, &file).map_err(|why| Error::unusable(why.of(&name)))?;
+            self.warnings
+                .extend(doubt.map(|doubt| format!("column {name} {doubt}")).into_iter().chain(own.doubt_days(&name)));
+            let kind = target.map_or(plan.kind.into(), |target| target.kind.clone());
+            self.columns.push(Column { name, kind, notes: Vec::new(), at, plan });
+        }
+        Ok(())
+    }
+
+    /// Fails if a value can't be stored. Notes what happens to the others.
+    fn convert_all(&mut self) -> Result<(), Error> {
+        let mut notes = vec![Tally::default(); self.columns.len()];
+        self.converted(&mut |_, _| Ok(true), &mut notes)?;
+        for (column, notes) in self.columns.iter_mut().zip(notes) {
+            for (note, seen) in notes.all() {
+                let (count, place) = (plural(seen.count, "value"), seen.place());
+                match note {
+                    Note::Change(what) => column.notes.push(format!("{what} ({count}, {place})")),
+                    Note::Doubt(what) => {
+                        self.warnings.push(format!("column {}: {what} ({count}, {place})", column.name))
                     }
                 }
-                Ok(())
             }
-            RowSource::Json { file, found, is_array, names } => {
-                json::for_each_object(Utf8::new(from_start(file)?, *found), *is_array, row_max, &mut |line, object| {
-                    take(Row { line, cells: json::cells(object, names) })
-                })
-            }
-            RowSource::Sheet(sheet) => sheet.for_each_row(row_max, &mut take),
         }
+        Ok(())
     }
-}
 
-fn from_start<R: Seek>(file: &mut R) -> Result<&mut R, Error> {
-    file.seek(SeekFrom::Start(0)).map_err(Error::Read)?;
-    Ok(file)
-}
-
-/// Names the columns that have none, and gives each name only once. A column without a name and without values has none
-/// afterwards.
-fn unique(names: Vec<String>, columns: &[ColumnStats]) -> Vec<String> {
-    let mut known = BTreeSet::new();
-    let name = |(at, (name, column)): (usize, (String, &ColumnStats))| {
-        if name.is_empty() && column.is_empty() {
-            return name;
-        }
-        let name = if name.is_empty() { format!("column{}", at + 1) } else { name };
-        let others = (2..).map(|number| format!("{name}_{number}"));
-        let free = std::iter::once(name.clone()).chain(others).find(|name| known.insert(name.to_lowercase()));
-        free.expect("there are more numbers than columns")
-    };
-    names.into_iter().zip(columns).enumerate().map(name).collect()
-}
-
-/// Whether a text is JSON, and if so, whether it is an array. `None`: it isn't.
-fn json_start(start: &str) -> Option<bool> {
-    let start = start.trim_start();
-    let next = start.get(1..).unwrap_or_default().trim_start();
-    match start.chars().next() {
-        Some('[') if next.starts_with(['{', ']', '[']) => Some(true),
-        Some('{') if next.starts_with(['"', '}']) => Some(false),
-        _ => None,
+    /// Calls `take` with the line and the values of each row, in the order of `columns`, until it returns false. `None`: the row
+    /// says nothing about this column.
+    pub fn rows(&mut self, take: &mut dyn FnMut(u64, Vec<Option<Value>>) -> Result<bool, Error>) -> Result<(), Error> {
+        self.converted(take, &mut vec![Tally::default(); self.columns.len()])
     }
-}
 
-const FENCE: &str = "the file has a Markdown fence around its JSON; remove its first and its last line";
+    fn converted(
+        &mut self,
+        take: &mut dyn FnMut(u64, Vec<Option<Value>>) -> Result<bool, Error>,
+        notes: &mut [Tally<Note>],
+    ) -> Result<(), Error> {
+        let columns = std::mem::take(&mut self.columns);
+        let taken = self.for_each_row(&mut |Row { line, cells, .. }| {
+            let value = |(column, notes): (&Column, &mut Tally<Note>)| {
+                let Some(cell) = cells.get(column.at).filter(|cell| cell.form != Form::Absent) else { return Ok(None) };
+                let wrong = |why| format!("line {line}: column {} has '{}', {why}", column.name, shortened(&cell.text));
+                column.plan.convert(cell, line, notes).map(Some).map_err(|why| Error::unusable(wrong(why)))
+            };
+            take(line, columns.iter().zip(&mut *notes).map(value).collect::<Result<_, _>>()?)
+        });
+        self.columns = columns;
+        taken.map(drop)
+    }
 
-/// Fails if a text isn't a table. Otherwise it would be imported as a single column.
-fn refuse_non_tables(start: &str) -> Result<(), Error> {
-    let text = start.trim_start();
-    let has = |beginning: &str| text.get(..beginning.len()).is_some_and(|start| start.eq_ignore_ascii_case(beginning));
-    let others = [
-        ("%PDF", "the file is a PDF document; save the table as CSV"),
-        ("<", "the file is a web page or XML; save the table as CSV or as a workbook"),
-        ("//", "the file begins with a comment, which neither JSON nor CSV has; remove it"),
-        ("```json", FENCE),
-        ("```\n[", FENCE),
-        ("```\n{", FENCE),
-    ];
-    if text.is_empty() {
-        return Err(Error::unusable("the file is empty"));
+    /// Calls `take` with each row of the table, until it returns false. Returns how many lines were read, and which were left out.
+    fn for_each_row(
+        &mut self,
+        take: &mut dyn FnMut(Row) -> Result<bool, Error>,
+    ) -> Result<(u64, Tally<&'static str>), Error> {
+        let (options, layout, is_json) = (&self.options, &self.layout, self.source.is_json());
+        let (mut left_out, mut is_fenced) = (Tally::default(), false);
+        let read = self.source.for_each_row(&mut |mut row| {
+            let first = row.cells.first().map_or("", |cell| cell.text.as_str());
+            let is_fence = first.starts_with("```") && row.cells.len() == 1 && (row.line == 1 || is_fenced);
+            is_fenced |= is_fence;
+            let is_hint =
+                row.line == 1 && first.starts_with("sep=") && first.len() <= 5 && row.cells[0].form != Form::Quoted;
+            let why = match () {
+                () if options.without.contains(&row.line) => WITHOUT,
+                () if row.number <= options.skip.unwrap_or(0) => "by --skip",
+                () if is_json => {
+                    row.cells
+                        .iter_mut()
+                        .filter(|it| options.nulls.contains(&it.text))
+                        .for_each(|it| it.form = Form::Null);
+                    return take(row);
+                }
+                () if row.line == layout.line => return Ok(true),
+                () if is_fence || is_hint || (first == "\u{1a}" && row.cells.len() == 1) => "for other programs",
+                () if row.line < layout.line => "above the names",
+                () if row.is_empty() && row.cells.len() < layout.names.len() => "without values",
+                () if row.is_empty() && !layout.has_empty_rows => "without values; --all imports them",
+                () => {
+                    layout.interpret(&mut row, options);
+                    return take(row);
+                }
+            };
+            left_out.add(why, row.line, || first.trim().into());
+            Ok(true)
+        })?;
+        Ok((read, left_out))
     }
-    if has("SQLite format 3") {
-        return Err(Error::NoTable("the file is a database; .restore loads it".into()));
-    }
-    if is_sql(text) {
-        return Err(Error::NoTable("the file is SQL text; .read or .restore runs it".into()));
-    }
-    match others.into_iter().find(|(beginning, _)| has(beginning)) {
-        Some((_, why)) => Err(Error::unusable(why)),
-        None => Ok(()),
-    }
-}
-
-/// Whether a text begins with a statement, after comments.
-fn is_sql(text: &str) -> bool {
-    let mut words = words(text).filter(|word| !word.is(";")).map(|word| word.text.to_ascii_uppercase());
-    let [first, second] = [0; 2].map(|_| words.next().unwrap_or_default());
-    let seconds: &[&str] = match first.as_str() {
-        "ALTER" | "CREATE" | "DROP" => &["DATABASE", "INDEX", "TABLE", "TEMP", "TRIGGER", "UNIQUE", "VIEW", "VIRTUAL"],
-        "BEGIN" => &["CREATE", "DROP", "IMMEDIATE", "INSERT", "PRAGMA", "TRANSACTION"],
-        "INSERT" => &["INTO", "OR"],
-        "PRAGMA" => return second.starts_with(|letter: char| letter.is_ascii_alphabetic()),
-        "REPLACE" => &["INTO"],
-        _ => &[],
-    };
-    seconds.contains(&second.as_str())
 }
 
 #[cfg(test)]

@@ -1,51 +1,82 @@
 //! Numbers as people and spreadsheets write them: `1234.5`, `1,234.5`, `1.234,5` and `1 234,5`.
 
+use super::cell::Value;
+
 /// The decimal separator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Decimal {
     Point,
     Comma,
 }
 
-/// SQLite keeps 15 digits of a fraction.
-const FRACTION_MAX: usize = 16;
+/// How SQLite writes infinity.
+const INFINITY: &str = "9.0e+999";
 
-/// Reads a number, and returns it with a decimal point and without anything else, such as `1234.5`. `None`: this isn't a
-/// number, or would lose something as one: `007` and `+49301` are codes.
-pub(crate) fn read(text: &str, decimal: Decimal) -> Option<String> {
+/// A number, and how it was written.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Number<'a> {
+    pub value: Value,
+    /// The digits after the separator, unless there is an exponent.
+    pub decimals: &'a str,
+    /// Number of digits before the first thousands separator; 0: there is none.
+    pub first_group: usize,
+    /// Whether it may as well be a code or an ordinal: `+49301`, `12E4`, `3.`, `2-` or `-0`.
+    pub is_doubtful: bool,
+}
+
+impl Number<'_> {
+    pub(crate) fn real(&self) -> f64 {
+        match self.value {
+            Value::Integer(integer) => integer as f64,
+            Value::Real(real) => real,
+            _ => 0.0,
+        }
+    }
+}
+
+/// Reads a number. `None`: this isn't one, or would lose something as one: `007`, or more digits than SQLite keeps.
+pub(crate) fn read(text: &str, decimal: Decimal) -> Option<Number<'_>> {
     // Accounting programs write -3.50 as 3.50- or (3.50). But (3) may be a footnote.
-    let in_brackets =
-        text.strip_prefix('(').and_then(|text| text.strip_suffix(')')).filter(|it| it.contains(['.', ',']));
+    let in_brackets = text.strip_prefix('(').and_then(|it| it.strip_suffix(')')).filter(|it| it.contains(['.', ',']));
     let negative = text.strip_prefix(['-', '\u{2212}']).or(text.strip_suffix('-')).or(in_brackets);
-    let (text, is_negative) = negative.map_or((text, false), |text| (text, true));
-    let (point, group) = match decimal {
-        Decimal::Point => ('.', ','),
-        Decimal::Comma => (',', '.'),
-    };
-    // Spreadsheets write 4.93E+12. A text such as 12E4 is rather a code.
-    let (text, exponent) = match text.split_once(['e', 'E']) {
-        Some((text, exponent)) => (text, Some(exponent)),
-        None => (text, None),
-    };
-    let exponent = match exponent {
-        Some(exponent) => exponent.strip_prefix(['+', '-']).filter(|digits| are_digits(digits)).and(Some(exponent))?,
-        None => "",
-    };
-    let (whole, fraction) = text.split_once(point).map_or((text, None), |(whole, fraction)| (whole, Some(fraction)));
-    let whole = ungrouped(whole, group)?;
-    if !are_digits(&whole) || (whole.len() > 1 && whole.starts_with('0')) || !fraction.is_none_or(are_digits) {
+    let (sign, bare) = negative.map_or(("", text.strip_prefix('+').unwrap_or(text)), |bare| ("-", bare));
+    let (point, group) = if decimal == Decimal::Point { ('.', ',') } else { (',', '.') };
+    let (digits, exponent) = bare.split_once(['e', 'E']).map_or((bare, None), |(digits, it)| (digits, Some(it)));
+    let (whole, fraction) = digits.split_once(point).map_or((digits, None), |(whole, it)| (whole, Some(it)));
+    let (whole, first_group) = ungrouped(whole, group)?;
+    let decimals = fraction.unwrap_or_default();
+    let is_padded = whole.len() > 1 && whole.starts_with('0');
+    if !are_digits(&format!("{whole}{decimals}")) || is_padded || (whole.is_empty() && decimal == Decimal::Comma) {
         return None;
     }
-    let sign = if is_negative { "-" } else { "" };
-    let Some(fraction) = fraction.filter(|_| exponent.is_empty()) else {
-        if !exponent.is_empty() {
-            let number: f64 = format!("{sign}{whole}.{}e{exponent}", fraction.unwrap_or("0")).parse().ok()?;
-            return Some(number.to_string()).filter(|_| number.is_finite());
-        }
-        let number = format!("{sign}{whole}");
-        return number.parse::<i64>().is_ok_and(|it| it.to_string() == number).then_some(number);
-    };
-    (whole.len() + fraction.len() < FRACTION_MAX).then(|| format!("{sign}{whole}.{fraction}"))
+    if fraction.is_none() && exponent.is_none() {
+        let integer = format!("{sign}{whole}").parse().ok()?;
+        let is_doubtful = text.starts_with('+') || text.ends_with('-') || (integer == 0 && negative.is_some());
+        return Some(Number { value: Value::Integer(integer), decimals, first_group, is_doubtful });
+    }
+    let real: f64 = format!("{sign}{whole}.{decimals}e{}", exponent.unwrap_or("0")).parse().ok()?;
+    if !(is_exact(real, format!("{whole}{decimals}").trim_matches('0')) || bare == INFINITY) {
+        return None;
+    }
+    let is_doubtful = decimals.is_empty() && exponent.is_none_or(|exponent| !exponent.starts_with(['+', '-']));
+    Some(Number {
+        value: Value::Real(real),
+        decimals: if exponent.is_some() { "" } else { decimals },
+        first_group,
+        is_doubtful,
+    })
+}
+
+/// Whether a program that writes `real` may write these significant `digits`.
+fn is_exact(real: f64, digits: &str) -> bool {
+    let significant = |written: String| written.split('e').next().unwrap_or_default().replace(['-', '.'], "");
+    // SQLite rounds twice: to 18 digits, and then to 17.
+    let as_sqlite = || significant(format!("{real:.17e}")).parse().map(|all: u64| ((all + 5) / 10).to_string());
+    (real.is_normal() && digits.len() <= 15)
+        || digits.is_empty()
+        || significant(format!("{real:e}")) == digits
+        || (digits.len() < 800 && significant(format!("{real:.*e}", digits.len() - 1)) == digits)
+        || as_sqlite().is_ok_and(|written| written == digits)
 }
 
 /// Whether a text is a number with either decimal separator.
@@ -53,43 +84,45 @@ pub(crate) fn is_number(text: &str) -> bool {
     read(text, Decimal::Point).is_some() || read(text, Decimal::Comma).is_some()
 }
 
-/// Removes the thousands separators: a comma or a point, a space, or the Swiss apostrophe. A number has only one kind.
-fn ungrouped(whole: &str, group: char) -> Option<String> {
-    let Some(sign) = whole.chars().find(|sign| !sign.is_ascii_digit()) else { return Some(whole.into()) };
-    if !matches!(sign, ' ' | '\u{a0}' | '\u{202f}' | '\'' | '\u{2019}') && sign != group {
-        return None;
-    }
-    let mut groups = whole.split(sign);
-    let first = groups.next().filter(|first| (1..=3).contains(&first.len()) && !first.starts_with('0'))?;
-    let mut digits = first.to_string();
-    for group in groups {
-        digits += Some(group).filter(|group| group.len() == 3 && are_digits(group))?;
-    }
-    Some(digits)
+/// Removes the thousands separators: a comma or a point, a space, or the Swiss apostrophe. A number has only one kind. Also returns
+/// the length of the first group.
+fn ungrouped(whole: &str, group: char) -> Option<(String, usize)> {
+    let Some(sign) = whole.chars().find(|sign| !sign.is_ascii_digit()) else { return Some((whole.into(), 0)) };
+    let groups: Vec<&str> =
+        [' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}', group].contains(&sign).then(|| whole.split(sign).collect())?;
+    let is_address =
+        sign == '.' && groups.len() == 4 && groups.iter().all(|it| !it.starts_with('0') && it.parse::<u8>().is_ok());
+    let are_thousands = (1..=3).contains(&groups[0].len()) && groups[1..].iter().all(|it| it.len() == 3);
+    (are_thousands && !is_address).then(|| (groups.concat(), groups[0].len()))
 }
 
 fn are_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Whether a text has digits only, perhaps with punctuation between them, but would lose something as a number: a postal code, a
-/// phone number, or an id with many digits.
-pub(crate) fn is_code(text: &str) -> bool {
-    let is_part =
-        |character: char| character.is_ascii_digit() || matches!(character, '+' | '-' | ' ' | '/' | '(' | ')' | '.');
-    text.chars().all(is_part)
-        && text.starts_with(|first: char| first != '(' || text.len() > 5)
-        && text.bytes().any(|byte| byte.is_ascii_digit())
+/// Whether SQLite makes a number of this text in a column for numbers.
+pub(crate) fn is_number_for_sqlite(text: &str) -> bool {
+    let text = text.trim_matches(|it: char| it.is_ascii_whitespace() || it == '\x0b');
+    text.ends_with(|last: char| last.is_ascii_digit() || last == '.') && text.parse::<f64>().is_ok()
 }
 
-/// Splits a value such as `$3.50` or `12 kg` into its number and its unit.
-pub(crate) fn unit(text: &str) -> Option<(&str, &str)> {
+/// Whether a text that is no number has only digits and punctuation: a postal code, a phone number, an address, a list or a long id.
+pub(crate) fn is_code(text: &str) -> bool {
+    let is_part = |it: char| it.is_ascii_digit() || "+- /().,".contains(it);
+    let is_footnote = text.starts_with('(') && text.len() <= 5;
+    (text.chars().all(is_part) && text.contains(|it: char| it.is_ascii_digit()) && !is_footnote)
+        || is_number_for_sqlite(text)
+}
+
+/// Whether a value is a number with a unit, such as `$3.50` or `12 kg`.
+pub(crate) fn has_unit(text: &str) -> bool {
     let is_digit = |character: char| character.is_ascii_digit();
-    let (start, end) = (text.find(is_digit)?, text.rfind(is_digit)? + 1);
-    let (before, after) = (text[..start].trim_matches([' ', '-', '\u{a0}']), text[end..].trim());
+    let Some((start, end)) = text.find(is_digit).zip(text.rfind(is_digit)) else { return false };
+    let (before, after) = (text[..start].trim_matches([' ', '-', '\u{a0}']), text[end + 1..].trim());
     let unit = if before.is_empty() { after } else { before };
+    let is_id = before.ends_with(char::is_alphabetic) && !text[..start].ends_with(' ');
     let is_one = before.is_empty() != after.is_empty() && unit.chars().count() <= 4 && !unit.contains(['/', ':', '#']);
-    is_one.then_some((&text[start..end], unit))
+    is_one && !is_id && is_number(&text[start..=end])
 }
 
 #[cfg(test)]
@@ -102,14 +135,14 @@ mod tests {
             ("0", "0", "0"),
             ("-12", "-12", "-12"),
             ("12-", "-12", "-12"),
-            ("(3.50)", "-3.50", ""),
+            ("(3.50)", "-3.5", ""),
             ("(3)", "", ""),
             ("-12-", "", ""),
             ("\u{2212}12", "-12", "-12"),
             ("9223372036854775807", "9223372036854775807", "9223372036854775807"),
             ("9223372036854775808", "", ""),
-            ("3.50", "3.50", ""),
-            ("3,50", "", "3.50"),
+            ("3.50", "3.5", ""),
+            ("3,50", "", "3.5"),
             ("1.234", "1.234", "1234"),
             ("1,234", "1234", "1.234"),
             ("0.123", "0.123", ""),
@@ -117,42 +150,43 @@ mod tests {
             ("1.234.567,25", "", "1234567.25"),
             ("1 234,5", "", "1234.5"),
             ("1\u{a0}234\u{a0}567", "1234567", "1234567"),
-            ("1'234.50", "1234.50", ""),
+            ("1'234.50", "1234.5", ""),
             ("3.50E+00", "3.5", ""),
-            ("4.93E+12", "4930000000000", ""),
+            ("4.93E+12", "4930000000000.0", ""),
             ("7,5E-01", "", "0.75"),
-            ("12E4", "", ""),
+            ("12E4", "120000.0", "120000.0"),
             ("12e999", "", ""),
             ("1.5e+999", "", ""),
             ("007", "", ""),
             ("01.5", "", ""),
-            ("+49301234", "", ""),
+            ("+1.5", "1.5", ""),
             ("0.12345678901234567", "", ""),
-            ("1.", "", ""),
-            (".5", "", ""),
+            ("0.30000000000000004", "0.30000000000000004", ""),
+            ("1.000000000000000056e-01", "0.1", ""),
+            ("-34.430735573029097", "-34.4307355730291", ""),
+            ("1e-400", "", ""),
+            ("-9.0e+999", "-9.0e+999", ""),
+            ("192.168.100.200", "", ""),
+            ("1.300.100.200", "", "1300100200"),
+            ("1.", "1.0", ""),
+            (".5", "0.5", ""),
+            (".", "", ""),
+            ("1e", "", ""),
             ("12,34,567", "", ""),
             ("1.9.2", "", ""),
             ("12 34", "", ""),
             ("NaN", "", ""),
             ("", "", ""),
         ] {
-            let got = [Decimal::Point, Decimal::Comma].map(|decimal| read(text, decimal).unwrap_or_default());
+            let got = [Decimal::Point, Decimal::Comma]
+                .map(|decimal| read(text, decimal).map_or(String::new(), |it| it.value.literal()));
             assert_eq!(got, [point, comma], "{text}");
         }
     }
 
     #[test]
     fn units_beside_numbers() {
-        for (text, want) in [
-            ("$3.50", Some(("3.50", "$"))),
-            ("-3,50 €", Some(("3,50", "€"))),
-            ("12 kg", Some(("12", "kg"))),
-            ("95%", Some(("95", "%"))),
-            ("12", None),
-            ("a 12 b", None),
-            ("chapter 12", None),
-        ] {
-            assert_eq!(unit(text), want, "{text}");
-        }
+        assert!(["$3.50", "-3,50 €", "12 kg", "95%", "EUR 5"].into_iter().all(has_unit));
+        assert!(!["12", "a 12 b", "chapter 12", "A12"].into_iter().any(has_unit));
     }
 }

@@ -2,54 +2,79 @@
 
 use std::collections::BTreeSet;
 
+use super::csv::UNIT;
 use super::dates::DateFormat;
 use super::numbers::Decimal;
 use crate::Error;
 use crate::encoding::DetectedEncoding;
 use crate::words;
 
+/// How much memory the reader of a table may take.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Number of bytes that a row may have.
+    pub row: usize,
+    /// Number of bytes that a workbook may take. `None`: as many as it needs.
+    pub workbook: Option<u64>,
+}
+
+/// A column of the table that gets the rows.
+#[derive(Clone, Debug, Default)]
+pub struct Target {
+    /// Empty if it isn't known.
+    pub name: String,
+    /// The declared type.
+    pub kind: String,
+    pub is_not_null: bool,
+    pub is_generated: bool,
+}
+
 /// What the user has specified about a file. The rest is detected.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     pub encoding: Option<DetectedEncoding>,
     pub separator: Option<u8>,
+    /// Whether the file is read as sqlite3 reads it: spaces and empty rows count.
+    pub is_exact: bool,
     /// The name of a workbook's sheet.
     pub sheet: Option<String>,
-    /// Whether the file has the names of the columns.
-    pub has_names: bool,
-    /// Number of lines before the names.
+    /// Whether the file lacks the names of the columns.
+    pub lacks_names: bool,
+    /// Number of rows before the names.
     pub skip: Option<u64>,
     /// Lines that don't belong to the table.
     pub without: BTreeSet<u64>,
-    /// Whether units and totals are rows like others.
+    /// Whether units, totals and rows without values are rows like others.
     pub all: bool,
     pub decimal: Option<Decimal>,
     pub dates: Option<DateFormat>,
     /// Whether all values are stored as they are written.
     pub as_text: bool,
-    /// The text that stands for NULL, beside an empty one.
+    /// The text that stands for NULL beside an empty one, as `.export` writes it. JSON has its own.
     pub null: String,
+    /// More such texts, also for JSON.
+    pub nulls: Vec<String>,
+    /// Whether quotes are characters like others.
+    pub lacks_quotes: bool,
+    /// The columns of the table, if it exists.
+    pub table: Vec<Target>,
 }
 
-impl Default for Options {
+impl Default for Limits {
     fn default() -> Self {
-        Options {
-            encoding: None,
-            separator: None,
-            sheet: None,
-            has_names: true,
-            skip: None,
-            without: BTreeSet::new(),
-            all: false,
-            decimal: None,
-            dates: None,
-            as_text: false,
-            null: String::new(),
-        }
+        Limits { row: 64 << 20, workbook: None }
     }
 }
 
 impl Options {
+    pub(crate) fn knows_table(&self) -> bool {
+        !self.table.is_empty() && self.table.iter().all(|target| !target.name.is_empty())
+    }
+
+    pub(crate) fn target(&self, name: &str) -> Option<&Target> {
+        self.table.iter().find(|target| target.name.eq_ignore_ascii_case(name))
+    }
+
     /// Reads the options at the beginning of a text, and returns what follows them. Those of `sqlite3` are known too.
     pub fn parse(mut self, text: &str) -> Result<(Options, &str), Error> {
         let mut rest = text.trim();
@@ -65,15 +90,20 @@ impl Options {
             };
             let unknown = |value: &str, known: &str| Error::unusable(format!("{name} {value} is unknown; use {known}"));
             match name.trim_start_matches('-') {
-                "csv" => self.separator = Some(b','),
+                "csv" => (self.separator, self.is_exact) = (Some(b','), true),
+                "ascii" => (self.separator, self.is_exact) = (Some(UNIT), true),
+                "schema" if value()? == "main" => {}
+                "schema" => return Err(Error::unusable("--schema can only be main, since a cluster has no other")),
+                "null" => self.nulls.push(value()?),
+                "no-quotes" => self.lacks_quotes = true,
                 "tabs" => self.separator = Some(b'\t'),
                 "separator" => self.separator = Some(separator(&value()?)?),
                 "encoding" => self.encoding = Some(DetectedEncoding::named(&value()?)?),
                 "sheet" => self.sheet = Some(value()?),
                 "skip" => self.skip = Some(number(&value()?)?),
-                "without" => self.without = value()?.split(',').map(number).collect::<Result<_, _>>()?,
+                "without" => self.without.extend(value()?.split(',').map(number).collect::<Result<Vec<_>, _>>()?),
                 "all" => self.all = true,
-                "no-names" => self.has_names = false,
+                "no-names" => self.lacks_names = true,
                 "text" => self.as_text = true,
                 "decimal" => {
                     self.decimal = Some(match value()?.as_str() {
@@ -92,7 +122,7 @@ impl Options {
                 // `sqlite3 -v` shows how many rows were imported, which happens anyway.
                 "v" => {}
                 _ => {
-                    let known = "--separator, --encoding, --skip, --no-names, --without, --all, --decimal, --dates, --text and --sheet";
+                    let known = "--separator, --encoding, --skip, --no-names, --no-quotes, --without, --all, --decimal, --dates, --null, --text and --sheet";
                     return Err(Error::unusable(format!("unknown option {name}; there are {known}")));
                 }
             }

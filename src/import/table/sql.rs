@@ -3,9 +3,8 @@
 use std::io::{Read, Seek, Write};
 
 use rqlite_base::sql::{self, identifier};
-use serde_json::Value;
 
-use super::Table;
+use super::{Table, Value};
 use crate::Error;
 
 /// Number of rows that one statement inserts, and of bytes after which the next one begins.
@@ -15,68 +14,73 @@ const BYTES_MAX: usize = 256 << 10;
 impl<R: Read + Seek> Table<R> {
     /// Writes all rows as statements for the table `target`.
     pub fn write_sql(&mut self, target: &str, to: &mut dyn Write) -> Result<(), Error> {
-        let create = self.definition(target);
-        let names = self.names();
-        let target = identifier(target);
-        let mut text = create;
-        // The columns of the last row, and the number of rows in its statement.
-        let mut last = None;
-        let mut count = 0;
-        let mut length = 0;
+        let (mut text, names) = (self.definition(target), self.names());
+        // How the statement of the last row begins, and the number of its rows and bytes.
+        let (mut last, mut count, mut length) = (String::new(), 0, 0);
         self.rows(&mut |_, row| {
-            // In JSON, a row may lack columns. They get their defaults.
-            let (given, values): (Vec<&str>, Vec<Value>) =
-                names.iter().zip(row).filter_map(|(name, value)| Some((name.as_str(), value?))).unzip();
-            if count == ROWS_MAX || length > BYTES_MAX || last.as_ref() != Some(&given) {
-                text += &format!(";\nINSERT INTO {target}{} VALUES", columns(&given));
-                (last, count, length) = (Some(given), 0, 0);
+            let (start, values) = insert(target, &names, row);
+            if count == ROWS_MAX || length > BYTES_MAX || last != start || values.is_empty() {
+                text += &format!(";\n{start}");
+                (last, count, length) = (start, 0, 0);
             } else {
                 text.push(',');
             }
-            let values: Vec<String> = values.iter().map(literal).collect();
-            text += &format!("({})", values.join(","));
+            text += &list(values.iter().map(Value::literal));
             (count, length) = (count + 1, length + text.len());
-            to.write_all(text.as_bytes()).map_err(Error::Write)?;
-            text.clear();
-            Ok(true)
+            to.write_all(std::mem::take(&mut text).as_bytes()).map(|()| true).map_err(Error::Write)
         })?;
-        text += ";\n";
-        to.write_all(text.as_bytes()).map_err(Error::Write)
+        to.write_all((text + ";\n").as_bytes()).map_err(Error::Write)
     }
 
-    /// Returns the statement that creates the table `target`, unless it exists.
+    /// Returns the statement that creates the table `target`. If that was known to exist, the statement does nothing.
     pub fn definition(&self, target: &str) -> String {
-        let columns: Vec<String> = self.columns.iter().map(|it| identifier(&it.name) + it.kind.sql()).collect();
-        format!("CREATE TABLE IF NOT EXISTS {}({})", identifier(target), columns.join(", "))
+        let columns =
+            self.columns.iter().map(|it| format!("{} {}", identifier(&it.name), it.kind).trim_end().to_string());
+        let columns = if self.options.knows_table() { "existing".into() } else { Vec::from_iter(columns).join(", ") };
+        format!("CREATE TABLE IF NOT EXISTS {}({columns})", identifier(target))
     }
 
-    /// Returns the names of the columns for [`columns`]. If the file has none, they are empty, and the values go to the columns
-    /// of the database's table in their order.
+    /// Returns the names of the columns for [`insert`]. If neither the file nor the caller has them, they are empty.
     pub fn names(&self) -> Vec<String> {
-        let name = |name: &String| if self.options.has_names { identifier(name) } else { String::new() };
-        self.columns.iter().map(|column| name(&column.name)).collect()
+        let are_known = self.layout.has_names || self.options.knows_table();
+        self.columns.iter().map(|column| if are_known { identifier(&column.name) } else { String::new() }).collect()
     }
 }
 
-/// Returns the list of columns in an INSERT.
-pub fn columns(names: &[&str]) -> String {
-    match names.first() {
-        Some(&"") => String::new(),
-        _ => format!("({})", names.join(",")),
-    }
+/// Returns the INSERT for `row` up to its [`list`] of values, and these. In JSON, a row may lack columns, which get their defaults.
+pub fn insert(target: &str, names: &[String], row: Vec<Option<Value>>) -> (String, Vec<Value>) {
+    let (names, values): (Vec<_>, Vec<_>) =
+        names.iter().zip(row).filter_map(|(name, it)| Some((name.clone(), it?))).unzip();
+    let default = if values.is_empty() { " DEFAULT" } else { "" };
+    (
+        format!(
+            "INSERT INTO {}{}{default} VALUES",
+            identifier(target),
+            list(names.into_iter().filter(|it| !it.is_empty()))
+        ),
+        values,
+    )
 }
 
-/// Returns a value as an SQL literal.
-pub fn literal(value: &Value) -> String {
-    match value {
-        // A text in SQL ends at a zero byte.
-        Value::String(text) if text.contains('\0') => {
-            let digits: String = text.bytes().map(|byte| format!("{byte:02X}")).collect();
-            format!("CAST(X'{digits}' AS TEXT)")
+/// Returns `items` in brackets; nothing if there are none.
+pub fn list(items: impl Iterator<Item = String>) -> String {
+    items.reduce(|all, item| all + "," + &item).map_or(String::new(), |all| format!("({all})"))
+}
+
+impl Value {
+    /// Returns the value in SQL.
+    pub fn literal(&self) -> String {
+        match self {
+            Value::Null => "NULL".into(),
+            Value::Integer(integer) => integer.to_string(),
+            Value::Real(real) => format!("{real:?}").replace("inf", "9.0e+999"),
+            // A text in SQL ends at a zero byte.
+            Value::Text(text) if text.contains('\0') => {
+                format!("unistr({})", sql::literal(&text.replace('\\', "\\\\").replace('\0', "\\0000")))
+            }
+            Value::Text(text) => sql::literal(text),
+            Value::Blob(blob) => format!("X'{}'", blob.iter().map(|byte| format!("{byte:02X}")).collect::<String>()),
         }
-        Value::String(text) => sql::literal(text),
-        Value::Bool(is_true) => i64::from(*is_true).to_string(),
-        value => value.to_string(),
     }
 }
 
@@ -85,15 +89,15 @@ mod tests {
     use std::io::Cursor;
 
     use super::*;
-    use crate::table::{Limits, Options};
+    use crate::table::{Limits, Options, Target};
 
     #[test]
     fn a_table_becomes_sql() {
         check(
             "id;name;price;zip\n1;it's;1,50;01067\n2;;2,25;20095\n",
             "",
-            "CREATE TABLE IF NOT EXISTS \"a \"\"b\"(\"id\" INTEGER, \"name\" TEXT, \"price\" NUMERIC, \"zip\" TEXT);\n\
-             INSERT INTO \"a \"\"b\"(\"id\",\"name\",\"price\",\"zip\") VALUES(1,'it''s',1.5,'01067'),(2,null,2.25,'20095');\n",
+            "CREATE TABLE IF NOT EXISTS \"a \"\"b\"(\"id\" INTEGER, \"name\" TEXT, \"price\" REAL, \"zip\" TEXT);\n\
+             INSERT INTO \"a \"\"b\"(\"id\",\"name\",\"price\",\"zip\") VALUES(1,'it''s',1.5,'01067'),(2,NULL,2.25,'20095');\n",
         );
         check(
             r#"[{"a": 1}, {"a": 2, "b": [true]}]"#,
@@ -118,11 +122,13 @@ mod tests {
 
     #[test]
     fn columns_for_texts_keep_all_digits() {
-        for (options, texts) in [("", ["id", "price"]), ("--no-names --skip 1", ["", "price"])] {
+        for (options, texts) in [("", ["nr", "price"]), ("--no-names --skip 1", ["", "price"])] {
             let (options, _) = Options::default().parse(options).unwrap();
             let file = Cursor::new("Nr,Price\n1,1.50\n2,2.25\n");
+            let target =
+                |(name, kind): (&str, &str)| Target { name: name.into(), kind: kind.into(), ..Target::default() };
+            let options = Options { table: texts.into_iter().zip(["", "TEXT"]).map(target).collect(), ..options };
             let mut table = Table::open(file, options, Limits::default()).unwrap();
-            table.keep_texts(&texts.map(String::from));
             let mut sql = Vec::new();
             table.write_sql("t", &mut sql).unwrap();
             let sql = String::from_utf8(sql).unwrap();
@@ -144,7 +150,13 @@ mod tests {
 
     #[test]
     fn values_in_a_text() {
-        let values = [Value::Null, "it's".into(), "a\0".into(), 1.5.into(), true.into()];
-        assert_eq!(values.map(|value| literal(&value)), ["null", "'it''s'", "CAST(X'6100' AS TEXT)", "1.5", "1"]);
+        let values = [
+            Value::Null,
+            Value::Text("it's".into()),
+            Value::Text("a\0".into()),
+            Value::Real(2.0),
+            Value::Blob(vec![10]),
+        ];
+        assert_eq!(values.map(|value| value.literal()), ["NULL", "'it''s'", r"unistr('a\0000')", "2.0", "X'0A'"]);
     }
 }

@@ -1,7 +1,7 @@
 //! One table, saved in all the ways in which people, Windows and spreadsheets save it. Each gives the same rows, or a message
 //! that names the cause.
 
-use std::io::Cursor;
+use std::io::{Cursor, Write};
 
 use super::*;
 
@@ -13,12 +13,13 @@ id,name,price,joined,zip,note
 4,Ann Smith,12.00,2025-01-31,04109,has left
 ";
 
-const ROWS: &str = r#"id INTEGER, name TEXT, price NUMERIC, joined TEXT, zip TEXT, note TEXT
-[1,"Zoë Müller",3.5,"2024-03-20","01067","first of all"]
-[2,"José García",1234.25,"2023-12-01","10115","likes tea, and cake"]
-[3,"Łukasz Wiśniewski",0.75,"2024-02-29","80331",null]
-[4,"Ann Smith",12.0,"2025-01-31","04109","has left"]
-"#;
+const ROWS: &str = "\
+id INTEGER, name TEXT, price REAL, joined TEXT, zip TEXT, note TEXT
+1,'Zoë Müller',3.5,'2024-03-20','01067','first of all'
+2,'José García',1234.25,'2023-12-01','10115','likes tea, and cake'
+3,'Łukasz Wiśniewski',0.75,'2024-02-29','80331',NULL
+4,'Ann Smith',12.0,'2025-01-31','04109','has left'
+";
 
 /// The rows with semicolons, where `price` is written in another way.
 fn priced(prices: [&str; 4]) -> String {
@@ -80,17 +81,19 @@ fn every_way_of_saving_gives_the_same_table() {
         ("with names of months", dated(["20 Mar 2024", "1 Dec 2023", "29 Feb 2024", "31 Jan 2025"]).into()),
     ] {
         let bytes: Vec<u8> = bytes;
-        assert_eq!(read(&bytes, Options::default()), ROWS, "{name}");
+        let got = read(&bytes, "", "");
+        let got: Vec<_> = got.lines().filter(|line| !line.contains("spaces around values are dropped")).collect();
+        assert_eq!(got, Vec::from_iter(ROWS.lines()), "{name}");
     }
 }
 
 #[test]
 fn what_is_ambiguous_is_refused_or_named() {
     let polish = "id,name,town\n1,Łukasz Wiśniewski,Łódź\n2,Żaneta Dąbrowska,Gdańsk\n3,Grażyna Kołodziejczyk,Poznań\n";
-    let got = read(&encoding_rs::WINDOWS_1250.encode(polish).0, Options::default());
+    let got = read(&encoding_rs::WINDOWS_1250.encode(polish).0, "", "");
     let want = "line 2 isn't UTF-8, so the encoding is a guess: windows-1250, which reads 'Łukasz Wiśniewski'; --encoding \
                 names another\n\
-                id INTEGER, name TEXT, town TEXT\n[1,\"Łukasz Wiśniewski\",\"Łódź\"]\n";
+                id INTEGER, name TEXT, town TEXT\n1,'Łukasz Wiśniewski','Łódź'\n";
     assert!(got.starts_with(want), "{got}");
 
     let row = |line: usize, text: &str| {
@@ -101,35 +104,49 @@ fn what_is_ambiguous_is_refused_or_named() {
     check(&row(2, ",,$,,,"), "line 2 seems to have the units of the numbers below; --without 2 leaves it out");
     check(&row(6, "Total,,1250.50,,,"), "line 6 seems to have totals; --without 6 leaves it out");
     check(&row(1, "Details,,Values,,,"), "the names of the columns may be in line 1 or 2; --skip 1 takes the second");
+    check("name,amount\nRent,900\nFood,300\nTotal,1200\n", "line 4 seems to have totals");
+    check("name,amount\nShell,900\nEni,300\nTotal,700\n", "name TEXT, amount INTEGER\n");
+    check(
+        "town\tpeople\nA\t1.000\nB\t950\n",
+        "line 2: column people has '1.000', which may have decimals or thousands",
+    );
+    check("id\ttitle\n1\t\"Hi\n2\tMix 12\"\n", "a value in quotes has lines that look like rows (line 2");
+    check(
+        "id\ttitle\n1\t\"Hi\"\n2\tMix 12\"\n",
+        "some quotes are kept, and those around a whole value are dropped (line 3",
+    );
     check(&row(4, "5,Bo"), "line 4 has 2 values instead of 6");
     check("1,3.5\n2,4.5\n", "line 1 seems to have values, not the names of the columns; --no-names");
-    check("day\n01/02/2024\n03/04/2024\n", "column day: the dates may begin with the day or with the month");
-    check("id;weight\n1;1.234\n2;5.678\n", "line 2: column weight has 1.234, which may have decimals or thousands");
-    check("id,price\n1,\"1,234\"\n", "line 2: column price has 1,234, which may have decimals or thousands");
+    check(
+        "day\n01/02/2024\n03/04/2024\n",
+        "line 2: column day has '01/02/2024', which may begin with the day or with the month",
+    );
+    check("id;weight\n1;1.234\n2;5.678\n", "line 2: column weight has '1.234', which may have decimals or thousands");
+    check("id,price\n1,\"1,234\"\n", "line 2: column price has '1,234', which may have decimals or thousands");
     check(
         "id,price\n1,$3.50\n2,$4.20\n",
-        "column price stays text, because its numbers have a unit: $\nid INTEGER, price TEXT",
+        "column price stays text: its numbers have a unit (line 2: $3.50)\nid INTEGER, price TEXT",
     );
     check(
         "id,n\n1,5\n2,6\n3,n/a\n",
-        "line 4: column n has numbers, but here 'n/a', which stays text\nid INTEGER, n INTEGER",
+        "column n: texts stay among its numbers, and sort after them; --null makes one NULL (1 value, line 4: 'n/a')\nid INTEGER, n INTEGER",
     );
-    check("v\n1.9\n1.10\n1.1\n", "column v stays text: as numbers, 1.10 in line 3 and 1.1 would be the same");
+    check("v\n1.9\n1.10\n1.1\n", "column v stays text: as numbers, versions such as 1.1 and 1.10 would be the same");
     check("day\n31.01.2024\n1.2.2024\nsoon\n", {
-        "line 4: column day has dates, but here 'soon', which stays text\nday TEXT\n[\"2024-01-31\"]\n[\"2024-02-01\"]\n[\"soon\"]\n"
+        "column day: other texts stay among its dates (1 value, line 4: 'soon')\nday TEXT\n'2024-01-31'\n'2024-02-01'\n'soon'\n"
     });
     check("id,joined\n1,45371\n", "column joined has numbers that may be days");
-    check("name\nZoë\u{a0}Müller\n", "line 2: 'Zoë\u{a0}Müller' in column name has a no-break space");
+    check("name\nZoë\u{a0}Müller\n", "column name: a no-break space isn't equal to a space (1 value, line 2");
     check("day\n31.01.24\n", "column day stays text: the years of its dates have only two digits");
     check("id,name\n", "the file has names of columns, but no rows\nid, name\n");
-    check("name\n\" Ann\"\n", "line 2: ' Ann' in column name has spaces around it, which belong to the value");
+    check("name\n\" Ann\"\n", "column name: spaces around values are kept (1 value, line 2: ' Ann')");
     check("", "the file is empty");
     check("<html><table>", "the file is a web page");
     let database = b"SQLite format 3\0\x10\0\x02\x02\0@  \0\0\0\x01\0\0\0\xff\0\0\0\0\0\0";
-    assert_eq!(read(database, Options::default()), "the file is a database; .restore loads it");
+    assert_eq!(read(database, "", ""), "the file is a database; .restore loads it");
     check("CREATE TABLE t(a);", "the file is SQL text");
     check("-- my data\nBEGIN;\nINSERT INTO t VALUES(1);", "the file is SQL text");
-    check("create,table\n1,2\n", "create INTEGER, table INTEGER\n[1,2]\n");
+    check("create,table\n1,2\n", "create INTEGER, table INTEGER\n1,2\n");
     check("```json\n[]\n```", "the file has a Markdown fence");
     check("[{\"a\": 1},]", "the JSON isn't valid: trailing comma");
     check("[{\"a\":\n NaN}]", {
@@ -138,87 +155,185 @@ fn what_is_ambiguous_is_refused_or_named() {
 
     #[track_caller]
     fn check(text: &str, want: &str) {
-        let got = read(text.as_bytes(), Options::default());
+        let got = read(text.as_bytes(), "", "");
         assert!(got.starts_with(want), "{got}");
     }
 }
 
 #[test]
-fn options_decide() {
-    let options = Options::default;
-    let dmy = Options { dates: Some(DateFormat::DayFirst), ..options() };
-    check("day\n01/02/2024\n", dmy, "day TEXT\n[\"2024-02-01\"]\n");
-    let comma = Options { decimal: Some(Decimal::Comma), ..options() };
-    check("id;n\n1;1.234\n2;5,50\n3;7\n", options(), "id INTEGER, n NUMERIC\n[1,1234.0]\n[2,5.5]\n[3,7.0]\n");
-    let point = Options { decimal: Some(Decimal::Point), ..options() };
-    check("price\n1.9\n1.10\n", point, "price NUMERIC\n[1.9]\n[1.1]\n");
-    check("id;weight\n1;1.234\n", comma, "id INTEGER, weight INTEGER\n[1,1234]\n");
-    let no_names = Options { has_names: false, ..options() };
-    check("1,Ann\n2,Bo\n", no_names, "column1 INTEGER, column2 TEXT\n[1,\"Ann\"]\n[2,\"Bo\"]\n");
-    let skip = Options { skip: Some(0), ..options() };
-    check("2023,2024\n5,6\n", skip, "2023 INTEGER, 2024 INTEGER\n[5,6]\n");
-    let without = Options { without: [2, 4].into(), ..options() };
-    check("id,m\n,kg\n1,5\nTotal,5\n", without, "id INTEGER, m INTEGER\n[1,5]\n");
-    let as_text = Options { as_text: true, null: "-".into(), ..options() };
-    check("id,n\n1,-\n2,3.50\n", as_text, "id TEXT, n TEXT\n[\"1\",null]\n[\"2\",\"3.50\"]\n");
-    let bars = Options { separator: Some(b'/'), ..options() };
-    check("a/b\n1/x\n", bars, "a INTEGER, b TEXT\n[1,\"x\"]\n");
-    check("a,A,,x,\n1,2,3,4,\n", options(), "a INTEGER, A_2 INTEGER, column3 INTEGER, x INTEGER\n[1,2,3,4]\n");
+fn a_column_is_judged_by_its_own_values() {
+    check("host,load\n192.168.100.200,1.234\n", "", "host TEXT, load REAL\n'192.168.100.200',1.234\n");
+    check("tags,load\n\"1,2\",1.234\n", "", "tags TEXT, load REAL\n'1,2',1.234\n");
+    check("m\n9.75\n0.30000000000000004\n.5\n+1.5\n", "", "m REAL\n9.75\n0.30000000000000004\n0.5\n1.5\n");
+    check("m\nNA\nNA\nNA\n9.75\n", "", "m REAL\n'NA'\n'NA'\n'NA'\n9.75\n");
+    check(",a,b\n0,,\n1,x,\n2,y,z\n", "", "column1 INTEGER, a TEXT, b TEXT\n0,NULL,NULL\n1,'x',NULL\n2,'y','z'\n");
+    check("grade\n1-\n2\n", "--skip 0", "grade TEXT\n'1-'\n'2'\n");
+    check("id,v\n1,1.0\n2,3\n", "", "id INTEGER, v\n1,1.0\n2,3\n");
+    check("m\n2.5\n3.50\n-4.75\n", "", "m REAL\n2.5\n3.5\n-4.75\n");
+    check("id,a\n1,x\n2, x\n", "", "id INTEGER, a TEXT\n1,'x'\n2,' x'\n");
+    check("id,a,v\n1,\"\",\"1.5\"\n2,,\"2\"\n", "", "id INTEGER, a, v TEXT\n1,'','1.5'\n2,NULL,'2'\n");
+}
 
-    #[track_caller]
-    fn check(text: &str, options: Options, want: &str) {
-        assert_eq!(read(text.as_bytes(), options), want, "{text}");
+#[test]
+fn options_decide() {
+    check("day\n01/02/2024\n", "--dates dmy", "day TEXT\n'2024-02-01'\n");
+    check("day\n01/31/2024\n", "--dates dmy", "'01/31/2024', which is no date in the order that --dates names");
+    check("id;n\n1;1.234\n2;5,50\n3;7\n", "", "id INTEGER, n NUMERIC\n1,1234\n2,5.5\n3,7\n");
+    check("price\n1.9\n1.10\n", "--decimal point", "price REAL\n1.9\n1.1\n");
+    check("id;weight\n1;1.234\n", "--decimal comma", "id INTEGER, weight INTEGER\n1,1234\n");
+    check(
+        "id;n\n1;1,5\n2;2.5\n",
+        "--decimal comma",
+        "'2.5', which is no number with the separator that --decimal names",
+    );
+    check("1,Ann\n2,Bo\n", "--no-names", "column1 INTEGER, column2 TEXT\n1,'Ann'\n2,'Bo'\n");
+    check("2023,2024\n5,6\n", "--skip 0", "2023 INTEGER, 2024 INTEGER\n5,6\n");
+    check("id,m\n,kg\n1,5\nTotal,5\n", "--without 2,4", "id INTEGER, m INTEGER\n1,5\n");
+    check("id,n\n1,-\n2,3.50\n3,\"\"\n", "--text --null -", "id TEXT, n TEXT\n'1',NULL\n'2','3.50'\n'3',''\n");
+    check("id\tv\n1\t\"Hi\n2\t12\"\n", "--no-quotes", "id INTEGER, v TEXT\n1,'\"Hi'\n2,'12\"'\n");
+    check(r#"{"a": "NA"} {"a": "-"} {"a": 1}"#, "--null NA --null -", "a INTEGER\nNULL\nNULL\n1\n");
+    check("a\n1\n", "--without 3", "--without names a line in which no row begins");
+    check("a/b\n1/x\n", "--separator /", "a INTEGER, b TEXT\n1,'x'\n");
+    check("a\u{1f}b\u{1e}1\u{1f}\"x\n\u{1e}", "--ascii", "a INTEGER, b TEXT\n1,'\"x\n'\n");
+    check("a,A,,x,\n1,2,3,4,\n", "", "a INTEGER, A_2 INTEGER, column3 INTEGER, x INTEGER\n1,2,3,4\n");
+}
+
+#[test]
+fn an_existing_table_decides() {
+    for (text, options, want) in [
+        ("n,t\n1,1.50\n2,\"\"\n", "", "1,'1.50'\n2,''\n"),
+        ("nr,text\n1,a\n", "--csv --skip 1", "n INTEGER, t TEXT\n1,'a'\n"),
+        ("1, a\n", "--csv", "n INTEGER, t TEXT\n1,' a'\n"),
+        ("n,t\n1,a\nn/a,b\n", "", "line 3: column n has 'n/a', but the table's column is for numbers"),
+        ("n,t\n007,a\n", "", "line 2: column n has '007', which would lose something as a number"),
+        (r#"{"n": 12345678901234567890}"#, "", "which would lose something as a number"),
+        ("n\tt\n1.234\ta\n", "", "line 2: column n has '1.234', which may have decimals or thousands"),
+        ("1,t\n2,31.01.2024\n3,30.01.2024\n", "--csv", "1,'t'\n2,'31.01.2024'\n"),
+        ("n,x\n1,a\n", "", "the table has no column named x"),
+    ] {
+        let got = read(text.as_bytes(), options, "n INTEGER,t TEXT");
+        assert!(got.contains(want), "{text}: {got}");
     }
+}
+
+#[test]
+fn the_report_accounts_for_each_line() {
+    let file = Cursor::new("Prices\n\nid;price\n1;1,50\n\n2;x\n3;2,25\n");
+    let table = Table::open(file, Options::default().parse("--without 6").unwrap().0, Limits::default()).unwrap();
+    assert_eq!(
+        table.lines,
+        [
+            "7 lines read: names in line 3, 2 rows",
+            "left out: 2 lines above the names (the first in line 1: Prices)",
+            "left out: 1 line by --without (line 6: 2)",
+            "left out: 1 line without values (line 5)",
+        ]
+    );
+    assert_eq!(table.columns[1].notes, ["the comma is decimal (2 values, the first in line 4: 1,50 → 1.5)"]);
 }
 
 #[test]
 fn workbooks() {
     let book = include_bytes!("../../../fixtures/tables/crew.xlsx");
     let rows = "id INTEGER, name TEXT, joined TEXT, pay NUMERIC, seen TEXT\n\
-                [1,\"Zoë Müller\",\"2024-03-20\",3.5,\"2024-03-20 20:15:00\"]\n\
-                [2,\"José García\",\"2023-12-01\",1234,\"2024-01-02 08:00:00\"]\n[3,\"Ann Smith\",null,0.75,null]\n";
-    assert_eq!(read(book, Options::default()), rows);
-    let sheet = |name: &str| Options { sheet: Some(name.into()), has_names: false, ..Options::default() };
-    assert!(read(book, sheet("Prices")).starts_with("column1 INTEGER, column2 INTEGER\n[0,0]\n[1,2]\n"));
+                1,'Zoë Müller','2024-03-20',3.5,'2024-03-20 20:15:00'\n\
+                2,'José García','2023-12-01',1234,'2024-01-02 08:00:00'\n3,'Ann Smith',NULL,0.75,NULL\n";
+    assert!(read(book, "", "").ends_with(rows), "{}", read(book, "", ""));
+    assert!(read(book, "--no-names --sheet Prices", "").starts_with("column1 INTEGER, column2 INTEGER\n0,0\n1,2\n"));
     let why = "the workbook has no sheet 'Cities' with values, but Notes, Crew, Prices";
-    assert_eq!(read(book, sheet("Cities")), why);
+    assert_eq!(read(book, "--sheet Cities", ""), why);
     let table = Table::open(Cursor::new(book), Options::default(), Limits::default()).unwrap();
-    let what = "the sheet 'Crew' of a workbook (it also has Notes, Prices; --sheet chooses), names in line 4";
-    assert_eq!(table.description, what);
+    assert_eq!(table.description, "the sheet 'Crew' of a workbook (it also has Notes, Prices; --sheet chooses)");
     let limits = Limits { workbook: Some(5000), ..Limits::default() };
     let error = Table::open(Cursor::new(book), Options::default(), limits).err().unwrap().to_string();
     assert!(error.starts_with("the workbook takes more memory than this node has for it"), "{error}");
 }
 
 #[test]
-fn json_keeps_its_types() {
-    let rows = "id INTEGER, name TEXT, ok INTEGER\n[1,\"007\",true]\n[2,null,-]\n";
-    for text in [
-        r#"[{"id": 1, "name": "007", "ok": true}, {"ID": 2, "name": null}]"#,
-        "{\"id\":1,\"name\":\"007\",\"ok\":true}\r\n\r\n{\"id\":2,\"name\":null}\r\n",
-        "\u{feff}{\"id\":1,\"name\":\"007\",\"ok\":true}{\"id\":2,\"name\":null}",
+fn cells_keep_their_types_and_formats() {
+    for (format, cell, want) in [
+        ("General", r#"t="inlineStr"><is><t>1.10</t></is>"#, "'1.10'\n"),
+        ("General", "><v>1.1</v>", "a REAL\n1.1\n"),
+        ("00000", "><v>1067</v>", "'01067'\n"),
+        ("000\\-000", "><v>1067</v>", "'001-067'\n"),
+        ("yyyy-mm-dd", "><v>-5417</v>", "'1885-03-01'\n"),
+        ("[h]:mm", "><v>-0.0625</v>", "'-01:30:00'\n"),
+        ("0.0 &quot;days&quot;", "><v>3</v>", "a INTEGER\n3\n"),
+        ("General", r#"><v>1</v><mergeCell ref="A2:A3"/>"#, "merged cells such as A2:A3"),
+        ("General", "><f>1+1</f><v>2</v>", "a INTEGER\n2\n"),
+        (
+            "General",
+            "><f>1+1</f><v/>",
+            "line 2: a formula has no stored result; open the workbook in a spreadsheet, and save it",
+        ),
     ] {
-        assert_eq!(read(text.as_bytes(), Options::default()), rows, "{text}");
+        let mut zip = zip::ZipWriter::new(Cursor::new(Vec::new()));
+        for (name, xml) in [
+            ("[Content_Types].xml", String::new()),
+            ("xl/workbook.xml", r#"<sheet name="s" id="1"/>"#.into()),
+            ("xl/_rels/workbook.xml.rels", r#"<Relationship Id="1" Target="s.xml"/>"#.into()),
+            (
+                "xl/styles.xml",
+                format!(r#"<numFmt numFmtId="164" formatCode="{format}"/><cellXfs><xf numFmtId="164"/></cellXfs>"#),
+            ),
+            ("xl/s.xml", format!(r#"<row><c t="str"><v>a</v></c></row><row><c s="0" {cell}</c></row>"#)),
+        ] {
+            zip.start_file(name, zip::write::SimpleFileOptions::default()).unwrap();
+            write!(zip, "<x>{xml}</x>").unwrap();
+        }
+        let got = read(zip.finish().unwrap().get_ref(), "", "");
+        assert!(got.contains(want), "{format} {cell}: {got}");
     }
-    let got = read(br#"[{"n": "5", "day": "31.01.2024", "more": [1]}]"#, Options::default());
-    let want =
-        "column n stays text: its numbers are in quotes\nn TEXT, day TEXT, more TEXT\n[\"5\",\"2024-01-31\",\"[1]\"]\n";
-    assert_eq!(got, want);
 }
 
-/// Returns the warnings, the columns and the rows, or the error.
-fn read(bytes: &[u8], options: Options) -> String {
-    let mut table = match Table::open(Cursor::new(bytes), options, Limits::default()) {
+#[test]
+fn json_keeps_its_types() {
+    let rows = "id INTEGER, name TEXT, ok INTEGER\n1,'007',1\n2,NULL,-\n";
+    check(r#"[{"id": 1, "name": "007", "ok": true}, {"id": 2, "name": null}]"#, "", rows);
+    check("{\"id\":1,\"name\":\"007\",\"ok\":true}\r\n\r\n{\"id\":2,\"name\":null}\r\n", "", rows);
+    check("\u{feff}{\"id\":1,\"name\":\"007\",\"ok\":true}{\"id\":2,\"name\":null}", "", rows);
+    let texts = r#"[{"n": "5", "day": "31.01.2024", "more": [1]}]"#;
+    check(texts, "", "n TEXT, day TEXT, more TEXT\n'5','31.01.2024','[1]'\n");
+    check(r#"{"a": [ "\u00e9 \" ", {"b": 1.10} ]}"#, "", "'[\"é \\\" \",{\"b\":1.10}]'\n");
+    check(texts, "--dates dmy", "'5','2024-01-31','[1]'\n");
+    check(
+        r#"{"id": 89000000000000000001} {"id": 89000000000000000002}"#,
+        "",
+        "'89000000000000000001'\n'89000000000000000002'\n",
+    );
+    check(r#"{"t": 1, "T": 2} {"t": null, "T": null}"#, "", "t INTEGER, T_2 INTEGER\n1,2\nNULL,NULL\n");
+    check(r#"{"t": 1, "t": 2}"#, "", "line 1: an object has the key t twice");
+}
+
+#[track_caller]
+fn check(text: &str, options: &str, want: &str) {
+    let got = read(text.as_bytes(), options, "");
+    assert!(got.ends_with(want), "{text}: {got}");
+}
+
+/// Returns the warnings, the columns and the rows, or the error. `columns` are those of the table, if it exists.
+fn read(bytes: &[u8], options: &str, columns: &str) -> String {
+    let target = |column: &str| {
+        column.split_once(' ').map(|(name, kind)| Target {
+            name: name.into(),
+            kind: kind.into(),
+            is_not_null: true,
+            is_generated: false,
+        })
+    };
+    let known = Options { table: columns.split(',').filter_map(target).collect(), ..Options::default() };
+    let mut table = match Table::open(Cursor::new(bytes), known.parse(options).unwrap().0, Limits::default()) {
         Ok(table) => table,
         Err(error) => return error.to_string(),
     };
     let warnings: String = table.warnings.iter().map(|warning| format!("{warning}\n")).collect();
-    let columns: Vec<String> = table.columns.iter().map(|column| column.name.clone() + column.kind.sql()).collect();
+    let columns: Vec<_> =
+        table.columns.iter().map(|it| format!("{} {}", it.name, it.kind).trim().to_string()).collect();
     let mut text = format!("{warnings}{}\n", columns.join(", "));
     let added = table.rows(&mut |_, values| {
         let values: Vec<String> =
-            values.iter().map(|value| value.as_ref().map_or("-".into(), Value::to_string)).collect();
-        text += &format!("[{}]\n", values.join(","));
+            values.iter().map(|value| value.as_ref().map_or("-".into(), Value::literal)).collect();
+        text += &format!("{}\n", values.join(","));
         Ok(true)
     });
     added.unwrap();

@@ -1,18 +1,13 @@
-//! Reads the sheets of Excel and LibreOffice.
-//!
-//! XLSX workbooks are streamed cell by cell in each pass, so that a sheet needn't fit into memory. Other formats are loaded
-//! whole.
+//! Reads the sheets of Excel and LibreOffice. XLSX is streamed ([`super::xlsx`]); other formats are loaded whole.
 
-use std::io::{BufReader, Cursor, Read, Seek, SeekFrom};
+use std::io::{Cursor, Read, Seek, SeekFrom};
 use std::sync::Arc;
 
-use calamine::{
-    Data, DataRef, ExcelDateTime, Range, Reader, SheetVisible, Xlsx, XlsxError, open_workbook_auto_from_rs,
-};
-use serde_json::{Number, Value};
-use zip::ZipArchive;
+use calamine::{Data, ExcelDateTime, ExcelDateTimeType, Reader, SheetVisible, Sheets, open_workbook_auto_from_rs};
 
-use super::{COLUMNS_MAX, Cell, Row};
+use super::cell::{Cell, Form, Row};
+use super::options::Limits;
+use super::xlsx::{self, Consumer, Format, Xlsx, unreadable};
 use crate::{Error, compression};
 
 /// The first bytes of a workbook of Excel before 2007.
@@ -20,31 +15,17 @@ const OLD_EXCEL: &[u8] = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1";
 
 /// A sheet of a workbook.
 pub(crate) struct Sheet<R> {
-    pub name: String,
-    /// The names of the others that have values.
-    pub others: Vec<String>,
-    content: Content<R>,
-}
-
-enum Content<R> {
-    Cells { workbook: Box<Xlsx<BufReader<R>>>, extent: Extent },
-    Whole(Range<Data>),
-}
-
-/// Where a sheet has values.
-#[derive(Clone, Debug, Default)]
-struct Extent {
-    values: u64,
-    /// The first and the last column.
-    first: usize,
-    last: usize,
-}
-
-/// What the choice of a sheet depends on.
-struct SheetSummary {
+    book: Book<R>,
     name: String,
-    is_visible: bool,
-    extent: Extent,
+    /// The first and the last column with values.
+    columns: (usize, usize),
+    /// Number of bytes that the texts of a row may have. Many cells may refer to the same text.
+    row_max: usize,
+}
+
+enum Book<R> {
+    Xlsx(Box<Xlsx<R>>),
+    Whole(Box<Sheets<Cursor<Arc<[u8]>>>>),
 }
 
 /// Whether a file that begins with `head` is a workbook.
@@ -52,187 +33,124 @@ pub(crate) fn is_workbook(head: &[u8], file: &mut (impl Read + Seek)) -> bool {
     head.starts_with(OLD_EXCEL) || (head.starts_with(b"PK\x03\x04") && compression::is_document(file))
 }
 
-/// Whether a workbook can be read cell by cell.
-pub(crate) fn is_streamable(file: &mut (impl Read + Seek)) -> bool {
-    let is_one = |name: &str| name.to_lowercase().ends_with("workbook.xml");
-    ZipArchive::new(file).is_ok_and(|archive| archive.file_names().any(|name| name.is_ok_and(|name| is_one(&name))))
-}
-
 impl<R: Read + Seek> Sheet<R> {
-    /// Opens the sheet with this name, or the one with the most values.
-    pub(crate) fn open(mut file: R, name: Option<&str>) -> Result<Sheet<R>, Error> {
-        if !is_streamable(&mut file) {
-            return Sheet::whole(file, name);
-        }
-        let mut workbook = Xlsx::new(BufReader::new(file)).map_err(unreadable)?;
-        let mut sheets = Vec::new();
-        for sheet in workbook.sheets_metadata().to_vec() {
-            let mut extent = Extent::default();
-            each_cell(&mut workbook, &sheet.name, &mut |(_, column), _| {
-                extent.add(column);
+    /// Opens the sheet that is `wanted`, or the one with the most values. Also returns a description.
+    pub(crate) fn open(mut file: R, wanted: Option<&str>, limits: Limits) -> Result<(Sheet<R>, String), Error> {
+        let (mut book, sheets) = if xlsx::is_one(&mut file) {
+            let book = Xlsx::open(file, limits.workbook)?;
+            let sheets: Vec<_> = book.sheets.iter().map(|(name, is_visible, _)| (name.clone(), *is_visible)).collect();
+            (Book::Xlsx(book.into()), sheets)
+        } else if limits.workbook.is_some() {
+            let why = "a node reads only workbooks of Excel since 2007; save this one as .xlsx, or use .import in the shell rqlite";
+            return Err(Error::unusable(why));
+        } else {
+            let mut bytes = Vec::new();
+            file.seek(SeekFrom::Start(0)).and_then(|_| file.read_to_end(&mut bytes)).map_err(Error::Read)?;
+            let book = open_workbook_auto_from_rs(Cursor::new(Arc::from(bytes))).map_err(unreadable)?;
+            let sheets = book
+                .sheets_metadata()
+                .iter()
+                .map(|it| (it.name.clone(), it.visible == SheetVisible::Visible))
+                .collect();
+            (Book::Whole(book.into()), sheets)
+        };
+        let mut filled = Vec::new();
+        for (name, is_visible) in sheets {
+            let (mut values, mut columns) = (0_u64, (usize::MAX, 0));
+            book.for_each_cell(&name, &mut |_, column, _| {
+                (values, columns) = (values + 1, (columns.0.min(column), columns.1.max(column)));
                 Ok(true)
             })?;
-            sheets.push(SheetSummary { name: sheet.name, is_visible: sheet.visible == SheetVisible::Visible, extent });
+            // Notes often have a single column.
+            filled.extend((values > 0).then_some((name, columns, (is_visible, columns.1 > columns.0, values))));
         }
-        let (SheetSummary { name, extent, .. }, others) = choose(sheets, name)?;
-        Ok(Sheet { name, others, content: Content::Cells { workbook: Box::new(workbook), extent } })
+        let names = |sheets: &[(String, _, _)]| sheets.iter().map(|it| it.0.clone()).collect::<Vec<_>>().join(", ");
+        let at = match wanted {
+            Some(name) => filled
+                .iter()
+                .position(|it| it.0 == name)
+                .ok_or(format!("has no sheet '{name}' with values, but {}", names(&filled))),
+            // The first sheet counts if two have as many values.
+            None => (0..filled.len()).rev().max_by_key(|at| filled[*at].2).ok_or("is empty".into()),
+        };
+        let (name, columns, _) = filled.remove(at.map_err(|why| Error::unusable(format!("the workbook {why}")))?);
+        let others = if filled.is_empty() {
+            String::new()
+        } else {
+            format!(" (it also has {}; --sheet chooses)", names(&filled))
+        };
+        let description = format!("the sheet '{name}' of a workbook{others}");
+        Ok((Sheet { book, name, columns, row_max: limits.row }, description))
     }
 
-    fn whole(mut file: R, name: Option<&str>) -> Result<Sheet<R>, Error> {
-        let mut bytes = Vec::new();
-        file.seek(SeekFrom::Start(0)).map_err(Error::Read)?;
-        file.read_to_end(&mut bytes).map_err(Error::Read)?;
-        let mut workbook = open_workbook_auto_from_rs(Cursor::new(Arc::<[u8]>::from(bytes))).map_err(unreadable)?;
-        let mut sheets = Vec::new();
-        for sheet in workbook.sheets_metadata().to_vec() {
-            let range = workbook.worksheet_range(&sheet.name).map_err(unreadable)?;
-            let values = range.used_cells().count() as u64;
-            let extent = Extent { values, first: 0, last: range.width().saturating_sub(1) };
-            sheets.push(SheetSummary { name: sheet.name, is_visible: sheet.visible == SheetVisible::Visible, extent });
-        }
-        let (SheetSummary { name, .. }, others) = choose(sheets, name)?;
-        let range = workbook.worksheet_range(&name).map_err(unreadable)?;
-        Ok(Sheet { name, others, content: Content::Whole(range) })
-    }
-
-    /// Calls `take` with each row that has values, until it returns false. Fails if the texts of a row have more than `row_max`
-    /// bytes: many cells may refer to the same text.
-    pub(crate) fn for_each_row(
-        &mut self,
-        row_max: usize,
-        take: &mut dyn FnMut(Row) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
-        match &mut self.content {
-            Content::Whole(range) => {
-                let first = range.start().map_or(1, |(row, _)| u64::from(row) + 1);
-                for (line, cells) in (first..).zip(range.rows()) {
-                    if !take(Row { line, cells: cells.iter().map(cell).collect() })? {
-                        break;
-                    }
-                }
-                Ok(())
+    /// Calls `take` with each row up to the last one with values, until it returns false. Returns the number of that row.
+    pub(crate) fn for_each_row(&mut self, take: &mut dyn FnMut(Row) -> Result<bool, Error>) -> Result<u64, Error> {
+        let ((first, last), row_max) = (self.columns, self.row_max);
+        let new = |line| Row { line, number: line, cells: vec![Cell::new(Form::Null, ""); last - first + 1] };
+        let (mut row, mut bytes, mut continues) = (new(1), 0, true);
+        self.book.for_each_cell(&self.name, &mut |line, column, cell| {
+            while row.line < line && continues {
+                let next = new(row.line + 1);
+                (continues, bytes) = (take(std::mem::replace(&mut row, next))?, 0);
             }
-            Content::Cells { workbook, extent: Extent { first, last, .. } } => {
-                let new = |line| Row { line, cells: vec![Cell::Missing; *last - *first + 1] };
-                let mut row = new(0);
-                let mut continues = true;
-                let mut bytes = 0;
-                each_cell(workbook, &self.name, &mut |(line, column), value| {
-                    if line != row.line {
-                        bytes = 0;
-                        let done = std::mem::replace(&mut row, new(line));
-                        continues = done.line == 0 || take(done)?;
-                    }
-                    if let Data::String(text) = &value {
-                        bytes += text.len();
-                    }
-                    if bytes > row_max {
-                        let most = row_max >> 20;
-                        return Err(Error::unusable(format!("line {line}: a row is longer than {most} MiB")));
-                    }
-                    row.cells[column - *first] = cell(&value);
-                    Ok(continues)
-                })?;
-                if continues && row.line > 0 {
-                    take(row)?;
-                }
-                Ok(())
+            let wrong = |why: &str| Error::unusable(format!("line {line}: {why}"));
+            let cell = cell.ok_or_else(|| {
+                wrong("a formula has no stored result; open the workbook in a spreadsheet, and save it")
+            })?;
+            bytes += cell.text.len();
+            if bytes > row_max || line < row.line {
+                return Err(wrong(&format!("a row is out of order, or longer than {} MiB", row_max >> 20)));
+            }
+            row.cells[column - first] = cell;
+            Ok(continues)
+        })?;
+        let lines = row.line;
+        if continues { take(row).map(|_| lines) } else { Ok(lines) }
+    }
+
+    pub(crate) fn doubt(&self) -> Option<String> {
+        let why = "zeros that only a cell's format shows, as in 01067, aren't read from this kind of workbook; they are from .xlsx";
+        let Book::Xlsx(book) = &self.book else { return Some(why.into()) };
+        Some(format!(
+            "merged cells such as {} have their value in the first row, and NULL in the others",
+            book.merged.as_ref()?
+        ))
+    }
+}
+
+impl<R: Read + Seek> Book<R> {
+    fn for_each_cell(&mut self, sheet: &str, take: Consumer<'_>) -> Result<(), Error> {
+        let book = match self {
+            Book::Xlsx(book) => return book.for_each_cell(sheet, take),
+            Book::Whole(book) => book,
+        };
+        let (values, formulas) =
+            (book.worksheet_range(sheet).map_err(unreadable)?, book.worksheet_formula(sheet).unwrap_or_default());
+        let ((top, left), (formula_top, formula_left)) =
+            (values.start().unwrap_or_default(), formulas.start().unwrap_or_default());
+        let mut places =
+            formulas.used_cells().map(|(row, column, _)| (formula_top + row as u32, formula_left + column as u32));
+        if let Some((row, column)) = places.find(|place| matches!(values.get_value(*place), None | Some(Data::Empty))) {
+            take(u64::from(row) + 1, column as usize, None)?;
+        }
+        for (row, column, data) in values.used_cells() {
+            if !take(u64::from(top) + row as u64 + 1, left as usize + column, Some(cell(data)))? {
+                break;
             }
         }
+        Ok(())
     }
-}
-
-impl Extent {
-    fn add(&mut self, column: usize) {
-        self.first = if self.values == 0 { column } else { self.first.min(column) };
-        self.last = self.last.max(column);
-        self.values += 1;
-    }
-}
-
-/// Calls `take` with the line and the column of each value, until it returns false.
-fn each_cell<R: Read + Seek>(
-    workbook: &mut Xlsx<BufReader<R>>,
-    sheet: &str,
-    take: &mut dyn FnMut((u64, usize), Data) -> Result<bool, Error>,
-) -> Result<(), Error> {
-    let mut cells = match workbook.worksheet_cells_reader(sheet) {
-        Ok(cells) => cells,
-        // The sheet is a chart.
-        Err(XlsxError::NotAWorksheet(_)) => return Ok(()),
-        Err(error) => return Err(unreadable(error)),
-    };
-    while let Some(cell) = cells.next_cell().map_err(unreadable)? {
-        let (row, column) = cell.get_position();
-        if column as usize >= COLUMNS_MAX {
-            return Err(unreadable(format!("it has more than {COLUMNS_MAX} columns")));
-        }
-        let is_empty = matches!(cell.get_value(), DataRef::Empty);
-        if !is_empty && !take((u64::from(row) + 1, column as usize), cell.get_value().clone().into())? {
-            break;
-        }
-    }
-    Ok(())
-}
-
-fn unreadable(error: impl std::fmt::Display) -> Error {
-    Error::unusable(format!("the workbook can't be read: {error}"))
-}
-
-/// Returns the sheet with this name, or the one with the most values, and the names of the others that have some.
-fn choose(mut sheets: Vec<SheetSummary>, name: Option<&str>) -> Result<(SheetSummary, Vec<String>), Error> {
-    sheets.retain(|sheet| sheet.extent.values > 0);
-    let names = |sheets: &[SheetSummary]| sheets.iter().map(|sheet| sheet.name.clone()).collect::<Vec<_>>();
-    let at = match name {
-        Some(name) => sheets.iter().position(|sheet| sheet.name == name).ok_or_else(|| {
-            let known = names(&sheets).join(", ");
-            Error::unusable(format!("the workbook has no sheet '{name}' with values, but {known}"))
-        })?,
-        // Notes often have a single column. The first sheet counts if two have as many values.
-        None => (0..sheets.len())
-            .rev()
-            .max_by_key(|at| {
-                let SheetSummary { is_visible, extent, .. } = &sheets[*at];
-                (*is_visible, extent.last > extent.first, extent.values)
-            })
-            .ok_or_else(|| Error::unusable("the workbook is empty"))?,
-    };
-    let chosen = sheets.remove(at);
-    Ok((chosen, names(&sheets)))
 }
 
 fn cell(data: &Data) -> Cell {
     match data {
-        Data::Empty => Cell::Missing,
-        Data::String(text) => Cell::text(text.trim()),
-        Data::Int(number) => Cell::Typed((*number).into()),
-        // A sheet stores integers as floats.
-        Data::Float(number) if number.fract() == 0.0 && number.abs() < 1e15 => Cell::Typed((*number as i64).into()),
-        Data::Float(number) => {
-            Number::from_f64(*number).map_or(Cell::Missing, |number| Cell::Typed(Value::Number(number)))
+        Data::Int(_) | Data::Float(_) => Format::General.cell(data.to_string().parse().unwrap_or_default(), false),
+        Data::Bool(_) => Cell::new(Form::Bool, data.to_string()),
+        Data::DateTime(time) if time.is_duration() => Format::Duration.cell(time.as_f64(), false),
+        Data::DateTime(time) => {
+            let is_1904 = *time == ExcelDateTime::new(time.as_f64(), ExcelDateTimeType::DateTime, true);
+            if (0.0..1.0).contains(&time.as_f64()) { Format::Time } else { Format::Date }.cell(time.as_f64(), is_1904)
         }
-        Data::Bool(is_true) => Cell::Typed(i64::from(*is_true).into()),
-        Data::DateTime(time) => Cell::text(date(time)),
-        Data::DateTimeIso(text) | Data::DurationIso(text) => Cell::text(text.as_str()),
-        Data::Error(error) => Cell::text(error.to_string()),
-    }
-}
-
-/// Writes a date as SQLite does. A time without a date is stored as a part of the first day.
-fn date(time: &ExcelDateTime) -> String {
-    let (year, month, day, hour, minute, second, milliseconds) = time.to_ymd_hms_milli();
-    let clock = match milliseconds {
-        0 => format!("{hour:02}:{minute:02}:{second:02}"),
-        _ => format!("{hour:02}:{minute:02}:{second:02}.{milliseconds:03}"),
-    };
-    let days = time.as_f64();
-    if time.is_duration() {
-        let seconds = (days * 86400.0).round() as i64;
-        return format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
-    }
-    match (days < 1.0, days.fract() == 0.0) {
-        (true, _) => clock,
-        (false, true) => format!("{year:04}-{month:02}-{day:02}"),
-        (false, false) => format!("{year:04}-{month:02}-{day:02} {clock}"),
+        other => Cell::new(Form::Label, other.to_string()),
     }
 }

@@ -6,14 +6,13 @@ use std::io::{self, Read, Seek};
 
 use bytes::Bytes;
 use futures::{Stream, stream};
-use serde_json::Value;
 
 use super::convert::{Converter, Failure, FileReader, LAYERS_MAX};
 use super::{CHUNK_SIZE, Received, Uploads};
 use crate::Error;
 use rqlite_base::panics::contain;
 use rqlite_base::world::{File, Lane};
-use rqlite_import::table::{Limits, Options, Table};
+use rqlite_import::table::{Column, Limits, Options, Table, Value};
 use rqlite_import::{Error as ImportError, compression};
 use rqlite_storage::db::temporary::TemporaryFile;
 
@@ -29,14 +28,8 @@ const ROW_GROWTH: usize = 16;
 /// What to do with a table.
 pub enum TableRequest {
     Preview,
-    Import(Target),
-}
-
-/// Where rows go.
-pub struct Target {
-    pub table: String,
-    /// See [`Table::keep_texts`].
-    pub texts: Vec<String>,
+    /// The rows go to the table with this name.
+    Import(String),
 }
 
 /// The result of reading a table.
@@ -48,9 +41,9 @@ pub enum TableResult {
 /// What a table looks like.
 pub struct Preview {
     pub description: String,
+    pub lines: Vec<String>,
     pub warnings: Vec<String>,
-    /// The names of the columns, and their types.
-    pub columns: Vec<(String, &'static str)>,
+    pub columns: Vec<Column>,
     /// Number of rows.
     pub count: u64,
     /// The first rows. `None`: a JSON object lacks this column.
@@ -137,9 +130,8 @@ fn read(
     let opened = converter.open(file.path())?;
     let mut table = Table::open(FileReader::new(&*opened)?, options, limits)?;
     match request {
-        TableRequest::Preview => Ok(TableResult::Preview(preview(&mut table)?)),
-        TableRequest::Import(Target { table: target, texts }) => {
-            table.keep_texts(&texts);
+        TableRequest::Preview => Ok(TableResult::Preview(preview(table)?)),
+        TableRequest::Import(target) => {
             let (file, Received { length, .. }) = converter.write(|to| table.write_sql(&target, to))?;
             let opened = converter.open(file.path())?;
             Ok(TableResult::Sql(SqlText { file, opened, length }))
@@ -147,21 +139,16 @@ fn read(
     }
 }
 
-fn preview(table: &mut Table<impl Read + Seek>) -> Result<Preview, ImportError> {
+fn preview(mut table: Table<impl Read + Seek>) -> Result<Preview, ImportError> {
     let mut rows = Vec::new();
     let mut bytes = 0;
     table.rows(&mut |_, row| {
-        bytes += row.iter().flatten().filter_map(Value::as_str).map(str::len).sum::<usize>();
+        bytes += row.iter().flatten().map(|value| value.literal().len()).sum::<usize>();
         rows.push(row);
         Ok(rows.len() < PREVIEW && bytes < PREVIEW_BYTES)
     })?;
-    Ok(Preview {
-        description: table.description.clone(),
-        warnings: table.warnings.clone(),
-        columns: table.columns.iter().map(|column| (column.name.clone(), column.kind.sql().trim())).collect(),
-        count: table.count,
-        rows,
-    })
+    let Table { description, lines, warnings, columns, count, .. } = table;
+    Ok(Preview { description, lines, warnings, columns, count, rows })
 }
 
 #[cfg(test)]
@@ -173,19 +160,20 @@ mod tests {
     #[test]
     fn a_preview_has_the_first_rows() {
         let rows: String = (1..=30).map(|row| format!("{row}\tx\n")).collect();
-        let mut table =
+        let table =
             Table::open(Cursor::new(format!("id\tname\n{rows}")), Options::default(), Limits::default()).unwrap();
-        let preview = preview(&mut table).unwrap();
+        let preview = preview(table).unwrap();
         assert_eq!((preview.count, preview.rows.len()), (30, 20));
-        assert_eq!(preview.columns, [("id".to_string(), "INTEGER"), ("name".to_string(), "TEXT")]);
+        let columns: Vec<_> = preview.columns.iter().map(|column| (&*column.name, &*column.kind)).collect();
+        assert_eq!(columns, [("id", "INTEGER"), ("name", "TEXT")]);
     }
 
     #[test]
     fn a_preview_of_long_rows_is_short() {
         let rows: String = (0..30).map(|row| format!("{row}\t{}\n", "x".repeat(400 << 10))).collect();
-        let mut table =
+        let table =
             Table::open(Cursor::new(format!("id\tname\n{rows}")), Options::default(), Limits::default()).unwrap();
-        let preview = preview(&mut table).unwrap();
+        let preview = preview(table).unwrap();
         assert_eq!((preview.count, preview.rows.len()), (30, 3));
     }
 }

@@ -71,11 +71,6 @@ pub const SLICES: &[Slice] = &[
                 ),
             },
             Step {
-                name: "takeovers",
-                minutes: 2,
-                work: Work::Tests(&["no_acknowledged_write_is_lost_whatever_fails"], Development, Seeds("SEEDS")),
-            },
-            Step {
                 name: "crashes in checkpoints",
                 minutes: 2,
                 work: Work::Tests(&["sim::it::checkpoint::more_seeds"], Development, Seeds("CRASH_SEEDS")),
@@ -116,6 +111,22 @@ pub const SLICES: &[Slice] = &[
             minutes: 15,
             work: Work::Tests(&["random_mistakes_are_undone_or_refused"], Release, Seeds("SEEDS")),
         }],
+    },
+    Slice {
+        name: "migration",
+        about: "data from rqlite's directories and from the tables of other programs arrives unchanged",
+        steps: &[
+            Step {
+                name: "takeovers",
+                minutes: 8,
+                work: Work::Tests(&["no_acknowledged_write_is_lost_whatever_fails"], Development, Seeds("SEEDS")),
+            },
+            Step {
+                name: "imports",
+                minutes: 8,
+                work: Work::Tests(&["random_tables_of_other_programs"], Development, Seeds("SEEDS")),
+            },
+        ],
     },
     Slice {
         name: "history",

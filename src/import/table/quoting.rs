@@ -1,0 +1,18 @@
+//! Which quotes mark a text. The reader and the shell's `.export` agree on this, so that an export comes back unchanged.
+
+pub use super::cell::are_needless;
+use super::convert::Affinity;
+use super::layout::is_total;
+use super::{dates, numbers};
+
+/// Whether `text` may be read as something else, unless its quotes mark it.
+pub fn is_misleading(text: &str) -> bool {
+    let is_date = dates::formats_of(text).any(|format| format != dates::DateFormat::Iso);
+    let is_special = text == "\\N" || text == "\u{1a}" || text.starts_with("```") || is_total(text);
+    numbers::is_number(text.trim()) || is_date || is_special
+}
+
+/// Whether a column of the type `kind` takes a text only if its quotes mark it.
+pub fn is_for_numbers(kind: &str) -> bool {
+    Affinity::of(kind).is_for_numbers()
+}

@@ -1,0 +1,169 @@
+//! Recognises the format of a file, and reads its rows from the start as often as needed.
+
+use std::io::{Read, Seek, SeekFrom};
+
+use super::cell::Row;
+use super::csv::{self, SEPARATORS};
+use super::json;
+use super::options::{Limits, Options};
+use super::workbook::{self, Sheet};
+use crate::Error;
+use crate::encoding::{self, DetectedEncoding, Utf8};
+use rqlite_base::sql::words;
+
+/// Number of bytes in which the separator is searched.
+const SAMPLE_BYTES: u64 = 64 << 10;
+
+pub(crate) enum Source<R> {
+    Text { file: R, found: DetectedEncoding, row_max: usize, lacks_quotes: bool, format: Format },
+    Sheet(Box<Sheet<R>>),
+}
+
+pub(crate) enum Format {
+    Separated(u8),
+    /// `names` has the keys that were seen so far.
+    Json {
+        is_array: bool,
+        names: Vec<String>,
+    },
+}
+
+impl<R: Read + Seek> Source<R> {
+    /// Also returns a description of the format.
+    pub(crate) fn open(mut file: R, options: &Options, limits: Limits) -> Result<(Source<R>, String), Error> {
+        let mut head = Vec::new();
+        (&mut file).take(4096).read_to_end(&mut head).map_err(Error::Read)?;
+        if workbook::is_workbook(&head, &mut file) {
+            let (sheet, description) = Sheet::open(file, options.sheet.as_deref(), limits)?;
+            return Ok((Source::Sheet(sheet.into()), description));
+        }
+        // These formats are binary, so they are refused before the encoding is detected.
+        if head.starts_with(b"SQLite format 3") || head.starts_with(b"%PDF") {
+            refuse_non_tables(&String::from_utf8_lossy(&head))?;
+        }
+        if options.sheet.is_some() {
+            return Err(Error::unusable("--sheet is for workbooks, and this file is none"));
+        }
+        let found = options.encoding.map_or_else(|| encoding::detect(from_start(&mut file)?), Ok)?;
+        let mut start = Vec::new();
+        Utf8::new(from_start(&mut file)?, found).take(SAMPLE_BYTES).read_to_end(&mut start).map_err(Error::reading)?;
+        let (start, name) = (String::from_utf8_lossy(&start), found.encoding.name());
+        if !options.is_exact {
+            refuse_non_tables(&start)?;
+        }
+        let marked =
+            start.strip_prefix("sep=").and_then(|rest| rest.bytes().next()).filter(|byte| !b"\r\n".contains(byte));
+        let separator = options.separator.or(marked).or_else(|| csv::separator(&start));
+        let words = SEPARATORS.iter().find(|(known, _)| Some(*known) == separator).map(|(_, words)| words.to_string());
+        let (format, description) = match (json_start(&start).filter(|_| !options.is_exact), separator) {
+            (Some(is_array), _) => (Format::Json { is_array, names: Vec::new() }, format!("JSON in {name}")),
+            (None, None) => (Format::Separated(b','), format!("a text in {name} with a single column")),
+            (None, Some(byte)) => {
+                let words = words.unwrap_or(format!("'{}'", byte.escape_ascii()));
+                (Format::Separated(byte), format!("a text in {name} with {words} between the values"))
+            }
+        };
+        Ok((Source::Text { file, found, row_max: limits.row, lacks_quotes: options.lacks_quotes, format }, description))
+    }
+
+    /// Calls `take` with each row, until it returns false. Returns how many lines or objects were read.
+    pub(crate) fn for_each_row(&mut self, take: &mut dyn FnMut(Row) -> Result<bool, Error>) -> Result<u64, Error> {
+        let (text, row_max, lacks_quotes, format) = match self {
+            Source::Sheet(sheet) => return sheet.for_each_row(take),
+            Source::Text { file, found, row_max, lacks_quotes, format } => {
+                (Utf8::new(from_start(file)?, *found), *row_max, *lacks_quotes, format)
+            }
+        };
+        let mut rows = match format {
+            Format::Json { is_array, names } => return json::for_each_row(text, *is_array, row_max, names, take),
+            Format::Separated(separator) => csv::Rows::new(text, *separator, row_max),
+        };
+        rows.has_quotes &= !lacks_quotes;
+        while rows.next()?.map(&mut *take).transpose()? == Some(true) {}
+        Ok(rows.lines)
+    }
+
+    pub(crate) fn separator(&self) -> Option<u8> {
+        if let Source::Text { format: Format::Separated(separator), .. } = self { Some(*separator) } else { None }
+    }
+
+    /// Returns the keys of JSON.
+    pub(crate) fn names(&self) -> Option<&[String]> {
+        if let Source::Text { format: Format::Json { names, .. }, .. } = self { Some(names) } else { None }
+    }
+
+    pub(crate) fn is_json(&self) -> bool {
+        self.names().is_some()
+    }
+
+    /// Returns what may be wrong with all values. `non_ascii` is one that depends on the encoding.
+    pub(crate) fn doubt(&self, non_ascii: Option<String>) -> Option<String> {
+        let found = match self {
+            Source::Sheet(sheet) => return sheet.doubt(),
+            Source::Text { found, .. } => found,
+        };
+        let (line, name) = (found.guessed_from?, found.encoding.name());
+        let reads = non_ascii.map_or(String::new(), |text| format!(", which reads '{text}'"));
+        Some(format!("line {line} isn't UTF-8, so the encoding is a guess: {name}{reads}; --encoding names another"))
+    }
+}
+
+fn from_start<R: Seek>(file: &mut R) -> Result<&mut R, Error> {
+    file.seek(SeekFrom::Start(0)).map_err(Error::Read)?;
+    Ok(file)
+}
+
+/// Whether a text is JSON, and if so, whether it is an array. `None`: it isn't.
+fn json_start(start: &str) -> Option<bool> {
+    let start = start.trim_start();
+    let next = start.get(1..).unwrap_or_default().trim_start();
+    match start.chars().next() {
+        Some('[') if next.starts_with(['{', ']', '[']) => Some(true),
+        Some('{') if next.starts_with(['"', '}']) => Some(false),
+        _ => None,
+    }
+}
+
+const FENCE: &str = "the file has a Markdown fence around its JSON; remove its first and its last line";
+
+/// Fails if a text isn't a table. Otherwise it would be imported as a single column.
+fn refuse_non_tables(start: &str) -> Result<(), Error> {
+    let text = start.trim_start();
+    let has = |beginning: &str| text.get(..beginning.len()).is_some_and(|start| start.eq_ignore_ascii_case(beginning));
+    let others = [
+        ("%PDF", "the file is a PDF document; save the table as CSV"),
+        ("<", "the file is a web page or XML; save the table as CSV or as a workbook"),
+        ("//", "the file begins with a comment, which neither JSON nor CSV has; remove it"),
+        ("```json", FENCE),
+        ("```\n[", FENCE),
+        ("```\n{", FENCE),
+    ];
+    if text.is_empty() {
+        return Err(Error::unusable("the file is empty"));
+    }
+    if has("SQLite format 3") {
+        return Err(Error::NoTable("the file is a database; .restore loads it".into()));
+    }
+    if is_sql(text) {
+        return Err(Error::NoTable("the file is SQL text; .read or .restore runs it".into()));
+    }
+    match others.into_iter().find(|(beginning, _)| has(beginning)) {
+        Some((_, why)) => Err(Error::unusable(why)),
+        None => Ok(()),
+    }
+}
+
+/// Whether a text begins with a statement, after comments.
+fn is_sql(text: &str) -> bool {
+    let mut words = words(text).filter(|word| !word.is(";")).map(|word| word.text.to_ascii_uppercase());
+    let [first, second] = [0; 2].map(|_| words.next().unwrap_or_default());
+    let seconds: &[&str] = match first.as_str() {
+        "ALTER" | "CREATE" | "DROP" => &["DATABASE", "INDEX", "TABLE", "TEMP", "TRIGGER", "UNIQUE", "VIEW", "VIRTUAL"],
+        "BEGIN" => &["CREATE", "DROP", "IMMEDIATE", "INSERT", "PRAGMA", "TRANSACTION"],
+        "INSERT" => &["INTO", "OR"],
+        "PRAGMA" => return second.starts_with(|letter: char| letter.is_ascii_alphabetic()),
+        "REPLACE" => &["INTO"],
+        _ => &[],
+    };
+    seconds.contains(&second.as_str())
+}
