@@ -84,9 +84,9 @@ impl Sink for Csv<'_> {
         let Quotes { has_names: true, columns, has_empty_row, .. } = &self.quotes else { return Ok(()) };
         let name = |(at, (name, column)): (usize, (&Value, &Column))| {
             let name = name.text();
-            // A file that begins with other signs may be JSON or a web page.
-            let is_word = name.starts_with(|first: char| first.is_alphabetic() || first == '_');
-            let is_odd = at == 0 && (!is_word || name.starts_with("sep="));
+            // A file that begins like this may be taken for another format, or its first line for a comment.
+            let signs = ['[', '{', '<', '%', '/', '`', '#', '-', '\u{feff}'];
+            let is_odd = at == 0 && (name.starts_with(signs) || name.starts_with("sep="));
             field(
                 &name,
                 column.marks_name() || (at == 0 && *has_empty_row) || is_odd || name.starts_with(char::is_numeric),
