@@ -63,7 +63,9 @@ fn targets(columns: Option<&str>, texts: Option<&str>) -> Result<Vec<Target>, Fa
             .map_err(|_| Failure::invalid("texts must be a JSON array of names"))?;
         let target =
             |name: String| Target { kind: if name.is_empty() { "" } else { "TEXT" }.into(), name, ..Target::default() };
-        return Ok(texts.into_iter().map(target).collect());
+        // A column without a name says that the table may have more.
+        let more = (!texts.is_empty()).then(Target::default);
+        return Ok(texts.into_iter().map(target).chain(more).collect());
     };
     let columns: Vec<(String, String, u8, u8)> = serde_json::from_str(columns).map_err(|_| {
         Failure::invalid("columns must be a JSON array with [name, type, notnull, hidden] for each column")

@@ -97,10 +97,14 @@ export function Import({ file }: { file: File }) {
       return setOptions({ ...options });
     }
     if (exists && !confirm(`The table ${table} exists. Add ${plural(count, 'row')} to it?`)) return;
+    const rowsText = plural(count, 'row');
+    const done = (await mayDropRows(table))
+      ? `Done. Sent ${rowsText} to ${table}, whose ON CONFLICT or trigger may have ignored or replaced some.`
+      : `Done. Imported ${rowsText} into ${table}.`;
     setProgress({ sent: 0 });
     const path = `../console/table?${new URLSearchParams({ ...params, table })}`;
     const ended = await upload(path, 'application/octet-stream', file, (sent) => setProgress({ sent }));
-    setProgress('done' in ended ? { done: `Done. Imported ${plural(count, 'row')} into ${table}.` } : ended);
+    setProgress('done' in ended ? { done } : ended);
   };
 
   return (
@@ -151,6 +155,12 @@ async function read(file: File, table: string, options: Options): Promise<Readin
   const params = { options: optionsText(options), columns: await columnsOf(table) };
   const preview = await get<Preview>(`console/table?${new URLSearchParams(params)}`, content(file));
   return { preview, table, exists: params.columns !== '[]', params };
+}
+
+/** Whether an INSERT into a table may succeed without adding a row. */
+async function mayDropRows(table: string): Promise<boolean> {
+  const { results } = await query([`SELECT sql FROM sqlite_schema WHERE tbl_name = ${literal(table)} COLLATE NOCASE`]);
+  return rows(results[0]).some(([sql]) => /\b(CONFLICT|RAISE)[\s(]+(IGNORE|REPLACE)\b/i.test(String(sql)));
 }
 
 /** Returns the parameter `columns` for a table. */

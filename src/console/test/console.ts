@@ -264,6 +264,12 @@ await step('a table is imported as its report says', async () => {
   await page.getByText("line 2: column price has 'free', but the table's column is for numbers").waitFor();
   await page.getByRole('textbox', { name: /^Text for NULL/ }).fill('free');
   await page.getByRole('button', { name: 'Import 1 row' }).waitFor();
+
+  const create = JSON.stringify(['CREATE TABLE once(a UNIQUE ON CONFLICT IGNORE)']);
+  await fetch(`${follower.url}/db/execute`, { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: create });
+  await choose('once.csv', 'a\n1\n1\n');
+  await page.getByRole('button', { name: 'Import 2 rows' }).click();
+  await page.getByText('may have ignored or replaced some').waitFor();
 });
 
 await step('the status of each node can be seen', async () => {
