@@ -1,5 +1,6 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { defineConfig, type Plugin } from 'vite';
+import { help } from './help-plugin.ts';
 
 // `npm run dev` shows the console of the node at this address.
 const node = process.env.NODE_URL ?? 'http://localhost:4001';
@@ -23,7 +24,7 @@ function licenses(): Plugin {
 }
 
 export default defineConfig({
-  plugins: [licenses()],
+  plugins: [help(), licenses()],
   // The console may be behind a proxy that adds a path.
   base: './',
   build: {
