@@ -1,7 +1,11 @@
 /** Requests to the node that serves this page. */
+import { capitalize } from './format';
 
 /** Integers that a JavaScript number can't hold are a bigint. */
 export type Value = null | boolean | number | bigint | string;
+
+/** SQL, alone or with its parameters. */
+export type Statement = string | [sql: string, ...parameters: string[]];
 
 /** The result of a statement. */
 export interface Result {
@@ -38,17 +42,23 @@ export interface Status {
     upload_destination: string;
     upload_interval: string;
   };
-  node: { uptime: string };
+  /** `version` is that of rqlite's API. Older nodes omit `release`. */
+  build: { release?: string; version: string };
+  node: { start_time: string; uptime: string };
   store: {
     /** Whether all nodes have the same data. Older nodes omit it. */
     attestation?: { different: string[]; equal_at: string; equal_index: number; inspected_at: string };
     /** How the node's flags differ from those of the cluster. Older nodes omit it. */
     differences?: string[];
+    dir: string;
+    dir_size: number;
     followers: Record<string, { entries_behind: number; last_contact: string }>;
-    raft: { state: string; term: number };
+    leader: { node_id: string };
+    node_id: string;
+    raft: { applied_index: number; commit_index: number; last_log_index: number; state: string; term: number; voter: boolean };
     /** Older nodes omit it. */
     recent_past?: { from: string };
-    sqlite3: { db_size: number };
+    sqlite3: { db_size: number; version: string; wal_size: number };
   };
 }
 
@@ -78,7 +88,7 @@ export async function send(path: string, options?: RequestInit, onProgress?: OnP
   if (response.status === 401) throw new Error('Your user lacks the permission for this.');
   if (onProgress && response.status === 503 && response.headers.has('Retry-After')) {
     // The part after the semicolon is advice for programs.
-    onProgress((await response.text()).trim().replace(/;.*/s, '').replace(/^./, (first) => first.toUpperCase()));
+    onProgress(capitalize((await response.text()).trim().replace(/;.*/s, '')));
     await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
     return send(path, options, onProgress);
   }
@@ -111,7 +121,7 @@ export async function runAt(at: string, statements: string[], onProgress: OnProg
 
 async function post(
   path: string,
-  statements: string[],
+  statements: Statement[],
   options: string,
   signal?: AbortSignal,
   onProgress?: OnProgress,
@@ -132,14 +142,38 @@ interface Results {
   stored?: true;
 }
 
-/** Runs reads. Without a leader, this node answers (`isLocal`), and its data may be stale. */
-export async function query(statements: string[]): Promise<{ results: Result[]; isLocal: boolean }> {
+/** Which database a read uses, and how the caller follows it. */
+export interface Source {
+  /** A recovery point. Without one, it is the current database. */
+  at?: string;
+  /** Whether a `scan` reads this node's data, because `query` has found no leader. */
+  isLocal?: boolean;
+  signal?: AbortSignal;
+  onProgress?: OnProgress;
+}
+
+/** Runs quick reads. Without a leader, this node answers (`isLocal`), and its data may be stale. */
+export async function query(statements: string[], source: Source = {}): Promise<{ results: Result[]; isLocal: boolean }> {
+  const { at, signal, onProgress = () => {} } = source;
+  if (at !== undefined) return { results: await runAt(at, statements, onProgress, signal), isLocal: false };
   try {
-    return { results: await post('db/query', statements, 'timeout=5s'), isLocal: false };
+    return { results: await post('db/query', statements, 'timeout=5s', signal), isLocal: false };
   } catch (error) {
-    const results = await post('db/query', statements, 'level=none').catch(() => Promise.reject(error));
+    const results = await post('db/query', statements, 'level=none', signal).catch(() => Promise.reject(error));
     return { results, isLocal: true };
   }
+}
+
+/** Limits a read that the console sends of its own accord. A view may never end. */
+const SCAN_TIMEOUT = '2m';
+
+/** Runs a read that may scan a whole table, and returns its rows. */
+export async function scan(statement: Statement, { at, isLocal, signal, onProgress = () => {} }: Source): Promise<Value[][]> {
+  const options = new URLSearchParams({ timeout: SCAN_TIMEOUT, db_timeout: SCAN_TIMEOUT });
+  if (at !== undefined) options.set('at', at);
+  if (isLocal) options.set('level', 'none');
+  const [result] = await post('db/query', [statement], options.toString(), signal, at === undefined ? undefined : onProgress);
+  return rows(result);
 }
 
 /** Returns the rows of a result. */

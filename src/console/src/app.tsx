@@ -1,11 +1,15 @@
 import { useEffect, useLayoutEffect, useState } from 'preact/hooks';
 import { get, type MissingPermissions } from './api';
 import { Backup } from './backup';
+import { Browse } from './browse/browse';
 import { Theme } from './chart';
-import { Badge, Cluster, fetchMembers, role } from './cluster';
-import { usePath, usePolled, useStored } from './hooks';
+import { Badge, Cluster } from './cluster';
+import { Help } from './help';
+import { usePolled, useStored } from './hooks';
 import { ImportPage, isNamedAsTable } from './import';
-import type { QueryTarget } from './recovery-point';
+import { fetchCluster, fetchOwnId, readiness, role } from './members';
+import type { RecoveryPoint } from './recovery-point';
+import { useRoute } from './route';
 import { WriteList } from './write-list';
 import { Query } from './query';
 import { Schema } from './schema';
@@ -13,6 +17,7 @@ import { Status } from './status';
 
 const PAGES = {
   '': 'Cluster',
+  browse: 'Browse',
   query: 'Query',
   schema: 'Schema',
   import: 'Import',
@@ -23,14 +28,15 @@ const PAGES = {
 
 /** The layout around all pages. */
 export function App() {
-  const path = usePath();
-  const [page = '', ...rest] = path.split('/');
-  const cluster = usePolled(fetchMembers, 3);
-  const { value: own } = usePolled(() => get<string>('status?key=store.node_id'), 60);
+  const route = useRoute();
+  const { page, name } = route;
+  const { value: own } = usePolled(fetchOwnId, 15);
+  const { value: cluster } = usePolled(() => fetchCluster(own), 3, own);
   const permissions = usePolled(() => get<MissingPermissions>('console/lacks'), 60);
   const missing = permissions.value ?? (permissions.error ? {} : undefined);
-  const [view, setView] = useState<QueryTarget>({});
-  const members = cluster.value ?? [];
+  const mayTimeTravel = !!missing && !missing['/db/query/past'];
+  const [queryPoint, setQueryPoint] = useState<RecoveryPoint>();
+  const members = cluster?.members ?? [];
   const self = members.find((member) => member.id === own);
   const prefersDark = matchMedia('(prefers-color-scheme: dark)').matches;
   const [theme, setTheme] = useStored('theme', prefersDark ? 'dark' : 'light');
@@ -57,7 +63,7 @@ export function App() {
       removeEventListener('drop', drop);
     };
   }, []);
-  const title = PAGES[page as keyof typeof PAGES] ?? 'Cluster';
+  const title = page === 'help' ? 'Troubleshooting' : (PAGES[page as keyof typeof PAGES] ?? 'Cluster');
   useEffect(() => {
     document.title = `${title} – rqlite${own ? ` ${own}` : ''}`;
   }, [title, own]);
@@ -75,27 +81,30 @@ export function App() {
           ))}
         </nav>
         <span class="self">
-          {own} {self && <Badge role={role(self)} />}
+          {own} {self && <Badge text={role(self)} />}{' '}
+          {self && 'ready' in self.health && !self.health.ready && <Badge text={readiness(self.health)} />}
         </span>
         <button type="button" onClick={() => setTheme(theme === 'dark' ? 'light' : 'dark')}>
           {theme === 'dark' ? 'Light' : 'Dark'}
         </button>
       </header>
-      <Theme.Provider value={theme}>{title === 'Cluster' && <Cluster {...cluster} />}</Theme.Provider>
-      <Query hidden={title !== 'Query'} view={view} onView={setView} mayTimeTravel={!!missing && !missing['/db/query/past']} />
-      {title === 'Schema' && <Schema path={rest.join('/')} />}
+      <Theme.Provider value={theme}>{title === 'Cluster' && <Cluster cluster={cluster} />}</Theme.Provider>
+      {title === 'Browse' && <Browse route={route} mayTimeTravel={mayTimeTravel} />}
+      <Query hidden={title !== 'Query'} point={queryPoint} onPoint={setQueryPoint} mayTimeTravel={mayTimeTravel} />
+      {title === 'Schema' && <Schema route={route} mayTimeTravel={mayTimeTravel} />}
       {title === 'Import' && <ImportPage file={imported} onChoose={setImported} />}
       <WriteList
         hidden={title !== 'Recent writes'}
-        chosen={page === 'past' ? rest.join('/') : ''}
+        chosen={page === 'past' ? name : ''}
         missing={missing}
-        onTimeTravel={(view) => {
-          setView(view);
+        onTimeTravel={(point) => {
+          setQueryPoint(point);
           location.hash = '#/query';
         }}
       />
       {title === 'Backup' && <Backup members={members} dropped={dropped} mayCompare={!!missing && !missing['/db/open']} />}
       {title === 'Status' && <Status members={members} />}
+      {title === 'Troubleshooting' && <Help anchor={name} />}
     </>
   );
 }

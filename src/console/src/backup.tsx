@@ -1,9 +1,9 @@
 import { useEffect, useState } from 'preact/hooks';
 import { get } from './api';
-import type { Member } from './cluster';
 import { bytes } from './format';
 import { useEffectEvent } from './hooks';
 import { Import, isTable } from './import';
+import type { Member } from './members';
 import { restoreUrl } from './recovery-point';
 import { type Progress, ProgressView, upload } from './upload';
 

@@ -1,43 +1,34 @@
 import { useState } from 'preact/hooks';
-import { get, type Node, type Status } from './api';
+import { get, type Status } from './api';
+import { Attention } from './attention';
 import { Chart } from './chart';
-import { bytes, duration } from './format';
-import { type Polled, usePolled } from './hooks';
+import { age, bytes, duration } from './format';
+import { usePolled } from './hooks';
+import { type ClusterState, type Member, readiness, role } from './members';
 import { plain, Table } from './table';
 
-/** A node, with its status if it is reachable. */
-export interface Member extends Node {
-  status?: Status;
-}
-
-/** Fetches the status of all nodes, through the node that serves this page. */
-export async function fetchMembers(): Promise<Member[]> {
-  const { nodes } = await get<{ nodes: Node[] }>('nodes?nonvoters&ver=2&timeout=2s');
-  const withStatus = async (node: Node) => {
-    const status = node.reachable && (await get<Status>(`status?node=${encodeURIComponent(node.id)}`).catch(() => null));
-    return { ...node, status: status || undefined };
-  };
-  return Promise.all(nodes.map(withStatus));
-}
-
-/** Shows the cluster's health, and charts of the last hour. */
-export function Cluster({ value: members = [], error }: Polled<Member[]>) {
+/** Shows what needs attention, the nodes, and charts of the last hour. */
+export function Cluster({ cluster }: { cluster?: ClusterState }) {
+  const members = cluster?.members ?? [];
   const leader = members.find((member) => member.leader);
   const lag = (member: Member) => leader?.status?.store.followers[member.id]?.entries_behind;
   const row = (member: Member) => [
     member.id,
     role(member),
+    readiness(member.health),
     member === leader ? null : (lag(member) ?? null),
     member.status?.store.sqlite3.db_size ?? null,
     member.status ? duration(member.status.node.uptime) : null,
     member.api_addr ?? null,
     member.addr,
   ];
-  const columns = ['Node', 'Role', 'Lag (entries)', 'Database', 'Uptime', 'API', 'Raft'];
+  const columns = ['Node', 'Role', 'State', 'Lag (entries)', 'Database', 'Uptime', 'API', 'Raft'];
   return (
     <main>
       <h1>Cluster</h1>
-      {error ? <p class="bad">{error}</p> : <Health members={members} leader={leader} />}
+      {cluster?.error && <p class="bad">{cluster.error}</p>}
+      {cluster && <Attention cluster={cluster} />}
+      {members.length > 0 && <Quorum members={members} leader={leader} />}
       {members.flatMap(({ id, status }) =>
         (status?.store.differences ?? []).map((difference, at) => (
           <p key={`${id} ${at}`} class="warning">
@@ -48,57 +39,46 @@ export function Cluster({ value: members = [], error }: Polled<Member[]>) {
       <Table
         columns={columns}
         rows={members.map(row)}
+        isComplete
         show={(value, column) => {
           if (value === null) return '–';
           if (columns[column] === 'Database') return bytes(Number(value));
           if (columns[column] === 'API') return <a href={`${value}/console/`}>{value}</a>;
-          if (columns[column] === 'Role') return <Badge role={String(value)} />;
+          if (columns[column] === 'Role' || columns[column] === 'State') return <Badge text={String(value)} />;
           return plain(value);
         }}
       />
       {members.length > 1 && <Attestation attestation={leader?.status?.store.attestation} />}
       {leader?.status && <Reach status={leader.status} />}
-      {leader?.status && <Backups status={leader.status.auto_backups} />}
+      {leader?.status?.auto_backups && <Backups status={leader.status.auto_backups} />}
       <LastHour members={members.filter((member) => member.reachable)} />
     </main>
   );
 }
 
-/** Returns the name of a node's role. */
-export function role(member: Member): string {
-  if (!member.reachable) return 'Unreachable';
-  if (member.leader) return 'Leader';
-  return member.voter ? (member.status?.store.raft.state ?? 'Follower') : 'Read replica';
+/** A node's role or state, with its colour. */
+export function Badge({ text }: { text: string }) {
+  return <span class={`badge ${text.toLowerCase().replace(' ', '-')}`}>{text}</span>;
 }
 
-/** A role with its colour. */
-export function Badge({ role }: { role: string }) {
-  return <span class={`badge ${role.toLowerCase()}`}>{role}</span>;
-}
-
-function Health({ members, leader }: { members: Member[]; leader?: Member }) {
+/** Says who leads, and how many voters the cluster can still lose. */
+function Quorum({ members, leader }: { members: Member[]; leader?: Member }) {
   const voters = members.filter((member) => member.voter);
   const reachableCount = voters.filter((member) => member.reachable).length;
-  const isHealthy = reachableCount === voters.length;
   const spare = reachableCount - Math.floor(voters.length / 2) - 1;
   const sentences = [
-    leader ? `${leader.id} is the leader.` : members.length ? 'There is no leader, so writes fail.' : '',
+    leader ? `${leader.id} is the leader.` : 'There is no leader.',
     voters.length > 1 && `${reachableCount} of ${voters.length} voters are reachable.`,
-    !isHealthy && leader && (spare ? `The cluster can lose ${spare} more.` : 'If one more fails, the quorum is lost.'),
+    reachableCount < voters.length && leader && (spare > 0 ? `The cluster can lose ${spare} more.` : 'If one more fails, the quorum is lost.'),
   ];
-  return (
-    <p role="status" class={!members.length ? '' : !leader ? 'bad' : isHealthy ? 'good' : 'warning'}>
-      {sentences.filter(Boolean).join(' ')}
-    </p>
-  );
+  return <p role="status">{sentences.filter(Boolean).join(' ')}</p>;
 }
 
-/** Says whether all nodes have the same data. */
+/** Says when all nodes last had the same data. */
 function Attestation({ attestation }: { attestation?: Status['store']['attestation'] }) {
   if (!attestation) return null;
   const { different, equal_at, equal_index, inspected_at } = attestation;
-  if (different.length) return <p class="bad">The data of {different.join(', ')} differs from that of other nodes.</p>;
-  if (!isKnown(equal_at)) return null;
+  if (different.length || !isKnown(equal_at)) return null;
   const files = isKnown(inspected_at) && ` Their databases were compared in full at ${local(inspected_at)}.`;
   return (
     <p>
@@ -115,7 +95,7 @@ const local = (time: string) => new Date(time).toLocaleString();
 function Reach({ status }: { status: Status }) {
   const times = [status.store.recent_past?.from, status.auto_backups?.history?.restorable_from];
   const oldest = Math.min(...times.flatMap((time) => (time && isKnown(time) ? Date.parse(time) : [])));
-  if (oldest === Infinity) return <p class="warning">Writes can't be undone, because the leader keeps no past. See -recent-past.</p>;
+  if (oldest === Infinity) return null;
   return (
     <p>
       You can <a href="#/past">undo writes</a> and query the past back to{' '}
@@ -124,18 +104,16 @@ function Reach({ status }: { status: Status }) {
   );
 }
 
-function Backups({ status }: { status: Status['auto_backups'] }) {
-  if (!status) return <p>Automatic backups are off. The flag -auto-backup turns them on.</p>;
-  const ago = (age: string) => (age === 'never' ? 'never' : `${duration(age)} ago`);
+function Backups({ status }: { status: NonNullable<Status['auto_backups']> }) {
   const archive = status.history;
   return (
     <>
       <h2>Automatic backups</h2>
       <dl>
         <dt>Last upload</dt>
-        <dd>{ago(status.last_upload_age)}</dd>
+        <dd>{age(status.last_upload_age)}</dd>
         <dt>Last verification</dt>
-        <dd>{ago(status.last_verified_age)}</dd>
+        <dd>{age(status.last_verified_age)}</dd>
         <dt>Destination</dt>
         <dd>{status.upload_destination}</dd>
         <dt>Interval</dt>
@@ -155,8 +133,6 @@ function Backups({ status }: { status: Status['auto_backups'] }) {
           </>
         )}
       </dl>
-      {status.last_error && <p class="bad">{status.last_error}</p>}
-      {archive?.last_error && <p class="bad">{archive.last_error}</p>}
     </>
   );
 }

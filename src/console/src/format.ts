@@ -1,4 +1,4 @@
-/** Formats numbers and durations for display. */
+/** Formats numbers, times and durations for display. */
 
 /** Formats a number of bytes. */
 export function bytes(count: number): string {
@@ -19,4 +19,20 @@ export function duration(text: string): string {
   const hours = /^(\d+)h$/.exec(parts[0]!);
   if (hours && Number(hours[1]) >= 48) return `${Math.floor(Number(hours[1]) / 24)} days`;
   return parts.slice(0, 2).map(whole).join(' ');
+}
+
+/** Formats an age that `/status` gives as a duration, or as `never`. */
+export function age(text: string): string {
+  return text === 'never' ? text : `${duration(text)} ago`;
+}
+
+/** Formats a time in the user's time zone, without the date if it is today. Any other text stays as it is. */
+export function local(time: string): string {
+  if (!/^\d{4}-.*(Z|[+-]\d\d:\d\d)$/.test(time)) return time;
+  const date = new Date(time);
+  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString() : date.toLocaleString();
+}
+
+export function capitalize(text: string): string {
+  return text.replace(/^./, (first) => first.toUpperCase());
 }

@@ -1,4 +1,5 @@
 import { useCallback, useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
+import type { Source } from './api';
 
 /**
  * Returns a function that calls the latest `callback`, so that an effect can use props and state without running again
@@ -20,7 +21,7 @@ export interface Polled<T> {
 
 /** Calls `load` at once and then every `seconds`, while the page is visible. A change of `key` restarts it. */
 export function usePolled<T>(load: () => Promise<T>, seconds: number, key = ''): Polled<T> {
-  const [polled, setPolled] = useState<Polled<T>>({});
+  const [polled, setPolled] = useState<Polled<T> & { key?: string }>({});
   const loadNow = useEffectEvent(load);
   useEffect(() => {
     let isCancelled = false;
@@ -32,7 +33,7 @@ export function usePolled<T>(load: () => Promise<T>, seconds: number, key = ''):
           (error: Error) => ({ error: error.message }),
         );
         if (isCancelled) return;
-        setPolled((before) => ({ ...before, ...update }));
+        setPolled((before) => ({ ...(before.key === key && before), ...update, key }));
       }
       timer = setTimeout(next, seconds * 1000);
     };
@@ -42,7 +43,35 @@ export function usePolled<T>(load: () => Promise<T>, seconds: number, key = ''):
       clearTimeout(timer);
     };
   }, [key, seconds]);
-  return polled;
+  return polled.key === key ? polled : {};
+}
+
+/** The outcome of a load. `value` and `error` are both missing while it runs. */
+export interface Loaded<T> extends Polled<T> {
+  /** The newest value, even if it is for earlier inputs. */
+  latest?: T;
+  /** The node's progress in restoring a recovery point. */
+  progress: string;
+}
+
+/** Calls `load` once it exists, and again when the JSON of `inputs` changes. That cancels the earlier call, and drops its answer. */
+export function useLoaded<T>(load: ((request: Source) => Promise<T>) | undefined, inputs: unknown[]): Loaded<T> {
+  const key = load && JSON.stringify(inputs);
+  const [state, setState] = useState<Loaded<T> & { key?: string }>({ progress: '' });
+  const begin = useEffectEvent((signal: AbortSignal) => {
+    const update = (changes: Partial<Loaded<T>>) =>
+      signal.aborted || setState(({ latest }) => ({ latest, progress: '', key, ...changes }));
+    load?.({ signal, onProgress: (progress) => update({ progress }) }).then(
+      (value) => update({ value, latest: value }),
+      ({ message }: Error) => update({ error: message }),
+    );
+  });
+  useEffect(() => {
+    const controller = new AbortController();
+    begin(controller.signal);
+    return () => controller.abort();
+  }, [key]);
+  return state.key === key ? state : { latest: state.latest, progress: '' };
 }
 
 /**
@@ -67,16 +96,4 @@ export function useStored<T>(name: string, first: T, storage = localStorage): [T
     setValue(value);
   };
   return [value, store];
-}
-
-/** Returns the URL's fragment, without its leading slash. */
-export function usePath(): string {
-  const read = () => decodeURIComponent(location.hash.replace(/^#\/?/, ''));
-  const [path, setPath] = useState(read);
-  useEffect(() => {
-    const update = () => setPath(read());
-    addEventListener('hashchange', update);
-    return () => removeEventListener('hashchange', update);
-  }, []);
-  return path;
 }

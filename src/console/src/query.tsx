@@ -1,19 +1,17 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
-import { query, quote, type Result, rows, run, runAt } from './api';
+import { query, type Result, run, runAt, type Source } from './api';
+import { type Catalog, readCatalog } from './catalog';
 import { type Editor, type Names, SqlEditor } from './editor';
-import { type Polled, useEffectEvent, useStored } from './hooks';
-import { Banner, type RecoveryPoint, PointPicker, type QueryTarget } from './recovery-point';
+import { type Polled, useStored } from './hooks';
+import { Banner, type RecoveryPoint, PointPicker } from './recovery-point';
 import { ResultView } from './results';
-import { TableList, type Tables } from './tables';
+import { TableList } from './tables';
 
 /** The outcome of a click on Run. Without a `point`, it comes from the current database. */
 type Outcome = { point?: RecoveryPoint } & ({ statements: string[]; results: Result[] } | { error: string });
 
 /** Number of entries in the query history. */
 const HISTORY_MAX = 100;
-
-/** Number of rows that a click on a table shows. */
-const PREVIEW_ROWS = 100;
 
 /** Delay between typing a time and restoring it, which is expensive. */
 const DEBOUNCE_MS = 1000;
@@ -30,15 +28,15 @@ const LEVELS = {
 
 interface Props {
   hidden: boolean;
-  view: QueryTarget;
-  onView: (view: QueryTarget) => void;
+  /** The recovery point that statements read. Without one, they use the current database. */
+  point?: RecoveryPoint;
+  onPoint: (point?: RecoveryPoint) => void;
   /** Whether the user may run time-travel queries. */
   mayTimeTravel: boolean;
 }
 
 /** Runs SQL and shows the results. It stays mounted while another page is shown, and so keeps them. */
-export function Query({ hidden, view, onView, mayTimeTravel }: Props) {
-  const { point } = view;
+export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
   const [progress, setProgress] = useState('');
   const editorRef = useRef<Editor | null>(null);
   // Statements may contain personal data, and others may use the same computer.
@@ -68,7 +66,7 @@ export function Query({ hidden, view, onView, mayTimeTravel }: Props) {
     const failed = ({ message: error }: Error) =>
       setSchema((before) => ({ value: before.at === at ? before.value : undefined, at, error }));
     const read = () =>
-      readSchema(at === undefined ? query : async (sql) => ({ results: await runAt(at, sql, setProgress), isLocal: false }))
+      readSchema({ at, onProgress: setProgress })
         .then((value) => isCancelled || setSchema({ value, at }))
         .catch((error) => isCancelled || failed(error))
         .finally(() => setProgress(''));
@@ -94,13 +92,13 @@ export function Query({ hidden, view, onView, mayTimeTravel }: Props) {
     if (outcome && matchMedia('(max-width: 40rem)').matches) results.current?.scrollIntoView();
   }, [outcome]);
 
-  const execute = async (statements: string[], source = text) => {
+  const execute = async (statements: string[]) => {
     if (!statements.length || jobRef.current) return;
     const controller = new AbortController();
     const own = { controller, at: point?.at };
     jobRef.current = own;
     setRunning(controller);
-    setHistory([source, ...history.filter((before) => before !== source)].slice(0, HISTORY_MAX));
+    setHistory([text, ...history.filter((before) => before !== text)].slice(0, HISTORY_MAX));
     const options = new URLSearchParams({ level });
     if (level === 'none' && freshness) options.set('freshness', freshness);
     if (level === 'none' && freshness && isStrict) options.set('freshness_strict', '');
@@ -120,14 +118,6 @@ export function Query({ hidden, view, onView, mayTimeTravel }: Props) {
     const all = editorRef.current?.statements() ?? [];
     execute(all.map((statement) => (isExplained(statement) ? statement : `EXPLAIN QUERY PLAN ${statement}`)));
   };
-  const open = (table: string) => {
-    const statement = `SELECT * FROM ${quote(table)} LIMIT ${PREVIEW_ROWS}`;
-    execute([statement], `${statement};`);
-  };
-  const openFirst = useEffectEvent(open);
-  useEffect(() => {
-    if (view.table) openFirst(view.table);
-  }, [view]);
   const restore = (text: string) => {
     setText(text);
     setRestored(restored + 1);
@@ -136,15 +126,9 @@ export function Query({ hidden, view, onView, mayTimeTravel }: Props) {
   return (
     <main hidden={hidden} class={point && 'time-travel'}>
       <h1>Query</h1>
-      {point && <Banner point={point} progress={progress} onEnd={() => onView({})} />}
-      <div class="split sidebar">
-        <TableList polled={known}>
-          {({ name }) => (
-            <button type="button" title={`Show the first ${PREVIEW_ROWS} rows`} onClick={() => open(name)}>
-              {name}
-            </button>
-          )}
-        </TableList>
+      {point && <Banner point={point} progress={progress} onEnd={() => onPoint()} />}
+      <div class="split">
+        <TableList polled={known} point={point} />
         <div>
           <SqlEditor
             key={restored}
@@ -172,7 +156,7 @@ export function Query({ hidden, view, onView, mayTimeTravel }: Props) {
                 Cancel
               </button>
             )}
-            {mayTimeTravel && <PointPicker point={point} onPick={(point) => onView({ point })} />}
+            {mayTimeTravel && <PointPicker point={point} onPick={onPoint} />}
             {!point && (
               <>
                 <label>
@@ -242,21 +226,17 @@ export function Query({ hidden, view, onView, mayTimeTravel }: Props) {
 }
 
 /** The tables, and the names that the editor completes. */
-type Schema = Tables<{ name: string }> & { names: Names };
+type Schema = Catalog & { names: Names };
 
 /** The same object each time, so that the editor doesn't configure itself again. */
 const NO_NAMES: Names = {};
 
-/** Reads the schema with `ask`, which queries the current database or a recovery point. */
-async function readSchema(ask: typeof query): Promise<Schema> {
-  const isListed = "type IN ('table', 'view') AND m.name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
-  const { results, isLocal } = await ask([
-    `SELECT name FROM sqlite_schema m WHERE ${isListed} ORDER BY name`,
-    // This fails if a virtual table can't be opened. Then only the names of tables are known.
-    `SELECT m.name, c.name FROM sqlite_schema m, pragma_table_xinfo(m.name) c WHERE m.${isListed}`,
-  ]);
-  const tables = rows(results[0]).map(([name]) => ({ name: String(name) }));
-  const names: Names = Object.fromEntries(tables.map(({ name }) => [name, []]));
-  for (const [table, column] of results[1]?.values ?? []) names[String(table)]?.push(String(column));
-  return { tables, names, isLocal };
+async function readSchema(source: Source): Promise<Schema> {
+  const catalog = await readCatalog(source);
+  // This fails if a virtual table can't be opened. Then only the names of tables are known.
+  const columns = "SELECT m.name, c.name FROM sqlite_schema m, pragma_table_xinfo(m.name) c WHERE m.type IN ('table', 'view')";
+  const { results } = await query([columns], source);
+  const names = new Map<string, string[]>(catalog.tables.map(({ name }) => [name, []]));
+  for (const [table, column] of results[0]?.values ?? []) names.get(String(table))?.push(String(column));
+  return { ...catalog, names: Object.fromEntries(names) };
 }

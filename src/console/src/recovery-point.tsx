@@ -1,5 +1,7 @@
 import { useState } from 'preact/hooks';
 import { get } from './api';
+import { local } from './format';
+import { routeUrl } from './route';
 
 /** A state of the database that a time-travel query can read. */
 export interface RecoveryPoint {
@@ -11,13 +13,6 @@ export interface RecoveryPoint {
   isBefore?: boolean;
 }
 
-/** What the query page reads: the current database, or a recovery point. */
-export interface QueryTarget {
-  point?: RecoveryPoint;
-  /** The table that is opened at first. */
-  table?: string;
-}
-
 /** Choices of the picker, each with its age in minutes. */
 const AGES = { '5 minutes ago': 5, 'an hour ago': 60, 'a day ago': 24 * 60 };
 
@@ -26,10 +21,21 @@ export function restoreUrl(target: string | { at: string }): string {
   return `#/past/${encodeURIComponent(new URLSearchParams(target).toString())}`;
 }
 
-/** Formats a time in the user's time zone, without the date if it is today. */
-export function local(time: string): string {
-  const date = new Date(time);
-  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString() : date.toLocaleString();
+/** Returns the URL of a table's definition, or of the overview if `table` is empty. */
+export function schemaUrl(table: string, point?: RecoveryPoint): string {
+  return routeUrl('schema', table, pointParameters(point));
+}
+
+/** Returns the parameters of a route that `pointOf` reads. */
+export function pointParameters(point?: RecoveryPoint): string[][] {
+  if (!point) return [];
+  return [['at', point.at], ...(point.isBefore ? [['write', point.time]] : [])];
+}
+
+/** Returns the recovery point that the parameters of a route name. */
+export function pointOf(parameters: URLSearchParams): RecoveryPoint | undefined {
+  const at = parameters.get('at');
+  return at ? { at, time: parameters.get('write') ?? at, isBefore: parameters.has('write') } : undefined;
 }
 
 /** Chooses the recovery point for queries. Without one, they read the current database. */
@@ -146,5 +152,7 @@ async function read(text: string): Promise<string> {
 /** Formats a time in the browser's time zone, without an offset. */
 function inField(time: string): string {
   const date = new Date(time);
+  // A link may name a recovery point in any way that the API takes.
+  if (local(time) === time || Number.isNaN(date.getTime())) return time;
   return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 19).replace('T', ' ');
 }

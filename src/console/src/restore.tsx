@@ -1,9 +1,10 @@
 import type { ComponentChildren } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { get, type OnProgress, type Value } from './api';
-import { plural } from './format';
+import { browseUrl } from './browse/view';
+import { local, plural } from './format';
 import { useEffectEvent } from './hooks';
-import { local, restoreUrl } from './recovery-point';
+import { restoreUrl } from './recovery-point';
 import { plain, Table } from './table';
 import { Sql } from './write';
 import type { Write } from './writes';
@@ -167,7 +168,7 @@ function Done({ restored: { schema = [], tables, undo }, onUndo }: { restored: R
       <ul>
         {tables.map((table) => (
           <li key={table.name}>
-            <a href={`#/schema/${encodeURIComponent(table.name)}`}>{table.name}</a>: {summary(table, 1)}
+            <a href={browseUrl({ table: table.name })}>{table.name}</a>: {summary(table, 1)}
           </li>
         ))}
       </ul>

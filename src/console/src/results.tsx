@@ -57,7 +57,7 @@ export function ResultView({ statement, result }: { statement: string; result: R
 }
 
 /** Warns of values that aren't those in the database. */
-export function Converted() {
+function Converted() {
   return <p class="warning">Dates and booleans may differ from what is stored: the node that answered runs an older version.</p>;
 }
 

@@ -1,18 +1,24 @@
 import { useState } from 'preact/hooks';
-import { get } from './api';
-import type { Member } from './cluster';
+import { get, send } from './api';
 import { usePolled, useStored } from './hooks';
+import type { Member } from './members';
+import { StatusSummary } from './status-summary';
 
 type Tree = { [key: string]: Tree } | Tree[] | string | number | boolean | null;
 
-/** Shows a node's `/status`. */
+/** Shows a node's `/status`: a summary, and all values. */
 export function Status({ members }: { members: Member[] }) {
   const [node, setNode] = useState('');
   const [isRefreshed, setRefreshed] = useStored('refresh', true);
   const [isRaw, setRaw] = useStored('raw', false);
-  const path = `status${node && `?node=${encodeURIComponent(node)}`}`;
-  const { value: tree = {}, error } = usePolled(() => get<Tree>(path), isRefreshed ? 5 : 1e6, path);
-  const raw = JSON.stringify(tree, null, 2);
+  const [filter, setFilter] = useState('');
+  const query = node && `?node=${encodeURIComponent(node)}`;
+  const seconds = isRefreshed ? 5 : 1e6;
+  const { value: status, error } = usePolled(() => get<Record<string, Tree>>(`status${query}`), seconds, query);
+  const { value: freeBytes } = usePolled(() => fetchFreeBytes(query), seconds, query);
+  const wanted = filter.trim().toLowerCase();
+  const found = matching(status ?? {}, '', wanted) ?? {};
+  const raw = JSON.stringify(found, null, 2);
   return (
     <main>
       <h1>Status</h1>
@@ -31,6 +37,18 @@ export function Status({ members }: { members: Member[] }) {
         <label>
           <input type="checkbox" checked={isRefreshed} onChange={() => setRefreshed(!isRefreshed)} /> Refresh every 5 s
         </label>
+      </p>
+      {error && <p class="bad">{error}</p>}
+      {status && <StatusSummary status={status} freeBytes={freeBytes} />}
+      <h2>All values</h2>
+      <p class="bar">
+        <input
+          type="search"
+          placeholder="Find a name or a value"
+          aria-label="Find a name or a value"
+          value={filter}
+          onInput={(event) => setFilter(event.currentTarget.value)}
+        />
         <label>
           <input type="checkbox" checked={isRaw} onChange={() => setRaw(!isRaw)} /> As JSON
         </label>
@@ -38,14 +56,36 @@ export function Status({ members }: { members: Member[] }) {
           Copy
         </button>
       </p>
-      {error && <p class="bad">{error}</p>}
-      {isRaw ? <pre>{raw}</pre> : Object.entries(tree as object).map(([name, part]) => <Part key={name} name={name} tree={part} />)}
+      {status && !Object.keys(found).length && <p>Nothing matches.</p>}
+      {isRaw ? (
+        <pre>{raw}</pre>
+      ) : (
+        Object.entries(found).map(([name, part]) => <Part key={name} name={name} tree={part} isOpen={!!wanted} />)
+      )}
     </main>
   );
 }
 
+/** Fetches the free disk space, which only the metrics have. */
+async function fetchFreeBytes(query: string): Promise<number | undefined> {
+  const metrics = await (await send(`metrics${query}`)).text();
+  const digits = /^rqlite_disk_free_bytes (\S+)$/m.exec(metrics)?.[1];
+  return digits === undefined ? undefined : Number(digits);
+}
+
+/** Returns the part of a tree whose paths, such as `store.raft.term`, or values contain the lower-case text `wanted`. */
+function matching(tree: Tree, path: string, wanted: string): Tree | undefined {
+  if (path.toLowerCase().includes(wanted)) return tree;
+  if (typeof tree !== 'object' || tree === null) return String(tree).toLowerCase().includes(wanted) ? tree : undefined;
+  const parts = Object.entries(tree).flatMap(([name, part]) => {
+    const found = matching(part, `${path}.${name}`, wanted);
+    return found === undefined ? [] : [[name, found]];
+  });
+  return parts.length ? Object.fromEntries(parts) : undefined;
+}
+
 /** Shows a subtree. Objects and arrays can be expanded. */
-function Part({ name, tree }: { name: string; tree: Tree }) {
+function Part({ name, tree, isOpen }: { name: string; tree: Tree; isOpen: boolean }) {
   if (typeof tree !== 'object' || tree === null) {
     return (
       <dl>
@@ -57,10 +97,10 @@ function Part({ name, tree }: { name: string; tree: Tree }) {
   const parts = Object.entries(tree);
   if (!parts.length) return null;
   return (
-    <details>
+    <details open={isOpen}>
       <summary>{name}</summary>
       {parts.map(([name, part]) => (
-        <Part key={name} name={name} tree={part} />
+        <Part key={name} name={name} tree={part} isOpen={isOpen} />
       ))}
     </details>
   );

@@ -1,6 +1,7 @@
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
 import type { Value } from './api';
+import { plural } from './format';
 
 /** Number of rows that are shown at first. Browsers are slow with very long tables. */
 const INITIAL_ROWS = 500;
@@ -23,10 +24,16 @@ interface Props {
   show?: (value: Value, column: number, row: Value[]) => ComponentChildren;
   /** Set if `rows` are only a part of a table: then the caller sorts, because other rows may come first. */
   sorting?: { order?: Order; onSort: (order: Order) => void };
+  /** Whether `rows` are all that there are. Otherwise a note says that the browser has sorted only these. */
+  isComplete?: boolean;
+  /** The columns that hold numbers, if `rows` may not show that yet. */
+  numeric?: number[];
+  /** A last column, which holds no values. */
+  extra?: { title: string; show: (row: Value[]) => ComponentChildren };
 }
 
 /** A table that can be sorted by each column. Its cells have one line, unless the user wants to see long texts. */
-export function Table({ columns, notes, rows, show = plain, sorting }: Props) {
+export function Table({ columns, notes, rows, show = plain, sorting, isComplete, numeric, extra }: Props) {
   const [ownOrder, setOwnOrder] = useState<Order>();
   const [isWhole, setWhole] = useState(false);
   const [hasLines, setLines] = useState(false);
@@ -36,23 +43,30 @@ export function Table({ columns, notes, rows, show = plain, sorting }: Props) {
   const sort = (column: number) =>
     (sorting?.onSort ?? setOwnOrder)({ column, isUp: order?.column !== column || !order.isUp });
   const typical = (column: number) => rows.find((row) => row[column] !== null)?.[column] ?? null;
+  const isNumeric = columns.map((_, column) => numeric?.includes(column) ?? isNumber(typical(column)));
   const direction = (column: number) => (order?.column !== column ? 'none' : order.isUp ? 'ascending' : 'descending');
   const shown = isWhole ? sorted : sorted.slice(0, INITIAL_ROWS);
   const isLong = (value: Value) => typeof value === 'string' && (value.length > LONG_TEXT_LENGTH || value.includes('\n'));
   return (
     <>
+      {ownOrder && !isComplete && rows.length > 1 && (
+        <p class="warning" role="status">
+          Only these {plural(rows.length, 'row')} are sorted. Other rows of the table may come before them.
+        </p>
+      )}
       <div class={`scroll${hasLines ? ' lines' : ''}`} tabIndex={0} role="group" aria-label="Table">
         <table>
           <thead>
             <tr>
               {columns.map((name, column) => (
-                <th key={column} aria-sort={direction(column)} class={isNumber(typical(column)) ? 'number' : ''}>
+                <th key={column} aria-sort={direction(column)} class={isNumeric[column] ? 'number' : ''}>
                   <button type="button" onClick={() => sort(column)}>
                     {name}
                   </button>
                   {notes?.[column] && <small>{notes[column]}</small>}
                 </th>
               ))}
+              {extra && <th class="extra">{extra.title}</th>}
             </tr>
           </thead>
           <tbody>
@@ -61,13 +75,14 @@ export function Table({ columns, notes, rows, show = plain, sorting }: Props) {
                 {row.map((value, column) => (
                   <td
                     key={column}
-                    class={isNumber(value) ? 'number' : isLong(value) ? 'long' : ''}
+                    class={isNumber(value) || (value === null && isNumeric[column]) ? 'number' : isLong(value) ? 'long' : ''}
                     data-column={columns[column]}
                     title={isLong(value) && !hasLines ? String(value) : undefined}
                   >
                     {show(value, column, row)}
                   </td>
                 ))}
+                {extra && <td class="extra">{extra.show(row)}</td>}
               </tr>
             ))}
           </tbody>
@@ -75,7 +90,7 @@ export function Table({ columns, notes, rows, show = plain, sorting }: Props) {
       </div>
       {shown.some((row) => row.some(isLong)) && (
         <label class="below">
-          <input type="checkbox" checked={hasLines} onChange={() => setLines(!hasLines)} /> Show long texts in full
+          <input type="checkbox" checked={hasLines} onChange={() => setLines(!hasLines)} /> Wrap long texts
         </label>
       )}
       {!isWhole && rows.length > INITIAL_ROWS && (

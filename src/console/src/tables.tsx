@@ -1,24 +1,24 @@
-import type { ComponentChildren } from 'preact';
-import { useState } from 'preact/hooks';
+import { useEffect, useRef, useState } from 'preact/hooks';
+import { browseUrl } from './browse/view';
+import type { Catalog } from './catalog';
 import type { Polled } from './hooks';
+import type { RecoveryPoint } from './recovery-point';
 
-/** What a node says about the tables of the database. */
-export interface Tables<T> {
-  tables: T[];
-  /** Whether these are the node's own tables, because there is no leader. */
-  isLocal: boolean;
+interface Props {
+  polled: Polled<Catalog>;
+  point?: RecoveryPoint;
+  /** The table that is open. */
+  current?: string;
 }
 
-interface Props<T> {
-  polled: Polled<Tables<T>>;
-  /** Shows a table, for example as a link. */
-  children: (table: T) => ComponentChildren;
-}
-
-/** A list of tables that can be searched. */
-export function TableList<T extends { name: string }>({ polled: { value, error }, children }: Props<T>) {
+/** A list of tables that can be searched. Each leads to its rows. */
+export function TableList({ polled: { value, error }, point, current }: Props) {
   const [filter, setFilter] = useState('');
   const found = value?.tables.filter(({ name }) => name.toLowerCase().includes(filter.toLowerCase()));
+  const listRef = useRef<HTMLUListElement>(null);
+  useEffect(() => {
+    listRef.current?.querySelector('[aria-current]')?.scrollIntoView({ block: 'nearest', inline: 'nearest' });
+  }, [current, value]);
   return (
     <nav aria-label="Tables">
       <input
@@ -29,13 +29,22 @@ export function TableList<T extends { name: string }>({ polled: { value, error }
         onInput={(event) => setFilter(event.currentTarget.value)}
       />
       {error && <p class="bad">{error}</p>}
-      {value?.isLocal && <p class="warning">There is no leader. These are this node's tables, which may be stale.</p>}
-      <ul>
-        {found?.map((table) => (
-          <li key={table.name}>{children(table)}</li>
+      {value?.isLocal && current === undefined && <StaleWarning />}
+      <ul ref={listRef}>
+        {found?.map(({ name, type }) => (
+          <li key={name}>
+            <a href={browseUrl({ table: name, point })} aria-current={name === current ? 'page' : undefined}>
+              {name} {type === 'view' && <small>view</small>}
+            </a>
+          </li>
         ))}
       </ul>
       {found?.length === 0 && <p>{value?.tables.length ? 'No table has this name.' : 'There are no tables.'}</p>}
     </nav>
   );
+}
+
+/** Warns that the node has answered from its own database. */
+export function StaleWarning() {
+  return <p class="warning">There is no leader. These are this node's tables, which may be stale.</p>;
 }

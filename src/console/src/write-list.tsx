@@ -1,7 +1,8 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import type { MissingPermissions } from './api';
+import { local } from './format';
 import { useEffectEvent } from './hooks';
-import { local, TimeInput, type QueryTarget } from './recovery-point';
+import { type RecoveryPoint, TimeInput } from './recovery-point';
 import { Restore } from './restore';
 import { Item } from './write';
 import { chosenWrite, find, type Found, type Filter } from './writes';
@@ -19,7 +20,7 @@ interface Props {
   /** What to undo or restore, as a query string of `/db/restore`. If it is empty, the page lists writes. */
   chosen: string;
   missing?: MissingPermissions;
-  onTimeTravel: (view: QueryTarget) => void;
+  onTimeTravel: (point: RecoveryPoint) => void;
 }
 
 /** Lists writes, and undoes them. It stays mounted while another page is shown, and so keeps its results. */

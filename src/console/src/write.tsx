@@ -1,13 +1,14 @@
 import type { Value } from './api';
-import { bytes, plural } from './format';
-import { local, type QueryTarget, restoreUrl } from './recovery-point';
+import { browseUrl } from './browse/view';
+import { bytes, local, plural } from './format';
+import { type RecoveryPoint, restoreUrl } from './recovery-point';
 import { part, requests, target, type Write } from './writes';
 
 interface Props {
   write: Write;
   onTable: (table: string) => void;
   /** Opens a time-travel query right before the write. It is missing if the user lacks the permission. */
-  onTimeTravel?: (view: QueryTarget) => void;
+  onTimeTravel?: (point: RecoveryPoint) => void;
   /** Whether the user may undo the write. */
   mayUndo: boolean;
 }
@@ -40,9 +41,14 @@ export function Item({ write, onTable, onTimeTravel, mayUndo }: Props) {
             </a>
           )}
           {onTimeTravel && (
-            <button type="button" onClick={() => onTimeTravel({ point: { at: before, time, isBefore: true }, table: names[0] })}>
-              Query the database before it
-            </button>
+            <>
+              <a class="button" href={browseUrl({ table: names[0] ?? '', point: { at: before, time, isBefore: true } })}>
+                Browse before it
+              </a>
+              <button type="button" onClick={() => onTimeTravel({ at: before, time, isBefore: true })}>
+                Query the database before it
+              </button>
+            </>
           )}
         </span>
       )}

@@ -1,0 +1,74 @@
+import { capitalize, local } from './format';
+import type { ClusterState, Health, Problem } from './members';
+import { routeUrl } from './route';
+
+/** The severities, the most urgent first. */
+const SEVERITIES: Problem['severity'][] = ['error', 'warning', 'advice'];
+
+interface Report {
+  id: string;
+  health: Health;
+}
+
+/** A problem, with the nodes that report it. */
+interface Merged extends Problem {
+  nodes: string[];
+}
+
+/** Lists what the nodes say needs a person, with links to the remedies. */
+export function Attention({ cluster: { own, members, outsider } }: { cluster: ClusterState }) {
+  const reports: Report[] = outsider ? [{ id: own ?? 'this node', health: outsider }, ...members] : members;
+  const problems = merge(reports);
+  // Without its id, it is unknown whether the node that serves this page is among the members.
+  const isCalm =
+    own !== undefined &&
+    !outsider &&
+    reports.every(({ health }) => 'ready' in health && health.ready) &&
+    problems.every(({ severity }) => severity === 'advice');
+  return (
+    <section class="attention" aria-label="What needs attention" aria-live="polite">
+      {isCalm && <p class="good">Nothing needs attention.</p>}
+      <ul class="plain">
+        {problems.map((problem) => (
+          <Item key={`${problem.kind} ${problem.text}`} problem={problem} />
+        ))}
+        {reports.map(({ id, health }) => {
+          if ('unknown' in health) return <li key={id}>The health of {id} is unknown: {health.unknown}.</li>;
+          return !health.ready && !health.problems.length && <li key={id}>{id} is not ready.</li>;
+        })}
+      </ul>
+    </section>
+  );
+}
+
+function Item({ problem: { severity, text, since, help, nodes } }: { problem: Merged }) {
+  return (
+    <li class={`is-${severity}`}>
+      <b>{capitalize(severity)}</b>{' '}
+      <small>
+        from {nodes.join(', ')}
+        {since && severity !== 'advice' && `, since ${local(since)}`}
+      </small>
+      <div>
+        {capitalize(text)}. {help && <a href={routeUrl('help', help)}>What to do</a>}
+      </div>
+    </li>
+  );
+}
+
+/** Merges equal problems of several nodes, and puts the most urgent first. */
+function merge(reports: Report[]): Merged[] {
+  const rank = ({ severity }: Problem) => SEVERITIES.indexOf(severity);
+  const merged = new Map<string, Merged>();
+  for (const { id, health } of reports) {
+    for (const problem of 'problems' in health ? health.problems : []) {
+      const key = `${problem.kind} ${problem.text}`;
+      const known = merged.get(key) ?? { ...problem, nodes: [] };
+      known.nodes.push(id);
+      if (rank(problem) < rank(known)) known.severity = problem.severity;
+      if (problem.since && (!known.since || Date.parse(problem.since) < Date.parse(known.since))) known.since = problem.since;
+      merged.set(key, known);
+    }
+  }
+  return [...merged.values()].sort((one, other) => rank(one) - rank(other));
+}

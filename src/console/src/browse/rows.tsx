@@ -1,0 +1,76 @@
+import { useEffect, useRef } from 'preact/hooks';
+import type { TableEntry } from '../catalog';
+import { bytes } from '../format';
+import { useLoaded } from '../hooks';
+import { countRows, measureSize } from '../measure';
+import { schemaUrl } from '../recovery-point';
+import { go } from '../route';
+import { StaleWarning } from '../tables';
+import { FilterBar } from './filter-bar';
+import { Grid } from './grid';
+import { countStatement, readPage } from './page';
+import { Pager } from './pager';
+import { readStructure } from './structure';
+import { browseUrl, type View } from './view';
+
+/** Shows one table: its filters, a page of its rows, and its size. */
+export function Rows({ view, entry }: { view: View; entry?: TableEntry }) {
+  const { table, point, filters = [] } = view;
+  const at = point?.at;
+  const { value: structure, error: structureError } = useLoaded((request) => readStructure(table, { ...request, at }), []);
+  const source = { at, isLocal: structure?.isLocal };
+  const page = useLoaded(structure && ((request) => readPage(view, structure, { ...request, ...source })), [view]);
+
+  // These scan the table, so they wait for the first rows. Neither a sort nor another page repeats them.
+  const isShown = !!page.latest;
+  const count = useLoaded(
+    structure && isShown ? (request) => countRows(countStatement(view, structure), { ...request, ...source }) : undefined,
+    [filters],
+  );
+  const size = useLoaded(
+    entry && entry.type !== 'view' && isShown ? (request) => measureSize(entry, { ...request, ...source }) : undefined,
+    [],
+  );
+
+  const articleRef = useRef<HTMLElement>(null);
+  useEffect(() => {
+    // A link along a foreign key has disappeared with its table, and the keyboard would begin at the top again.
+    if (document.activeElement === document.body) articleRef.current?.focus({ preventScroll: true });
+  }, []);
+  useEffect(() => {
+    articleRef.current?.querySelector('.scroll')?.scrollTo({ top: 0 });
+  }, [page.value]);
+
+  const error = structureError ?? page.error;
+  const { tableBytes = 0, indexBytes = 0 } = size.value?.value ?? {};
+  return (
+    <article class="rows" ref={articleRef} tabIndex={-1} aria-busy={!page.value && !error}>
+      <header>
+        <h2>{table}</h2>
+        {tableBytes > 0 && <small>{bytes(tableBytes)}{indexBytes > 0 && `, indexes ${bytes(indexBytes)}`}</small>}
+        <a href={schemaUrl(table, point)}>Definition</a>
+      </header>
+      {structure?.isLocal && <StaleWarning />}
+      {structure && (
+        <>
+          <FilterBar
+            columns={structure.columns}
+            filters={filters}
+            onChange={(filters) => go(browseUrl({ ...view, filters, position: undefined }))}
+          />
+          <Pager
+            page={page.value}
+            isFailed={!!error}
+            count={count.value}
+            isFiltered={filters.length > 0}
+            onGo={(position) => go(browseUrl({ ...view, position }))}
+          />
+        </>
+      )}
+      {error && <p class="bad" role="alert">{error}</p>}
+      {!error && count.error && <p class="bad">The rows can't be counted: {count.error}</p>}
+      {!error && size.error && <p class="bad">The table can't be measured: {size.error}</p>}
+      {structure && page.latest && !error && <Grid view={view} structure={structure} rows={page.latest.rows} />}
+    </article>
+  );
+}

@@ -1,0 +1,84 @@
+/** The nodes of the cluster, and what each says about itself. */
+import { get, type Node, type Status } from './api';
+
+/** Something that needs a person. Only the server decides that. */
+export interface Problem {
+  kind: string;
+  severity: 'error' | 'warning' | 'advice';
+  text: string;
+  since?: string;
+  /** The anchor of a section in the troubleshooting guide. */
+  help?: string;
+}
+
+/** A node's judgement of its health, or why that is unknown. */
+export type Health = { ready: boolean; problems: Problem[] } | { unknown: string };
+
+/** A node, with its status if it is reachable. */
+export interface Member extends Node {
+  status?: Status;
+  health: Health;
+}
+
+export interface ClusterState {
+  /** The id of the node that serves this page. It is unknown while the node starts. */
+  own?: string;
+  members: Member[];
+  /** Why the members are unknown. */
+  error?: string;
+  /** The health of the node that serves this page, if it isn't among the members. */
+  outsider?: Health;
+}
+
+/** Limits the wait for another node. */
+const TIMEOUT = 'timeout=2s';
+const STATUS_WAIT_MS = 3000;
+
+/** Fetches the status of all nodes, through the node that serves this page. A failure is part of the result. */
+export async function fetchCluster(own?: string): Promise<ClusterState> {
+  const { nodes, error } = await get<{ nodes: Node[] | null; error?: string }>(`nodes?nonvoters&ver=2&${TIMEOUT}`).catch(
+    ({ message }: Error) => ({ nodes: [], error: message }),
+  );
+  const members = await Promise.all((nodes ?? []).map(fetchMember));
+  const isMember = members.some(({ id }) => own === undefined || id === own);
+  return { own, members, error, outsider: isMember ? undefined : await fetchHealth(`status?${TIMEOUT}`) };
+}
+
+/** Fetches the id of the node that serves this page. A node that is starting may have none. */
+export async function fetchOwnId(): Promise<string | undefined> {
+  const id = await get<unknown>('status?key=store.node_id');
+  return typeof id === 'string' ? id : undefined;
+}
+
+/** Returns the name of a node's role. */
+export function role(member: Member): string {
+  if (!member.reachable) return 'Unreachable';
+  if (member.leader) return 'Leader';
+  return member.voter ? (member.status?.store.raft.state ?? 'Follower') : 'Read replica';
+}
+
+/** Says whether a node serves requests. */
+export function readiness(health: Health): string {
+  if ('unknown' in health) return 'Unknown';
+  return health.ready ? 'Ready' : 'Not ready';
+}
+
+async function fetchMember(node: Node): Promise<Member> {
+  if (!node.reachable) return { ...node, health: { unknown: 'it is unreachable' } };
+  const path = `status?${TIMEOUT}&node=${encodeURIComponent(node.id)}`;
+  // The status waits for a busy database, and must not hold up the health.
+  const signal = AbortSignal.timeout(STATUS_WAIT_MS);
+  const [status, health] = await Promise.all([get<Status>(path, { signal }).catch(() => undefined), fetchHealth(path)]);
+  // A node that is starting hasn't opened its database yet.
+  return { ...node, status: status?.store?.sqlite3 ? status : undefined, health };
+}
+
+async function fetchHealth(statusPath: string): Promise<Health> {
+  try {
+    const { ready, problems } = (await get<{ ready?: unknown; problems?: unknown } | null>(`${statusPath}&key=health`)) ?? {};
+    if (typeof ready === 'boolean' && Array.isArray(problems)) return { ready, problems };
+    return { unknown: "its version doesn't report it" };
+  } catch (error) {
+    return { unknown: (error as Error).message.replace(/\.$/, '') };
+  }
+}

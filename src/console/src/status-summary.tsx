@@ -1,0 +1,46 @@
+import { Fragment } from 'preact';
+import type { Status } from './api';
+import { age, bytes, duration, local } from './format';
+
+interface Props {
+  /** A node that is starting lacks most of it. */
+  status: Partial<Omit<Status, 'store'>> & { store?: Partial<Status['store']> };
+  freeBytes?: number;
+}
+
+/** Shows the most important values of a node's `/status` in plain words. */
+export function StatusSummary({ status: { build, node, store = {}, auto_backups: backups }, freeBytes }: Props) {
+  const { raft, sqlite3, leader } = store;
+  const entry = (index: number) => index.toLocaleString('en');
+  const facts: Record<string, string | undefined> = {
+    Node: store.node_id,
+    Version: build && `${build.release ?? 'unknown'}, with the API of rqlite ${build.version}`,
+    Role: raft && (raft.voter ? raft.state : 'Read replica'),
+    Leader: raft && (leader?.node_id ? `${leader.node_id}, in term ${raft.term}` : 'none'),
+    Uptime: node && `${duration(node.uptime)}, since ${local(node.start_time)}`,
+    'Raft log':
+      raft &&
+      `written up to entry ${entry(raft.last_log_index)}, committed up to ${entry(raft.commit_index)}, ` +
+        `applied up to ${entry(raft.applied_index)}`,
+    Database: sqlite3 && `${bytes(sqlite3.db_size)}, and ${bytes(sqlite3.wal_size)} in the WAL; SQLite ${sqlite3.version}`,
+    'Data directory': store.dir && `${store.dir}, ${bytes(store.dir_size ?? 0)}`,
+    'Free disk space': freeBytes === undefined ? 'unknown' : bytes(freeBytes),
+    'Automatic backups': backups ? `every ${duration(backups.upload_interval)} to ${backups.upload_destination}` : raft && 'off',
+    'Last backup': backups && (raft?.state === 'Leader' ? age(backups.last_upload_age) : "see the leader's status"),
+    'Last error of a backup': backups?.last_error,
+    'Last error of the log archive': backups?.history?.last_error,
+  };
+  return (
+    <dl aria-label="Summary">
+      {Object.entries(facts).map(
+        ([name, value]) =>
+          value && (
+            <Fragment key={name}>
+              <dt>{name}</dt>
+              <dd>{value}</dd>
+            </Fragment>
+          ),
+      )}
+    </dl>
+  );
+}
