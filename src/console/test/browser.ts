@@ -1,6 +1,14 @@
 import { existsSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
-import { type Browser, chromium } from 'playwright-core';
+import { type Browser, chromium, type Page } from 'playwright-core';
+
+/** What `console.ts` shares with the parts of the visit that are in other files. */
+export interface Visit {
+  page: Page;
+  step: (name: string, visit: () => Promise<void>) => Promise<void>;
+  picture: (name: string) => Promise<void>;
+  hasPictures: boolean;
+}
 
 /** Starts the `chromium` that is on the PATH. It finds no host but this machine. */
 export function launch(): Promise<Browser> {

@@ -6,8 +6,10 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { browse } from './browse.ts';
 import { launch } from './browser.ts';
 import { execute, kill, start } from './cluster.ts';
+import { health } from './health.ts';
 
 const [program, pictures] = process.argv.slice(2);
 const { nodes, stop } = await start(program!);
@@ -66,7 +68,17 @@ await step('the cluster page shows the leader', async () => {
   await page.goto(`${follower.url}/`);
   await page.getByText(`${leader.id} is the leader. 3 of 3 voters are reachable.`).waitFor();
   assert.equal(await page.getByRole('row').filter({ hasText: 'Follower' }).count(), 2);
+  await page.getByText('Nothing needs attention.').waitFor();
   await page.getByText(/^\d+m?s ago$/).first().waitFor();
+});
+
+await step('a problem that all nodes report is listed once', async () => {
+  const json = { ready: true, problems: [{ kind: 'disk_low', severity: 'warning', text: 'the disk fills up' }] };
+  await page.route(/key=health/, (route) => route.fulfill({ json }));
+  await page.reload();
+  await page.getByText(/^from n\d, n\d, n\d$/).waitFor();
+  assert.equal(await page.getByText('The disk fills up.').count(), 1);
+  await page.unroute(/key=health/);
 });
 
 await step('SQL is completed, run and exported', async () => {
@@ -85,6 +97,10 @@ await step('SQL is completed, run and exported', async () => {
   const exported = readFileSync(await (await download).path(), 'utf8');
   assert.equal(exported, '[\n{"note":9007199254740993}\n]\n');
 
+  await run('SELECT id FROM orders LIMIT 100');
+  await page.getByRole('button', { name: 'id', exact: true }).click();
+  await page.getByText('Only these 100 rows are sorted.').waitFor();
+
   await run('CREATE TRIGGER t AFTER DELETE ON orders BEGIN SELECT 1; SELECT 2; END; SELECT * FROM nowhere');
   await page.getByText('no such table: nowhere').waitFor();
 });
@@ -98,11 +114,12 @@ await step('a table is shown by a click, and its dates are those that are stored
   await open('Schema');
   await open('Query');
   await page.locator('.cm-content:focus').waitFor();
-  await page.getByRole('button', { name: 'films' }).click();
+  await page.getByRole('link', { name: 'films' }).click();
   for (const name of ['1927', '20.03.1972', '5']) await page.getByRole('cell', { name, exact: true }).waitFor();
 });
 
 await step('a plan is a tree', async () => {
+  await open('Query');
   await page.getByRole('textbox', { name: 'SQL' }).fill(
     'SELECT name, (SELECT sum(total) FROM orders WHERE customer = customers.id) AS spent\n' +
       "FROM customers WHERE city = 'London'",
@@ -113,18 +130,11 @@ await step('a plan is a tree', async () => {
   await picture('query');
 });
 
-await step('the schema can be browsed', async () => {
+await step('the schema shows the rows and the definition of a table', async () => {
   await open('Schema');
+  await page.getByRole('link', { name: '2,001 rows' }).waitFor();
   await page.getByRole('link', { name: 'orders' }).click();
-  await page.getByRole('button', { name: 'Count the rows' }).click();
-  await page.getByText('2,001 rows').waitFor();
   await page.getByText('index orders_by_customer', { exact: true }).waitFor();
-  // The database sorts, because the page has only the first rows.
-  await page.getByRole('button', { name: 'total' }).click();
-  await page.locator('th[aria-sort=ascending]').waitFor();
-  await page.getByRole('button', { name: 'total' }).click();
-  await page.getByRole('cell', { name: '3000', exact: true }).waitFor();
-  await picture('schema');
 });
 
 /** Returns how many orders each customer has. */
@@ -177,6 +187,7 @@ await step('a time-travel query shows old rows, and a table can be restored', as
   const write = page.getByRole('listitem').filter({ hasText: 'UPDATE films' });
   await write.getByRole('button', { name: 'Query the database before it' }).click();
   await page.getByText('Time travel').waitFor();
+  await run('SELECT seen FROM films');
   await page.getByRole('cell', { name: '5', exact: true }).waitFor();
   await run('DELETE FROM films');
   await page.getByText('attempt to change database via query operation').waitFor();
@@ -212,6 +223,11 @@ await step('a killed leader is replaced', async () => {
   await kill(leader.process);
   await page.getByText(/is the leader\. 2 of 3 voters are reachable\. If one more fails, the quorum is lost\./).waitFor();
   await page.getByRole('row').filter({ hasText: leader.id }).getByText('Unreachable').waitFor();
+  const attention = page.getByRole('region', { name: 'What needs attention' });
+  const problems = attention.getByRole('listitem').filter({ hasText: /^(Error|Warning) from/ });
+  await problems.filter({ hasText: `node ${leader.id} ` }).getByRole('link', { name: 'What to do' }).first().waitFor();
+  await attention.getByText(`The health of ${leader.id} is unknown`).waitFor();
+  assert.equal(await page.getByText('Nothing needs attention').count(), 0);
   await picture('failure');
 });
 
@@ -276,6 +292,15 @@ await step('the status of each node can be seen', async () => {
   await open('Status');
   const other = nodes.find((node) => node !== leader && node !== follower)!;
   await page.getByRole('combobox', { name: /^Node/ }).selectOption(other.id);
+  const { release } = await (await fetch(`${other.url}/status?key=build`)).json();
+  const summary = page.getByLabel('Summary');
+  await summary.getByText(other.id, { exact: true }).waitFor();
+  await summary.getByText(`${release}, with the API of rqlite 10`).waitFor();
+  await summary.locator('dt:text("Free disk space") + dd').getByText(/B$/).waitFor();
+  await page.getByRole('searchbox', { name: 'Find a name or a value' }).fill('node_id');
+  await page.locator('details').getByText(other.id, { exact: true }).first().waitFor();
+  assert.equal(await page.getByText('compile_options').count(), 0);
+  await picture('status');
   await page.getByText('As JSON').click();
   await page.getByText(`"node_id": "${other.id}"`).first().waitFor();
 });
@@ -283,23 +308,29 @@ await step('the status of each node can be seen', async () => {
 await step('a phone shows every page without scrolling sideways', async () => {
   await page.setViewportSize({ width: 360, height: 740 });
   await page.getByRole('button', { name: 'Dark' }).click();
-  for (const name of ['Query', 'Schema', 'Import', 'Recent writes', 'Backup', 'Status', 'Cluster']) {
+  for (const name of ['Browse', 'Query', 'Schema', 'Import', 'Recent writes', 'Backup', 'Status', 'Cluster']) {
     await open(name);
     const width = await page.evaluate(() => document.documentElement.scrollWidth);
     assert.equal(width, 360, name);
   }
   await picture('phone');
-  await open('Schema');
-  await page.getByRole('link', { name: 'orders' }).click();
-  assert.equal(await page.getByRole('navigation', { name: 'Tables' }).isVisible(), false);
-  await page.getByRole('link', { name: 'All tables' }).click();
-  await page.getByRole('link', { name: 'orders' }).waitFor();
+  await open('Browse');
+  await page.getByRole('navigation', { name: 'Tables' }).getByRole('link', { name: 'orders' }).click();
+  await page.getByText(/^1–100 of/).waitFor();
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360);
+  await page.getByRole('button', { name: 'Light' }).click();
+  await page.setViewportSize({ width: 1200, height: 800 });
 });
 
-await step('nothing comes from elsewhere, and nothing fails', async () => {
+await step('nothing comes from elsewhere', async () => {
   assert.deepEqual(requests.filter((url) => !url.startsWith(`${follower.url}/`) && !url.startsWith('blob:')), []);
-  assert.deepEqual(errors, []);
 });
-
-await browser.close();
+await page.goto('about:blank');
 await stop();
+
+const visit = { page, step, picture, hasPictures: !!pictures };
+await browse(program!, visit);
+await health(program!, visit);
+
+await step('no script fails', async () => assert.deepEqual(errors, []));
+await browser.close();
