@@ -358,7 +358,9 @@ fn make_names_durable(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
 fn remove_temporary_files(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let db = disk.list(&path.join("db"))?;
     let temporary = disk.list(&path.join("tmp"))?;
-    let mut foreign = db.iter().find(|name| generation_of(name).is_none()).map(|name| format!("db/{name}"));
+    let different = Paths::new(path).different();
+    let is_ours = |name: &str| generation_of(name).is_some() || different.iter().any(|file| file.ends_with(name));
+    let mut foreign = db.iter().find(|name| !is_ours(name)).map(|name| format!("db/{name}"));
     for name in temporary {
         if is_temporary(&name) {
             let path = path.join("tmp").join(&name);

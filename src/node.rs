@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::time::{Instant, sleep};
@@ -26,6 +27,7 @@ use crate::db::database::Paths;
 use crate::db::readers::PoolLimits;
 use crate::descriptors::Shares;
 use crate::extensions;
+use crate::http::health::{self, memory::Health};
 use crate::http::hour;
 use crate::http::memory::{self, Memory};
 use crate::http::routes::router;
@@ -36,7 +38,7 @@ use crate::otlp::Reporter;
 use crate::peer::server::{Server, Service};
 use crate::peer::{self, Purpose};
 use crate::queue::Queue;
-use crate::reload::Reloaded;
+use crate::reload::{Rejection, Reloaded};
 use crate::store::{
     self, Store, attest, checkpoint, leader, maintenance, members, reap, retire, settings, sqlite_upgrade, timing,
 };
@@ -162,8 +164,15 @@ async fn run_with(
     }
     let https = config.http_tls.as_ref().map(|options| tls::read(&world, options));
     let https = https.transpose().map_err(reported(Error::HttpTls))?;
-    let nodes = encrypted(&world, &config, &metrics)?;
+    let (nodes, node_rejection) = encrypted(&world, &config, &metrics)?;
     let auth = Auth::open(&world, config.auth.as_deref(), metrics.clone()).map_err(reported(Error::Auth))?;
+    let rejections = [
+        auth.rejection(),
+        https.as_ref().map(Reloaded::rejection),
+        node_rejection,
+        backups.as_ref().map(Reloaded::rejection),
+    ];
+    let health = Health::new(rejections.into_iter().flatten().collect());
     let locked = tokio::select! {
         biased;
         locked = directory::lock(&world, &config) => locked?,
@@ -204,6 +213,7 @@ async fn run_with(
         discovery: cluster::form::discovery(&world, &config.cluster).map_err(reported(Error::Clustering))?,
         time_travel: Default::default(),
         not_ready_reason: Default::default(),
+        health,
         open: SetOnce::new(),
     });
     let serving = spawn(serve(
@@ -218,6 +228,8 @@ async fn run_with(
     // wait for that.
     world.host.report_started();
     spawn(hour::record_samples(api.clone()));
+    // A node that is asked to stop needn't say that it isn't ready.
+    spawn(select(Box::pin(stop_requested(stop.clone())), health::watch(api.clone())));
 
     let mut directory = None;
     let opened = async {
@@ -408,9 +420,10 @@ fn credentials(config: &Config, auth: &Auth) -> Option<Credentials> {
     }
 }
 
-/// Returns the world with the network that the nodes use among themselves: it is encrypted if the flags say so.
-fn encrypted(world: &World, config: &Config, metrics: &Arc<Metrics>) -> Result<World, Error> {
-    let Some(options) = &config.node_tls else { return Ok(world.clone()) };
+/// Returns the world with the network that the nodes use among themselves: it is encrypted if the flags say so. Also returns what says
+/// whether its certificates can be used.
+fn encrypted(world: &World, config: &Config, metrics: &Arc<Metrics>) -> Result<(World, Option<Rejection>), Error> {
+    let Some(options) = &config.node_tls else { return Ok((world.clone(), None)) };
     let metrics = metrics.clone();
     let net = tls::Encrypted {
         net: world.net.clone(),
@@ -419,7 +432,8 @@ fn encrypted(world: &World, config: &Config, metrics: &Arc<Metrics>) -> Result<W
         plain_answer: peer::refusal("this node uses TLS; set -node-cert and -node-key"),
         count: Arc::new(move || metrics.mux.num_tls_cert_fetched.increment()),
     };
-    Ok(World { net: Arc::new(net), ..world.clone() })
+    let rejection = net.configs.rejection();
+    Ok((World { net: Arc::new(net), ..world.clone() }, Some(rejection)))
 }
 
 async fn open(
@@ -517,6 +531,7 @@ async fn open(
     spawn(checkpoint::watch(store.clone()));
     spawn(maintenance::watch(store.clone()));
     spawn(attest::watch(store.clone()));
+    spawn(store::damage::watch(store.clone()));
     spawn(store::backup::watch(store.clone()));
     let client = cluster::Client::new(store.members().peers().0.clone(), credentials(config, &api.auth));
     let options = config.write_queue.clone();

@@ -127,6 +127,7 @@ pub const ALL: &[&str] = &[
     "levels: raised",
     "versions: all nodes upgraded",
     "progress: with a minority down",
+    "readiness: refused with a reason",
     "changes: delivered",
     "changes: answer lost",
     "changes: refused",

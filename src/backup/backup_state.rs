@@ -67,6 +67,8 @@ pub(crate) struct BackupStatus {
     pub verified_at: Option<Duration>,
     /// How long it took to download and check the backup then.
     pub verification_took: Duration,
+    /// What was wrong with the last backup that was read back, if it was damaged.
+    pub damaged: Option<String>,
     /// Whether the store enforces the conditions of all kinds of writes. `None` until they have been tried.
     pub enforces_conditions: Option<bool>,
 }

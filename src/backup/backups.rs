@@ -24,6 +24,7 @@ use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_net::objects::{Error, Http};
 use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_store::damage::{Sign, Weight};
 use rqlite_store::{self as store, Store};
 
 /// Least time for which a large transfer waits for a store that is unavailable, however short the interval is.
@@ -192,6 +193,7 @@ impl Backups {
         if let Err(error) = self.try_restore(&name).await {
             uploader.num_verifications_fail.increment();
             if matches!(error, Failure::Read(fetch::Error::Damaged(_))) {
+                self.backup_status().damaged = Some(format!("{name}: {error}"));
                 memory.unverified = None;
                 memory.is_damaged = memory.replaced != memory.known;
                 memory.replaced.clone_from(&memory.known);
@@ -203,7 +205,8 @@ impl Backups {
         let took = began.elapsed();
         uploader.last_verification_ms.set(took.as_millis() as i64);
         let mut status = self.backup_status();
-        (status.verified_at, status.verification_took) = (Some(self.world.clock.unix_now()), took);
+        (status.verified_at, status.verification_took, status.damaged) =
+            (Some(self.world.clock.unix_now()), took, None);
         drop(status);
         self.health().error = None;
         Ok(())
@@ -219,7 +222,11 @@ impl Backups {
         fetch::fetch(&self.world, &*bucket, name, file.as_ref().map(TemporaryFile::path), &mut 0).await?;
         let Some(file) = file else { return Ok(()) };
         self.store.uploads().check(file.path(), ()).await.map_err(|error| match error {
-            store::Error::InvalidData(why) => fetch::Error::Damaged(why).into(),
+            store::Error::InvalidData(why) => {
+                // The checksum was right, so the damage may have come from this node.
+                self.store.damage().note(Sign::new(Weight::Hint, "the database in the last backup is damaged"));
+                fetch::Error::Damaged(why).into()
+            }
             other => other.into(),
         })
     }
@@ -253,6 +260,10 @@ impl Job for Backups {
 
     /// Makes a backup if the database has changed, and reads one back if that is due.
     async fn round(&self, memory: &mut BackupMemory) -> Result<(), Failure> {
+        if self.store.damage().is_damaged() {
+            // The last good backup must stay.
+            return Err(Failure::Early);
+        }
         let is_new = self.upload(memory).await?;
         // Without changes there are no new backups to check, so the newest one is read back again.
         let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);

@@ -150,6 +150,16 @@ impl<T> Publisher<T> {
         capabilities
     }
 
+    /// Returns the logged message about the last round, if that has failed, and this node still publishes.
+    pub fn failure(&self) -> Option<String>
+    where
+        Self: Job,
+    {
+        let health = self.health();
+        let error = health.begun.and(health.error.as_ref())?;
+        Some(format!("{} {}: {error}", Self::FAILURE_PREFIX, self.location))
+    }
+
     /// Returns an upper bound for the age of the oldest write that the store lacks. `None`: this node has nothing to publish.
     pub fn age(&self) -> Option<Duration> {
         let Health { begun, complete_at, .. } = *self.health();

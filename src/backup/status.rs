@@ -12,8 +12,9 @@ use rqlite_base::go::time::rfc3339;
 impl Backups {
     /// Returns `auto_backups` in /status: rqlite's keys, and some of our own.
     pub fn status(&self) -> Value {
-        let BackupStatus { index, name, uploaded_at, took, verified_at, verification_took, enforces_conditions } =
-            self.backup_status().clone();
+        let BackupStatus {
+            index, name, uploaded_at, took, verified_at, verification_took, enforces_conditions, ..
+        } = self.backup_status().clone();
         let health = self.health().clone();
         let age = |at| self.since(at).map_or("never".into(), |age| go::Duration::from_std(age).to_string());
         let mut status = json!({
@@ -42,6 +43,19 @@ impl Backups {
             status["history"] = archiver.status();
         }
         status
+    }
+
+    /// Returns what was wrong with the last backup that was read back, until another one passes.
+    pub fn damaged_backup(&self) -> Option<String> {
+        self.backup_status().damaged.clone()
+    }
+
+    /// Describes the newest backup, as far as this process knows it.
+    pub fn describe_newest(&self) -> String {
+        let BackupStatus { uploaded_at, verified_at, .. } = *self.backup_status();
+        let made = uploaded_at.map_or(String::new(), |at| format!(" of {}", rfc3339(Some(at))));
+        let verified = if uploaded_at.is_some() && verified_at >= uploaded_at { "verified " } else { "" };
+        format!("the {verified}backup{made} in {}", self.location)
     }
 
     /// Updates the metrics that are ages, in seconds. -1 means never.

@@ -39,6 +39,18 @@ struct Shared<T> {
     parse: Parse<T>,
     last: Mutex<Contents>,
     value: watch::Sender<Arc<T>>,
+    rejection: Rejection,
+}
+
+/// Why the current content of some files isn't in use. Cloning is cheap.
+#[derive(Clone, Default)]
+pub struct Rejection(Arc<Mutex<Option<String>>>);
+
+impl Rejection {
+    /// Returns the logged message; `None` if the content is in use.
+    pub fn get(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
 }
 
 impl<T> Clone for Reloaded<T> {
@@ -78,12 +90,18 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     ) -> Self {
         let parse: Parse<T> = Box::new(move |contents| parse(contents).map_err(E::into));
         let value = watch::Sender::new(Arc::new(value));
-        Self { shared: Arc::new(Shared { files, parse, last: Mutex::new(last), value }) }
+        Self {
+            shared: Arc::new(Shared { files, parse, last: Mutex::new(last), value, rejection: Rejection::default() }),
+        }
     }
 
     /// Returns the value from the last time that the files could be parsed.
     pub fn get(&self) -> Arc<T> {
         self.shared.value.borrow().clone()
+    }
+
+    pub fn rejection(&self) -> Rejection {
+        self.shared.rejection.clone()
     }
 
     /// Waits until there is another value than `old`, and returns it.
@@ -104,7 +122,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     }
 
     pub fn refresh(&self, disk: &dyn Disk) {
-        let Shared { files, parse, last, value } = &*self.shared;
+        let Shared { files, parse, last, value, rejection } = &*self.shared;
         let now = contents(disk, files);
         let mut last = last.lock();
         // An error is logged once, not at each poll.
@@ -114,11 +132,14 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         let names: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
         let names = names.join(", ");
         let refuse = |error: &dyn Error| {
-            tracing::error!("cannot use the new content of {names}: {error}; the old content stays in use");
+            let text = format!("cannot use the new content of {names}: {error}; the old content stays in use");
+            tracing::error!("{text}");
+            *rejection.0.lock() = Some(text);
         };
         match now.as_deref().map(parse) {
             Ok(Ok(parsed)) => {
                 value.send_replace(Arc::new(parsed));
+                *rejection.0.lock() = None;
                 tracing::info!("{names} changed; the new content is in use");
             }
             Ok(Err(error)) => refuse(&*error),

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::client::{Client, Error};
 use super::discovery::Discovery;
-use super::join::{self, Joining};
+use super::join::{self, Joining, is_absent};
 use super::promise::Promise;
 use super::proto::Notify;
 use super::wait;
@@ -206,7 +206,7 @@ pub(crate) async fn run(
     let mut pause = FIRST_ROUND_DELAY;
     loop {
         if wait::for_leader(store, pause).await {
-            tracing::info!("this node is part of a cluster that has a leader");
+            tracing::debug!("this node is part of a cluster that has a leader");
             return Ok(());
         }
         if Instant::now() >= deadline {
@@ -217,16 +217,12 @@ pub(crate) async fn run(
         let targets = match discovery.look_up(world).await {
             Ok(targets) if !targets.is_empty() => targets,
             Ok(_) => {
-                if joining.logged.is_new("addresses", "none") {
-                    tracing::warn!("there are no addresses of other nodes yet; trying again");
-                }
+                joining.log_wait("addresses", "there are no addresses of other nodes yet; trying again");
                 continue;
             }
             Err(error) => {
-                let text = format!("cannot look up the addresses of the other nodes: {error}");
-                if joining.logged.is_new("addresses", &text) {
-                    tracing::warn!("{text}; trying again");
-                }
+                let text = format!("cannot look up the addresses of the other nodes: {error}; trying again");
+                joining.log_wait("addresses", &text);
                 continue;
             }
         };
@@ -281,14 +277,16 @@ async fn notify_all(client: &Client, joining: &Joining, targets: &[String]) {
     };
     let results = join_all(targets.iter().map(|target| client.notify(target, notify.clone(), NOTIFY_TIMEOUT))).await;
     for (target, result) in targets.iter().zip(results) {
-        let error = result.err().map_or_else(String::new, |error| error.to_string());
-        if !joining.logged.is_new(&format!("waiting {target}"), &error) {
-            continue;
-        }
-        if error.is_empty() {
-            tracing::info!("told {target} that this node waits to form a cluster");
-        } else {
-            tracing::warn!("could not tell {target} that this node waits to form a cluster: {error}; trying again");
+        let topic = format!("waiting {target}");
+        match result {
+            Ok(()) => tracing::debug!("told {target} that this node waits to form a cluster"),
+            Err(error) if is_absent(&error) => {
+                joining.log_wait(&topic, &format!("waiting for the node at {target} to form a cluster: {error}"));
+            }
+            Err(error) if joining.logged.is_new(&topic, &error.to_string()) => {
+                tracing::warn!("could not tell {target} that this node waits to form a cluster: {error}; trying again");
+            }
+            Err(_) => {}
         }
     }
 }

@@ -59,6 +59,11 @@ impl Client {
         Self { peer, credentials }
     }
 
+    /// Returns a client that shares no connections with this one.
+    pub fn without_connections(&self) -> Self {
+        Self::new(self.peer.without_connections(), self.credentials.clone())
+    }
+
     pub(crate) fn has_credentials(&self) -> bool {
         self.credentials.is_some()
     }

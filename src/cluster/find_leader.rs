@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::Client;
 use super::bootstrap::DESCRIBE_TIMEOUT;
 use super::join::LastLogged;
+use super::proto::Description;
 use rqlite_store::Store;
 
 /// Pause between two searches. Normally an election is over before the first one begins.
@@ -23,6 +24,7 @@ pub async fn watch(store: Store, client: Client) {
         sleep(SEARCH_INTERVAL).await;
         if store.leader().is_some() {
             logged.is_new("leader", "");
+            store.members().set_removed(false);
             continue;
         }
         for member in store.members().list().into_iter().filter(|member| member.id != store.id()) {
@@ -30,12 +32,14 @@ pub async fn watch(store: Store, client: Client) {
             let address = heard.filter(|heard| !heard.is_empty()).unwrap_or(member.node.raft_addr);
             let Ok(described) = client.describe(&address, DESCRIBE_TIMEOUT).await else { continue };
             let leader = described.leader_raft_addr;
-            if !leader.is_empty() && client.describe(&leader, DESCRIBE_TIMEOUT).await.is_ok() {
-                // A node that was removed finds it each time.
-                if logged.is_new("leader", &leader) {
+            if !leader.is_empty()
+                && let Ok(Description { members, .. }) = client.describe(&leader, DESCRIBE_TIMEOUT).await
+            {
+                let is_removed = !members.is_empty() && !members.iter().any(|id| id == store.id());
+                store.members().set_removed(is_removed);
+                if logged.is_new("leader", &leader) && !is_removed {
                     tracing::info!(
-                        "found the leader at {leader} through another node, and told it this node's address. If this node was \
-                         removed from the cluster, it needs `-join {leader}`"
+                        "found the leader at {leader} through another node, and told it this node's address"
                     );
                 }
                 break;

@@ -87,7 +87,7 @@ pub fn form<'a>(
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
         if !options.join.is_empty() {
-            tracing::info!("checking that `-join` has Raft addresses, not HTTP addresses");
+            tracing::debug!("checking that `-join` has Raft addresses, not HTTP addresses");
             for address in &options.join {
                 if serves_http(world, address).await {
                     return Err(Error::ServesHttp(address.clone()));
@@ -195,7 +195,13 @@ fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {
     let fingerprint = store.members().identity().fingerprint().into();
     let run = store.members().identity().hello().run;
     let join = Join { id, raft_addr, http_addr, voter, fingerprint, is_empty: !has_peers, instance, run };
-    Joining { join, attempts: options.join_attempts, interval: options.join_interval, logged: Default::default() }
+    Joining {
+        join,
+        attempts: options.join_attempts,
+        interval: options.join_interval,
+        logged: Default::default(),
+        began: Instant::now(),
+    }
 }
 
 /// Warns if no leader has called this node after some time. A leader that can't do that waits for ten minutes before it

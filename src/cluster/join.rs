@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::client::{Client, Error};
 use super::proto::Join;
@@ -14,6 +14,9 @@ use rqlite_peer as peer;
 
 /// How long one attempt may take. A node that joins as a voter first receives all data, which takes long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// For this long after a start, it is normal that other nodes aren't there yet.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The last message on each topic, so that attempts which fail in the same way are logged once.
 #[derive(Debug, Default)]
@@ -33,6 +36,7 @@ pub(crate) struct Joining {
     pub(crate) attempts: u64,
     pub(crate) interval: Duration,
     pub(crate) logged: LastLogged,
+    pub(crate) began: Instant,
 }
 
 /// Why this node could not join a cluster.
@@ -57,6 +61,22 @@ enum RoundOutcome {
     Unreachable,
 }
 
+/// What it means if the other nodes aren't there yet.
+#[derive(Clone, Copy)]
+enum Absence {
+    /// A cluster is being formed.
+    Expected,
+    /// They may start at the same time.
+    Likely,
+    /// There is no further attempt.
+    Fatal,
+}
+
+/// Whether the node that was asked, or its leader, isn't there yet.
+pub(crate) fn is_absent(error: &Error) -> bool {
+    matches!(error, Error::NoLeader | Error::Peer(peer::Error::Dial { .. } | peer::Error::Timeout))
+}
+
 /// Whether the request reached no node that could have refused it.
 fn is_unreachable(error: &Error) -> bool {
     use peer::Error::{Broken, Dial, Rqlite, TakingOver, Timeout};
@@ -67,18 +87,30 @@ fn is_unreachable(error: &Error) -> bool {
 }
 
 impl Joining {
+    /// Logs why this node is still waiting, unless that is known. This is a warning only if it lasts.
+    pub(crate) fn log_wait(&self, topic: &str, text: &str) {
+        if self.began.elapsed() < PATIENCE {
+            if self.logged.is_new(topic, text) {
+                tracing::info!("{text}");
+            }
+        } else if self.logged.is_new(&format!("{topic}, late"), text) {
+            tracing::warn!("{text}");
+        }
+    }
+
     /// Tries to join through one of the nodes at `addresses`, in several rounds.
     pub(crate) async fn run(&self, client: &Client, addresses: &[String]) -> Result<(), Failed> {
         let mut failed = Failed::Attempts;
         for attempt in 1..=self.attempts {
-            failed = match self.ask_all(client, addresses).await? {
+            let absence = if attempt < self.attempts { Absence::Likely } else { Absence::Fatal };
+            failed = match self.ask_all(client, addresses, absence).await? {
                 RoundOutcome::Joined => return Ok(()),
                 RoundOutcome::Refused => Failed::Attempts,
                 RoundOutcome::Unreachable => Failed::Unreachable,
             };
             if attempt < self.attempts {
                 let interval = rqlite_base::go::Duration::from_millis(self.interval.as_millis() as i64);
-                tracing::warn!(
+                tracing::info!(
                     "could not join a cluster (attempt {attempt} of {}); trying again in {interval}",
                     self.attempts
                 );
@@ -93,10 +125,11 @@ impl Joining {
     ///
     /// Errors: [`Failed::InUse`].
     pub(crate) async fn round(&self, client: &Client, addresses: &[String]) -> Result<bool, Failed> {
-        Ok(self.ask_all(client, addresses).await? == RoundOutcome::Joined)
+        let absence = if self.began.elapsed() < PATIENCE { Absence::Expected } else { Absence::Likely };
+        Ok(self.ask_all(client, addresses, absence).await? == RoundOutcome::Joined)
     }
 
-    async fn ask_all(&self, client: &Client, addresses: &[String]) -> Result<RoundOutcome, Failed> {
+    async fn ask_all(&self, client: &Client, addresses: &[String], absence: Absence) -> Result<RoundOutcome, Failed> {
         let mut round = RoundOutcome::Unreachable;
         for address in addresses {
             match client.join(address, self.join.clone(), ATTEMPT_TIMEOUT).await {
@@ -114,8 +147,11 @@ impl Joining {
                         round = RoundOutcome::Refused;
                     }
                     let text = format!("failed to join via node at {address}: {error}{hint}");
-                    if self.logged.is_new(address, &text) {
-                        tracing::warn!("{text}");
+                    match absence {
+                        Absence::Expected if is_absent(&error) => tracing::debug!("{text}"),
+                        Absence::Likely if is_absent(&error) => self.log_wait(address, &text),
+                        _ if self.logged.is_new(&format!("{address}, late"), &text) => tracing::warn!("{text}"),
+                        _ => {}
                     }
                 }
             }

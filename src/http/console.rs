@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 
 use hyper::header::{
-    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION,
+    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION,
 };
-use hyper::{Method, StatusCode};
+use hyper::{HeaderMap, Method, StatusCode};
 use serde_json::json;
 
+use super::accept::accepted;
 use super::api::{Call, Failure, Params, Response, Route};
 use super::hrana::websocket;
 use super::params::{AnyNode, NoParameters};
@@ -72,8 +73,8 @@ async fn missing_permissions(call: &Call) -> Result<Response, Failure> {
 }
 
 /// Redirects from `/console`, where relative links would lead elsewhere.
-pub(crate) async fn add_slash(_: Call, _: Params<NoParameters>) -> Response {
-    to_console(StatusCode::MOVED_PERMANENTLY, Response::default())
+pub(crate) async fn add_slash(call: Call, _: Params<NoParameters>) -> Response {
+    redirect(StatusCode::MOVED_PERMANENTLY, location(&call.headers), Response::default())
 }
 
 /// Redirects from `/`, unless the client asks for a WebSocket. Source: Go `net/http` `Redirect`.
@@ -81,16 +82,57 @@ pub(crate) async fn root(call: Call, _: Params<NoParameters>) -> Response {
     if let Some(response) = websocket::accept(&call) {
         return response;
     }
+    let location = location(&call.headers);
     let response = match call.method {
-        Method::GET => response::ok("text/html; charset=utf-8", "<a href=\"/console/\">Found</a>.\n\n"),
+        Method::GET => response::ok("text/html; charset=utf-8", format!("<a href=\"{location}\">Found</a>.\n\n")),
         Method::HEAD => response::ok("text/html; charset=utf-8", ""),
         _ => Response::default(),
     };
-    to_console(StatusCode::FOUND, response)
+    redirect(StatusCode::FOUND, location, response)
 }
 
-fn to_console(status: StatusCode, mut response: Response) -> Response {
+/// Returns where the console is for the browser. A proxy may serve the node below a path of its own, and may not say which.
+fn location(headers: &HeaderMap) -> String {
+    let is_plain = |part: &str| {
+        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%".contains(&byte))
+    };
+    // Anything else could lead to another site.
+    let is_path = |prefix: &&str| prefix.strip_prefix('/').is_some_and(|path| path.split('/').all(is_plain));
+    let prefix = headers.get("x-forwarded-prefix").and_then(|prefix| prefix.to_str().ok());
+    let is_of_proxy =
+        |name: &str| name.starts_with("x-forwarded-") || ["forwarded", "via", "x-real-ip"].contains(&name);
+    let is_browser = accepted(headers, &ACCEPT).iter().any(|one| one.name == "text/html");
+    match prefix.map(|prefix| prefix.trim_end_matches('/')).filter(is_path) {
+        Some(prefix) => format!("{prefix}/console/"),
+        None if is_browser || headers.keys().any(|name| is_of_proxy(name.as_str())) => "console/".into(),
+        // Other clients may compare it with rqlite's.
+        None => "/console/".into(),
+    }
+}
+
+fn redirect(status: StatusCode, location: String, mut response: Response) -> Response {
     *response.status_mut() = status;
-    response.headers_mut().insert(LOCATION, HeaderValue::from_static("/console/"));
+    response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("it is printable ASCII"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirects_stay_below_the_path_of_a_proxy() {
+        check("accept", "*/*", "/console/");
+        check("x-forwarded-prefix", "/db/rqlite/", "/db/rqlite/console/");
+        check("accept", "text/html,*/*;q=0.8", "console/");
+        check("x-forwarded-for", "10.0.0.1", "console/");
+        for other in ["/", "//example.com", "https://example.com", "/\\example.com", "/a\"><b"] {
+            check("x-forwarded-prefix", other, "console/");
+        }
+
+        #[track_caller]
+        fn check(name: &str, value: &str, want: &str) {
+            assert_eq!(location(&HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())])), want);
+        }
+    }
 }

@@ -21,6 +21,7 @@ mod origin;
 mod trace;
 
 mod api;
+pub mod health;
 pub mod state;
 
 pub mod params;

@@ -18,6 +18,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::accept::accepted;
 use super::api::{Call, Failure, Params, Response};
+use super::health::{self, KINDS};
 use super::params::AnyNode;
 use super::response;
 use super::state::Api;
@@ -78,13 +79,30 @@ fn describe(api: &Api, registry: &mut Registry) {
     let versions = [("version", version::RQLITE_VERSION), ("release", version::RELEASE), ("commit", version::COMMIT)];
     registry.register("build", "Version of this node", Info::new(versions));
 
+    let judgement = health::judge(api);
+    let is_ready = ConstGauge::new(i64::from(judgement.refusal().is_none()));
+    registry.register("ready", "1 if this node serves reads and writes, as /readyz says", is_ready);
+    let problems = Family::<[(&str, &str); 1], Gauge>::default();
+    for kind in KINDS {
+        problems.get_or_create(&[("kind", kind.name)]).set(judgement.has(kind).into());
+    }
+    registry.register(
+        "problem",
+        "1 if this node has a problem of this kind, which /status?key=health describes",
+        problems,
+    );
+
     if let Some(store) = api.store() {
-        let is_ready = store.is_ready() && store.leader().is_some();
-        for (name, help, value) in [
-            ("leader", "1 if this node is the leader", store.is_leader()),
-            ("ready", "1 if this node serves reads and writes", is_ready),
+        registry.register("leader", "1 if this node is the leader", ConstGauge::new(i64::from(store.is_leader())));
+        for (name, help, count) in [
+            ("leader_changes", "Changes of the leader that this process has seen", judgement.leader_changes),
+            (
+                "repairs",
+                "Times that this process has replaced its wrong data with that of another node",
+                store.damage().repairs(),
+            ),
         ] {
-            registry.register(name, help, ConstGauge::new(i64::from(value)));
+            registry.register(name, help, ConstCounter::new(count));
         }
         let (findings, _) = store.attester().attested();
         for (name, help, value) in [
@@ -110,7 +128,8 @@ fn describe(api: &Api, registry: &mut Registry) {
         for Lag { id, entries, silent } in store.members().lags() {
             let node = [("node", id)];
             lag.get_or_create(&node).set(entries as i64);
-            if let Some(silent) = silent {
+            // A node that was down at the election has never answered.
+            if let Some(silent) = silent.or(judgement.leading) {
                 silence.get_or_create(&node).set(silent.as_secs_f64());
             }
         }

@@ -8,9 +8,10 @@ use super::params::{AnyNode, Layout, parameters};
 use super::response;
 use rqlite_base::go;
 use rqlite_base::go::json_writer::Json;
-use rqlite_base::version::RQLITE_VERSION;
+use rqlite_base::version::{RELEASE, RQLITE_VERSION};
 use rqlite_cluster::client::Error;
 use rqlite_peer as peer;
+use rqlite_store::Store;
 use rqlite_store::members::Member;
 
 /// A member of the cluster, and whether it answers.
@@ -20,6 +21,8 @@ pub(crate) struct Node {
     latency: Result<std::time::Duration, String>,
     api_url: String,
     version: String,
+    /// The release of its program, if the client has asked for it.
+    release: Option<String>,
 }
 
 impl Node {
@@ -45,14 +48,24 @@ impl Node {
         let version =
             if is_self { RQLITE_VERSION.into() } else { hello.map(|hello| hello.version).unwrap_or_default() };
         let api_url = call.api.store().map_or_else(String::new, |store| store.members().api_url(&member));
-        Self { member, latency, api_url, version }
+        Self { member, latency, api_url, version, release: None }
+    }
+
+    fn with_release(self, store: &Store) -> Self {
+        let id = &self.member.id;
+        let release = if id == store.id() {
+            Some(RELEASE.into())
+        } else {
+            store.members().peers().1.get(id).map(|hello| hello.release)
+        };
+        Self { release: release.filter(|release| self.latency.is_ok() && !release.is_empty()), ..self }
     }
 
     /// Writes the member as JSON.
     ///
     /// Source: `docs/reference/server.md`; rqlite `http/nodes.go` `Node`.
     pub(crate) fn write(&self, json: &mut Json) {
-        let Node { member, latency, api_url, version } = self;
+        let Node { member, latency, api_url, version, release } = self;
         json.open(b'{');
         let is_reachable = latency.is_ok();
         let version = if is_reachable { version.as_str() } else { "" };
@@ -61,6 +74,7 @@ impl Node {
             ("api_addr", api_url, is_reachable),
             ("addr", &member.node.raft_addr, true),
             ("version", version, true),
+            ("release", release.as_deref().unwrap_or_default(), release.is_some()),
         ] {
             if is_shown {
                 json.key(key);
@@ -94,14 +108,19 @@ parameters! {
         nonvoters: bool,
         /// With `2`, the nodes are an array instead of an object.
         ver: Option<String>,
+        /// Adds the `release` of each node's program.
+        release: bool,
         layout: Layout,
         node: AnyNode,
     }
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Nodes>) -> Result<Response, Failure> {
-    let members = call.store()?.members().list().into_iter().filter(|member| member.is_voter || params.nonvoters);
+    let store = call.store()?;
+    let members = store.members().list().into_iter().filter(|member| member.is_voter || params.nonvoters);
     let nodes = join_all(members.map(|member| Node::probe(&call, member, params.node.timeout.or_default()))).await;
+    let nodes: Vec<_> =
+        nodes.into_iter().map(|node| if params.release { node.with_release(store) } else { node }).collect();
     let mut json = Json::new(params.layout.pretty);
     json.open(b'{');
     if params.ver.as_deref() == Some("2") {

@@ -35,6 +35,7 @@ enum ForwardBody {
 /// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads, and
 /// has to answer the request itself.
 pub(crate) async fn forward(call: &Call, params: Forwarding, bytes: Bytes) -> Result<Option<Response>, Failure> {
+    call.store()?.damage().wait_for_successor().await;
     match remote_leader(call, params)? {
         // Boxed, or the future of every request would include the space for this one.
         Some(leader) => Box::pin(send(call, timeouts(params), leader, ForwardBody::Whole(bytes))).await.map(Some),

@@ -77,7 +77,7 @@ pub(crate) async fn read(
 
 /// Whether this node may answer from its own database, even if it doesn't lead.
 fn is_local(call: &Call, level: ConsistencyLevel) -> bool {
-    if call.store().is_ok_and(|store| store.awaits_database()) {
+    if call.store().is_ok_and(|store| !store.reads_own_database()) {
         return false;
     }
     match level {

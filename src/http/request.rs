@@ -23,7 +23,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
     let Received { statements, bytes, held } = receive::json(&call, body).await?;
     // At these levels, this node answers even if it doesn't lead, provided that all statements are reads.
     let may_read_here =
-        matches!(level, ConsistencyLevel::None | ConsistencyLevel::Auto) && !call.store()?.awaits_database();
+        matches!(level, ConsistencyLevel::None | ConsistencyLevel::Auto) && call.store()?.reads_own_database();
     if !may_read_here && let Some(response) = proxy::forward(&call, execution.forwarding, bytes.clone()).await? {
         return Ok(response);
     }

@@ -9,6 +9,7 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, watch};
 
+use super::health::memory::Health;
 use super::hrana::streams::Streams;
 use super::memory::{Memory, Reservation};
 use rqlite_backup::backups::Backups;
@@ -52,6 +53,7 @@ pub struct Api {
     pub discovery: Option<Discovery>,
     /// Why the store can't be opened, or isn't ready.
     pub not_ready_reason: StartupBlocker,
+    pub health: Health,
     /// Set once the store is open. HTTP requests are answered before that, too.
     pub open: SetOnce<Open>,
 }

@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 
 use super::api::{Call, Failure, Params, Response};
 use super::params::{AnyNode, Layout, parameters};
-use super::response;
 use super::state::Api;
+use super::{health, response};
 use rqlite_base::go;
 use rqlite_base::go::json_writer::Json;
 use rqlite_base::go::time::rfc3339;
@@ -35,7 +35,13 @@ parameters! {
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Status>) -> Result<Response, Failure> {
-    let tree = tree(&call.api).await;
+    // The health is needed most when the readers are busy, which the rest waits for.
+    let is_health = params.key.as_deref().is_some_and(|key| key.split('.').next() == Some("health"));
+    let tree = if is_health {
+        without_passwords(json!({"health": health::judge(&call.api).status()}))
+    } else {
+        tree(&call.api).await
+    };
     let (tree, pretty) = match &params.key {
         None => (tree, params.layout.pretty),
         // Quirk: as in rqlite, a part of the tree is never pretty, and all its objects are sorted.
@@ -59,6 +65,7 @@ async fn tree(api: &Api) -> Value {
             "release": version::RELEASE,
             "version": version::RQLITE_VERSION,
         },
+        "health": health::judge(api).status(),
         "http": {
             "auth": if api.auth.is_on() { "enabled" } else { "disabled" },
             "bind_addr": api.bound,

@@ -64,6 +64,12 @@ impl Client {
         Self { shared: Arc::new(shared) }
     }
 
+    /// Returns a client that shares no connections with this one.
+    pub fn without_connections(&self) -> Self {
+        let Shared { net, identity, peers, dial_timeout, .. } = &*self.shared;
+        Self::new(net.clone(), identity.clone(), peers.clone(), *dial_timeout)
+    }
+
     /// Opens a new connection.
     pub async fn open(&self, purpose: Purpose, address: &str, timeout: Duration) -> Result<Connection, Error> {
         let timeout = timeout.min(self.shared.dial_timeout);

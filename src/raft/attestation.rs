@@ -16,7 +16,7 @@ use super::response::Response;
 use super::types::proto;
 use rqlite_storage::db::value::StatementResult;
 
-pub use proto::Findings;
+pub use proto::{Doubt, Findings};
 
 /// SHA-256 of everything that a node has computed.
 pub type Digest = [u8; 32];
@@ -47,6 +47,7 @@ struct Digests {
     /// The digest that the leader asks for.
     wanted: Option<IndexedDigest>,
     findings: Findings,
+    doubt: Option<Doubt>,
 }
 
 impl Attestation {
@@ -81,6 +82,15 @@ impl Attestation {
     /// Returns the result of the leader's comparisons.
     pub fn findings(&self) -> Findings {
         self.state().findings.clone()
+    }
+
+    /// Returns what this node tells its leader about its own file.
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.state().doubt
+    }
+
+    pub fn set_doubt(&self, doubt: Option<Doubt>) {
+        self.state().doubt = doubt;
     }
 
     /// Stores the findings from a message of the leader. A leader that was restarted has compared nothing yet.

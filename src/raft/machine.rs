@@ -45,6 +45,7 @@ use rqlite_storage::db::capture::Capture;
 use rqlite_storage::db::checkpoint::{Background, Outcome};
 use rqlite_storage::db::current::CurrentDatabase;
 use rqlite_storage::db::database::{Database, Fault, OpenError, Paths, Replacement};
+use rqlite_storage::db::doubt::{Sign, Weight};
 use rqlite_storage::db::fingerprint;
 use rqlite_storage::db::past::RecentPast;
 use rqlite_storage::db::pin::{FilePin, Pins};
@@ -117,6 +118,8 @@ pub struct Machine {
     /// Files that this node received from clients, and whose load or boot hasn't begun.
     spools: Vec<Spool>,
     current: Arc<CurrentDatabase>,
+    /// See [`Observed::is_vacuum_unfinished`].
+    is_vacuum_unfinished: bool,
     cluster: Arc<Cluster>,
     observed: Arc<Mutex<Observed>>,
     attestation: Attestation,
@@ -164,6 +167,10 @@ impl Machine {
             .map_err(|fault| OpenError::Fault { path: paths.main(database.generation()), fault })?;
         let current = Arc::new(CurrentDatabase::new(database.generation(), database.snapshots().clone()));
         current.set_foreign_keys(applied.foreign_keys);
+        if database.was_touched {
+            let text = format!("{} was copied or touched", paths.main(database.generation()).display());
+            current.doubts().note(Sign::new(Weight::Changed, text));
+        }
         let cluster = Arc::new(Cluster::default());
         cluster.set(applied.cluster_info());
         if applied.last_applied.is_some() {
@@ -182,6 +189,7 @@ impl Machine {
             changes_max: CHANGES_MAX,
             spools: Vec::new(),
             current,
+            is_vacuum_unfinished: false,
             cluster,
             observed: Arc::new(Mutex::new(observed)),
             attestation: Attestation::default(),
@@ -551,6 +559,7 @@ impl Machine {
         }
         observed.is_waiting = self.passed_over.is_some();
         observed.is_distrusted = self.passed_over.as_ref().is_some_and(|over| over.is_distrusted);
+        observed.is_vacuum_unfinished = self.is_vacuum_unfinished;
         observed.last_change = self.applied.last_change;
         observed.foreign_keys = self.applied.foreign_keys;
         observed.foreign_keys_default = self.applied.foreign_keys_default;
@@ -687,9 +696,11 @@ impl Machine {
         self.set_defensive_mode()?;
         self.set_capture()?;
         self.current.set_generation(self.database.generation());
+        self.is_vacuum_unfinished = false;
         self.observe(None);
         if replacement == Replacement::Repair {
             self.database.quarantine_replaced()?;
+            self.observed.lock().repairs += 1;
         }
         self.database.remove_replaced(replacement)
     }

@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::attestation::{Attestation, IndexedDigest};
+use super::attestation::{Attestation, Doubt, IndexedDigest};
 use super::rpc::{Answer, Request, check_term, vote_in, vote_of};
 use super::snapshot::{SendError, SnapshotData, SnapshotSender};
 use super::target::{Target, open};
@@ -127,6 +127,14 @@ pub struct Report {
     pub is_waiting: bool,
     /// The digest that this node has asked for.
     pub digest: Option<IndexedDigest>,
+    pub doubt: Doubt,
+}
+
+impl Report {
+    /// Whether the node could lead: it has the current database, and doesn't doubt it.
+    pub fn is_fit(&self) -> bool {
+        !self.is_waiting && !self.doubt.is_unfit
+    }
 }
 
 /// How long a node's report is used.
@@ -335,7 +343,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         };
         let Answer::Append(answer) = answer else { return Err(unexpected()) };
         let digest = answer.digest.as_ref().and_then(IndexedDigest::read);
-        let report = Report { free_bytes: answer.free_bytes, is_waiting: answer.is_waiting, digest };
+        let doubt = answer.doubt.unwrap_or_default();
+        let report = Report { free_bytes: answer.free_bytes, is_waiting: answer.is_waiting, digest, doubt };
         self.network.reports.record(&self.target.id, report);
         let answer = AppendEntriesResponse::from(answer);
         let acknowledgements = &self.network.acknowledgements;

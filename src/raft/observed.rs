@@ -39,6 +39,10 @@ pub struct Observed {
     pub is_waiting: bool,
     /// Whether it does so because its own data differs from that of most voters.
     pub is_distrusted: bool,
+    /// How often this process has replaced its database for that reason.
+    pub repairs: u64,
+    /// Whether the last VACUUM that this process has seen lacks parts.
+    pub is_vacuum_unfinished: bool,
     /// Whether changes of rows are recorded, how many were so far, and how many of them are delivered.
     pub captures: bool,
     pub changes: u64,

@@ -152,7 +152,7 @@ impl From<AppendEntriesResponse<TypeConfig>> for proto::AppendAnswer {
             AppendEntriesResponse::Conflict => Some(Refusal::Conflict(true)),
             AppendEntriesResponse::HigherVote(vote) => Some(Refusal::HigherVote((&vote).into())),
         };
-        Self { refusal, free_bytes: 0, is_waiting: false, digest: None }
+        Self { refusal, free_bytes: 0, is_waiting: false, digest: None, doubt: None }
     }
 }
 

@@ -180,6 +180,7 @@ impl RaftService {
                 let mut answer = proto::AppendAnswer::from(self.append(request).await?);
                 answer.free_bytes = (self.free_bytes)();
                 answer.is_waiting = self.observed.lock().is_waiting;
+                answer.doubt = self.attestation().doubt();
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
                     // An older version doesn't say.
                     self.attestation().receive_findings(findings.unwrap_or_default());

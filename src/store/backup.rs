@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use self::gzip::Gzip;
 use super::checkpoint::{BlockingReaders, Checkpointer};
 use super::consistency::Consistency;
+use super::damage::Damage;
 use super::fatal::Fatal;
 use super::free_space::FreeSpace;
 use super::role::Leadership;
@@ -95,6 +96,7 @@ pub struct Backup {
     gzip: Option<Gzip>,
     world: World,
     consistency: Arc<Consistency>,
+    damage: Arc<Damage>,
     /// The term in which this node confirmed that it leads; `None` if the backup doesn't need a leader.
     term: Option<u64>,
     is_done: bool,
@@ -117,6 +119,7 @@ pub struct Backups {
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) checkpointer: Arc<Checkpointer>,
+    pub(crate) damage: Arc<Damage>,
 }
 
 impl Backups {
@@ -246,7 +249,8 @@ impl Backups {
         let disk = self.world.disk.clone();
         let copy = self.temporaries.path("backup");
         let opener = Lane::background(&*world.lanes, "backup", ());
-        opener.call(move |_| Producer::start(pin, &format, &disk, copy)).await.map_err(Error::io("backup"))
+        let started = opener.call(move |_| Producer::start(pin, &format, &disk, copy)).await;
+        started.inspect_err(|error| self.damage.note_failure(error)).map_err(Error::io("backup"))
     }
 
     /// Pins the main file, and returns the pin with the replicated state that the file holds.
@@ -327,6 +331,7 @@ impl Backup {
             gzip: compress.then(|| gzip(&backups.world)),
             world: backups.world.clone(),
             consistency: backups.consistency.clone(),
+            damage: backups.damage.clone(),
             term: None,
             is_done: false,
             running,
@@ -365,11 +370,16 @@ impl Backup {
             return Ok(None);
         }
         self.running.check_not_stopping()?;
+        let (lane, damage) = (&self.lane, &self.damage);
+        let next_piece = || async move {
+            let piece = lane.call(Producer::next_piece).await;
+            piece.inspect_err(|error| damage.note_failure(error))
+        };
         let Piece { bytes, is_last } = match &mut self.gzip {
-            None => self.lane.call(Producer::next_piece).await?,
+            None => next_piece().await?,
             Some(gzip) => {
                 while gzip.wants_input() {
-                    gzip.push(self.lane.call(Producer::next_piece).await?);
+                    gzip.push(next_piece().await?);
                 }
                 gzip.next_piece().await?
             }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use self::vacuum::Vacuums;
 use super::consistency::Consistency;
+use super::damage::Damage;
 use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
 use super::proposer::{Proposer, Sender};
@@ -30,6 +31,12 @@ impl Store {
         check_pragmas(&request.statements)?;
         self.parts.executor.run(self.author.as_ref().into(), request, Kind::Execute, db_timeout).await
     }
+
+    /// Whether this node leads, and a VACUUM has stopped before its last part.
+    pub fn has_unfinished_vacuum(&self) -> bool {
+        let is_unfinished = self.parts.observed.lock().is_vacuum_unfinished;
+        is_unfinished && !self.parts.executor.vacuums.is_running() && self.is_leader()
+    }
 }
 
 /// Runs the statements of clients through the log.
@@ -42,6 +49,7 @@ pub(crate) struct Executor {
     pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
+    pub(crate) damage: Arc<Damage>,
     pub(crate) vacuums: Vacuums,
 }
 
@@ -74,6 +82,8 @@ impl Executor {
         let limits = self.proposer.limits(request.statements.size(), db_timeout)?;
         let proposed = self.proposer.propose_for(sender, kind(request), limits).await?;
         match proposed.response {
+            // The other nodes have probably written what failed here.
+            Response::Executed(executed) if self.damage.makes_unknown(executed.sign()) => Err(Error::LeadershipLost),
             Response::Executed(executed) => Ok((executed, proposed.index)),
             other => unreachable!("a request answers with results, not with {other:?}"),
         }

@@ -96,7 +96,7 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     }
     if applied.fingerprint.is_empty() {
         let fingerprint = parts.members.identity().fingerprint().to_string();
-        tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
+        tracing::debug!("the new cluster requires this version of SQLite: {fingerprint}");
         settings.fingerprint = Some(fingerprint);
     }
     if !applied.timeline.is_empty() && !parts.options.archives.load(Ordering::Relaxed) {

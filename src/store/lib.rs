@@ -16,6 +16,7 @@ pub mod backup;
 pub mod changes;
 pub mod checkpoint;
 pub mod consistency;
+pub mod damage;
 pub mod execute;
 pub mod free_space;
 pub mod freshness;
@@ -182,6 +183,11 @@ impl Store {
     /// Whether this node has passed over entries, and waits for the database of another node.
     pub fn awaits_database(&self) -> bool {
         self.parts.observed.lock().is_waiting
+    }
+
+    /// Whether this node may answer reads from its own database when it doesn't lead.
+    pub fn reads_own_database(&self) -> bool {
+        !self.awaits_database() && !self.parts.damage.avoids_own_file()
     }
 
     /// Returns the service that answers the Raft requests of other nodes.

@@ -10,7 +10,7 @@ use super::members::hand_over::votes_alone;
 use super::parts::{Opened, Parts};
 use super::{Error, Options, Store, draw_id, memory, recovery, suspect, takeover};
 use rqlite_base::format_version;
-use rqlite_base::version::RQLITE_VERSION;
+use rqlite_base::version::{RELEASE, RQLITE_VERSION};
 use rqlite_base::world::{Lane, World};
 use rqlite_peer::{self as peer, Hello, Identity};
 use rqlite_raft::Raft;
@@ -130,6 +130,7 @@ fn client(world: &World, options: &Options, machine: &Machine) -> peer::Client {
         http_addr: options.node.http_addr.clone(),
         https: options.https,
         version: RQLITE_VERSION.into(),
+        release: RELEASE.into(),
         sqlite_version: setup::sqlite_version().into(),
         fingerprint: world.chaos.engine(fingerprint::sqlite_fingerprint()),
         instance: options.node.instance.clone(),

@@ -12,6 +12,7 @@ use super::backup::Backups;
 use super::changes::RecordedChanges;
 use super::checkpoint::Checkpointer;
 use super::consistency::Consistency;
+use super::damage::Damage;
 use super::execute::Executor;
 use super::fatal::Fatal;
 use super::format_version::FormatVersion;
@@ -86,6 +87,7 @@ pub(crate) struct Parts {
     pub settings: Arc<ClusterSettings>,
     pub sqlite_upgrade: Arc<SqliteUpgrade>,
     pub attester: Arc<Attester>,
+    pub damage: Arc<Damage>,
     /// Whether Raft was stopped because this node was removed from its cluster.
     pub is_retired: AtomicBool,
 }
@@ -109,8 +111,10 @@ impl Parts {
         let leadership = part!(Leadership { options, raft, free_space; lease: ReadLease::default() });
         let members = part!(Members {
             world, options, metrics, raft, client, observed, leadership;
-            join_lock: Default::default()
+            join_lock: Default::default(),
+            is_removed: Default::default()
         });
+        let damage = part!(Damage { world, raft, readers, observed, leadership, members });
         let format_version = part!(FormatVersion { observed, members });
         let proposer = part!(Proposer {
             world, options, metrics, raft, observed, free_space, leadership, members;
@@ -125,7 +129,7 @@ impl Parts {
             strong_read_term: 0.into()
         });
         let executor = part!(Executor {
-            world, metrics, machine, observed, free_space, format_version, proposer, consistency;
+            world, metrics, machine, observed, free_space, format_version, proposer, consistency, damage;
             vacuums: Default::default()
         });
         let checkpointer = part!(Checkpointer {
@@ -144,7 +148,8 @@ impl Parts {
             temporaries,
             leadership,
             consistency,
-            checkpointer
+            checkpointer,
+            damage
         });
         let archive = part!(Archive {
             options, raft, observed, leadership, format_version, proposer, consistency, backups;
@@ -162,7 +167,8 @@ impl Parts {
             format_version,
             proposer,
             consistency,
-            log
+            log,
+            damage
         });
         let recorded_changes = part!(RecordedChanges { paths, options, machine, observed, members, proposer });
         let settings = part!(ClusterSettings { options, observed, leadership, members, format_version, proposer });
@@ -208,6 +214,7 @@ impl Parts {
             settings,
             sqlite_upgrade,
             attester,
+            damage,
             is_retired: AtomicBool::new(false),
         }
     }
@@ -269,6 +276,10 @@ impl Store {
 
     pub fn attester(&self) -> &Arc<Attester> {
         &self.parts.attester
+    }
+
+    pub fn damage(&self) -> &Arc<Damage> {
+        &self.parts.damage
     }
 
     /// Returns what loads files in the name of this store's client. Its methods take it by value.

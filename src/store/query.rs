@@ -57,8 +57,13 @@ impl Store {
         Ok(Reads { reading, basis })
     }
 
-    /// Checks that the rows read so far may be sent: the read lease may have expired since the read began.
-    pub fn confirm_lease(&self, basis: ReadBasis) -> impl Future<Output = Result<(), Error>> {
-        self.parts.consistency.confirm_lease(basis)
+    /// Checks that the rows read so far may be sent: the read lease may have expired since the read began, and the read may have met
+    /// damage. After [`Error::LeaderNotFound`], another node has to answer.
+    pub async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
+        self.parts.damage.wait_for_successor().await;
+        if self.parts.damage.avoids_own_file() {
+            return Err(Error::LeaderNotFound);
+        }
+        self.parts.consistency.confirm_lease(basis).await
     }
 }

@@ -95,7 +95,7 @@ impl Leadership {
     }
 
     /// Returns the current term.
-    pub(crate) fn term(&self) -> u64 {
+    pub fn term(&self) -> u64 {
         self.raft.state().term()
     }
 

@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::Error;
 use super::consistency::{Consistency, ConsistencyLevel};
+use super::damage::Damage;
 use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
 use super::proposer::{Proposer, Sender};
@@ -116,6 +117,7 @@ pub struct Transactions {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) log: Arc<AppliedLog>,
+    pub(crate) damage: Arc<Damage>,
 }
 
 impl Transactions {
@@ -223,6 +225,10 @@ impl Transactions {
             refusal => refusal,
         })?;
         match proposed.response {
+            // With a sound file, the other nodes may have committed it.
+            Response::Conflict if self.damage.makes_unknown(self.damage.doubt().map(|doubt| doubt.sign)) => {
+                Err(Error::LeadershipLost)
+            }
             Response::Conflict => Err(Error::Conflict),
             Response::Executed(Executed { error: Some(error), .. }) => Err(error.into()),
             Response::Executed(executed) => Ok(executed),
@@ -267,6 +273,9 @@ impl Transaction {
             let stepped = self.reading(async |session, last_change| session.run(step, last_change).await).await?;
             step = match stepped {
                 Stepped::Ran(response) => {
+                    if let Some(sign) = response.ran.result.sign() {
+                        self.transactions.damage.note(sign);
+                    }
                     (self.has_read, self.has_written) = (response.has_read, response.has_written);
                     return match refusal {
                         // An earlier statement was allowed to write, so this one wasn't stopped.

@@ -13,6 +13,7 @@ const MISSING_HERE: &[(&str, &str)] =
 /// What rqlite doesn't show.
 const OURS: &[&str] = &[
     "build.release",
+    "health",
     "http.num_panics",
     "otlp",
     "store.attestation",

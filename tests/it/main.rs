@@ -35,10 +35,13 @@
 //!
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod ailments;
 mod database_content;
+mod prometheus;
 mod system_sqlite;
 mod tls;
 
+mod alerts;
 mod api_description;
 mod archive;
 mod auth;
@@ -55,6 +58,7 @@ mod cluster_backups;
 mod command_line;
 #[cfg(target_os = "linux")]
 mod containers;
+mod damage;
 mod data_directory;
 #[cfg(target_os = "linux")]
 mod deployments;
@@ -69,6 +73,7 @@ mod extensions;
 mod flags;
 mod forwarding;
 mod frameworks;
+mod health;
 mod http_cases;
 mod identity;
 mod killed_node;

@@ -8,15 +8,13 @@ use std::process::{Child, Command, Stdio};
 
 use flate2::read::GzDecoder;
 use harness::cluster::Cluster;
-use harness::node::{Node, free_address, get, try_get};
+use harness::node::{Node, free_address, get};
 
 use serde_json::{Value, json};
 
-const ALERTS: &str = include_str!("../../docs/monitoring/alerts.yaml");
-const DASHBOARD: &str = include_str!("../../docs/monitoring/dashboard.json");
+use crate::prometheus::{ALERTS, Prometheus};
 
-/// `cargo xtask test` unpacks it there.
-const PROMETHEUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/prometheus/usr/bin/prometheus");
+const DASHBOARD: &str = include_str!("../../docs/monitoring/dashboard.json");
 
 /// Starts a node that makes a backup every second in `DIRECTORY/backups`.
 fn start(directory: &Path) -> Node {
@@ -103,63 +101,14 @@ fn each_format_has_the_same_samples() {
     assert_eq!((kind.as_str(), body.len()), ("text/plain; version=0.0.4; charset=utf-8", 0));
 }
 
-/// A Prometheus that is killed when it goes out of scope.
-struct Prometheus {
-    process: Child,
-    address: String,
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-impl Prometheus {
-    fn start(directory: &Path, node: &Node) -> Prometheus {
-        // A test can't wait for an hour.
-        let alerts = ALERTS.replace("> 3600", "> 3").replace("for: ", "for: 0s # ");
-        fs::write(directory.join("alerts.yaml"), alerts).unwrap();
-        let target = node.url("").replace("http://", "");
-        let config = json!({
-            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": ["alerts.yaml"],
-            "scrape_configs": [{"job_name": "rqlite", "static_configs": [{"targets": [target]}]}],
-        });
-        fs::write(directory.join("prometheus.yaml"), config.to_string()).unwrap();
-        let address = free_address();
-        let process = Command::new(PROMETHEUS)
-            .args(["--config.file=prometheus.yaml", "--storage.tsdb.path=series"])
-            .arg(format!("--web.listen-address={address}"))
-            .current_dir(directory)
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap_or_else(|error| panic!("{PROMETHEUS}: {error}; `cargo xtask test` installs it"));
-        Prometheus { process, address }
-    }
-
-    fn get(&self, node: &Node, path: &str) -> Option<Value> {
-        let answer = try_get(&node.agent(), &format!("http://{}/api/v1/{path}", self.address)).ok()?;
-        // It refuses requests while it starts.
-        (answer.status == 200).then(|| answer.json())
-    }
-
-    fn firing(&self, node: &Node) -> String {
-        self.get(node, "alerts").map_or(String::new(), |alerts| alerts["data"]["alerts"].to_string())
-    }
-}
-
 #[test]
 fn an_alert_fires_when_backups_stop() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path());
-    let prometheus = Prometheus::start(directory.path(), &node);
-    let value = |query: &str| {
-        prometheus.get(&node, &format!("query?query={query}"))?["data"]["result"][0]["value"][1]
-            .as_str()
-            .map(String::from)
-    };
+    // The slice `alerts` waits as long as the rules say.
+    let prometheus = Prometheus::start(&ALERTS.replace("for: ", "for: 0s # "), &[("only", vec![&node])]);
+    let value = |query: &str| prometheus.query(query).first()?["value"][1].as_str().map(String::from);
+    let fires = || prometheus.firing().contains(&("only".into(), "RqliteBackupsStopped".into()));
     node.wait_until(|_| value("rqlite_backup_age_seconds").is_some());
     assert_eq!(value("rqlite_leader").as_deref(), Some("1"));
 
@@ -167,10 +116,10 @@ fn an_alert_fires_when_backups_stop() {
     fs::rename(&backups, directory.path().join("moved")).unwrap();
     fs::write(&backups, "no directory").unwrap();
     node.execute("INSERT INTO t VALUES(1)");
-    node.wait_until(|node| prometheus.firing(node).contains("RqliteBackupsStopped"));
+    node.wait_until(|_| fires());
     fs::remove_file(&backups).unwrap();
     fs::rename(directory.path().join("moved"), &backups).unwrap();
-    node.wait_until(|node| !prometheus.firing(node).contains("RqliteBackupsStopped"));
+    node.wait_until(|_| !fires());
 }
 
 /// The collector is made of OpenTelemetry's own definitions.

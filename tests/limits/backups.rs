@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use harness::node::Node;
 
-use crate::small_disk::SmallDisk;
+use harness::small_disk::SmallDisk;
 
 /// After a minute the node may end a backup that nobody reads. The second minute is for a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -6,7 +6,7 @@ use harness::node::{Node, try_get, try_post};
 use harness::programs;
 use serde_json::json;
 
-use crate::small_disk::{Quota, SmallDisk};
+use harness::small_disk::{Quota, SmallDisk};
 
 /// Size of the disk, and of the database on it, in megabytes.
 const DISK: u64 = 180;
@@ -172,4 +172,13 @@ fn check_refuses_in_time(mut node: Node) {
     node.kill();
     node.start();
     assert_eq!(count(&node), written);
+}
+
+#[test]
+fn a_small_disk_is_small() {
+    let Some(disk) = SmallDisk::mount(8) else { return };
+    let ballast = disk.fill_up_to(2);
+    assert!(std::fs::write(disk.path().join("more"), vec![0; 3 << 20]).is_err());
+    std::fs::remove_file(ballast).unwrap();
+    std::fs::write(disk.path().join("more"), vec![0; 3 << 20]).unwrap();
 }

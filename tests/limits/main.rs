@@ -15,7 +15,6 @@ mod many_tables;
 mod memory;
 mod random_statements;
 mod signals;
-mod small_disk;
 mod stacks;
 mod start_after_kill;
 mod takeover;

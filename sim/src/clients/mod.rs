@@ -1,6 +1,7 @@
 //! What clients do: writes, transactions, reads at all consistency levels, backups, and loads of valid and invalid files.
 
 mod backups;
+pub mod balancer;
 pub mod http;
 pub mod loads;
 pub mod past;

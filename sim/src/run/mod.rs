@@ -25,6 +25,7 @@ use crate::plan::options::Options;
 use crate::random::Random;
 use crate::reached::Reached;
 use crate::world::clock;
+use crate::world::log::HealthLog;
 use crate::world::trace::{Digest, Trace};
 
 /// How to run a seed.
@@ -142,6 +143,12 @@ fn callers(
     let mut random = Random::new(options.seed).fork("past");
     if options.scenario.is_none() && random.chance(1, 2) {
         callers.push(scope(random.next(), clients::past::travel(client("past"), random, shared.clone())).boxed());
+    }
+    if options.scenario.is_none() && options.only_failure.is_none() {
+        let (log, random) = (HealthLog::default(), Random::new(options.seed).fork("balancer"));
+        tracing::subscriber::set_global_default(log.clone()).expect("a process has one run");
+        let seed = random.fork("tasks").next();
+        callers.push(scope(seed, clients::balancer::run(client("balancer"), random, log, shared.clone())).boxed());
     }
     let check = final_checks::check_everything(client("check"), machines.to_vec(), outside, shared.clone());
     callers.push(scope(options.seed, check).boxed());

@@ -8,6 +8,7 @@ pub mod entropy;
 pub mod gate;
 pub mod lanes;
 pub mod libc;
+pub mod log;
 pub mod net;
 pub mod trace;
 pub mod vfs;

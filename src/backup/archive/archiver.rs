@@ -197,6 +197,11 @@ impl Archiver {
         self.archive_status().gaps.unsound.clone()
     }
 
+    /// Returns the time between two uploads.
+    pub fn interval(&self) -> Duration {
+        self.job.settings.every
+    }
+
     /// Returns the number of gaps in the timeline.
     pub fn gaps(&self) -> usize {
         self.archive_status().gaps.reasons.len()
@@ -265,6 +270,10 @@ impl Archiver {
     }
 
     fn needs_base(&self, at: &Position, progress: &ArchiveProgress) -> bool {
+        if self.store.damage().is_damaged() {
+            // The last base backup and the log lead to a sound database.
+            return false;
+        }
         if self.archive_status().gaps.open_gap.is_some() {
             return true;
         }

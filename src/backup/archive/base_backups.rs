@@ -22,6 +22,7 @@ use rqlite_storage::db::page_set::PageSet;
 use rqlite_store::Error;
 use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
 use rqlite_store::backup::Backup;
+use rqlite_store::damage::{Sign, Weight};
 
 /// Label that identifies the upload of a base backup.
 const UPLOAD: &str = "rqlite-upload";
@@ -93,6 +94,10 @@ impl Archiver {
         let progress = ArchiveProgress { timeline: placeholder(&previous), archived, ..progress.clone() };
         self.store.archive().set_archived(Some(progress.timeline.clone()), archived).await?;
         let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
+        if base.timeline != progress.timeline {
+            // While this node waited for its checkpoint, another leader has begun the timeline.
+            return Err(Failure::Early);
+        }
         base.previous = previous;
         let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()));
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
@@ -279,6 +284,11 @@ impl Archiver {
                 running.check_not_stopping()?;
                 goes_on = upload.step().await?;
                 self.attend(bucket, base, purpose, &mut attended).await?;
+            }
+            if let Some(text) = upload.unwritten().await? {
+                // All later base backups would share these pages.
+                self.store.damage().note(Sign::new(Weight::Proof, text));
+                return Err(Failure::Early);
             }
             self.check_timeline(base).await
         };

@@ -15,12 +15,13 @@ use tracing_subscriber::{Layer, Registry};
 use crate::log_writer::LogWriter;
 
 /// Maps the beginning of a module's path to that of its log target. The first row that matches counts.
-const TARGETS: [(&str, &str); 10] = [
+const TARGETS: [(&str, &str); 11] = [
     ("rqlite_backup::archive", "rqlite::auto::history"),
     ("rqlite_backup", "rqlite::auto"),
     ("rqlite_base", "rqlite"),
     ("rqlite_cluster::cdc", "rqlite::cdc"),
     ("rqlite_cluster::queue", "rqlite::queue"),
+    ("rqlite_http::health", "rqlite::health"),
     ("rqlite_import", "rqlite::intake"),
     ("rqlite_net", "rqlite"),
     ("rqlite_os", "rqlite::world::os"),

@@ -113,7 +113,8 @@ fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> En
         Ok(runtime) => runtime,
         Err(error) => return End::Exit(failed(&error)),
     };
-    tracing::info!("rqlited starting, version {}, SQLite {}", version::RQLITE_VERSION, rusqlite::version());
+    let (release, replaced, sqlite) = (version::RELEASE, version::RQLITE_VERSION, rusqlite::version());
+    tracing::info!("rqlited starting, release {release} (Rust, compatible with rqlite {replaced}), SQLite {sqlite}");
     let shown: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     tracing::info!("launch command: rqlited {}", secret::command_line(&shown).join(" "));
     for warning in config::doors::open_doors(&config) {

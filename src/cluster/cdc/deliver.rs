@@ -278,6 +278,12 @@ impl Delivery {
         }
     }
 
+    /// Says why this leader can't deliver changes, if it can't.
+    pub fn failure(&self) -> Option<String> {
+        let error = self.progress.lock().error.clone().filter(|_| self.store.is_leader())?;
+        Some(format!("cannot deliver changes to {}: {error}", self.settings.sink.shown()))
+    }
+
     /// Returns `cdc` in /status.
     pub fn status(&self) -> Value {
         let (recorded, delivered) = self.store.recorded_changes().recorded_and_delivered();

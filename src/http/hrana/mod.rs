@@ -134,13 +134,19 @@ async fn answer<T: DeserializeOwned>(
     let key = (random != 0 && may_write).then(|| RequestKey::new(random, user, &bytes));
     let mark = key.map_or(0, |key| key.mark);
     let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
-    drop(bytes);
+    let repeatable = Some(bytes).filter(|_| !may_write);
     let (body, is_error) = match key {
         Some(key) => (streams.run_once(key, user, async |kept| Ok(work.run(kept).await?.0)).await?, false),
         None => {
             Box::pin(work.run(streams.take(random, user).await)).await.map(|(done, is_error)| (done.body, is_error))?
         }
     };
+    // The reads may have met damage, and another node has taken over.
+    if let Some(bytes) = repeatable.filter(|_| call.store().is_ok_and(|store| store.damage().avoids_own_file()))
+        && let Some(response) = Box::pin(proxy::forward(&call, params.forwarding, bytes)).await?
+    {
+        return Ok(response);
+    }
     let mut response = response::ok(response::JSON, body);
     if is_error {
         *response.status_mut() = StatusCode::BAD_REQUEST;

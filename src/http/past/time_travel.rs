@@ -9,7 +9,7 @@ use crate::api::{Body, Call, Failure, Params, Response};
 use crate::error::cause;
 use crate::params::{Execution, Timeout, parameters};
 use crate::receive::Received;
-use crate::{proxy, query, readyz, receive, response, results};
+use crate::{proxy, query, receive, response, results};
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::{CopySource, Error, PITR_OFF};
 use rqlite_base::go::time::rfc3339;
@@ -189,7 +189,7 @@ async fn catch_up(call: &Call, timeout: Duration) -> Result<(), Failure> {
         store.consistency().read_index(timeout).await?;
         return Ok(());
     }
-    match readyz::describe(call, store, timeout).await {
+    match call.open()?.cluster.describe(&leader.node.raft_addr, timeout).await {
         Ok(leader) if store.consistency().catch_up(leader.commit_index, timeout).await => Ok(()),
         Ok(_) => retry(BEHIND),
         Err(error) => retry(&format!("cannot ask the leader whether this node has the latest writes: {error}")),

@@ -27,7 +27,7 @@ use throttle::Throttle;
 use users::Users;
 
 use rqlite_base::metrics::Metrics;
-use rqlite_base::reload::Reloaded;
+use rqlite_base::reload::{Rejection, Reloaded};
 use rqlite_base::world::{World, spawn};
 
 /// What a user may do. The names in the file are the same in kebab case, such as `leader-ops`.
@@ -119,6 +119,11 @@ impl Auth {
         spawn(users.clone().watch(world.clone()));
         let authenticator = Authenticator { users, hash_queue: HashQueue::new(world), throttle: Arc::default() };
         Ok(Self { authenticator: Some(authenticator), metrics })
+    }
+
+    /// Returns what says whether the file can be used, if there is one.
+    pub fn rejection(&self) -> Option<Rejection> {
+        self.authenticator.as_ref().map(|authenticator| authenticator.users.rejection())
     }
 
     /// Whether there is an `-auth` file.

@@ -6,6 +6,7 @@ use crate::attestation;
 use crate::load::{Load, Spool};
 use crate::types::LogId;
 use rqlite_base::format_version::LATEST;
+use rqlite_base::sql::{Class, classify};
 use rqlite_base::world::Open;
 use rqlite_storage::command::{
     Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Outline, Recompute,
@@ -93,6 +94,9 @@ impl Machine {
             }
             None => Err(Fault("this version of rqlited doesn't know its command; start a newer version".into())),
         };
+        if let Ok(Response::Executed(executed)) = &response {
+            self.current.doubt(self.database.generation(), executed.sign());
+        }
         response.map(Some)
     }
 
@@ -106,6 +110,10 @@ impl Machine {
         self.current.set_foreign_keys(self.applied.foreign_keys);
         if executed.changed {
             self.applied.last_change = Some(log_id);
+        }
+        self.current.doubt(self.database.generation(), executed.sign());
+        if self.is_vacuum_unfinished && request.statements.texts().any(|sql| classify(sql) == Class::Vacuum) {
+            self.is_vacuum_unfinished = false;
         }
         if log_id.index > self.counted {
             self.counted = log_id.index;
@@ -237,6 +245,7 @@ impl Machine {
         if vacuumed.as_ref().is_some_and(|vacuumed| vacuumed.changed) {
             self.applied.last_change = Some(log_id);
         }
+        self.is_vacuum_unfinished = vacuumed.as_ref().is_some_and(|vacuumed| vacuumed.next.is_some());
         Ok(Response::Vacuumed(vacuumed))
     }
 

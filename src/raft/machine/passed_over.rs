@@ -210,7 +210,7 @@ impl Machine {
         passed_over.phase = phase;
         if Some(passed_over.last) <= self.applied.last_applied {
             self.passed_over = None;
-            tracing::info!("this node applies the log again");
+            tracing::debug!("this node applies the log again");
             self.observe(None);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use super::doubt::{Doubts, Sign};
 use super::read_snapshot::ReadSnapshots;
 
 /// The database that readers open. The writer sets it.
@@ -11,6 +12,7 @@ pub struct CurrentDatabase {
     is_faulty: AtomicBool,
     schema_changes: AtomicU64,
     snapshots: ReadSnapshots,
+    doubts: Doubts,
 }
 
 impl CurrentDatabase {
@@ -22,11 +24,23 @@ impl CurrentDatabase {
             is_faulty: AtomicBool::new(false),
             schema_changes: AtomicU64::new(0),
             snapshots,
+            doubts: Doubts::default(),
         }
     }
 
     pub fn snapshots(&self) -> &ReadSnapshots {
         &self.snapshots
+    }
+
+    pub fn doubts(&self) -> &Doubts {
+        &self.doubts
+    }
+
+    /// Notes a sign of damage in the file of `generation`, unless that was replaced.
+    pub fn doubt(&self, generation: u64, sign: Option<Sign>) {
+        if let Some(sign) = sign.filter(|_| generation == self.generation()) {
+            self.doubts.note(sign);
+        }
     }
 
     /// Sets a number that changes with the schema and the statistics.
@@ -57,6 +71,7 @@ impl CurrentDatabase {
     /// Sets the generation that readers open from now on.
     pub fn set_generation(&self, generation: u64) {
         self.generation.store(generation, Ordering::Release);
+        self.doubts.clear();
     }
 
     /// Returns the current generation.

@@ -132,6 +132,8 @@ pub struct Database {
     pub(super) copy_failed: Arc<AtomicBool>,
     /// `None` for a database that isn't a node's own.
     pub(super) past: Option<Arc<RecentPast>>,
+    /// Whether the main file had another inode or time at the start than this node had left it with.
+    pub was_touched: bool,
 }
 
 impl Database {
@@ -171,6 +173,7 @@ impl Database {
             snapshots: ReadSnapshots::default(),
             copy_failed: Arc::default(),
             past: None,
+            was_touched: false,
         };
         database.complete(is_new).map_err(|fault| OpenError::Fault { path: main, fault })?;
         Ok(database)
@@ -290,7 +293,6 @@ impl Database {
         for (from, to) in files.iter().zip(self.paths.different()) {
             disk.rename(from, &to).map_err(Fault::io("cannot set the old database file aside"))?;
         }
-        tracing::warn!("the database that differed is kept in {}", self.paths.different()[0].display());
         Ok(())
     }
 
@@ -341,10 +343,7 @@ impl Database {
         }
         let found = self.main_identity().map_err(Fault::io("cannot check the database file"))?;
         if Some(&found) != self.state.main_file.as_ref() {
-            tracing::warn!(
-                "{} was copied or touched; its size and first page are unchanged, so the node uses it",
-                self.main_path().display()
-            );
+            self.was_touched = true;
             let state = DbState { main_file: Some(found), ..self.state.clone() };
             return self.write_state(state);
         }

@@ -14,6 +14,7 @@ pub mod current;
 pub mod database;
 mod determinism;
 pub mod digest;
+pub mod doubt;
 pub mod dump;
 pub mod entry;
 pub mod execute;

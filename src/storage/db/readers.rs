@@ -28,6 +28,7 @@ use super::authorizer::Role;
 use super::connection::{CACHE_BYTES, Connection};
 use super::current::CurrentDatabase;
 use super::database::Paths;
+use super::doubt::Sign;
 use super::overlays::Overlays;
 use super::query::{Class, Cursor, Progress, QueryOptions, classify};
 use super::read_memory::{Limits, ReadMemory, Share};
@@ -180,6 +181,11 @@ impl Readers {
     /// Returns the generation of the database that new reads open.
     pub fn generation(&self) -> u64 {
         self.current.generation()
+    }
+
+    /// Returns what the writer tells the readers.
+    pub fn current(&self) -> &Arc<CurrentDatabase> {
+        &self.current
     }
 
     /// Returns a share of the memory for reads, which holds nothing yet.
@@ -407,6 +413,7 @@ impl Drop for Reading {
 impl Reader {
     fn start(&mut self, statements: Statements, mut options: QueryOptions, pass: Arc<Pass>) {
         options.foreign_keys = self.current.foreign_keys();
+        self.connection.take_if(|_| options.is_uncached);
         self.work = match self.connect() {
             Ok((generation, connection)) => {
                 // This can't fail: the handle is set only here.
@@ -434,7 +441,10 @@ impl Reader {
                 }
                 // A load replaced the file after `generation` was read.
                 Err(_) if self.current.generation() != generation => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.current.doubt(generation, Sign::of(&error));
+                    return Err(error);
+                }
             }
         }
     }
@@ -455,7 +465,11 @@ impl Reader {
     fn advance(&mut self, sink: &mut dyn RowSink, enough: usize) -> Progress {
         let advanced = match &mut self.work {
             Work::Reads(..) if self.current.is_faulty() => Err("the node is stopping".into()),
-            Work::Reads(_, cursor, _) => Ok(cursor.advance(sink, enough)),
+            Work::Reads(generation, cursor, _) => {
+                let progress = cursor.advance(sink, enough);
+                self.current.doubt(*generation, cursor.take_sign());
+                Ok(progress)
+            }
             Work::Spooled(spool) => spool.advance(sink, enough).map_err(|error| spool_failure(&error)),
             Work::Failed(why) => Err(why.clone()),
             Work::Idle => unreachable!("rows are requested only until the read is finished"),
@@ -472,10 +486,11 @@ impl Reader {
 
     /// Ends the read transaction, and writes the rest of its result to `path`.
     fn spool(&mut self, path: PathBuf, space: &Arc<Space>) {
-        let Work::Reads(_, cursor, _) = &mut self.work else {
+        let Work::Reads(generation, cursor, _) = &mut self.work else {
             return;
         };
         let filled = Spool::fill(&self.world.disk, path, space, |sink, enough| cursor.advance(sink, enough));
+        self.current.doubt(*generation, cursor.take_sign());
         self.finish();
         self.work = match filled {
             Ok(spool) => Work::Spooled(Box::new(spool)),

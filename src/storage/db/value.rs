@@ -5,6 +5,7 @@ use std::time::Duration;
 pub use rusqlite::types::ValueRef;
 
 use super::SqlError;
+use super::doubt::Sign;
 use super::read_memory::Refusal;
 
 /// The names of the rowid. A column can hide each of them.
@@ -67,6 +68,16 @@ pub enum StatementResult {
     Error(SqlError),
     /// A read failed. The text is SQLite's or rqlite's.
     ReadError(SqlError),
+}
+
+impl StatementResult {
+    /// Returns what its error says about the database file, if anything.
+    pub fn sign(&self) -> Option<Sign> {
+        match self {
+            Self::Error(error) | Self::ReadError(error) => Sign::of(error),
+            Self::Write { .. } | Self::Rows { .. } => None,
+        }
+    }
 }
 
 /// Receives the results of reads row by row, while SQLite produces them.

@@ -152,6 +152,10 @@ impl Writer {
     /// Passes about `bytes` bytes of pages to `receive`, from page `first` on, without the counters in the first
     /// page, which differ from node to node. Returns the number of the next page; `None` after the last one.
     pub fn read_pages(&self, first: u32, bytes: u32, mut receive: impl FnMut(&[u8])) -> Result<Option<u32>, Fault> {
+        if first <= 1 {
+            // A page in the cache would hide damage in the file, which readers see.
+            self.internal("PRAGMA shrink_memory")?;
+        }
         self.internal("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1")?;
         let mut page = Box::new([0; PAGE_BYTES_MAX]);
         let mut left = bytes as usize;

@@ -140,6 +140,10 @@ pub(crate) struct Vacuums<T = (Executed, u64)> {
 }
 
 impl<T: Clone> Vacuums<T> {
+    pub(super) fn is_running(&self) -> bool {
+        self.result.try_lock().is_err()
+    }
+
     /// Returns the result of a VACUUM that begins after this call: of `run`, or of one for somebody else who has waited too.
     async fn wait<F>(&self, run: impl FnOnce() -> F) -> Result<Option<T>, Error>
     where

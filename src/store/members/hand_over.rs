@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Error, Members, pause_before, run_to_completion};
+use rqlite_raft::state::Follower;
 use rqlite_raft::types::{Membership, NodeId};
 
 impl Members {
@@ -51,12 +52,23 @@ impl Members {
         Ok(())
     }
 
-    /// Returns the voter, other than this node, that has most of the log. One that can't apply the log comes last.
+    /// Returns the voter, other than this node, that has most of the log. One that can't apply the log, or doubts its data, comes last.
     fn closest_voter(&self) -> Option<NodeId> {
         let state = self.raft.state();
         let others = state.followers().filter(|other| other.is_voter && other.node.wants_vote);
-        let is_able = |id: &NodeId| !self.raft.network.reports.of(id.as_str()).is_some_and(|report| report.is_waiting);
+        let is_able = |id: &NodeId| self.raft.network.reports.of(id.as_str()).is_none_or(|report| report.is_fit());
         others.max_by_key(|other| (is_able(other.id), other.matched)).map(|other| other.id.clone())
+    }
+
+    /// Returns a voter that could take over from this leader at once, and doesn't doubt its data.
+    pub(crate) fn fit_voter(&self) -> Option<NodeId> {
+        let state = self.raft.state();
+        let is_fit = |other: &Follower<'_>| {
+            let answers = other.answered.is_some_and(|ago| ago < self.options.timing.heartbeat_timeout);
+            answers && self.raft.network.reports.of(other.id.as_str()).is_some_and(|report| report.is_fit())
+        };
+        let others = state.followers().filter(|other| other.is_voter && other.node.wants_vote).filter(is_fit);
+        others.max_by_key(|other| other.matched).map(|other| other.id.clone())
     }
 
     /// Starts an election at once if this node is the only voter, because it needs nobody else's vote.

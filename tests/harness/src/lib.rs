@@ -9,5 +9,6 @@ pub mod length;
 pub mod node;
 mod ports;
 pub mod programs;
+pub mod small_disk;
 pub mod usage;
 pub mod wait;

@@ -196,6 +196,11 @@ pub const SLICES: &[Slice] = &[
         ],
     },
     Slice {
+        name: "alerts",
+        about: "each shipped alert fires in Prometheus for its cause, and none in a rolling restart",
+        steps: &[tests("on real nodes", &["rqlite::it::alerts::"], Development)],
+    },
+    Slice {
         name: "upgrade",
         about: "rolling upgrades from older versions, and their rollback",
         steps: &[

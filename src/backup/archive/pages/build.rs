@@ -270,17 +270,14 @@ impl Builder {
         Ok((filled, !is_top))
     }
 
+    /// Describes the pages that have changed without a write, if there are any so far.
+    pub(super) fn unwritten(&self) -> Option<String> {
+        let (first, count) = (self.unwritten.next_from(0)?, self.unwritten.len());
+        Some(format!("the database file has changed without a write, in page {first} ({count} in all)"))
+    }
+
     /// Returns the new root and its links, after the last level.
     pub(super) fn finish(mut self) -> io::Result<(Root, Map)> {
-        if let Some(first) = self.unwritten.next_from(0) {
-            tracing::error!(
-                "this node's database file has changed without a write, in page {first} ({} in all): its disk may be failing. Backups from \
-                 log entry {} on have these pages as they are now. Transfer leadership, replace this node, and compare with an earlier \
-                 recovery point",
-                self.unwritten.len(),
-                self.plan.id.index
-            );
-        }
         self.new.objects.retain(|_, object| object.live > 0);
         if self.new.changed.len() > CHANGED_MAX {
             self.new.changed.clear();

@@ -89,12 +89,3 @@ impl Drop for Quota {
         let _ = Command::new("umount").arg("--lazy").arg(self.directory.path().join("disk")).output();
     }
 }
-
-#[test]
-fn a_small_disk_is_small() {
-    let Some(disk) = SmallDisk::mount(8) else { return };
-    let ballast = disk.fill_up_to(2);
-    assert!(std::fs::write(disk.path().join("more"), vec![0; 3 << 20]).is_err());
-    std::fs::remove_file(ballast).unwrap();
-    std::fs::write(disk.path().join("more"), vec![0; 3 << 20]).unwrap();
-}

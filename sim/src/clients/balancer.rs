@@ -1,0 +1,43 @@
+//! A load balancer, which believes `/readyz`.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::http::Client;
+use crate::checks::invariants::readiness;
+use crate::cluster::shared::{Phase, Shared};
+use crate::random::Random;
+use crate::world::log::HealthLog;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Checks one node after the other until the chaos phase ends. It stays with a node that is ready, but refuses a read.
+pub async fn run(mut client: Client, mut random: Random, log: HealthLog, shared: Shared) {
+    shared.wait_for(Phase::Chaos).await;
+    let mut refusing_since = None;
+    while shared.phase() == Phase::Chaos {
+        sleep(Duration::from_millis(random.between(200, 800))).await;
+        if refusing_since.is_none() {
+            client.switch_to(random.below(client.servers() as u64) as usize);
+        }
+        let (node, since) = (client.server().to_string(), refusing_since.take());
+        let before = log.of(&node);
+        let Ok(health) = client.get("/readyz", CALL_TIMEOUT).await else { continue };
+        if health.status != 200 {
+            // A node also answers 503 if it has too many connections.
+            if health.text().starts_with("[+]") {
+                let is_logged = before.is_unready || log.of(&node).reasons > before.reasons;
+                shared.history().record_check(readiness::check_unready(&node, &health.text(), is_logged));
+                shared.history().reached.note("readiness: refused with a reason");
+            }
+            continue;
+        }
+        let Ok(read) = client.get("/db/query?q=SELECT%201", CALL_TIMEOUT).await else { continue };
+        // Slow clients can take all readers of a healthy node.
+        if !read.text().contains("values") && !read.text().contains("too busy") {
+            let since = *refusing_since.insert(since.unwrap_or_else(Instant::now));
+            shared.history().record_check(readiness::check_ready(&node, since.elapsed(), &read.text()));
+        }
+    }
+}

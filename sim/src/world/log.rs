@@ -1,0 +1,74 @@
+//! Reads what the nodes log about their readiness.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tracing::field::Field;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Metadata, Subscriber};
+
+/// What the log of one machine says.
+#[derive(Clone, Copy, Default)]
+pub struct Said {
+    /// Whether its last line about readiness gives a reason against it.
+    pub is_unready: bool,
+    /// Number of such reasons so far.
+    pub reasons: u64,
+}
+
+/// Receives the lines of all machines. Clones share them.
+#[derive(Clone, Default)]
+pub struct HealthLog(Arc<Mutex<Machines>>);
+
+#[derive(Default)]
+struct Machines {
+    all: Vec<(String, Said)>,
+    /// Position of the one that runs now. turmoil enters a span with its name.
+    running: usize,
+}
+
+impl HealthLog {
+    pub fn of(&self, machine: &str) -> Said {
+        self.0.lock().all.iter().find(|(name, _)| name == machine).map_or_else(Said::default, |(_, said)| *said)
+    }
+}
+
+impl Subscriber for HealthLog {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target().starts_with("rqlite_http::health") || metadata.is_span() && metadata.name() == "node"
+    }
+
+    fn new_span(&self, span: &Attributes<'_>) -> Id {
+        let mut machines = self.0.lock();
+        span.record(&mut |_: &Field, name: &dyn Debug| {
+            let name = format!("{name:?}");
+            let name = name.trim_matches('"');
+            let known = machines.all.iter().position(|(known, _)| known == name);
+            machines.running = known.unwrap_or(machines.all.len());
+            machines.all.extend(known.is_none().then(|| (name.into(), Said::default())));
+        });
+        Id::from_u64(1)
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let Machines { all, running } = &mut *self.0.lock();
+        let said = &mut all[*running].1;
+        event.record(&mut |_: &Field, line: &dyn Debug| {
+            let line = format!("{line:?}");
+            if line.starts_with("not ready") {
+                *said = Said { is_unready: true, reasons: said.reasons + 1 };
+            } else if line.starts_with("this node is ready") {
+                said.is_unready = false;
+            }
+        });
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
+}

@@ -1,0 +1,263 @@
+//! Finds the problems that a node has now. Nothing here waits, so a node that is stuck can still say why.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::memory::{ELECTION_WINDOW, Memory};
+use super::problem::{self as kind, Problem};
+use crate::state::Api;
+use rqlite_backup::backups::Backups;
+use rqlite_base::go;
+use rqlite_base::go::bytes::friendly;
+use rqlite_base::go::time::rfc3339;
+use rqlite_storage::db::database::Paths;
+use rqlite_store::Store;
+use rqlite_store::damage::{Doubt, Weight};
+use rqlite_store::members::Lag;
+
+/// Free bytes below which the disk is reported.
+const DISK_FREE_MIN: u64 = 1_000_000_000;
+
+/// Silence, and missing log entries, from which on another node is reported.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+const LAG_MAX: u64 = 10_000;
+
+/// Changes of the leader within [`ELECTION_WINDOW`] that are normal. A rolling restart may have one for each voter.
+const ELECTIONS_MAX: usize = 5;
+
+/// How long a backup may be overdue, and the log archive may lack a write, even if no error is known.
+const BACKUP_DELAY_MAX: Duration = Duration::from_secs(3600);
+const ARCHIVE_DELAY_MAX: Duration = Duration::from_secs(600);
+
+/// How long a repair is reported if there was no space to keep the old file.
+const REPAIR_REPORTED: Duration = Duration::from_secs(24 * 3600);
+
+/// The lines of `/readyz`, as rqlite has them. Quirk: a failed step begins with `[+]` too.
+const NO_LEADER: &str = "[+]leader does not exist";
+const NOT_READY: &str = "[+]leader ok\n[+]store not ready";
+
+/// Returns all problems. Those that `/readyz` shows first come first.
+pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) -> Vec<Problem> {
+    let blocker = api.not_ready_reason.get();
+    let mut found = Vec::new();
+    if let Some(store) = api.store() {
+        found.extend(service(store, memory, blocker, has_stepped_down));
+        found.extend(damage(api, store));
+        found.extend(memory.is_unreadable.then(|| {
+            let lines = "[+]leader ok\n[+]store ok\n[+]db not ok: (the database can't be opened, [])";
+            Problem::new(&kind::UNREADABLE, "the database can't be opened for reads").refusing(lines)
+        }));
+        found.extend(repair(api, store, memory));
+        found.extend(cluster(store, memory));
+        found.extend(store.free_space().bytes().ok().filter(|free| *free < DISK_FREE_MIN).map(|free| {
+            let directory = api.config.data_dir.display();
+            Problem::new(&kind::DISK_LOW, format!("the disk of {directory} has only {} free", friendly(free)))
+        }));
+        if store.is_leader() {
+            found.extend(backups(api.backups().as_deref()));
+        }
+    } else {
+        found.push(match blocker {
+            Some(why) => Problem::new(&kind::STARTING, &why).about("blocked").logged().refusing(not_open(&why)),
+            None => Problem::new(&kind::STARTING, "the database is being opened").refusing(NO_LEADER),
+        });
+    }
+    let rejections = api.health.rejections.iter().enumerate();
+    let rejected = rejections.filter_map(|(at, rejection)| Some((at, rejection.get()?)));
+    found.extend(rejected.map(|(at, text)| Problem::new(&kind::FILE_REJECTED, text).about(at.to_string()).logged()));
+    let undelivered = api.open.get().and_then(|open| open.cdc.as_ref()?.failure());
+    found.extend(undelivered.map(|text| Problem::new(&kind::CHANGES_FAIL, text).logged()));
+    found
+}
+
+fn not_open(why: &str) -> String {
+    format!("{NO_LEADER}\n[+]store not open: {why}")
+}
+
+/// Returns why the node can't serve requests, apart from damage.
+fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_stepped_down: bool) -> Option<Problem> {
+    let (leader, members) = (store.leader(), store.members().list());
+    let is_member = members.iter().any(|member| member.id == store.id());
+    memory.was_member |= is_member;
+    if let Some(why) = blocker {
+        let lines = if leader.is_some() { format!("[+]store not ready: {why}") } else { not_open(&why) };
+        return Some(Problem::new(&kind::DISK_FULL, why).logged().refusing(lines));
+    }
+    if memory.was_member && !is_member || leader.is_none() && store.members().is_removed() {
+        let text = "this node was removed from its cluster; stop it, or start it with -join to add it again";
+        return Some(Problem::new(&kind::REMOVED, text).refusing(if leader.is_some() { NOT_READY } else { NO_LEADER }));
+    }
+    let Some(leader) = leader else {
+        let text = match &memory.leader {
+            _ if members.is_empty() => "this node isn't part of a cluster yet".into(),
+            Some((id, _)) if id == store.id() && has_stepped_down => {
+                "this node is no longer the leader, and knows no other one".into()
+            }
+            Some((id, _)) if id != store.id() => format!("node {id} no longer leads, and no other leader is known"),
+            _ => "no leader is known; an election needs most of the voters".to_string(),
+        };
+        return Some(Problem::new(&kind::NO_LEADER, text).refusing(NO_LEADER));
+    };
+    let is_outvoted = match memory.called.as_ref().filter(|(id, _)| *id == leader.id) {
+        Some((id, Err(error))) => {
+            let text = format!("this node can't call its leader, node {id}, so it can't forward requests: {error}");
+            let lines = format!("[+]leader not contactable: {error}");
+            return Some(Problem::new(&kind::LEADER_UNREACHABLE, text).refusing(lines));
+        }
+        called => called.is_some_and(|(_, answer)| *answer == Ok(true)),
+    };
+    // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader. While the cluster switches
+    // fingerprints, no node can serve them, and a rolling upgrade has to wait: only the old nodes have the database.
+    let is_forwarding = store.awaits_database() && !store.is_leader();
+    let why = if store.attester().is_distrusted() {
+        return None;
+    } else if store.members().is_recovering() {
+        "the recovery from peers.json needs all of its nodes"
+    } else if store.consistency().awaits_backup() {
+        "the backup of -auto-restore is being restored"
+    } else if is_outvoted && !store.applies_all_entries() || store.awaits_database() && !is_forwarding {
+        "the cluster changes its SQLite, and this node waits for the database"
+    } else if !store.is_ready() && !is_forwarding {
+        "this node applies its log"
+    } else {
+        return None;
+    };
+    Some(Problem::new(&kind::STARTING, why).about(why).refusing(NOT_READY))
+}
+
+/// Returns what is known about damage in this node's file.
+fn damage(api: &Api, store: &Store) -> Option<Problem> {
+    let unready = |problem: Problem| {
+        let lines = format!("{NOT_READY}: {}", problem.text);
+        problem.refusing(lines)
+    };
+    if store.attester().is_distrusted() {
+        let text = "the data of this node differs from that of most voters, and is being replaced";
+        return Some(unready(Problem::new(&kind::DAMAGED, text).logged()));
+    }
+    let doubt = store.damage().doubt()?;
+    let Doubt { sign, finding } = &doubt;
+    let problem = if let Some(finding) = finding {
+        let remedy = remedy(api, finding.is_grave);
+        let text =
+            format!("the database file is damaged, and no other node has a better one: {}. {remedy}", finding.text);
+        Problem::new(&kind::DAMAGED, text).about("for good")
+    } else {
+        let next = match (store.members().list().len(), sign.weight) {
+            (0 | 1, _) => "SQLite checks the file",
+            (_, Weight::Hint) => "the nodes compare their files",
+            _ => "other nodes answer for this one while the nodes compare their files",
+        };
+        let (kind, state) = if doubt.is_grave() { (&kind::DAMAGED, "seems") } else { (&kind::CHECKING, "may be") };
+        Problem::new(kind, format!("the database file {state} damaged: {}; {next}", sign.text))
+    };
+    Some(if doubt.is_grave() { unready(problem) } else { problem })
+}
+
+/// Says how an operator can mend the damage.
+fn remedy(api: &Api, is_grave: bool) -> String {
+    let first = if is_grave { "Restore" } else { "Run REINDEX; if that doesn't help, restore" };
+    let (Some(backups), Some(config)) = (api.backups(), &api.config.auto_backup) else {
+        return format!("{first} your newest backup with .restore in the shell; this node makes no automatic ones");
+    };
+    let source = match backups.archiver().map(|archiver| archiver.restorable()[1]) {
+        Some(Duration::ZERO) => "the end of the log archive".into(),
+        Some(last) => format!("the end of the log archive, which has all writes up to {}", rfc3339(Some(last))),
+        None => backups.describe_newest(),
+    };
+    let config = config.display();
+    format!(
+        "{first} {source}: `rqlited -restore-from {config} -at latest good.sqlite`, then `.restore good.sqlite` in the shell"
+    )
+}
+
+/// Reports a repair until an operator has removed the old file.
+fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
+    let repairs = store.damage().repairs();
+    let is_new = repairs > memory.repairs.0;
+    let [file, _] = Paths::new(&api.config.data_dir).different();
+    if is_new || memory.has_kept_file != Some(false) {
+        memory.has_kept_file = api.world.disk.exists(&file).ok();
+    }
+    let is_kept = memory.has_kept_file == Some(true);
+    if is_new {
+        memory.repairs = (repairs, (!is_kept).then(Instant::now));
+    }
+    let text = "the data of this node was wrong, and was replaced by that of another node: check its disk and memory";
+    let text = match memory.repairs.1 {
+        _ if is_kept => format!("{text}, then remove the old file {}", file.display()),
+        Some(at) if at.elapsed() < REPAIR_REPORTED => text.into(),
+        _ => return None,
+    };
+    Some(Problem::new(&kind::REPAIRED, text).about(repairs.to_string()))
+}
+
+/// Returns the problems with other nodes.
+fn cluster(store: &Store, memory: &Memory) -> Vec<Problem> {
+    let mut found = Vec::new();
+    let different = store.attester().attested().0.different;
+    if !different.is_empty() {
+        let text = format!("the data of node {} differs from that of the others", different.join(", "));
+        found.push(Problem::new(&kind::NODES_DIFFER, text).logged());
+    }
+    let voters = store.members().list().iter().filter(|member| member.is_voter).count();
+    if memory.elections.len() > ELECTIONS_MAX.max(voters) {
+        let (count, minutes) = (memory.elections.len(), ELECTION_WINDOW.as_secs() / 60);
+        found
+            .push(Problem::new(&kind::ELECTIONS, format!("the leader has changed {count} times in {minutes} minutes")));
+    }
+    let Some(leading) = memory.leads_since.map(|since| since.elapsed()) else { return found };
+    for Lag { id, entries, silent } in store.members().lags() {
+        if silent.unwrap_or(leading) > SILENCE_MAX {
+            let text = format!("node {id} doesn't answer the leader");
+            found.push(Problem::new(&kind::NODE_UNREACHABLE, text).about(&id).logged());
+        } else if entries > LAG_MAX && silent.is_some() {
+            found.push(Problem::new(&kind::NODE_LAGS, format!("node {id} lacks {entries} log entries")).about(&id));
+        }
+    }
+    if store.has_unfinished_vacuum() {
+        let text =
+            "a VACUUM has stopped before its end; no data is affected, but the file shrinks only if you run it again";
+        found.push(Problem::new(&kind::VACUUM, text));
+    }
+    found
+}
+
+/// Returns the problems of a leader's backups.
+fn backups(backups: Option<&Backups>) -> Vec<Problem> {
+    let Some(backups) = backups else {
+        let text = "there are no automatic backups (-auto-backup): if all nodes are lost, so is the data";
+        return vec![Problem::new(&kind::NO_BACKUPS, text)];
+    };
+    let seconds = |time: Duration| go::Duration::from_std(Duration::from_secs(time.as_secs()));
+    let mut found = Vec::new();
+    let damaged = backups.damaged_backup();
+    let delay = backups.age().unwrap_or_default().saturating_sub(backups.job.settings.interval);
+    if let Some(text) = backups.failure().filter(|_| damaged.is_none() || delay > BACKUP_DELAY_MAX) {
+        found.push(Problem::new(&kind::BACKUPS_FAIL, text).logged());
+    } else if delay > BACKUP_DELAY_MAX {
+        found.push(Problem::new(&kind::BACKUPS_FAIL, format!("the next backup is overdue by {}", seconds(delay))));
+    }
+    found.extend(
+        damaged.map(|why| {
+            Problem::new(&kind::BACKUP_DAMAGED, format!("a backup failed its verification: {why}")).logged()
+        }),
+    );
+    let Some(archiver) = backups.archiver() else {
+        let text = "there is no log archive (\"history\"): a restore loses all writes since the last backup";
+        found.push(Problem::new(&kind::NO_RECOVERY_WINDOW, text));
+        return found;
+    };
+    if let Some(text) = archiver.failure() {
+        found.push(Problem::new(&kind::ARCHIVE_FAILS, text).logged());
+    } else if let Some(age) = archiver.age().filter(|age| *age > ARCHIVE_DELAY_MAX + archiver.interval()) {
+        let text = format!("the log archive lacks the writes of the last {}", seconds(age));
+        found.push(Problem::new(&kind::ARCHIVE_FAILS, text));
+    }
+    if archiver.gaps() > 0 {
+        let text = "objects of the log archive are missing or damaged, so some recovery points are lost";
+        found.push(Problem::new(&kind::ARCHIVE_GAP, text).logged());
+    }
+    found
+}

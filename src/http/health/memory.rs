@@ -1,0 +1,113 @@
+//! What a node remembers from one judgement of its health to the next, and the lines in the log when something changes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::problem::{self, Problem};
+use rqlite_base::go;
+use rqlite_base::reload::Rejection;
+use rqlite_store::Store;
+
+/// For this long after its start, a node may be unready without a warning.
+const STARTING_TIME: Duration = Duration::from_secs(60);
+
+/// Changes of the leader are counted for this long.
+pub(super) const ELECTION_WINDOW: Duration = Duration::from_secs(600);
+
+/// What a node remembers to judge its health.
+pub struct Health {
+    pub(super) began: Instant,
+    /// One for each group of files that is read again when it changes.
+    pub(super) rejections: Vec<Rejection>,
+    pub(super) memory: Mutex<Memory>,
+}
+
+#[derive(Default)]
+pub(super) struct Memory {
+    /// The problems of the last judgement, each with the Unix time since which it exists.
+    pub(super) problems: Vec<(Problem, Duration)>,
+    /// Since when the node isn't ready, if it ever was.
+    unready_since: Option<Instant>,
+    was_ready: bool,
+    is_overdue: bool,
+    pub(super) was_member: bool,
+    /// The last leader that this node knew, and its term.
+    pub(super) leader: Option<(String, u64)>,
+    pub(super) leads_since: Option<Instant>,
+    pub(super) elections: VecDeque<Instant>,
+    pub(super) leader_changes: u64,
+    /// The id of the leader that was called last, and whether it is outvoted, or why it didn't answer.
+    pub(super) called: Option<(String, Result<bool, String>)>,
+    pub(super) is_unreadable: bool,
+    /// The number of repairs, and when the last one was seen, unless its file was kept.
+    pub(super) repairs: (u64, Option<Instant>),
+    /// Whether `db/different.sqlite` exists. `None`: it wasn't looked for since the last repair.
+    pub(super) has_kept_file: Option<bool>,
+}
+
+impl Health {
+    pub fn new(rejections: Vec<Rejection>) -> Self {
+        Self { began: Instant::now(), rejections, memory: Mutex::default() }
+    }
+}
+
+impl Memory {
+    /// Logs a new leader. Returns whether this node has just lost its lead.
+    pub(super) fn note_leader(&mut self, store: &Store) -> bool {
+        let leader = store.leader().map(|leader| (leader.id, store.leadership().term()));
+        let leads = leader.as_ref().is_some_and(|(id, _)| id == store.id());
+        let has_stepped_down = self.leads_since.take_if(|_| !leads).is_some();
+        if let Some((id, term)) = leader.filter(|leader| self.leader.as_ref() != Some(leader)) {
+            // A leader says so itself, once it has applied the log.
+            if !leads {
+                tracing::info!("node {id} is the leader, in term {term}");
+            }
+            if self.leader.replace((id, term)).is_some() {
+                self.leader_changes += 1;
+                self.elections.push_back(Instant::now());
+            }
+        }
+        if leads {
+            self.leads_since.get_or_insert_with(Instant::now);
+        }
+        self.elections.retain(|at| at.elapsed() < ELECTION_WINDOW);
+        has_stepped_down
+    }
+
+    /// Logs the problems that have begun or ended. Returns whether one has begun that is about the leader.
+    pub(super) fn log_changes(&mut self, found: &[Problem], uptime: Duration) -> bool {
+        let is_starting = !self.was_ready && uptime < STARTING_TIME;
+        let was_overdue = std::mem::replace(&mut self.is_overdue, !self.was_ready && !is_starting);
+        let mut is_about_leader = false;
+        for problem in found {
+            let is_known = self.problems.iter().any(|(known, _)| known.is_same(problem));
+            let is_repeated = self.is_overdue && !was_overdue && problem.refusal.is_some();
+            if (!is_known || is_repeated) && !problem.is_logged {
+                problem.log(is_starting);
+                is_about_leader |= *problem.kind == problem::NO_LEADER;
+            }
+        }
+        for (known, _) in &self.problems {
+            // One problem may have led to another of its kind, or to a repair.
+            let goes_on = found.iter().any(|problem| problem.kind == known.kind || known.is_followed_by(problem));
+            if let Some(text) = known.kind.end.filter(|_| !goes_on && known.is_resolved(self.leads_since.is_some())) {
+                tracing::info!("{text}");
+            }
+        }
+        is_about_leader
+    }
+
+    pub(super) fn note_readiness(&mut self, is_ready: bool, began: Instant) {
+        let rounded = |since: Instant| go::Duration::from_millis(since.elapsed().as_millis() as i64);
+        if !is_ready {
+            self.unready_since = self.unready_since.or(self.was_ready.then(Instant::now));
+        } else if !std::mem::replace(&mut self.was_ready, true) {
+            tracing::info!("this node is ready, {} after its start", rounded(began));
+        } else if let Some(since) = self.unready_since.take() {
+            tracing::info!("this node is ready again, after {}", rounded(since));
+        }
+    }
+}

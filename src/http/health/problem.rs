@@ -1,0 +1,135 @@
+//! The kinds of problems that a node can have.
+
+/// How soon a person is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Severity {
+    Error,
+    Warning,
+    /// Nothing has failed, but a failure would cost more than it has to.
+    Advice,
+}
+
+impl Severity {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Advice => "advice",
+        }
+    }
+}
+
+/// A kind of problem.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Kind {
+    /// Its name in `/status` and `/metrics`.
+    pub name: &'static str,
+    pub(super) severity: Severity,
+    /// The anchor of its section in `docs/guide/troubleshooting.md`.
+    pub help: &'static str,
+    /// What the log says when the problem is over. `None`: the node is ready again then, or the part that had it says so.
+    pub(super) end: Option<&'static str>,
+}
+
+macro_rules! kinds {
+    ($($constant:ident = $name:literal, $severity:ident, $help:literal, $end:expr;)*) => {
+        $(pub(super) const $constant: Kind = Kind { name: $name, severity: Severity::$severity, help: $help, end: $end };)*
+
+        /// All kinds.
+        pub const KINDS: &[Kind] = &[$($constant),*];
+    };
+}
+
+kinds! {
+    STARTING = "starting", Warning, "a-node-is-still-starting", None;
+    NO_LEADER = "no_leader", Warning, "there-is-no-leader", None;
+    LEADER_UNREACHABLE = "leader_unreachable", Warning, "a-node-cant-call-the-leader", None;
+    REMOVED = "removed", Warning, "a-node-was-removed", None;
+    DISK_FULL = "disk_full", Error, "the-disk-fills-up", None;
+    UNREADABLE = "unreadable", Warning, "the-database-cant-be-opened", None;
+    DAMAGED = "damaged", Error, "the-database-file-is-damaged", Some("the database file is sound");
+    CHECKING = "checking", Warning, "the-database-file-is-being-checked", Some("the database file is sound");
+    REPAIRED = "repaired", Warning, "a-node-was-repaired", Some("the repair of this node's data is no longer reported");
+    NODES_DIFFER = "nodes_differ", Error, "nodes-have-different-data", Some("all nodes have the same data again");
+    DISK_LOW = "disk_low", Warning, "the-disk-fills-up", Some("the disk has enough free space again");
+    NODE_UNREACHABLE = "node_unreachable", Warning, "a-node-doesnt-answer", None;
+    NODE_LAGS = "node_lags", Warning, "a-node-lags-behind", Some("no node lags behind any more");
+    ELECTIONS = "frequent_elections", Warning, "the-leader-changes-often", Some("the leader no longer changes often");
+    FILE_REJECTED = "file_rejected", Error, "a-changed-file-is-rejected", None;
+    BACKUPS_FAIL = "backups_fail", Error, "backups-fail", Some("automatic backups work again");
+    BACKUP_DAMAGED = "backup_damaged", Error, "a-backup-is-damaged", Some("the newest backup was verified");
+    ARCHIVE_FAILS = "archive_fails", Error, "backups-fail", Some("the log archive is written again");
+    ARCHIVE_GAP = "archive_gap", Warning, "the-log-archive-has-a-gap", Some("the log archive has no gap any more");
+    CHANGES_FAIL = "changes_fail", Error, "changes-arent-delivered", None;
+    VACUUM = "vacuum_unfinished", Warning, "a-vacuum-is-unfinished", Some("no VACUUM is unfinished any more");
+    NO_BACKUPS = "no_backups", Advice, "there-are-no-backups", None;
+    NO_RECOVERY_WINDOW = "no_recovery_window", Advice, "there-is-no-recovery-window", None;
+}
+
+impl Kind {
+    fn is_usual_at_start(&self) -> bool {
+        [STARTING, NO_LEADER].contains(self)
+    }
+
+    /// Whether only a leader knows of it.
+    fn is_leaders(&self) -> bool {
+        [NODE_LAGS, BACKUPS_FAIL, BACKUP_DAMAGED, ARCHIVE_FAILS, ARCHIVE_GAP, VACUUM].contains(self)
+    }
+}
+
+/// Something that is wrong now.
+#[derive(Clone, Debug)]
+pub(super) struct Problem {
+    pub kind: &'static Kind,
+    /// Tells it from others of its kind. The text may change while it lasts.
+    subject: String,
+    pub text: String,
+    /// The last lines of `/readyz`, if the node isn't ready because of it.
+    pub refusal: Option<String>,
+    /// Whether the part that has met it has already logged it.
+    pub is_logged: bool,
+}
+
+impl Problem {
+    pub(super) fn new(kind: &'static Kind, text: impl Into<String>) -> Self {
+        Self { kind, subject: String::new(), text: text.into(), refusal: None, is_logged: false }
+    }
+
+    pub(super) fn about(self, subject: impl Into<String>) -> Self {
+        Self { subject: subject.into(), ..self }
+    }
+
+    pub(super) fn refusing(self, lines: impl Into<String>) -> Self {
+        Self { refusal: Some(lines.into()), ..self }
+    }
+
+    pub(super) fn logged(self) -> Self {
+        Self { is_logged: true, ..self }
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.subject == other.subject
+    }
+
+    /// Whether `next` is what has become of this problem.
+    pub(super) fn is_followed_by(&self, next: &Self) -> bool {
+        [DAMAGED, CHECKING].contains(self.kind) && [DAMAGED, CHECKING, REPAIRED].contains(next.kind)
+    }
+
+    /// Whether the problem is really over if this node no longer sees it.
+    pub(super) fn is_resolved(&self, leads: bool) -> bool {
+        leads || !self.kind.is_leaders()
+    }
+
+    pub(super) fn log(&self, is_starting: bool) {
+        let Problem { kind, text, .. } = self;
+        let state = if self.refusal.is_some() { "not ready: " } else { "" };
+        match kind.severity {
+            _ if is_starting && kind.is_usual_at_start() => tracing::info!("not ready yet: {text}"),
+            Severity::Error => tracing::error!("{state}{text}"),
+            Severity::Warning => tracing::warn!("{state}{text}"),
+            // It is true of most trials, and the console shows it.
+            Severity::Advice => tracing::debug!("{text}"),
+        }
+    }
+}

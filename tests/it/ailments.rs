@@ -1,0 +1,133 @@
+//! Ways to make a node unwell, and to ask it how it is.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use harness::cluster::Cluster;
+use harness::node::{Node, free_address, get, write_config};
+use harness::wait::eventually;
+use serde_json::{Value, json};
+
+/// Reads the row that [`Harm`] hits.
+pub const READ: &str = "SELECT balance FROM t WHERE id = 1000";
+pub const BALANCE: &str = "balance=001000";
+
+/// Creates the table for [`READ`], and waits until it is in the main file of each node.
+pub fn fill(nodes: &[Node]) {
+    nodes[0].execute("CREATE TABLE t(id INTEGER PRIMARY KEY, balance TEXT)");
+    nodes[0].execute(
+        "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 2000) \
+         INSERT INTO t SELECT i, printf('balance=%06d', i) FROM c",
+    );
+    for node in nodes {
+        node.wait_until(|node| get(node, "/readyz?sync").status == 200 && node.post("/snapshot", "").status < 300);
+    }
+}
+
+/// What happens to the row of [`READ`].
+#[derive(Clone, Copy)]
+pub enum Harm {
+    /// Its page is zeroed.
+    Page,
+    /// Its value changes, and SQLite can't tell.
+    Value,
+}
+
+impl Harm {
+    /// Changes the node's file as a bad disk would: its time stays the same. Returns its path.
+    pub fn inflict(self, node: &Node) -> PathBuf {
+        let files = fs::read_dir(node.data_dir.join("db")).unwrap().map(|entry| entry.unwrap().path());
+        let is_main = |path: &PathBuf| path.extension().unwrap() == "sqlite" && !path.ends_with("different.sqlite");
+        let path = files.into_iter().find(is_main).unwrap();
+        let place = memchr::memmem::find(&fs::read(&path).unwrap(), BALANCE.as_bytes()).unwrap() as u64;
+        let file = File::options().write(true).open(&path).unwrap();
+        let time = file.metadata().unwrap().modified().unwrap();
+        match self {
+            Self::Page => file.write_all_at(&[0; 4096], place / 4096 * 4096).unwrap(),
+            Self::Value => file.write_all_at(b"999", place + 8).unwrap(),
+        }
+        file.set_modified(time).unwrap();
+        path
+    }
+}
+
+/// Returns the result of [`READ`]: the value, or else the whole answer.
+pub fn balance(node: &Node, level: &str) -> String {
+    let answer = node.post(&format!("/db/query?level={level}"), json!([READ]).to_string());
+    let value = &serde_json::from_slice::<Value>(&answer.body).unwrap_or_default()["results"][0]["values"][0][0];
+    value.as_str().map_or_else(|| answer.text(), String::from)
+}
+
+/// Returns the text of the node's problem of this kind, if it has one.
+pub fn problem(node: &Node, kind: &str) -> Option<String> {
+    let health = get(node, "/status?key=health").json();
+    let found = health["problems"].as_array().unwrap().iter().find(|problem| problem["kind"] == kind)?;
+    Some(found["text"].as_str().unwrap().into())
+}
+
+/// Writes settings for backups to `DIRECTORY/backups`, with these further ones. Returns their path.
+pub fn backups(directory: &Path, mut settings: Value) -> String {
+    fs::create_dir_all(directory.join("backups")).unwrap();
+    (settings["type"], settings["sub"]) =
+        (json!("file"), json!({"dir": directory.join("backups"), "name": "db.sqlite"}));
+    write_config(directory, "backups.json", &settings)
+}
+
+/// Makes the node at this position lead.
+pub fn elect(cluster: &Cluster, at: usize) {
+    eventually("the node leads", || {
+        cluster.nodes[at].post("/leader?wait", json!({"id": (at + 1).to_string()}).to_string());
+        cluster.leader(at) == at
+    });
+}
+
+/// Stands before the Raft port of a node. Once it is closed, the node can still call others, but they can't call it.
+pub struct Firewall(Arc<Mutex<Option<Vec<TcpStream>>>>);
+
+impl Firewall {
+    /// The node must not have started yet.
+    pub fn before(node: &mut Node) -> Self {
+        let (outside, inside) = (free_address(), node.raft());
+        node.add_flags(&["-raft-adv-addr", &outside]);
+        let listener = TcpListener::bind(outside).unwrap();
+        let open = Arc::new(Mutex::new(Some(Vec::new())));
+        let firewall = Self(open.clone());
+        thread::spawn(move || {
+            for caller in listener.incoming().flatten() {
+                let (Some(open), Ok(node)) = (&mut *open.lock().unwrap(), TcpStream::connect(&inside)) else {
+                    continue;
+                };
+                for (from, to) in [(&caller, &node), (&node, &caller)] {
+                    let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                    thread::spawn(move || (io::copy(&mut &from, &mut &to), to.shutdown(Shutdown::Write)));
+                }
+                open.extend([caller, node]);
+            }
+        });
+        firewall
+    }
+
+    pub fn close(&self) {
+        self.0.lock().unwrap().take().into_iter().flatten().for_each(|stream| _ = stream.shutdown(Shutdown::Both));
+    }
+
+    pub fn open(&self) {
+        self.0.lock().unwrap().get_or_insert_default();
+    }
+}
+
+/// Returns a cluster of two whose leader, the first node, stands behind a firewall.
+pub fn behind_firewall() -> (Cluster, Firewall) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut first = harness::cluster::node(directory.path(), 1);
+    let firewall = Firewall::before(&mut first);
+    first.start();
+    let mut cluster = Cluster { nodes: vec![first], directory };
+    cluster.join(&[]);
+    (cluster, firewall)
+}

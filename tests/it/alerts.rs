@@ -1,0 +1,149 @@
+//! Each alert of `docs/monitoring/alerts.yaml` fires in a real Prometheus when real nodes are in its condition, and none in a healthy
+//! cluster. The rules are those that ship, so this takes as long as the most patient one waits.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::slice::from_ref;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use harness::cluster::{Cluster, wait_until_formed};
+use harness::node::{Node, free_address, get, write_config};
+use harness::small_disk::SmallDisk;
+use harness::wait::eventually;
+use serde_json::json;
+
+use crate::ailments::{Harm, backups, balance, behind_firewall, elect, fill};
+use crate::prometheus::{ALERTS, Prometheus};
+
+/// Each cluster, and all alerts that it has to cause.
+const EXPECTED: &[(&str, &[&str])] = &[
+    ("healthy", &[]),
+    ("dead node", &["NodeDown", "NodeUnreachable", "NodeLags", "FrequentElections"]),
+    ("firewall", &["NotReady"]),
+    ("repair", &["NodeRepaired"]),
+    ("no majority", &["NodesDiffer"]),
+    ("damage", &["DataDamaged", "NotReady"]),
+    ("outside", &["BackupsStopped", "HistoryStopped", "FileRejected", "ChangesNotDelivered"]),
+    ("bad store", &["HistoryHasGap", "VerificationFailed"]),
+    ("small disk", &["DiskFillsUp"]),
+];
+
+/// The most patient rule waits for ten minutes.
+const TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+fn expected() -> BTreeSet<(String, String)> {
+    let alerts = EXPECTED.iter().flat_map(|(cluster, names)| names.iter().map(move |name| (cluster, name)));
+    alerts.map(|(cluster, name)| (cluster.to_string(), format!("Rqlite{name}"))).collect()
+}
+
+#[test]
+fn each_alert_has_a_cause_here() {
+    let shipped: BTreeSet<String> =
+        ALERTS.lines().filter_map(|line| Some(line.split_once("- alert: ")?.1.into())).collect();
+    assert_eq!(shipped, expected().into_iter().map(|(_, name)| name).collect());
+}
+
+#[test]
+#[ignore = "takes twelve minutes, and needs root for a small disk"]
+fn each_alert_fires_for_its_cause_and_for_no_other() {
+    let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [recommended, outside_at, store_at] = directories.each_ref().map(|directory| directory.path());
+    let mut healthy =
+        Cluster::form_with(3, &["-auto-backup", &backups(recommended, json!({"history": {"keep": "7d"}}))]);
+    let (mut dead_node, repair, no_majority) = (Cluster::form(3), Cluster::form(3), Cluster::form(2));
+    let (walled, firewall) = behind_firewall();
+    let damage = Node::started(&[]);
+    let users = write_config(outside_at, "users.json", &json!([{"username": "*", "perms": ["all"]}]));
+    let config = backups(outside_at, json!({"interval": "5s", "history": {"every": "1s"}}));
+    let nobody = format!("http://{}/", free_address());
+    let outside = Node::started(&["-auto-backup", &config, "-auth", &users, "-cdc-config", &nobody]);
+    let config = backups(store_at, json!({"interval": "1s", "verify": "1s", "history": {"every": "1s"}}));
+    let bad_store = Node::started(&["-auto-backup", &config]);
+    let disk = SmallDisk::mount(500).expect("only root can mount a small disk");
+    let mut small = Node::new(disk.path(), &[]);
+    small.start();
+    let groups: [&[Node]; 9] = [
+        &healthy.nodes,
+        &dead_node.nodes,
+        &walled.nodes,
+        &repair.nodes,
+        &no_majority.nodes,
+        from_ref(&damage),
+        from_ref(&outside),
+        from_ref(&bad_store),
+        from_ref(&small),
+    ];
+    groups.into_iter().for_each(fill);
+    let groups: Vec<_> =
+        EXPECTED.iter().zip(groups).map(|((name, _), nodes)| (*name, nodes.iter().collect())).collect();
+    let prometheus = Prometheus::start(ALERTS, &groups);
+    eventually("the three log archives are scraped", || prometheus.query("rqlite_history_gaps").len() == 3);
+
+    fs::rename(outside_at.join("backups"), outside_at.join("moved")).unwrap();
+    fs::write(outside_at.join("backups"), "no directory").unwrap();
+    fs::write(users, "[{").unwrap();
+    outside.execute("INSERT INTO t(balance) VALUES (1)");
+    lose_a_node(&mut dead_node);
+    firewall.close();
+    for node in [&repair.nodes[0], &damage] {
+        Harm::Page.inflict(node);
+        balance(node, "none");
+    }
+    Harm::Value.inflict(&no_majority.nodes[0]);
+    no_majority.nodes[0].post("/attest", "");
+    spoil_store(&bad_store, &store_at.join("backups"));
+    for node in &mut healthy.nodes {
+        node.stop();
+        node.spawn();
+        wait_until_formed(node);
+        node.wait_until(|node| node.post("/db/execute", r#"["INSERT INTO t(balance) VALUES (1)"]"#).is_success());
+    }
+
+    let began = Instant::now();
+    while !prometheus.fired().is_superset(&expected()) && began.elapsed() < TIMEOUT {
+        thread::sleep(POLL_INTERVAL);
+    }
+    let fired = prometheus.fired();
+    println!("{fired:#?}");
+    assert_eq!(fired, expected());
+}
+
+/// Kills a node, changes the leader often, and writes much.
+fn lose_a_node(cluster: &mut Cluster) {
+    elect(cluster, 0);
+    cluster.nodes[2].kill();
+    (1..=6).for_each(|round| elect(cluster, round % 2));
+    thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| (0..1300).for_each(|_| _ = cluster.nodes[0].post("/db/execute", r#"["SELECT 1"]"#)));
+        }
+    });
+}
+
+/// Removes a segment from the middle of the log archive, and changes a byte of the full backup.
+fn spoil_store(node: &Node, store: &Path) {
+    let segments =
+        || files(store).into_iter().filter(|path| path.parent().unwrap().ends_with("log")).collect::<Vec<_>>();
+    node.wait_until(|node| {
+        node.execute("INSERT INTO t(balance) VALUES (1)");
+        segments().len() >= 4
+    });
+    fs::remove_file(&segments()[1]).unwrap();
+    node.wait_until(|node| {
+        let mut backup = fs::read(store.join("db.sqlite")).unwrap();
+        let middle = backup.len() / 2;
+        backup[middle..middle + 8].fill(0x55);
+        fs::write(store.join("db.sqlite"), backup).unwrap();
+        get(node, "/debug/vars").json()["uploader"]["num_verifications_fail"] != 0
+    });
+}
+
+/// Returns all files below `directory`, sorted.
+fn files(directory: &Path) -> BTreeSet<PathBuf> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files(&path) } else { BTreeSet::from([path]) }).collect()
+}
