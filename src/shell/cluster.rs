@@ -1,5 +1,8 @@
 //! Commands about the node and its cluster.
 
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 
@@ -7,6 +10,7 @@ use super::client::{Request, status_line};
 use super::error::Error;
 use super::session::Session;
 use super::tree::Tree;
+use rqlite_base::escape;
 
 pub(crate) async fn status(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     print_tree(session, "status", argument).await
@@ -16,9 +20,41 @@ pub(crate) async fn expvar(session: &mut Session, argument: Option<&str>) -> Res
     print_tree(session, "debug/vars", argument).await
 }
 
-/// Shows the nodes. Any argument counts as `all`.
+/// Shows the nodes: at a terminal as a table, and for scripts as rqlite's tree. Any argument counts as `all`.
 pub(crate) async fn nodes(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    print_tree(session, if argument.is_some() { "nodes?nonvoters" } else { "nodes" }, None).await
+    let tree = tree(session, if argument.is_some() { "nodes?nonvoters&release" } else { "nodes?release" }).await?;
+    match &tree {
+        Tree::Map(nodes) if std::io::stdout().is_terminal() => session.print(&table_of_nodes(nodes)),
+        _ => session.print(&tree.print(None)),
+    }
+}
+
+fn table_of_nodes(nodes: &BTreeMap<String, Tree>) -> String {
+    let row = |(id, node): (&String, &Tree)| {
+        let text = |key: &str| node.get(key).and_then(Tree::text);
+        let role = match (text("leader"), text("voter")) {
+            (Some("true"), _) => "leader",
+            (_, Some("true")) => "voter",
+            _ => "replica",
+        };
+        let milliseconds =
+            text("time").and_then(|time| time.parse().ok()).map(|time: f64| format!("{:.1} ms", time * 1e3));
+        let answer = milliseconds.as_deref().unwrap_or("none");
+        let release = text("release").or(text("version"));
+        let cells = [Some(id.as_str()), Some(role), text("api_addr"), text("addr"), release, Some(answer)];
+        cells.map(|cell| escape::screen(cell.filter(|cell| !cell.is_empty()).unwrap_or("-")).into_owned())
+    };
+    let names = ["id", "role", "api", "raft", "release", "answer"].map(String::from);
+    let rows: Vec<_> = std::iter::once(names).chain(nodes.iter().map(row)).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let line = |row: &[String; 6]| {
+        let cells: Vec<_> = row.iter().enumerate().map(|(at, cell)| format!("{cell:0$}", width(at))).collect();
+        format!("{}\n", cells.join("  ").trim_end())
+    };
+    let failure = |(id, node): (&String, &Tree)| {
+        Some(format!("{}\n", escape::screen(&format!("node {id}: {}", node.get("error")?.text()?))))
+    };
+    rows.iter().map(line).chain(nodes.iter().filter_map(failure)).collect()
 }
 
 pub(crate) async fn leader(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
@@ -31,11 +67,20 @@ pub(crate) async fn leader(session: &mut Session, _argument: Option<&str>) -> Re
     session.print(&text)
 }
 
+/// Fails with the node's reason unless it is ready.
 pub(crate) async fn ready(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let response = session.client.send(Request::get("readyz")).await?;
-    let is_ready = response.status == StatusCode::OK;
-    response.collect().await?;
-    session.print(if is_ready { "ready\n" } else { "not ready\n" })
+    let status = response.status;
+    let body = response.collect().await?;
+    if status == StatusCode::OK {
+        return session.print("ready\n");
+    }
+    session.print("not ready\n")?;
+    Err(match String::from_utf8_lossy(&body).rsplit_once("[+]") {
+        Some((_, why)) => Error::Response(why.into()),
+        None if status == StatusCode::UNAUTHORIZED => Error::Unauthorized,
+        None => responded_with(status),
+    })
 }
 
 /// Prints one name per line, or nothing if the node doesn't know the status key `extensions`.
@@ -51,7 +96,7 @@ pub(crate) async fn extensions(session: &mut Session, _argument: Option<&str>) -
     session.print(&names.iter().filter_map(Tree::text).map(|name| format!("{name}\n")).collect::<String>())
 }
 
-/// Waits until the leader has compared the nodes.
+/// Waits until the leader has compared the nodes. Fails if they differ.
 pub(crate) async fn attest(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     let body = session.client.fetch(Request::post("attest")).await?.map_err(responded)?;
     let tree = parse(&body)?;
@@ -60,11 +105,12 @@ pub(crate) async fn attest(session: &mut Session, _argument: Option<&str>) -> Re
         Some(Tree::List(nodes)) => nodes.iter().filter_map(Tree::text).collect::<Vec<_>>().join(", "),
         _ => String::new(),
     };
-    session.print(&if different.is_empty() {
-        format!("all nodes have the same content, as of log entry {}\n", value("inspected_index"))
-    } else {
-        format!("the content of node {different} differs; the log of the leader says more\n")
-    })
+    if !different.is_empty() {
+        return Err(Error::Response(format!(
+            "the content of node {different} differs; the log of the leader says more"
+        )));
+    }
+    session.print(&format!("all nodes have the same content, as of log entry {}\n", value("inspected_index")))
 }
 
 pub(crate) async fn snapshot(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
@@ -129,4 +175,27 @@ fn responded_with(status: StatusCode) -> Error {
 
 pub(crate) fn responded(status: StatusCode) -> Error {
     Error::Response(format!("server responded with {}", status_line(status)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_node_takes_one_line() {
+        let Ok(Tree::Map(nodes)) = Tree::parse(
+            r#"{"1": {"api_addr": "http://a:4001", "addr": "a:4002", "version": "10", "release": "0.3.0", "voter": true, "leader": true, "time": 2e-7},
+                "2": {"api_addr": "http://b:4001", "addr": "b:4002", "version": "10", "voter": false, "leader": false, "time": 0.0123},
+                "3": {"addr": "c:4002", "version": "", "voter": true, "leader": false, "error": "connection refused"}}"#,
+        ) else {
+            unreachable!()
+        };
+        insta::assert_snapshot!(table_of_nodes(&nodes), @r"
+        id  role     api            raft    release  answer
+        1   leader   http://a:4001  a:4002  0.3.0    0.0 ms
+        2   replica  http://b:4001  b:4002  10       12.3 ms
+        3   voter    -              c:4002  -        none
+        node 3: connection refused
+        ");
+    }
 }

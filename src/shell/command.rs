@@ -184,17 +184,35 @@ fn parse_first(line: &str) -> Line<'_> {
 }
 
 fn help(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
-    session.print(&help_text())
+    session.print(&help_text(session.screen().map(|(width, _)| width)))
 }
 
-fn help_text() -> String {
-    let usages: Vec<String> = COMMANDS.iter().map(|it| format!("{} {}", it.name, it.arguments)).collect();
-    let width = usages.iter().map(|usage| usage.trim_end().len()).max().unwrap_or(0);
-    let lines = COMMANDS.iter().zip(&usages).map(|(command, usage)| {
-        let usage = usage.trim_end();
-        format!("{usage:width$}  {}\n", command.help)
-    });
-    lines.collect()
+/// Returns a line for each command. On a `screen` that is too narrow for that, the descriptions are wrapped between words.
+fn help_text(screen: Option<usize>) -> String {
+    /// Where wrapped descriptions begin. After a longer usage, they begin in the next line.
+    const INDENT: usize = 24;
+
+    let usages: Vec<String> =
+        COMMANDS.iter().map(|it| format!("{} {}", it.name, it.arguments).trim_end().into()).collect();
+    let width = usages.iter().map(String::len).max().unwrap_or(0);
+    let longest = width + 2 + COMMANDS.iter().map(|command| command.help.len()).max().unwrap_or(0);
+    let mut text = String::new();
+    for (command, usage) in COMMANDS.iter().zip(usages) {
+        let Some(screen) = screen.filter(|screen| *screen < longest) else {
+            text += &format!("{usage:width$}  {}\n", command.help);
+            continue;
+        };
+        let mut line = usage;
+        for (at, word) in command.help.split(' ').enumerate() {
+            let is_full = if at == 0 { line.len() + 2 > INDENT } else { line.len() + 1 + word.len() > screen };
+            if is_full {
+                text += &format!("{}\n", std::mem::take(&mut line));
+            }
+            line = format!("{line:0$} {word}", INDENT - 1);
+        }
+        text += &format!("{line}\n");
+    }
+    text
 }
 
 /// Never called, since [`parse`] turns these lines into [`Line::Exit`]. The rows are there for the help text.
@@ -263,6 +281,15 @@ mod tests {
 
     #[test]
     fn help_lists_all_commands() {
-        insta::assert_snapshot!(help_text());
+        insta::assert_snapshot!(help_text(None));
+    }
+
+    #[test]
+    fn help_fits_the_screen_with_whole_words() {
+        for screen in [60, 80, 120] {
+            let text = help_text(Some(screen));
+            assert!(text.lines().all(|line| line.len() <= screen), "{text}");
+            assert!(text.split_whitespace().eq(help_text(None).split_whitespace()), "{text}");
+        }
     }
 }

@@ -218,9 +218,15 @@ async fn greet(session: &mut Session) -> Result<(), Error> {
     let response = session.client.send(Request::get("status")).await?;
     let version = response.version.clone().unwrap_or_else(|| "unknown".to_string());
     // The body must be read to its end, so that the connection can be used again.
-    response.collect().await?;
+    let status: serde_json::Value = serde_json::from_slice(&response.collect().await?).unwrap_or_default();
+    let version = match status["build"]["release"].as_str() {
+        Some(release) => {
+            format!("release {} (Rust, for rqlite {version})", rqlite_base::escape::screen(release))
+        }
+        None => format!("version {version}"),
+    };
     let url = session.client.url(session.client.host());
     session.print(&format!(
-        "Welcome to the rqlite CLI.\nEnter \".help\" for usage hints.\nConnected to {url} running version {version}\n"
+        "Welcome to the rqlite CLI.\nEnter \".help\" for usage hints.\nConnected to {url} running {version}\n"
     ))
 }

@@ -176,7 +176,7 @@ impl Session {
     }
 
     /// Returns the size of the terminal in characters, if the next result goes there.
-    fn screen(&self) -> Option<(usize, usize)> {
+    pub(crate) fn screen(&self) -> Option<(usize, usize)> {
         let (Width(width), Height(height)) = terminal_size::terminal_size_of(io::stdout())?;
         let target = self.once.as_ref().unwrap_or(&self.target);
         matches!(target, Target::Stdout).then_some((width.into(), height.into()))

@@ -2,12 +2,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use rusqlite::backup::{Backup, StepResult};
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tempfile::NamedTempFile;
 
 use super::error::{Cause, Error};
@@ -24,6 +25,8 @@ const LAYERS_MAX: usize = 2;
 
 /// SQLite's standard VFS, which shares a file with other processes. The node's VFS locks them out.
 const VFS: &str = "unix";
+
+const WRITABLE: OpenFlags = OpenFlags::SQLITE_OPEN_READ_WRITE.union(OpenFlags::SQLITE_OPEN_NO_MUTEX);
 
 /// How long the copy waits for an application that is writing to the database.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,7 +117,7 @@ pub(crate) fn is_database(file: &mut File, path: &Path) -> Result<bool, Error> {
 }
 
 /// Returns a consistent copy of the database at `path`. An application that has it open may keep the newest rows in the
-/// WAL, or may be writing.
+/// WAL, or may be writing. The database, its WAL and its journal stay as they are.
 ///
 /// If SQLite can't read the database, the file itself is returned, so that the node says what is wrong with it.
 pub(crate) fn copy_database(path: &Path) -> Result<File, Error> {
@@ -135,11 +138,40 @@ fn copy(path: &Path) -> Result<File, Cause> {
     // SQLite follows symbolic links, but looks for its other files beside the real one.
     let path = path.canonicalize()?;
     setup::initialize(&std::env::temp_dir());
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let from = Connection::open_with_flags_and_vfs(&path, flags, VFS)?;
+    let beside = |suffix: &str| PathBuf::from(format!("{}{suffix}", path.display()));
+    let journals: Vec<_> = ["-wal", "-journal"].into_iter().filter(|suffix| beside(suffix).exists()).collect();
+    if journals.is_empty() {
+        // SQLite has nothing to write back. Only with write access does it remove the files that it needs for reading.
+        return copy_from(Connection::open_with_flags_and_vfs(&path, WRITABLE, VFS)?);
+    }
+    let uri = format!("file:{}?readonly_shm=1", percent_encode(path.as_os_str().as_encoded_bytes(), NON_ALPHANUMERIC));
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let error = match Connection::open_with_flags_and_vfs(uri, flags, VFS).map_err(Cause::from).and_then(copy_from) {
+        Ok(copy) => return Ok(copy),
+        Err(error) => error,
+    };
+    let code = error.downcast_ref::<rusqlite::Error>().and_then(rusqlite::Error::sqlite_error_code);
+    if !matches!(code, Some(ErrorCode::CannotOpen | ErrorCode::ReadOnly)) {
+        return Err(error);
+    }
+    // The application has crashed, and SQLite must write to recover. It does that in copies.
+    let directory = tempfile::tempdir()?;
+    let suffixes = || journals.iter().copied().chain([""]);
+    let stamps = || suffixes().map(|suffix| fs::metadata(beside(suffix))?.modified()).collect::<io::Result<Vec<_>>>();
+    let before = stamps()?;
+    for suffix in suffixes() {
+        io::copy(&mut File::open(beside(suffix))?, &mut File::create(directory.path().join(format!("copy{suffix}")))?)?;
+    }
+    if stamps()? != before {
+        return Err("it has changed while it was read".into());
+    }
+    copy_from(Connection::open_with_flags_and_vfs(directory.path().join("copy"), WRITABLE, VFS)?)
+}
+
+fn copy_from(from: Connection) -> Result<File, Cause> {
     from.busy_timeout(LOCK_TIMEOUT)?;
     let file = NamedTempFile::new()?;
-    let mut to = Connection::open_with_flags_and_vfs(file.path(), flags, VFS)?;
+    let mut to = Connection::open_with_flags_and_vfs(file.path(), WRITABLE, VFS)?;
     to.execute_batch("PRAGMA synchronous=OFF")?;
     // All pages are copied within one transaction. Otherwise each write of the application would begin the copy anew.
     match Backup::new(&from, &mut to)?.step(-1)? {
@@ -157,6 +189,40 @@ pub(crate) fn temporary() -> Result<File, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The files of an open database are copied, which leaves them as a crash would.
+    #[test]
+    fn a_database_is_read_without_changing_any_of_its_files() {
+        const UNFINISHED: &str = "PRAGMA cache_size=1; BEGIN; INSERT INTO t VALUES (zeroblob(100000))";
+        check("wal", "", &["", "-wal", "-shm"]);
+        check("wal", "", &["", "-wal"]);
+        check("wal", "PRAGMA wal_checkpoint(TRUNCATE)", &["", "-wal", "-shm"]);
+        check("wal", "PRAGMA wal_checkpoint(TRUNCATE)", &[""]);
+        check("delete", UNFINISHED, &["", "-journal"]);
+        check("delete", "", &[""]);
+
+        #[track_caller]
+        fn check(mode: &str, then: &str, suffixes: &[&str]) {
+            setup::initialize(&std::env::temp_dir());
+            let [live, crashed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let open = |path: &Path| Connection::open_with_flags_and_vfs(path, OpenFlags::default(), VFS).unwrap();
+            let name = "my app?#%.db";
+            let application = open(&live.path().join(name));
+            let sql = format!("PRAGMA journal_mode={mode}; CREATE TABLE t(a); INSERT INTO t VALUES (1), (2); {then}");
+            application.execute_batch(&sql).unwrap();
+            for file in suffixes.iter().map(|suffix| format!("{name}{suffix}")) {
+                fs::copy(live.path().join(&file), crashed.path().join(&file)).unwrap();
+            }
+            let files = || {
+                let paths = fs::read_dir(&crashed).unwrap().map(|entry| entry.unwrap().path());
+                paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect::<std::collections::BTreeMap<_, _>>()
+            };
+            let (before, mut copy) = (files(), NamedTempFile::new().unwrap());
+            io::copy(&mut copy_database(&crashed.path().join(name)).unwrap(), &mut copy).unwrap();
+            assert!(files() == before, "the files have changed");
+            assert_eq!(open(copy.path()).query_row("SELECT count(*) FROM t", [], |row| row.get(0)), Ok(2));
+        }
+    }
 
     #[test]
     fn errors_keep_their_kind_and_cause() {

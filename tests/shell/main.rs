@@ -205,7 +205,9 @@ fn what_only_recorded_answers_show() {
     let node = r#"{"id":"n5","api_addr":"http://ADDRESS","addr":"127.0.0.1:21242","version":"10","voter":true,
         "reachable":true,"leader":true,"time":0.000045258,"time_s":"45.395µs"}"#;
     let stub = Stub::start(move |request| match request.target.as_str() {
-        "/nodes" | "/nodes?nonvoters" => Reply::ok(format!(r#"{{"n5":{}}}"#, node.replace("ADDRESS", "127.0.0.1:1"))),
+        "/nodes" | "/nodes?release" | "/nodes?nonvoters&release" => {
+            Reply::ok(format!(r#"{{"n5":{}}}"#, node.replace("ADDRESS", "127.0.0.1:1")))
+        }
         "/db/backup?fmt=sql" => Reply::ok("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCOMMIT;\n"),
         "/db/backup?fmt=sql&tables=a%2Cb+c%2Cd" => Reply::ok("PRAGMA some_tables;\nCOMMIT;\n"),
         "/db/load" if request.body.starts_with(b"BAD") => {
