@@ -264,7 +264,10 @@ impl Job for Backups {
             // The last good backup must stay.
             return Err(Failure::Early);
         }
-        let is_new = self.upload(memory).await?;
+        let is_new = match self.upload(memory).await {
+            Err(_) if self.store.damage().is_damaged() => return Err(Failure::Early),
+            uploaded => uploaded?,
+        };
         // Without changes there are no new backups to check, so the newest one is read back again.
         let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);
         if !is_new && last.is_some_and(|at| at.elapsed() >= self.job.settings.verify) {

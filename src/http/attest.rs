@@ -23,5 +23,10 @@ pub(crate) async fn handle(call: Call, Params(forwarding): Params<Forwarding>) -
         Failed::Store(error) => error.into(),
         Failed::Unreachable(_) => Failure::Internal(cause(error)),
     })?;
-    Ok(response::ok(response::JSON, format!("{}\n", store.attester().attestation_status())))
+    let mut status = store.attester().attestation_status();
+    // Equal files can be equally damaged.
+    if let Some(finding) = store.damage().doubt().and_then(|doubt| doubt.finding) {
+        status["damage"] = finding.text.into();
+    }
+    Ok(response::ok(response::JSON, format!("{status}\n")))
 }

@@ -74,7 +74,7 @@ impl Judgement {
 /// Judges the health now, and logs what has changed since the last time.
 pub(crate) fn judge(api: &Api) -> Judgement {
     let mut memory = api.health.memory.lock();
-    let has_stepped_down = api.store().is_some_and(|store| memory.note_leader(store));
+    let has_stepped_down = api.store().is_some_and(|store| memory.note_role(store));
     let found = examine::examine(api, &mut memory, has_stepped_down);
     let has_said_why = memory.log_changes(&found, api.health.began.elapsed());
     if has_stepped_down && !has_said_why {
@@ -142,7 +142,15 @@ pub fn watch(api: Arc<Api>) -> BoxFuture<'static, ()> {
                 }
             }
         };
-        tokio::join!(judging, probing);
+        // Leaders may follow each other faster than judgements.
+        let counting = async {
+            let store = &api.open.wait().await.store;
+            loop {
+                store.wait_for_role_change().await;
+                api.health.memory.lock().note_leader(store);
+            }
+        };
+        tokio::join!(judging, probing, counting);
     })
 }
 

@@ -45,7 +45,6 @@ use rqlite_storage::db::capture::Capture;
 use rqlite_storage::db::checkpoint::{Background, Outcome};
 use rqlite_storage::db::current::CurrentDatabase;
 use rqlite_storage::db::database::{Database, Fault, OpenError, Paths, Replacement};
-use rqlite_storage::db::doubt::{Sign, Weight};
 use rqlite_storage::db::fingerprint;
 use rqlite_storage::db::past::RecentPast;
 use rqlite_storage::db::pin::{FilePin, Pins};
@@ -167,10 +166,7 @@ impl Machine {
             .map_err(|fault| OpenError::Fault { path: paths.main(database.generation()), fault })?;
         let current = Arc::new(CurrentDatabase::new(database.generation(), database.snapshots().clone()));
         current.set_foreign_keys(applied.foreign_keys);
-        if database.was_touched {
-            let text = format!("{} was copied or touched", paths.main(database.generation()).display());
-            current.doubts().note(Sign::new(Weight::Changed, text));
-        }
+        current.doubt(database.generation(), database.take_sign());
         let cluster = Arc::new(Cluster::default());
         cluster.set(applied.cluster_info());
         if applied.last_applied.is_some() {
@@ -515,6 +511,12 @@ impl Machine {
         self.unless_faulted(|machine| Ok(machine.database.writer().is_empty()?.then(|| machine.last_change())))
     }
 
+    /// Stores the current doubt about the file, so that a restart doesn't end it.
+    pub fn store_doubt(&mut self) -> Result<(), Fault> {
+        let sign = self.current.doubts().get().map(|doubt| doubt.sign);
+        if self.fault.is_some() { Ok(()) } else { self.database.store_doubt(sign.as_ref()) }
+    }
+
     /// Returns the encoding in which the database stores its texts.
     pub fn text_encoding(&mut self) -> Result<TextEncoding, Fault> {
         self.unless_faulted(|machine| machine.database.writer().encoding())
@@ -590,6 +592,7 @@ impl Machine {
             return Err(fault.clone());
         }
         let result = work(self);
+        self.current.doubt(self.database.generation(), self.database.take_sign());
         match &result {
             Ok(_) => self.check(),
             Err(fault) => {
@@ -701,6 +704,8 @@ impl Machine {
         if replacement == Replacement::Repair {
             self.database.quarantine_replaced()?;
             self.observed.lock().repairs += 1;
+        } else if replacement == Replacement::Entry {
+            self.observed.lock().loaded_index = self.last_change();
         }
         self.database.remove_replaced(replacement)
     }

@@ -41,6 +41,8 @@ pub struct Observed {
     pub is_distrusted: bool,
     /// How often this process has replaced its database for that reason.
     pub repairs: u64,
+    /// Index of the last entry with which this process has replaced the database by a file; 0 if there was none.
+    pub loaded_index: u64,
     /// Whether the last VACUUM that this process has seen lacks parts.
     pub is_vacuum_unfinished: bool,
     /// Whether changes of rows are recorded, how many were so far, and how many of them are delivered.

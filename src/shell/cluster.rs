@@ -110,6 +110,9 @@ pub(crate) async fn attest(session: &mut Session, _argument: Option<&str>) -> Re
             "the content of node {different} differs; the log of the leader says more"
         )));
     }
+    if let Some(damage) = tree.get("damage").and_then(Tree::text) {
+        return Err(Error::Response(format!("the database is damaged: {damage}")));
+    }
     session.print(&format!("all nodes have the same content, as of log entry {}\n", value("inspected_index")))
 }
 

@@ -52,7 +52,7 @@ macro_rules! command {
 pub(crate) const COMMANDS: &[Command] = &[
     command!(".at", "[POINT|now]", "Time travel: query the database at a recovery POINT, such as 14:02; 'now' returns to the present", async time_travel::at),
     command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
-    command!(".backup", "[--verify] FILE", "Write database backup to FILE, and check it", async backup::backup),
+    command!(".backup", "[--verify] FILE", "Write database backup to FILE; --verify checks it", async backup::backup),
     command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", set::blob_array),
     command!(".boot", "FILE", "Boot the node using a SQLite file read from FILE", async restore::boot),
     command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", set::changes),

@@ -86,10 +86,11 @@ fn compare(answers: &[NodeDigest]) -> Verdict {
         others.iter().filter_map(|answer| answer.digest).filter(|digest| !is_damaged(digest)).collect();
     let is_voters = |digest: &Digest| voters.clone().any(|voter| voter.digest == Some(*digest));
     let is_shared = others.iter().filter_map(|answer| answer.digest).any(|digest| is_damaged(&digest));
+    let is_checking = others.iter().any(|answer| answer.doubt.request != 0);
     let only_sound = sound.first().copied().filter(|digest| sound.len() == 1 && is_voters(digest));
     let right = match right {
         Some(right) if sound.is_empty() || !is_damaged(&right) => Some(right),
-        _ => only_sound.filter(|_| !is_shared && damaged.iter().any(|answer| answer.digest.is_some())),
+        _ => only_sound.filter(|_| !is_shared && !is_checking && damaged.iter().any(|answer| answer.digest.is_some())),
     };
     let differs = |from: Option<Digest>| {
         let others = answers.iter().filter(move |answer| answer.digest.is_some() && answer.digest != from);
@@ -192,7 +193,11 @@ impl Attester {
         let others = self.members.others();
         let other = |Member { id, is_voter, .. }| {
             let report = self.raft.network.reports.of(&id);
-            let mark = report.and_then(|report| report.digest).filter(|mark| mark.index == ours.index);
+            // A node that waits for another database has been judged already.
+            let mark = report
+                .filter(|report| !report.is_waiting)
+                .and_then(|report| report.digest)
+                .filter(|mark| mark.index == ours.index);
             let doubt = report.map(|report| report.doubt).unwrap_or_default();
             NodeDigest { id, is_voter, digest: mark.map(|mark| mark.digest), doubt }
         };
@@ -202,35 +207,29 @@ impl Attester {
     }
 
     async fn act_on(&self, verdict: &Verdict) -> Result<(), Error> {
-        let Findings { wanted, different: known, .. } = self.attestation().findings();
-        let different = match verdict {
+        let Findings { wanted, undecided_since, .. } = self.attestation().findings();
+        // A load gives all nodes the same file, but their digests still remember the difference. They take over this node's.
+        let was_loaded = (1..self.observed.lock().loaded_index).contains(&undecided_since);
+        let (different, is_decided) = match verdict {
             Verdict::Pending => return Ok(()),
-            Verdict::Equal => &Vec::new(),
-            Verdict::Wrong(different) | Verdict::NoMajority(different) => different,
+            Verdict::Equal => (&Vec::new(), true),
+            Verdict::Wrong(different) => (different, true),
+            Verdict::NoMajority(different) => (different, was_loaded),
         };
         let now = self.world.clock.unix_now().as_millis() as u64;
         self.attestation().update(|findings| {
             findings.different.clone_from(different);
+            findings.undecided_since =
+                if is_decided { 0 } else { Some(undecided_since).filter(|at| *at > 0).unwrap_or(wanted) };
             if different.is_empty() {
                 (findings.equal_index, findings.equal_ms) = (wanted, now);
             }
         });
-        let nodes = different.join(", ");
-        match verdict {
-            Verdict::NoMajority(_) if known != *different => tracing::error!(
-                "the data of node {nodes} differs from that of this node, at or before log entry {wanted}. No data has a majority, \
-                 so all go on. Find out which data is right, remove the other node, and let it join with an empty data directory"
-            ),
-            Verdict::Wrong(_) => {
-                tracing::error!(
-                    "the data of node {nodes} differs from that of most voters, at or before log entry {wanted}: it takes over \
-                     the database of another node"
-                );
-                let instances =
-                    different.iter().filter_map(|id| Some(self.members.introduction(id)?.instance)).collect();
-                self.proposer.propose(Kind::Distrust(Distrust { instances })).await?;
-            }
-            _ => {}
+        if is_decided && !different.is_empty() {
+            let nodes = different.join(", ");
+            tracing::warn!("the data of node {nodes} is wrong, at or before log entry {wanted}, and is being replaced");
+            let instances = different.iter().filter_map(|id| Some(self.members.introduction(id)?.instance)).collect();
+            self.proposer.propose(Kind::Distrust(Distrust { instances })).await?;
         }
         Ok(())
     }
@@ -252,14 +251,21 @@ impl Attester {
             if let (Some(Verdict::Pending), Some(answers)) = (&verdict, &answers) {
                 // A node that was repaired agrees again, even if another one is down.
                 let agrees = |id: &str| answers.iter().any(|answer| answer.id == id && answer.digest.is_some());
-                attestation.update(|findings| findings.different.retain(|id| !agrees(id)));
+                attestation.update(|findings| {
+                    findings.different.retain(|id| !agrees(id));
+                    findings.undecided_since *= u64::from(!findings.different.is_empty());
+                });
             }
             if let Some(verdict) = &verdict
                 && let Err(error) = self.act_on(verdict).await
             {
                 tracing::debug!(%error, "the nodes with wrong data can't be told yet");
             }
-            if !matches!(verdict, Some(Verdict::Pending)) || asked_at.elapsed() > ANSWER_TIMEOUT {
+            // A node that is being repaired will never have the digest of an entry before its new database.
+            let different = attestation.findings().different;
+            let is_awaited = |answer: &NodeDigest| answer.digest.is_none() && !different.contains(&answer.id);
+            let waits = verdict == Some(Verdict::Pending) && answers.iter().flatten().any(is_awaited);
+            if !waits || asked_at.elapsed() > ANSWER_TIMEOUT {
                 asked_at = Instant::now();
                 let last = attestation.last().map_or(0, |last| last.index);
                 attestation.update(|findings| findings.wanted = last);
@@ -417,18 +423,20 @@ mod tests {
         check("a! b c", no_majority(&["1", "2"]));
         check("a! b!", no_majority(&["1"]));
         check("a! a a", Verdict::Equal);
+        // The other node may yet find damage, too.
+        check("a! b~", no_majority(&["1"]));
         // The only sound copy is never overwritten.
         check("a! a b", no_majority(&["2"]));
         check("a! B", no_majority(&["1"]));
 
-        /// Each node is described by its data, in capitals if it has no vote, or by `?`. A `!` says that it has met damage.
+        /// Each node is described by its data, in capitals if it has no vote, or by `?`. A `!` says that it has met damage, and a `~` that it still checks its file.
         #[track_caller]
         fn check(nodes: &str, want: Verdict) {
             let answer = |(n, data): (usize, &str)| NodeDigest {
                 id: n.to_string(),
                 is_voter: data.to_lowercase() == data,
                 digest: (data != "?").then(|| [data.to_lowercase().as_bytes()[0]; 32]),
-                doubt: Doubt { is_damaged: data.ends_with('!'), ..Doubt::default() },
+                doubt: Doubt { is_damaged: data.ends_with('!'), request: data.ends_with('~').into(), is_unfit: false },
             };
             assert_eq!(compare(&nodes.split(' ').enumerate().map(answer).collect::<Vec<_>>()), want, "{nodes}");
         }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use self::gzip::Gzip;
 use super::checkpoint::{BlockingReaders, Checkpointer};
 use super::consistency::Consistency;
-use super::damage::Damage;
+use super::damage::{Damage, Sign, Weight};
 use super::fatal::Fatal;
 use super::free_space::FreeSpace;
 use super::role::Leadership;
@@ -24,6 +24,7 @@ use rqlite_base::world::{Lane, World};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::machine::{Checkpoint, Machine, Pinned};
 use rqlite_storage::db::backup::{BackupDigest, Format, Piece, Producer, Spool};
+use rqlite_storage::db::check;
 use rqlite_storage::db::database::Paths;
 use rqlite_storage::db::past::{DatabaseFile, RecentPast};
 use rqlite_storage::db::pin::{FilePin, Pins, RunningBackup};
@@ -176,10 +177,19 @@ impl Backups {
         let term = Some(self.leadership.term());
         let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
         let Some(state) = state(&applied) else { return Ok(None) };
+        self.check_pages(pin.clone()).await?;
         let producer = self.producer(&self.world, pin, options.format).await?;
         let backup = Backup::new(self, &self.world, producer, options.compress, running);
         let seal = backup.lane.call(Producer::digest).await.map_err(Error::io("backup"))?;
         Ok(Some(SealedBackup { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
+    }
+
+    /// Fails if the pinned file has destroyed pages: its backup may replace the only good one.
+    async fn check_pages(&self, pin: Arc<FilePin>) -> Result<(), Error> {
+        let lane = Lane::background(&*self.world.lanes, "check", ());
+        let Some(complaint) = lane.call(move |()| check::destroyed_in_pin(&pin)).await else { return Ok(()) };
+        self.damage.note(Sign::new(Weight::Damage, format!("the check before a backup says {complaint:?}")));
+        Err(Error::InvalidData(complaint))
     }
 
     /// Receives a backup of another node into a temporary file, so that its size is known before it is passed on.

@@ -10,6 +10,7 @@ mod check;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -31,6 +32,9 @@ use rqlite_storage::db::readers::Readers;
 /// How often a wait checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The same for a wait that may last for ever.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long another voter may take to take over leadership, and how long a request waits for that.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -44,27 +48,14 @@ const RECHECK_PAUSE_FACTOR: u32 = 20;
 pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let damage = store.damage();
-        let mut sign = None;
-        loop {
-            let settling = async {
-                if let Some(sign) = &sign {
-                    damage.settle(sign).await;
-                }
-                std::future::pending().await
-            };
-            sign = tokio::select! {
-                biased;
-                other = damage.doubts().other_than(sign.as_ref()) => other,
-                never = settling => never,
-            };
-            damage.raft.network.attestation.set_doubt(None);
-        }
+        tokio::join!(damage.settle_always(), damage.doubt_if_undecided());
     })
 }
 
 /// Keeps this node's doubt about its file, and settles it.
 pub struct Damage {
     pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
     pub(crate) raft: Raft,
     pub(crate) readers: Readers,
     pub(crate) observed: Arc<Mutex<Observed>>,
@@ -114,11 +105,16 @@ impl Damage {
             && self.members.leader().is_some_and(|leader| leader.id != self.members.id())
     }
 
-    /// Whether other nodes may have had another result than the one of this node, in which there was `sign`.
+    /// Whether writes are refused. A restore would run them again in a sound file, perhaps with other results than clients were told.
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.is_damaged() && self.options.archives.load(Ordering::Relaxed)
+    }
+
+    /// Whether other nodes, or a restore, may have another result than the one of this node, in which there was `sign`.
     pub(crate) fn makes_unknown(&self, sign: Option<Sign>) -> bool {
         sign.is_some_and(|sign| sign.weight >= Weight::Damage)
-            && (self.doubts().is(Doubt::prefers_others) || self.observed.lock().is_waiting)
-            && self.members.others().next().is_some()
+            && (self.is_damaged() || self.observed.lock().is_waiting)
+            && (self.members.others().next().is_some() || self.options.archives.load(Ordering::Relaxed))
     }
 
     /// If this node leads with a file that it doubts, waits a while for a better one to take over.
@@ -138,33 +134,75 @@ impl Damage {
         self.doubts().is(Doubt::prefers_others) && self.leadership.is_leader() && self.members.fit_voter().is_some()
     }
 
-    /// Finds out whether `sign` is true. If the file is replaced meanwhile, the caller drops this future.
-    async fn settle(&self, sign: &Sign) {
-        let is_compared = self.wait_for_comparison(sign.weight).await;
-        if is_compared && sign.weight < Weight::Damage {
-            return self.doubts().settle(sign, None);
-        }
+    async fn settle_always(&self) {
+        let mut sign = None;
         loop {
-            let (began, written) = (Instant::now(), self.observed.lock().last_change);
-            let finding = if sign.weight == Weight::Proof && !is_compared {
-                Some(Finding { text: sign.text.clone(), is_grave: true })
-            } else {
-                check::run(&self.readers, sign).await
+            let settling = async {
+                if let Some(sign) = &sign {
+                    self.settle(sign).await;
+                }
+                std::future::pending().await
             };
-            let is_damaged = finding.as_ref().is_some_and(|finding| finding.is_grave);
-            self.tell_leader(attestation::Doubt { request: 0, is_unfit: is_damaged, is_damaged });
-            self.doubts().settle(sign, finding);
-            sleep(RECHECK_PAUSE_MIN.max(began.elapsed() * RECHECK_PAUSE_FACTOR)).await;
-            while self.observed.lock().last_change == written {
-                sleep(RECHECK_PAUSE_MIN).await;
+            sign = tokio::select! {
+                biased;
+                other = self.doubts().other_than(sign.as_ref()) => other,
+                never = settling => never,
+            };
+            self.raft.network.attestation.set_doubt(None);
+            self.raft.machine.submit(|machine| {
+                if let Err(fault) = machine.store_doubt() {
+                    tracing::warn!("a restart may forget what this node knows about its database file: {fault}");
+                }
+            });
+        }
+    }
+
+    /// If the nodes differ, and none is known to be right, each one checks its own file.
+    async fn doubt_if_undecided(&self) {
+        let mut checked = 0;
+        loop {
+            sleep(WATCH_INTERVAL).await;
+            let since = self.raft.network.attestation.findings().undecided_since;
+            if since != 0 && std::mem::replace(&mut checked, since) != since {
+                self.note(Sign::new(Weight::Hint, "the nodes have different data"));
             }
         }
     }
 
-    /// Has the leader compare all files, and waits until it has no better one for this node. Returns false if nothing can be compared.
+    /// Finds out whether `sign` is true. If the file is replaced meanwhile, the caller drops this future.
+    async fn settle(&self, sign: &Sign) {
+        loop {
+            let members = self.members.list().len();
+            let is_equal = self.wait_for_comparison(sign.weight).await;
+            if is_equal && sign.weight == Weight::Changed {
+                return self.doubts().settle(sign, None);
+            }
+            // A new member may have a sound copy.
+            while self.members.list().len() <= members {
+                let (began, written) = (Instant::now(), self.observed.lock().last_change);
+                let finding = if sign.weight == Weight::Proof && !is_equal {
+                    Some(Finding { text: sign.text.clone(), is_grave: true })
+                } else {
+                    check::run(&self.readers, sign).await
+                };
+                let is_unfit = finding.as_ref().is_some_and(|finding| finding.is_grave);
+                self.tell_leader(attestation::Doubt { request: 0, is_unfit, is_damaged: finding.is_some() });
+                self.doubts().settle(sign, finding);
+                let again = Instant::now() + RECHECK_PAUSE_MIN.max(began.elapsed() * RECHECK_PAUSE_FACTOR);
+                while self.members.list().len() <= members
+                    && (Instant::now() < again || self.observed.lock().last_change == written)
+                {
+                    sleep(WATCH_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Has the leader compare all files, and waits until it has no better one for this node. Returns whether they are equal.
     async fn wait_for_comparison(&self, weight: Weight) -> bool {
         let request = self.world.entropy.next_u64().max(1);
-        let (is_unfit, is_damaged) = (weight >= Weight::Changed, weight >= Weight::Damage);
+        let is_unfit = weight >= Weight::Changed || self.is_damaged();
+        let is_damaged = weight >= Weight::Damage || self.doubts().is(|doubt| doubt.finding.is_some());
         self.tell_leader(attestation::Doubt { request, is_unfit, is_damaged });
         loop {
             if let Some(leader) = self.members.leader().filter(|_| !self.observed.lock().is_waiting) {
@@ -172,8 +210,9 @@ impl Damage {
                 if is_older || self.members.others().next().is_none() {
                     return false;
                 }
-                if self.raft.network.attestation.findings().settled.contains(&request) {
-                    return true;
+                let findings = self.raft.network.attestation.findings();
+                if findings.settled.contains(&request) {
+                    return findings.undecided_since == 0;
                 }
             }
             if let Some(to) = self.members.fit_voter().filter(|_| is_unfit && self.leadership.is_leader()) {

@@ -56,7 +56,7 @@ pub(crate) struct Executor {
 impl Executor {
     /// Fails if this node takes no writes just now.
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
-        if self.consistency.awaits_backup() {
+        if self.consistency.awaits_backup() || self.damage.refuses_writes() {
             return Err(Error::NotReady);
         }
         if self.free_space.is_full() { Err(Error::DiskLow) } else { Ok(()) }

@@ -114,7 +114,7 @@ impl Parts {
             join_lock: Default::default(),
             is_removed: Default::default()
         });
-        let damage = part!(Damage { world, raft, readers, observed, leadership, members });
+        let damage = part!(Damage { world, options, raft, readers, observed, leadership, members });
         let format_version = part!(FormatVersion { observed, members });
         let proposer = part!(Proposer {
             world, options, metrics, raft, observed, free_space, leadership, members;

@@ -213,7 +213,12 @@ impl SqliteUpgrade {
                 return Ok(());
             }
             Some(Action::HandOver(to)) => {
-                tracing::info!("handing leadership to node {to}, which has the SQLite that the cluster requires");
+                let has = if self.observed.lock().is_distrusted {
+                    "sound data"
+                } else {
+                    "the SQLite that the cluster requires"
+                };
+                tracing::info!("handing leadership to node {to}, which has {has}");
                 if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
                     tracing::warn!("node {to} did not take over leadership: {error}");
                 }

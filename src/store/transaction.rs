@@ -208,6 +208,9 @@ impl Transactions {
         if self.free_space.is_full() {
             return Err(Error::DiskLow);
         }
+        if self.damage.refuses_writes() {
+            return Err(Error::NotReady);
+        }
         if self.format_version.current() < ROW_ORDER_FORMAT_VERSION {
             // An older node would take the longer digests for a conflict, and differ from the others.
             transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use std::time::SystemTime;
 
 use harness::cluster::Cluster;
-use harness::node::{Node, get};
+use harness::node::{Node, get, try_get};
 use harness::programs::{rqlite, rqlited};
 use serde_json::json;
 
@@ -94,6 +94,43 @@ fn the_shell_fails_if_nodes_differ() {
     cluster.nodes.iter().for_each(|node| node.wait_until(|node| problem(node, "nodes_differ").is_some()));
 }
 
+#[test]
+fn nodes_that_differ_check_their_own_files() {
+    let cluster = harmed(2, Harm::Page);
+    cluster.nodes[1].post("/attest", "");
+    wait_for_repair(&cluster.nodes[0]);
+}
+
+#[test]
+fn the_copy_of_a_read_replica_is_named_and_its_restore_ends_the_difference() {
+    let mut cluster = Cluster::form(1);
+    cluster.join(&["-raft-non-voter"]);
+    fill(&cluster.nodes);
+    let [voter, replica] = &cluster.nodes[..] else { unreachable!() };
+    Harm::Page.inflict(voter);
+    assert!(balance(voter, "weak").contains("malformed"));
+    let source = "/db/backup?noleader";
+    voter.wait_until(|node| problem(node, "damaged").is_some_and(|text| text.contains(&replica.url(source))));
+    assert!(voter.post("/db/load", get(replica, source).body).is_success());
+    voter.wait_until(|node| shell(node, ".attest").status.success());
+    assert_eq!([voter, replica].map(|node| balance(node, "none")), [BALANCE; 2]);
+}
+
+#[test]
+fn an_index_that_disagrees_with_its_table_is_reported_until_it_is_rebuilt() {
+    let mut node = Node::started(&[]);
+    fill(std::slice::from_ref(&node));
+    node.execute("CREATE INDEX balances ON t(balance)");
+    node.stop();
+    Harm::Value.inflict(&node);
+    node.start();
+    node.query("PRAGMA integrity_check");
+    node.wait_until(|node| problem(node, "damaged").is_some_and(|text| text.contains("REINDEX")));
+    assert_eq!(get(&node, "/readyz").status, 200);
+    node.execute("REINDEX");
+    node.wait_until(|node| problem(node, "damaged").is_none());
+}
+
 /// A search index whose table has changed says "malformed" too.
 #[test]
 fn a_client_cannot_take_a_sound_node_out_of_service() {
@@ -108,25 +145,31 @@ fn a_client_cannot_take_a_sound_node_out_of_service() {
 #[test]
 fn a_single_node_keeps_its_last_good_backup_and_names_the_remedy() {
     let directory = tempfile::tempdir().unwrap();
-    let config = backups(directory.path(), json!({"interval": "1s", "history": {"every": "1s", "base_every": "1s"}}));
+    let config = backups(directory.path(), json!({"interval": "1s", "history": {"every": "1s"}}));
     let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
     node.start();
     fill(std::slice::from_ref(&node));
-    node.execute("CREATE TABLE later(a)");
+    node.execute("CREATE TABLE later AS SELECT 7 AS a");
     let is_stored = |node: &Node, key: &str| {
         let index = |key: &str| node.status(key).to_string().trim_matches('"').parse::<u64>().unwrap_or(0);
         index(key) >= index("store.db_applied_index")
     };
-    node.wait_until(|node| {
-        is_stored(node, "auto_backups.last_index") && is_stored(node, "auto_backups.history.base_index")
-    });
-    Harm::Page.inflict(&node);
-    assert!(balance(&node, "none").contains("malformed"));
-    node.wait_until(|node| problem(node, "damaged").is_some_and(|text| text.contains("-restore-from")));
-    assert_eq!(shell(&node, ".ready").status.code(), Some(1));
+    node.wait_until(|node| is_stored(node, "auto_backups.last_index") && is_stored(node, "auto_backups.history.index"));
+    node.stop();
     let backup = fs::read(directory.path().join("backups/db.sqlite")).unwrap();
-    node.execute("INSERT INTO later VALUES (7)");
-    node.wait_until(|node| is_stored(node, "auto_backups.history.index"));
+    Harm::Page.inflict(&node);
+    node.start();
+
+    // Nobody reads the page, but the next backup would have it.
+    node.execute("UPDATE later SET a = 8");
+    let has_remedy = |node: &Node| problem(node, "damaged").is_some_and(|text| text.contains("all writes up to"));
+    node.wait_until(has_remedy);
+    node.stop();
+    node.spawn();
+    node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_ok() && has_remedy(node));
+    assert_eq!([".ready", ".attest"].map(|command| shell(&node, command).status.code()), [Some(1); 2]);
+    // The restore would run it in a sound file, perhaps with another result.
+    assert_eq!(node.post("/db/execute", r#"["UPDATE later SET a = 9"]"#).status, 503);
 
     let text = problem(&node, "damaged").unwrap();
     let [_, restore, _, load, _] = text.split('`').collect::<Vec<_>>()[..] else { panic!("{text}") };
@@ -135,6 +178,6 @@ fn a_single_node_keeps_its_last_good_backup_and_names_the_remedy() {
     assert!(backup == fs::read(directory.path().join("backups/db.sqlite")).unwrap(), "the backup was replaced");
     let loaded = Command::new(rqlite()).args(["-p", node.port(), load]).current_dir(&directory).output().unwrap();
     assert!(loaded.status.success(), "{loaded:?}");
-    assert_eq!((balance(&node, "weak"), node.query("SELECT a FROM later")), (BALANCE.into(), vec![json!([7])]));
+    assert_eq!((balance(&node, "weak"), node.query("SELECT a FROM later")), (BALANCE.into(), vec![json!([8])]));
     assert_eq!((get(&node, "/readyz").status, problem(&node, "damaged")), (200, None));
 }

@@ -14,7 +14,7 @@ use rqlite::backup::archive::restorable::Restorable;
 use rqlite::backup::archive::timelines;
 use rqlite::backup::recovery::{self, RecoverySource};
 use rqlite::backup::{Cause, RestoreError, config, store_errors};
-use rqlite::db::check::{CheckError, check};
+use rqlite::db::check::{CheckError, check, destroyed_in_file};
 use rqlite::db::setup;
 use rqlite::objects::{Bucket, Http, Location};
 use rqlite::world::{World, os, runtime};
@@ -178,7 +178,13 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
         }
         recovered.warnings.iter().for_each(|warning| report(&format!("warning: {warning}")));
         File::open(&recovered.path).and_then(|database| database.sync_all())?;
+        let damage =
+            (recovered.source != RecoverySource::Backup).then(|| destroyed_in_file(&*world.disk, &recovered.path));
         std::fs::rename(recovered.path, file)?;
+        if let Some(damage) = damage.flatten() {
+            let advice = "its base backup was made of a damaged file, so choose an earlier recovery point";
+            return Err(format!("{} is damaged: {damage}; {advice}", file.display()).into());
+        }
         println!("{} is the database", file.display());
         Ok(())
     })

@@ -27,7 +27,7 @@ export function Attention({ cluster: { own, members, outsider } }: { cluster: Cl
     problems.every(({ severity }) => severity === 'advice');
   return (
     <section class="attention" aria-label="What needs attention" aria-live="polite">
-      {isCalm && <p class="good">Nothing needs attention.</p>}
+      {isCalm && <p class="good">Nothing has failed.</p>}
       <ul class="plain">
         {problems.map((problem) => (
           <Item key={`${problem.kind} ${problem.text}`} problem={problem} />

@@ -68,7 +68,7 @@ await step('the cluster page shows the leader', async () => {
   await page.goto(`${follower.url}/`);
   await page.getByText(`${leader.id} is the leader. 3 of 3 voters are reachable.`).waitFor();
   assert.equal(await page.getByRole('row').filter({ hasText: 'Follower' }).count(), 2);
-  await page.getByText('Nothing needs attention.').waitFor();
+  await page.getByText('Nothing has failed.').waitFor();
   await page.getByText(/^\d+m?s ago$/).first().waitFor();
 });
 
@@ -227,7 +227,7 @@ await step('a killed leader is replaced', async () => {
   const problems = attention.getByRole('listitem').filter({ hasText: /^(Error|Warning) from/ });
   await problems.filter({ hasText: `node ${leader.id} ` }).getByRole('link', { name: 'What to do' }).first().waitFor();
   await attention.getByText(`The health of ${leader.id} is unknown`).waitFor();
-  assert.equal(await page.getByText('Nothing needs attention').count(), 0);
+  assert.equal(await page.getByText('Nothing has failed').count(), 0);
   await picture('failure');
 });
 

@@ -11,7 +11,7 @@ export async function health(program: string, { page, step }: Visit): Promise<vo
     const { problems } = await (await fetch(`${url}/status?key=health`)).json();
     const advice = problems.find(({ kind }: { kind: string }) => kind === 'no_backups');
     await page.goto(`${url}/console/`);
-    await attention.getByText('Nothing needs attention.').waitFor();
+    await attention.getByText('Nothing has failed.').waitFor();
     await attention.getByRole('listitem').filter({ hasText: advice.text }).getByRole('link').click();
     await page.locator(`h3#help-${advice.help}:focus`).waitFor();
     const links = await page.locator('.help a').evaluateAll((links) => links.map((link) => link.getAttribute('href')!));
@@ -30,13 +30,13 @@ export async function health(program: string, { page, step }: Visit): Promise<vo
   await step('a node whose health is unknown, or that is not ready, does not look healthy', async () => {
     await openWith({});
     await attention.getByText(/^The health of .* is unknown/).waitFor();
-    assert.equal(await page.getByText('Nothing needs attention').count(), 0);
+    assert.equal(await page.getByText('Nothing has failed').count(), 0);
 
     const problem = (severity: string) => ({ kind: severity, severity, text: 'something is wrong' });
     await openWith({ ready: false, problems: ['advice', 'warning', 'error'].map(problem) });
     await page.getByRole('cell', { name: 'Not ready' }).waitFor();
     assert.deepEqual(await attention.locator('b').allTextContents(), ['Error', 'Warning', 'Advice']);
-    assert.equal(await page.getByText('Nothing needs attention').count(), 0);
+    assert.equal(await page.getByText('Nothing has failed').count(), 0);
   });
   await page.goto('about:blank');
   await page.unroute(/key=health/);

@@ -86,7 +86,8 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
     }
     if memory.was_member && !is_member || leader.is_none() && store.members().is_removed() {
         let text = "this node was removed from its cluster; stop it, or start it with -join to add it again";
-        return Some(Problem::new(&kind::REMOVED, text).refusing(if leader.is_some() { NOT_READY } else { NO_LEADER }));
+        let lines = if leader.is_some() { NOT_READY.into() } else { format!("{NO_LEADER}\n[+]store not ready") };
+        return Some(Problem::new(&kind::REMOVED, text).refusing(format!("{lines}: {text}")));
     }
     let Some(leader) = leader else {
         let text = match &memory.leader {
@@ -94,7 +95,7 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
             Some((id, _)) if id == store.id() && has_stepped_down => {
                 "this node is no longer the leader, and knows no other one".into()
             }
-            Some((id, _)) if id != store.id() => format!("node {id} no longer leads, and no other leader is known"),
+            Some((id, _)) if id != store.id() => format!("the leader, node {id}, is silent, and no other one is known"),
             _ => "no leader is known; an election needs most of the voters".to_string(),
         };
         return Some(Problem::new(&kind::NO_LEADER, text).refusing(NO_LEADER));
@@ -133,15 +134,14 @@ fn damage(api: &Api, store: &Store) -> Option<Problem> {
         problem.refusing(lines)
     };
     if store.attester().is_distrusted() {
-        let text = "the data of this node differs from that of most voters, and is being replaced";
+        let text = "the data of this node is wrong, and is being replaced";
         return Some(unready(Problem::new(&kind::DAMAGED, text).logged()));
     }
     let doubt = store.damage().doubt()?;
     let Doubt { sign, finding } = &doubt;
     let problem = if let Some(finding) = finding {
-        let remedy = remedy(api, finding.is_grave);
-        let text =
-            format!("the database file is damaged, and no other node has a better one: {}. {remedy}", finding.text);
+        let remedy = remedy(api, store, finding.is_grave);
+        let text = format!("the database file is damaged, and no voter can repair it: {}. {remedy}", finding.text);
         Problem::new(&kind::DAMAGED, text).about("for good")
     } else {
         let next = match (store.members().list().len(), sign.weight) {
@@ -156,8 +156,17 @@ fn damage(api: &Api, store: &Store) -> Option<Problem> {
 }
 
 /// Says how an operator can mend the damage.
-fn remedy(api: &Api, is_grave: bool) -> String {
+fn remedy(api: &Api, store: &Store, is_grave: bool) -> String {
     let first = if is_grave { "Restore" } else { "Run REINDEX; if that doesn't help, restore" };
+    let (findings, _) = store.attester().attested();
+    let mut replicas = store.members().list().into_iter().filter(|member| !member.is_voter && store.is_leader());
+    if let Some(replica) = replicas.find(|replica| findings.different.contains(&replica.id)) {
+        let url = store.members().api_url(&replica);
+        return format!(
+            "{first} the copy of the read replica {}, from {url}/db/backup?noleader, with .restore in the shell",
+            replica.id
+        );
+    }
     let (Some(backups), Some(config)) = (api.backups(), &api.config.auto_backup) else {
         return format!("{first} your newest backup with .restore in the shell; this node makes no automatic ones");
     };
@@ -196,10 +205,16 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
 /// Returns the problems with other nodes.
 fn cluster(store: &Store, memory: &Memory) -> Vec<Problem> {
     let mut found = Vec::new();
-    let different = store.attester().attested().0.different;
-    if !different.is_empty() {
-        let text = format!("the data of node {} differs from that of the others", different.join(", "));
-        found.push(Problem::new(&kind::NODES_DIFFER, text).logged());
+    let (findings, _) = store.attester().attested();
+    if findings.undecided_since > 0 {
+        let text = format!(
+            "the data of node {} differs from the leader's, and no data has a majority; find out which is right, and replace the \
+             other node",
+            findings.different.join(", ")
+        );
+        // The operator is told what to do about the damage instead.
+        let problem = Problem::new(&kind::NODES_DIFFER, text);
+        found.extend(Some(problem).filter(|_| !store.damage().is_damaged()));
     }
     let voters = store.members().list().iter().filter(|member| member.is_voter).count();
     if memory.elections.len() > ELECTIONS_MAX.max(voters) {

@@ -55,14 +55,12 @@ impl Health {
 }
 
 impl Memory {
-    /// Logs a new leader. Returns whether this node has just lost its lead.
-    pub(super) fn note_leader(&mut self, store: &Store) -> bool {
+    /// Logs and counts a new leader.
+    pub(super) fn note_leader(&mut self, store: &Store) {
         let leader = store.leader().map(|leader| (leader.id, store.leadership().term()));
-        let leads = leader.as_ref().is_some_and(|(id, _)| id == store.id());
-        let has_stepped_down = self.leads_since.take_if(|_| !leads).is_some();
         if let Some((id, term)) = leader.filter(|leader| self.leader.as_ref() != Some(leader)) {
             // A leader says so itself, once it has applied the log.
-            if !leads {
+            if id != store.id() {
                 tracing::info!("node {id} is the leader, in term {term}");
             }
             if self.leader.replace((id, term)).is_some() {
@@ -70,11 +68,17 @@ impl Memory {
                 self.elections.push_back(Instant::now());
             }
         }
+        self.elections.retain(|at| at.elapsed() < ELECTION_WINDOW);
+    }
+
+    /// Notes whether this node leads. Returns whether it has just lost its lead.
+    pub(super) fn note_role(&mut self, store: &Store) -> bool {
+        self.note_leader(store);
+        let leads = store.is_leader();
         if leads {
             self.leads_since.get_or_insert_with(Instant::now);
         }
-        self.elections.retain(|at| at.elapsed() < ELECTION_WINDOW);
-        has_stepped_down
+        self.leads_since.take_if(|_| !leads).is_some()
     }
 
     /// Logs the problems that have begun or ended. Returns whether one has begun that is about the leader.

@@ -47,10 +47,10 @@ kinds! {
     REMOVED = "removed", Warning, "a-node-was-removed", None;
     DISK_FULL = "disk_full", Error, "the-disk-fills-up", None;
     UNREADABLE = "unreadable", Warning, "the-database-cant-be-opened", None;
-    DAMAGED = "damaged", Error, "the-database-file-is-damaged", Some("the database file is sound");
-    CHECKING = "checking", Warning, "the-database-file-is-being-checked", Some("the database file is sound");
+    DAMAGED = "damaged", Error, "the-database-file-is-damaged", Some("no damage is left in the database file");
+    CHECKING = "checking", Warning, "the-database-file-is-being-checked", Some("the check has found no damage");
     REPAIRED = "repaired", Warning, "a-node-was-repaired", Some("the repair of this node's data is no longer reported");
-    NODES_DIFFER = "nodes_differ", Error, "nodes-have-different-data", Some("all nodes have the same data again");
+    NODES_DIFFER = "nodes_differ", Error, "nodes-have-different-data", Some("the nodes agree again on which data is right");
     DISK_LOW = "disk_low", Warning, "the-disk-fills-up", Some("the disk has enough free space again");
     NODE_UNREACHABLE = "node_unreachable", Warning, "a-node-doesnt-answer", None;
     NODE_LAGS = "node_lags", Warning, "a-node-lags-behind", Some("no node lags behind any more");
@@ -61,7 +61,7 @@ kinds! {
     ARCHIVE_FAILS = "archive_fails", Error, "backups-fail", Some("the log archive is written again");
     ARCHIVE_GAP = "archive_gap", Warning, "the-log-archive-has-a-gap", Some("the log archive has no gap any more");
     CHANGES_FAIL = "changes_fail", Error, "changes-arent-delivered", None;
-    VACUUM = "vacuum_unfinished", Warning, "a-vacuum-is-unfinished", Some("no VACUUM is unfinished any more");
+    VACUUM = "vacuum_unfinished", Warning, "a-vacuum-is-unfinished", Some("a VACUUM has run to its end");
     NO_BACKUPS = "no_backups", Advice, "there-are-no-backups", None;
     NO_RECOVERY_WINDOW = "no_recovery_window", Advice, "there-is-no-recovery-window", None;
 }
@@ -114,6 +114,7 @@ impl Problem {
     /// Whether `next` is what has become of this problem.
     pub(super) fn is_followed_by(&self, next: &Self) -> bool {
         [DAMAGED, CHECKING].contains(self.kind) && [DAMAGED, CHECKING, REPAIRED].contains(next.kind)
+            || *self.kind == NODES_DIFFER && *next.kind == DAMAGED
     }
 
     /// Whether the problem is really over if this node no longer sees it.

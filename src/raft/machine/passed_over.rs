@@ -79,7 +79,7 @@ impl Machine {
                 if is_distrusted {
                     self.world.chaos.reached("attestation: wrong data found");
                     tracing::error!(
-                        "the data of this node differs from that of most voters, at or before log entry {}. The leader answers \
+                        "not ready: the data of this node is wrong, at or before log entry {}. The leader answers \
                          its requests until it has taken over the database of another node",
                         first.log_id.index
                     );

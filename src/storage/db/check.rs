@@ -14,6 +14,7 @@ mod structure;
 use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::path::Path;
+use std::sync::Arc;
 
 pub use parts::check_on_lanes;
 pub use rebuild::rebuild;
@@ -24,11 +25,16 @@ pub(super) use structure::run_check;
 
 use super::authorizer::Role;
 use super::connection::Connection;
-use super::{SqlError, fault, main_file, text_functions};
+use super::doubt::{Sign, Weight};
+use super::pin::FilePin;
+use super::{SqlError, fault, main_file, pinned_file, text_functions};
 use rqlite_base::world::{Disk, File};
 
 /// The beginning of every SQLite file. rqlite checks only these 13 bytes.
 pub const MAGIC: &[u8; 13] = b"SQLite format";
+
+/// SQLite begins its complaints about pages with this line.
+pub const ABOUT_PAGES: &str = "*** in database main ***\n";
 
 /// Why a file was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,6 +89,28 @@ pub struct Findings {
 /// something.
 pub fn check(disk: &dyn Disk, path: &Path) -> Result<(), CheckError> {
     parts::check_here(disk, path).map(drop)
+}
+
+/// Returns SQLite's first complaint about the pages of the pinned file. This takes much less time than [`check`].
+pub fn destroyed_in_pin(pin: &Arc<FilePin>) -> Option<String> {
+    destroyed(pinned_file::open(pin))
+}
+
+/// Does the same for the file at `path`.
+pub fn destroyed_in_file(disk: &dyn Disk, path: &Path) -> Option<String> {
+    destroyed(Connection::open(path, disk.sqlite_vfs(), Role::Internal))
+}
+
+fn destroyed(connection: Result<Connection, SqlError>) -> Option<String> {
+    let first = connection.and_then(|connection| {
+        // The complaints about pages come first.
+        Ok(connection.raw.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0))?)
+    });
+    match first {
+        Ok(complaint) => complaint.strip_prefix(ABOUT_PAGES).map(one_line),
+        // Whoever reads the file next meets other errors itself.
+        Err(error) => Sign::of(&error).filter(|sign| sign.weight >= Weight::Damage).map(|_| error.message),
+    }
 }
 
 /// Checks the temporary file at `path` on this thread, and does the [`rebuild`] that it needs. Returns the warnings. `is_intact`: a

@@ -267,8 +267,8 @@ impl Database {
         MainFile::of(&self.writer.connection).identity(self.disk(), &self.main_path())
     }
 
-    /// Fails if another program has written to the main file.
-    pub(super) fn check_main_file(&self) -> Result<(), Fault> {
+    /// Fails if another program has written to the main file. A new time alone is a reason for doubt, as it is at a start.
+    pub(super) fn check_main_file(&mut self) -> Result<(), Fault> {
         let (Some(recorded), None) = (&self.state.main_file, &self.state.checkpointing) else {
             return Ok(());
         };
@@ -279,9 +279,11 @@ impl Database {
             "first page"
         } else if found.inode != recorded.inode {
             "inode"
-        } else if found.mtime_ns != recorded.mtime_ns {
-            "modification time"
         } else {
+            if found.mtime_ns != recorded.mtime_ns {
+                self.note_touched();
+                return self.write_state(DbState { main_file: Some(found), ..self.state.clone() });
+            }
             return Ok(());
         };
         let path = self.main_path();

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::authorizer::Role;
 use super::check::quick_check;
 use super::connection::Connection;
+use super::doubt::{Sign, Weight};
 pub use super::fault::Fault;
 use super::frames::checkpoint;
 use super::main_file::{self, MainFile};
@@ -132,8 +133,8 @@ pub struct Database {
     pub(super) copy_failed: Arc<AtomicBool>,
     /// `None` for a database that isn't a node's own.
     pub(super) past: Option<Arc<RecentPast>>,
-    /// Whether the main file had another inode or time at the start than this node had left it with.
-    pub was_touched: bool,
+    /// See [`Database::take_sign`].
+    pub(super) sign: Option<Sign>,
 }
 
 impl Database {
@@ -173,8 +174,9 @@ impl Database {
             snapshots: ReadSnapshots::default(),
             copy_failed: Arc::default(),
             past: None,
-            was_touched: false,
+            sign: None,
         };
+        database.sign = database.state.doubt.as_ref().map(Sign::from);
         database.complete(is_new).map_err(|fault| OpenError::Fault { path: main, fault })?;
         Ok(database)
     }
@@ -186,6 +188,26 @@ impl Database {
         self.tell_past();
         past.trim();
         past
+    }
+
+    /// Returns a reason to doubt the file that has come up since the last call, or that an earlier process has stored.
+    pub fn take_sign(&mut self) -> Option<Sign> {
+        self.sign.take()
+    }
+
+    /// Stores the reason to doubt the file for the next start, or that there is none.
+    pub fn store_doubt(&mut self, sign: Option<&Sign>) -> Result<(), Fault> {
+        let doubt = sign.map(Into::into);
+        if doubt == self.state.doubt { Ok(()) } else { self.write_state(DbState { doubt, ..self.state.clone() }) }
+    }
+
+    /// Notes that the main file has another inode or time than this node has left it with. The next write of the state stores that.
+    pub(super) fn note_touched(&mut self) {
+        if self.state.doubt.as_ref().is_none_or(|doubt| Sign::from(doubt).weight < Weight::Changed) {
+            let sign = Sign::new(Weight::Changed, format!("{} was copied or touched", self.main_path().display()));
+            self.state.doubt = Some((&sign).into());
+            self.sign = Some(sign);
+        }
     }
 
     /// Tells the recent past which state the main file has.
@@ -246,7 +268,7 @@ impl Database {
     }
 
     /// Takes a pin on the main file, which contains the state of the last checkpoint.
-    pub fn pin(&self) -> Result<Arc<FilePin>, Fault> {
+    pub fn pin(&mut self) -> Result<Arc<FilePin>, Fault> {
         assert!(self.state.checkpointing.is_none(), "a pin needs a main file that is complete without its WAL");
         self.check_main_file()?;
         self.pins.take(&self.main_path(), self.vfs()).map_err(Fault::of)
@@ -274,8 +296,10 @@ impl Database {
             applied: applied.to_vec().into(),
             main_file: Some(identity),
             checkpointing: None,
+            doubt: None,
             ..self.state.clone()
         })?;
+        self.sign = None;
         self.writer = Writer::new(connection);
         self.pins = self.pins.of_next_generation();
         Ok(())
@@ -343,7 +367,7 @@ impl Database {
         }
         let found = self.main_identity().map_err(Fault::io("cannot check the database file"))?;
         if Some(&found) != self.state.main_file.as_ref() {
-            self.was_touched = true;
+            self.note_touched();
             let state = DbState { main_file: Some(found), ..self.state.clone() };
             return self.write_state(state);
         }

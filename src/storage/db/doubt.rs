@@ -8,8 +8,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::SqlError;
+use super::state::proto;
 
-/// How much a sign says.
+/// How much a sign says. `db.state` stores its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weight {
     /// It also happens in a sound file, such as the complaint of a search index whose table was changed.
@@ -44,6 +45,19 @@ impl Sign {
             (ffi::SQLITE_IOERR_CORRUPTFS, _) | (_, ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB) => Some(failed()),
             _ => None,
         }
+    }
+}
+
+impl From<&Sign> for proto::Sign {
+    fn from(sign: &Sign) -> Self {
+        Self { weight: sign.weight as u32, text: sign.text.clone() }
+    }
+}
+
+impl From<&proto::Sign> for Sign {
+    fn from(sign: &proto::Sign) -> Self {
+        let weight = [Weight::Hint, Weight::Changed, Weight::Damage].get(sign.weight as usize).copied();
+        Self::new(weight.unwrap_or(Weight::Proof), &sign.text)
     }
 }
 
@@ -119,7 +133,7 @@ impl Doubts {
             let Some(doubt) = state.doubt.take_if(|doubt| doubt.sign == *sign) else { return };
             if finding.is_some() {
                 state.doubt = Some(Doubt { finding, ..doubt });
-            } else if doubt.finding.is_none() {
+            } else if doubt.finding.is_none() && sign.weight != Weight::Changed {
                 let ignored = &mut state.ignored[sign.weight as usize];
                 *ignored = Some((Instant::now(), ignored.map_or(IGNORED_MIN, |(_, time)| IGNORED_MAX.min(time * 2))));
             }

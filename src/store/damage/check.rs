@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use rqlite_storage::command::Statement;
 use rqlite_storage::db::SqlError;
+use rqlite_storage::db::check::ABOUT_PAGES;
 use rqlite_storage::db::doubt::{Finding, Sign, Weight};
 use rqlite_storage::db::query::QueryOptions;
 use rqlite_storage::db::readers::Readers;
@@ -15,16 +16,13 @@ use rqlite_storage::db::value::{Columns, RowSink, ValueRef};
 /// Pause while all readers are busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
-/// SQLite begins its complaints about pages with this line.
-const ABOUT_PAGES: &str = "*** in database main ***\n";
-
-/// Parts of its complaints about indexes. All others are about values that break a constraint, which a sound file may contain.
+/// Parts of SQLite's complaints about indexes. All others, apart from those about pages, are about values that break a constraint, which a sound file may contain.
 const ABOUT_INDEXES: [&str; 3] = [" from index ", " in index ", " of index "];
 
 /// Returns the damage that `sign` stands for, or `None` if the file is sound.
 pub(super) async fn run(readers: &Readers, sign: &Sign) -> Option<Finding> {
     let has_failed = sign.weight >= Weight::Damage;
-    let sql = if has_failed { "PRAGMA integrity_check" } else { "PRAGMA quick_check" };
+    let sql = if sign.weight == Weight::Changed { "PRAGMA quick_check" } else { "PRAGMA integrity_check" };
     let statements = vec![Statement { sql: sql.into(), parameters: Vec::new() }];
     // The check isn't a client's query, so it has counters of its own.
     let options = QueryOptions { is_uncached: true, ..QueryOptions::new(false, None, Arc::default()) };

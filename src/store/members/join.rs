@@ -178,6 +178,9 @@ impl Members {
             self.world.chaos.reached("members: leader removed");
         }
         self.raft.network.acknowledgements.forget(id);
+        if members.membership().get_node(id).is_some() {
+            tracing::info!("node {id} was removed from the cluster");
+        }
         Ok(())
     }
 
