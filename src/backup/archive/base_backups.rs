@@ -290,6 +290,10 @@ impl Archiver {
                 self.store.damage().note(Sign::new(Weight::Proof, text));
                 return Err(Failure::Early);
             }
+            if let Purpose::First(_) = purpose {
+                // An earlier leader may have finished its own just now, and a second one would begin a timeline for nothing.
+                self.check_wanted(bucket, base, purpose).await?;
+            }
             self.check_timeline(base).await
         };
         if let Err(failure) = sent.await {
