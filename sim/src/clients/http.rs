@@ -127,6 +127,11 @@ impl Client {
         self.servers[self.at].split_once(':').map_or("", |(name, _)| name)
     }
 
+    /// Whether it can call the machine `name`. The spare machine may come to lead, but has no clients.
+    pub fn knows(&self, name: &str) -> bool {
+        self.servers.iter().any(|server| server.split_once(':').is_some_and(|(host, _)| host == name))
+    }
+
     /// Sends the next calls to the machine `name`.
     pub fn switch_to_machine(&mut self, name: &str) {
         let at = self.servers.iter().position(|server| server.split_once(':').is_some_and(|(host, _)| host == name));

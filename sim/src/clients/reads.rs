@@ -37,7 +37,7 @@ pub async fn probe(client: &mut Client, levels: &[&str], random: &mut Random, sh
     while shared.phase() == Phase::Chaos {
         let leader =
             shared.history().leader().map(str::to_string).filter(|_| levels.contains(&"weak") && random.chance(1, 2));
-        match leader {
+        match leader.filter(|leader| client.knows(leader)) {
             Some(leader) => client.switch_to_machine(&leader),
             None => client.switch_to(random.below(client.servers() as u64) as usize),
         }

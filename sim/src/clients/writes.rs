@@ -124,7 +124,7 @@ pub async fn push(
 /// always writing. A leader that loses its quorum then has a batch of which it doesn't know whether it was written.
 pub async fn stream(client: &mut Client, random: &mut Random, shared: &Shared) {
     while shared.phase() == Phase::Chaos {
-        let leader = shared.history().leader().map(str::to_string);
+        let leader = shared.history().leader().filter(|leader| client.knows(leader)).map(str::to_string);
         leader.iter().for_each(|leader| client.switch_to_machine(leader));
         let count = random.between(2, 8);
         for number in 1..=count {
@@ -221,7 +221,11 @@ async fn execute_with(
     if let Ok(Answer { status: 301, location, .. }) = &result {
         // A node that redirects has done nothing, so the client asks the leader.
         let node = shared.history().redirect(location.as_deref().unwrap_or_default(), term)?;
-        client.switch_to_machine(&node);
+        if client.knows(&node) {
+            client.switch_to_machine(&node);
+        } else {
+            path = path.replace("&redirect", "");
+        }
         result = client.post(&path, body, timeout).await;
     }
     record_reply(id, transaction, result, timeout, shared)

@@ -14,7 +14,7 @@ fn trace(seed: u64, directory: &Path, extra: &[&str]) -> Vec<u8> {
 #[test]
 fn a_seed_gives_the_same_trace_in_every_process() {
     let directory = tempfile::tempdir().unwrap();
-    for seed in [4, 5] {
+    let [four, five] = [4, 5].map(|seed| {
         let (first, second) = (trace(seed, directory.path(), &[]), trace(seed, directory.path(), &[]));
         let lines = first.iter().filter(|byte| **byte == b'\n').count();
         assert!(lines >= 10_000, "the traces have only {lines} lines");
@@ -23,7 +23,9 @@ fn a_seed_gives_the_same_trace_in_every_process() {
             assert_eq!(String::from_utf8_lossy(first), String::from_utf8_lossy(second), "line {}", number + 1);
         }
         assert_eq!(first.len(), second.len());
-    }
+        first
+    });
+    assert!(four != five, "two seeds have the same trace");
 }
 
 #[test]
@@ -37,10 +39,4 @@ fn without_seeded_entropy_the_traces_differ() {
 #[test]
 fn seed_129_stays_fixed() {
     trace(129, tempfile::tempdir().unwrap().path(), &[]);
-}
-
-#[test]
-fn seeds_differ() {
-    let directory = tempfile::tempdir().unwrap();
-    assert_ne!(trace(4, directory.path(), &[]), trace(5, directory.path(), &[]));
 }

@@ -40,7 +40,7 @@ pub const ALL: &[Scenario] = &[
         workload: LOADS,
         steps: &[
             Isolate(Follower), AWAY, PURGED, CUT, Heal, Slow(50), BEGUN, Kill(Same), Wait(300), Start(Same),
-            BEGUN, Kill(Leader), Wait(300), Start(Same), INSTALLED, Wait(2_000), Kill(Everyone), Start(Everyone),
+            BEGUN, Kill(Leader), Start(Same), INSTALLED, Wait(2_000), Kill(Everyone), Start(Everyone),
             Wait(2_000),
         ],
         reaches: &["snapshots: installed after an attempt that was interrupted"],
