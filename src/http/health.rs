@@ -106,7 +106,7 @@ pub(crate) async fn call_leader(api: &Api, limit: Duration, is_thorough: bool) -
     let client = if is_thorough || has_failed { open.cluster.without_connections() } else { open.cluster.clone() };
     let answer = match client.describe(&leader.node.raft_addr, limit).await {
         Err(error) if limit < CALL_TIMEOUT && began.elapsed() >= limit => return Err(error),
-        answer => answer.map(|described| described.is_outvoted).map_err(|error| error.to_string()),
+        answer => answer.map_err(|error| error.to_string()),
     };
     api.health.memory.lock().called = Some((leader.id, answer));
     Ok(())

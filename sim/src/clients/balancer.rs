@@ -12,13 +12,17 @@ use crate::world::log::HealthLog;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Checks one node after the other until the chaos phase ends. It stays with a node that is ready, but refuses a read.
 pub async fn run(mut client: Client, mut random: Random, log: HealthLog, shared: Shared) {
     shared.wait_for(Phase::Chaos).await;
-    let mut refusing_since = None;
+    let mut refusing_since: Option<Instant> = None;
     while shared.phase() == Phase::Chaos {
-        sleep(Duration::from_millis(random.between(200, 800))).await;
-        if refusing_since.is_none() {
+        if refusing_since.is_some() {
+            sleep(RETRY_INTERVAL).await;
+        } else {
+            sleep(Duration::from_millis(random.between(200, 800))).await;
             client.switch_to(random.below(client.servers() as u64) as usize);
         }
         let (node, since) = (client.server().to_string(), refusing_since.take());

@@ -41,6 +41,7 @@ mod raft_log;
 mod raft_messages;
 mod raft_timeouts;
 mod read_gate;
+mod readiness;
 mod reads_after_restart;
 mod recorded_changes;
 mod restartable_cluster;

@@ -106,7 +106,13 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
             let lines = format!("[+]leader not contactable: {error}");
             return Some(Problem::new(&kind::LEADER_UNREACHABLE, text).refusing(lines));
         }
-        called => called.is_some_and(|(_, answer)| *answer == Ok(true)),
+        // A leader without a quorum still sends heartbeats to the nodes that it reaches.
+        Some((id, Ok(answer))) if answer.leader_raft_addr.is_empty() => {
+            let text = format!("the leader, node {id}, has lost its quorum, and no other one is known");
+            return Some(Problem::new(&kind::NO_LEADER, text).refusing(NO_LEADER));
+        }
+        Some((_, Ok(answer))) => answer.is_outvoted,
+        None => false,
     };
     // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader. While the cluster switches
     // fingerprints, no node can serve them, and a rolling upgrade has to wait: only the old nodes have the database.

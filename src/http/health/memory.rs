@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::problem::{self, Problem};
 use rqlite_base::go;
 use rqlite_base::reload::Rejection;
+use rqlite_cluster::proto::Description;
 use rqlite_store::Store;
 
 /// For this long after its start, a node may be unready without a warning.
@@ -39,8 +40,8 @@ pub(super) struct Memory {
     pub(super) leads_since: Option<Instant>,
     pub(super) elections: VecDeque<Instant>,
     pub(super) leader_changes: u64,
-    /// The id of the leader that was called last, and whether it is outvoted, or why it didn't answer.
-    pub(super) called: Option<(String, Result<bool, String>)>,
+    /// The id of the leader that was called last, and its answer, or why there was none.
+    pub(super) called: Option<(String, Result<Description, String>)>,
     pub(super) is_unreadable: bool,
     /// The number of repairs, and when the last one was seen, unless its file was kept.
     pub(super) repairs: (u64, Option<Instant>),

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 /// A fault may begin between the two requests, and again at the next attempt, but not each time for this long.
-const REFUSING_MAX: Duration = Duration::from_secs(12);
+const REFUSING_MAX: Duration = Duration::from_secs(1);
 
 /// Checks a node that has been ready before each read for the time `refusing`, and has refused them all, the last one with `refusal`.
 pub fn check_ready(node: &str, refusing: Duration, refusal: &str) -> Result<(), String> {
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn a_node_that_says_nothing_is_found() {
-        assert!(check_ready("n1", Duration::from_secs(2), "leader not found").is_ok());
+        assert!(check_ready("n1", Duration::from_millis(200), "leader not found").is_ok());
         assert!(check_ready("n1", Duration::from_secs(20), "leader not found").is_err());
         assert!(check_unready("n1", "[+]leader does not exist", true).is_ok());
         assert!(check_unready("n1", "[+]store not ready: disk full", false).is_ok());
