@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-/// A fault may begin between the two requests, and again at the next attempt, but not each time for this long.
-const REFUSING_MAX: Duration = Duration::from_secs(1);
+/// Around an election, a node can be ready and refuse reads for more than a second, but not for this long.
+const REFUSING_MAX: Duration = Duration::from_secs(12);
 
 /// Checks a node that has been ready before each read for the time `refusing`, and has refused them all, the last one with `refusal`.
 pub fn check_ready(node: &str, refusing: Duration, refusal: &str) -> Result<(), String> {
