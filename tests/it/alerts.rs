@@ -48,7 +48,7 @@ fn each_alert_has_a_cause_here() {
 }
 
 #[test]
-#[ignore = "takes twelve minutes, and needs root for a small disk"]
+#[ignore = "takes twelve minutes, and needs root: `cargo xtask ci alerts` runs it"]
 fn each_alert_fires_for_its_cause_and_for_no_other() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let [recommended, outside_at, store_at] = directories.each_ref().map(|directory| directory.path());
