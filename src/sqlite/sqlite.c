@@ -226,3 +226,8 @@ void rqlite_cut_pages(sqlite3 *db, unsigned int nPage){
   sqlite3BtreeLeave(p);
   sqlite3_mutex_leave(db->mutex);
 }
+
+/* Whether a virtual table is being connected. The statements that are prepared meanwhile are its own. */
+int rqlite_is_connecting(sqlite3 *db){
+  return db->pVtabCtx!=0;
+}

@@ -37,6 +37,22 @@ fn same_after_restart(earlier: &[&str], entry: &[&str], in_transaction: bool) ->
 const TABLES: &[&str] =
     &["CREATE TABLE t(id INTEGER PRIMARY KEY, v)", "CREATE TABLE seen(v)", "INSERT INTO t(v) VALUES (1), (2), (3)"];
 
+/// These tables prepare statements of their own when a connection first uses them. How many segments an index has shows which writes
+/// have shared a transaction.
+#[test]
+fn the_first_use_of_a_virtual_table_is_like_any_other() {
+    let earlier = [
+        "CREATE VIRTUAL TABLE words USING fts4(text)",
+        "CREATE VIRTUAL TABLE more USING fts5(text)",
+        "CREATE VIRTUAL TABLE boxes USING rtree(id, low, high)",
+        "INSERT INTO words VALUES ('one')",
+        "SELECT * FROM boxes",
+    ];
+    let [words, more] = ["words", "more"].map(|table| format!("INSERT INTO {table} VALUES ('two')"));
+    same_after_restart(&earlier, &[&words, &words], false);
+    same_after_restart(&earlier, &[&more, "SELECT * FROM boxes", &more], false);
+}
+
 #[test]
 fn counters_start_at_zero_with_each_request() {
     for function in ["changes()", "total_changes()", "last_insert_rowid()"] {

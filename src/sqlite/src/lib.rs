@@ -24,6 +24,7 @@ unsafe extern "C" {
     fn rqlite_locked_page(db: *mut ffi::sqlite3) -> c_uint;
     fn rqlite_write_page(db: *mut ffi::sqlite3, n: c_uint, data: *const u8, length: c_uint) -> c_int;
     fn rqlite_cut_pages(db: *mut ffi::sqlite3, pages: c_uint);
+    fn rqlite_is_connecting(db: *mut ffi::sqlite3) -> c_int;
     /// In `schema.c`.
     fn rqlite_settle_schema(db: *mut ffi::sqlite3, is_disordered: c_int) -> c_int;
     fn rqlite_describe_schema(db: *mut ffi::sqlite3) -> *mut c_char;
@@ -39,6 +40,17 @@ pub fn set_changes(connection: &Connection, changes: i64, total: i64) {
 pub fn journal_bytes(connection: &Connection) -> usize {
     // SAFETY: the connection is open.
     unsafe { rqlite_journal_bytes(connection.handle()) as usize }
+}
+
+/// Whether a virtual table is being connected, which happens at its first use on a connection. The statements that are prepared
+/// meanwhile are its own.
+///
+/// # Safety
+///
+/// `db` must be an open connection that no other thread uses.
+pub unsafe fn is_connecting(db: *mut ffi::sqlite3) -> bool {
+    // SAFETY: see above.
+    unsafe { rqlite_is_connecting(db) != 0 }
 }
 
 /// How much of the WAL a read transaction sees.

@@ -10,7 +10,7 @@
 //! itself; the file of a VACUUM; and the table from which an FTS5 table takes its content.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -77,6 +77,7 @@ const TEMPORARY: &str = "not authorized: nothing temporary outlasts its request;
 /// State that a connection shares with its authorizer callback.
 pub(super) struct Authorizer {
     pub role: Role,
+    db: AtomicPtr<ffi::sqlite3>,
     /// Our own statements are running; they aren't checked.
     internal: AtomicBool,
     stepping: AtomicBool,
@@ -119,6 +120,8 @@ impl Authorizer {
     pub(crate) fn install(connection: &Connection, role: Role) -> Arc<Self> {
         let authorizer = Arc::new(Self {
             role,
+            // SAFETY: the handle is only used in the callback of this connection.
+            db: AtomicPtr::new(unsafe { connection.handle() }),
             internal: AtomicBool::new(false),
             stepping: AtomicBool::new(false),
             loading: AtomicBool::new(false),
@@ -249,7 +252,11 @@ impl Authorizer {
         if self.internal.load(Ordering::Relaxed) || self.role == Role::Internal {
             return true;
         }
-        let stepping = self.stepping.load(Ordering::Relaxed);
+        // A virtual table prepares statements of its own at its first use on a connection. They must not count as a part of the
+        // client's statement, which would then run differently on a node that has just started.
+        // SAFETY: SQLite calls the authorizer on the thread that uses the open connection.
+        let is_connecting = unsafe { rusqlite::is_connecting(self.db.load(Ordering::Relaxed)) };
+        let stepping = is_connecting || self.stepping.load(Ordering::Relaxed);
         let Action { code, first, second, database, is_in_trigger } = *action;
         match code {
             ffi::SQLITE_PRAGMA => {

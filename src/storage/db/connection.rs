@@ -24,7 +24,7 @@ use rqlite_import::own_dump::TextEncoding;
 ///
 /// An entry of older rules must still have its result, since a node may have to apply it again with this program: see
 /// [`fingerprint::is_defensive`](super::fingerprint::is_defensive).
-pub(crate) const RULES_VERSION: u32 = 8;
+pub(crate) const RULES_VERSION: u32 = 9;
 
 /// Size in bytes of a connection's page cache.
 pub(super) const CACHE_BYTES: i64 = 8 << 20;
