@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::client::{Client, Error};
 use super::discovery::Discovery;
@@ -205,12 +205,12 @@ pub(crate) async fn run(
     let deadline = Instant::now() + limit;
     let mut pause = FIRST_ROUND_DELAY;
     loop {
-        if wait::for_leader(store, pause).await {
+        if is_member(store, client, joining, pause).await {
             tracing::debug!("this node is part of a cluster that has a leader");
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(Failed::TimedOut);
+            return store.leader().map(drop).ok_or(Failed::TimedOut);
         }
         let jitter = Duration::from_millis(store.random() % ROUND_INTERVAL.as_millis() as u64);
         pause = (ROUND_INTERVAL + jitter).min(deadline.saturating_duration_since(Instant::now()));
@@ -232,7 +232,7 @@ pub(crate) async fn run(
             if joining.join.is_empty {
                 pending::<()>().await;
             }
-            while !wait::for_leader(store, ROUND_INTERVAL).await {}
+            while !is_member(store, client, joining, ROUND_INTERVAL).await {}
         };
         let joined = tokio::select! {
             biased;
@@ -246,6 +246,25 @@ pub(crate) async fn run(
             notify_all(client, joining, &targets).await;
         }
     }
+}
+
+/// Waits for up to `limit` until this node has a leader that counts it as a member. A node that was removed while it was down may still
+/// get the leader's last messages, and has to join again nevertheless.
+async fn is_member(store: &Store, client: &Client, joining: &Joining, limit: Duration) -> bool {
+    if !wait::for_leader(store, limit).await {
+        return false;
+    }
+    let Some(leader) = store.leader() else { return false };
+    if joining.join.is_empty || leader.id == store.id() {
+        return true;
+    }
+    // Older versions name no members.
+    let described = client.describe(&leader.node.raft_addr, DESCRIBE_TIMEOUT).await;
+    if described.is_ok_and(|leader| leader.members.is_empty() || leader.members.contains(&joining.join.id)) {
+        return true;
+    }
+    sleep(limit).await;
+    false
 }
 
 /// Whether one of the nodes at `targets` belongs to a cluster.

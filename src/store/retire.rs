@@ -10,6 +10,8 @@ use super::parts::Parts;
 /// How long to wait for the last entries.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Waits until this node is removed, then stops Raft.
 pub async fn watch(store: Store) {
     let Parts { raft, is_retired, .. } = &*store.parts;
@@ -22,7 +24,7 @@ pub async fn watch(store: Store) {
         // be lost, and the node stays a member.
         removes_itself = !is_member && (removes_itself || leads);
         let may_stay = leads || removes_itself && is_surely_member;
-        if was_member && !is_member && !may_stay {
+        if was_member && !is_member && !may_stay && (removes_itself || is_still_removed(&store).await) {
             break;
         }
         was_member |= is_member;
@@ -38,4 +40,18 @@ pub async fn watch(store: Store) {
     if let Err(error) = raft.shutdown().await {
         tracing::warn!("Raft did not stop cleanly: {error}");
     }
+}
+
+/// A node that has joined again catches up, and so learns of its earlier removal. Waits until it is a member again, or the leader has
+/// said that it is none.
+async fn is_still_removed(store: &Store) -> bool {
+    let members = store.members();
+    members.set_removed(false);
+    while !members.list().iter().any(|member| member.id == store.id()) {
+        if members.is_removed() {
+            return true;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    false
 }
