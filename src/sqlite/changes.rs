@@ -61,6 +61,13 @@ const CHANGES: &[(&str, &str)] = &[
     // From the fifth column with the same name on, SQLite adds a random number to the name. If the column belongs to a
     // view, the number would also depend on when the connection has first used the view. So it isn't random.
     ("        sqlite3_randomness(sizeof(cnt), &cnt);", "        cnt = (cnt + 2654435770u*i)*1103515245u + 12344u;"),
+    // FTS5 remembers two numbers for as long as its connection lasts, and both can get into the data: how many rows without words it has
+    // indexed, and the id of its last cursor.
+    (
+        "      p->flushRc = p->rc;\n    }\n  }\n",
+        "      p->flushRc = p->rc;\n    }\n  }else{\n    p->nPendingRow = 0;\n  }\n",
+    ),
+    ("pCsr->iCsrId = ++pGlobal->iNextId;", "pCsr->iCsrId = pCsr->pNext ? pCsr->pNext->iCsrId + 1 : 1;"),
 ];
 
 /// Returns SQLite's source with all changes.

@@ -54,6 +54,16 @@ fn the_first_use_of_a_virtual_table_is_like_any_other() {
 }
 
 #[test]
+fn a_full_text_index_remembers_nothing_of_earlier_requests() {
+    let create = "CREATE VIRTUAL TABLE words USING fts5(text, content='', contentless_delete=1)";
+    // A row without words would count for the next segment.
+    same_after_restart(&[create, "INSERT INTO words VALUES (NULL)"], &["INSERT INTO words VALUES ('one')"], false);
+    // The column with the table's name has the number of a cursor.
+    let earlier = [create, "CREATE TABLE t(v)", "INSERT INTO words VALUES ('one')", "SELECT * FROM words"];
+    same_after_restart(&earlier, &["INSERT INTO t SELECT words FROM words"], false);
+}
+
+#[test]
 fn counters_start_at_zero_with_each_request() {
     for function in ["changes()", "total_changes()", "last_insert_rowid()"] {
         same_after_restart(TABLES, &[&format!("INSERT INTO seen VALUES ({function})")], false);
