@@ -34,7 +34,7 @@ pub enum ConsistencyLevel {
     Linearizable,
     /// Everything that was acknowledged before the request. An entry in the log ensures this.
     Strong,
-    /// `Weak` on voters, `None` on non-voters.
+    /// `None` on read replicas, `Weak` on all other nodes.
     Auto,
 }
 
@@ -199,7 +199,7 @@ impl Consistency {
             _ if self.free_space.is_full() => {
                 self.leadership.read_lease_term().map(ReadBasis::Lease).ok_or(Error::LeaderNotFound)
             }
-            ConsistencyLevel::Auto if !self.leadership.is_voter() => Ok(ReadBasis::Own),
+            ConsistencyLevel::Auto if self.leadership.is_read_replica() => Ok(ReadBasis::Own),
             ConsistencyLevel::Weak | ConsistencyLevel::Auto => match self.leadership.read_lease_term() {
                 Some(term) => Ok(ReadBasis::Lease(term)),
                 // A leader that was just elected, or that is handing over leadership, has no valid read lease. It asks

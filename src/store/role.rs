@@ -194,6 +194,13 @@ impl Leadership {
         self.raft.state().is_voter(&self.options.node_id)
     }
 
+    /// Whether this node has no vote, and doesn't wait for one.
+    pub fn is_read_replica(&self) -> bool {
+        let (state, id) = (self.raft.state(), &self.options.node_id);
+        let waits = state.membership().nodes().any(|(other, node)| other.as_str() == id && node.wants_vote);
+        !state.is_voter(id) && !waits
+    }
+
     /// Whether this node leads with a quorum. The only voter of a cluster also leads while its disk is full and its Raft has
     /// stopped: nobody else can have written anything.
     fn leads(&self, state: &RaftState<'_>) -> bool {
